@@ -58,24 +58,27 @@ class _NeededPermission(Struct, frozen=True):
 
 
 def account_link(context: RequestContext) -> Iterator[Note]:
-    """Judge whether each node has a valid JWT of the account."""
-    key = context.complaint.account
+    """Judge whether each node has a valid JWT of the account, and whether the account can use JetStream."""
+    account_key = context.complaint.account
     cluster = context.cluster
-    if not key:
+    if not account_key:
         owners = [context.account_name(stream.account) for stream in context.complaint.streams(cluster)]
         choices = f" with one of {first_few(owners, 3)}" if owners else ""
         yield unseen(f"account was named; use --account{choices}")
         return
+    # the AC checks report a JWT that is missing, invalid or different on some nodes, or that a server cannot use
     yield from context.finding_notes("AC001", "AC003", "AC008")
     yield from context.finding_notes("AC009", only_errors=True)
     yield from context.finding_notes("AC012")
     yield from context.finding_notes("AC002", "AC010", is_sure=False)
-    stored_account = cluster.account(key)
-    is_unknown = stored_account is None and not context.live.in_effect(key)
+    stored_account = cluster.account(account_key)
+    is_unknown = stored_account is None and not context.live.in_effect(account_key)
+    # absence counts only if other accounts were read. For a user of --as, the login link reports it
     if is_unknown and cluster.accounts and context.live.user is None:
         yield _unknown_account(context)
     expires_at = stored_account.token.expires_at if stored_account else None
     if expires_at and expires_at <= cluster.observed_at:
+        # the check for expired JWTs
         yield from context.finding_notes("ID006", only_errors=True)
     yield from _account_on_nodes(context)
     yield from _jetstream(context)
@@ -83,30 +86,30 @@ def account_link(context: RequestContext) -> Iterator[Note]:
 
 def _unknown_account(context: RequestContext) -> Note:
     """Return the fault that no node has the account, with the most similar keys or names."""
-    key = context.complaint.account
+    key_or_name = context.complaint.account
     cluster = context.cluster
     unread_nodes = gaps((node.name, node.accounts) for node in cluster.nodes if not node.is_down)
     no_node = "No node that was read" if unread_nodes else "No node"
-    candidates = [other.key if is_account_key(key) else other.name for other in cluster.accounts]
+    candidates = [other.key if is_account_key(key_or_name) else other.name for other in cluster.accounts]
     fix = "Check the name. If the account is new, push its JWT (`nsc push`)"
-    return failed(f"{no_node} has an account {key}", fix, nearest(key, candidates))
+    return failed(f"{no_node} has an account {key_or_name}", fix, nearest(key_or_name, candidates))
 
 
 def _account_on_nodes(context: RequestContext) -> Iterator[Note]:
     """Yield for each running node whether the account is expired, known or not seen there."""
-    key = context.complaint.account
+    account_key = context.complaint.account
     name = context.account_name()
-    states = context.live.in_effect(key)
+    loaded_state_by_node = context.live.in_effect(account_key)
     for node in context.cluster.nodes:
         if node.is_down:
             continue
-        state = states.get(node.name)
+        state = loaded_state_by_node.get(node.name)
         has_logged_in = context.live.logins.get(node.name, NOT_TRIED).is_passed
         if state and state.expired:
             yield failed(f"Account {name} has expired or was deleted", "Reissue and push its JWT", node=node.name)
         elif state and state.jetstream_enabled:
             yield Note(f"{name} is known, with JetStream", node.name)
-        elif state or key in items_of(node.accounts) or has_logged_in:
+        elif state or account_key in items_of(node.accounts) or has_logged_in:
             yield Note(f"{name} is known", node.name)
         elif isinstance(node.accounts, Missing):
             yield unseen(node.accounts, node.name)
@@ -119,6 +122,7 @@ def _jetstream(context: RequestContext) -> Iterator[Note]:
     key = context.complaint.account
     cluster = context.cluster
     stored_account = cluster.account(key)
+    # AC004 reports an account without JetStream; errors such as "JetStream not enabled" list that check
     uses_jetstream = (
         context.complaint.stream or context.complaint.subject.startswith("$JS.") or "AC004" in context.error.checks
     )
@@ -146,6 +150,7 @@ def login_link(context: RequestContext) -> Iterator[Note]:
         yield from _judge_own_login(context, node, attempt)
     for node, peer, user in _recently_disconnected(context):
         if peer.reason == "Authentication Failure" and user:
+            # with a user of --as, the doctor's own login decides, so a past refusal is only a possible cause
             is_sure = context.error.first_link == "login" and not live.user
             yield _refused(context, user, node, f"The server refused {peer.label}.", is_sure=is_sure)
     if live.logins:
@@ -155,7 +160,10 @@ def login_link(context: RequestContext) -> Iterator[Note]:
 
 
 def _connection_limit(context: RequestContext) -> Iterator[Note]:
-    """Yield a fault if the account has reached its connection limit, and name the clients with the most connections."""
+    """Yield a fault if the account has reached its connection limit, and name the clients with the most connections.
+
+    The fault is certain for a login error, and without a known error. A negative limit means no limit.
+    """
     stored_account = context.cluster.account(context.complaint.account)
     if stored_account is None:
         return
@@ -163,15 +171,19 @@ def _connection_limit(context: RequestContext) -> Iterator[Note]:
     connections = context.live.connection_count(context.complaint.account)
     if limit < 0 or connections < limit:
         return
-    counts = Counter(peer.label for _, peer in clients_in(context.live.clients))
+    connections_by_client = Counter(peer.label for _, peer in clients_in(context.live.clients))
     title = f"Account {context.account_name()} has {plural(connections, 'connection')}; its limit is {limit}"
-    detail = " ".join(f"{count} of {label}." for label, count in counts.most_common(3))
+    detail = " ".join(f"{count} of {label}." for label, count in connections_by_client.most_common(3))
     fix = "Close connections, or raise the limit in its JWT (`nsc edit account --conns`)"
     yield failed(title, fix, detail, is_sure=context.error.first_link == "login" or not context.error.text)
 
 
 def _judge_own_login(context: RequestContext, node: str, attempt: ProbeStep) -> Iterator[Note]:
-    """Yield the result of the doctor's attempt to log in to one node, with the cause if it failed."""
+    """Yield the result of the doctor's attempt to log in to one node, with the cause if it failed.
+
+    The cases: the login worked, hit a limit of the user or account, was refused, failed through a fault of the server,
+    or proved nothing, as a timeout does.
+    """
     user = context.live.user
     failure = attempt.failure
     limit_error = None
@@ -185,6 +197,7 @@ def _judge_own_login(context: RequestContext, node: str, attempt: ProbeStep) -> 
     elif limit_error:
         yield failed(limit_error.cause, limit_error.advice, f"Reported by the server: {failure.detail}", node)
     elif failure.reason is Reason.CREDENTIALS_REFUSED and user:
+        # the checks for nodes with different identities, and for a wrong resolver
         yield from context.finding_notes("ID001", "ID004", "ID007", "CF004")
         rights = rights_of(user, context.live.claims.get(context.complaint.account, {}))
         # a restriction, such as one to some addresses, can exclude the doctor and admit the client
@@ -192,6 +205,7 @@ def _judge_own_login(context: RequestContext, node: str, attempt: ProbeStep) -> 
         is_sure = context.error.first_link == "login" or not is_restricted
         yield _refused(context, user, node, "The doctor tried to log in over TCP, from this machine.", is_sure=is_sure)
     elif attempt.is_fault and failure.reason is not Reason.TIMED_OUT:
+        # the checks for a server at its limit, different identities, an expired certificate, and a stalled server
         yield from context.finding_notes("SV006", only_errors=True)
         yield from context.finding_notes("ID001", "ID004", "ID007")
         yield from context.finding_notes("SV003", only_errors=True)
@@ -202,7 +216,10 @@ def _judge_own_login(context: RequestContext, node: str, attempt: ProbeStep) -> 
 
 
 def _untried_logins(context: RequestContext) -> Iterator[Note]:
-    """Yield a note for each node whose closed connections are unknown, or on which no login was tried."""
+    """Yield a note for each node whose list of closed connections is unknown, or on which no login was tried.
+
+    That list would show the refused logins of other clients.
+    """
     yield from unchecked_gaps(context.live.closed.items())
     for node in context.cluster.nodes:
         if not node.is_down and node.name not in context.live.logins:
@@ -210,7 +227,10 @@ def _untried_logins(context: RequestContext) -> Iterator[Note]:
 
 
 def _refused(context: RequestContext, user: Jwt, node: str, detail: str, *, is_sure: bool) -> Note:
-    """Return the most certain reason why a node has refused a user."""
+    """Return the most certain reason why a node has refused a user.
+
+    With ``is_sure`` the note fails the login link; otherwise it is only a possible cause.
+    """
     claims = context.live.claims.get(context.complaint.account, {})
     title, fix = next(refusal_reasons(context.cluster, user, claims, context.cluster.observed_at))
     return failed(title, fix, detail, node, is_sure=is_sure)
@@ -246,15 +266,15 @@ def permission_link(context: RequestContext) -> Iterator[Note]:
     if permissions is None:
         yield unseen("server reports the permissions of this user")
         return
-    allowed = []
+    allowed_subjects = []
     for needed in _needed_permissions(context, permissions):
         rules = permissions.publish if needed.verb == "publish" else permissions.subscribe
         if rules.permits(needed.subject):
-            allowed.append(needed.subject.removesuffix(".x.*"))  # the sample inbox is shown as _INBOX
+            allowed_subjects.append(needed.subject.removesuffix(".x.*"))  # the sample inbox is shown as _INBOX
         else:
             yield _missing_permission(user, needed, rules)
-    if allowed:
-        yield Note(f"{user.name} may use {first_few(allowed, 3)}")
+    if allowed_subjects:
+        yield Note(f"{user.name} may use {first_few(allowed_subjects, 3)}")
     else:
         yield unseen("subject was named")
     is_restricted = permissions != Permissions()
@@ -285,7 +305,11 @@ def _permission_fix(verb: str, subject: str) -> str:
 
 
 def _logged_violations(context: RequestContext) -> Iterator[Note]:
-    """Yield the recent permission violations in the logs that fit the request and its clients."""
+    """Yield the recent permission violations in the logs that fit the request and its clients.
+
+    A violation counts if its client is involved in the request, or if no server has listed the account's clients. In
+    the latter case, it is certain only if the user's error is about permissions too.
+    """
     live = context.live
     denials = _recent_denials(context)
     if not denials:
@@ -298,10 +322,10 @@ def _logged_violations(context: RequestContext) -> Iterator[Note]:
         verb, _, subject = event.about.partition(" to ")
         if event.peer == OWN_NAME or not _is_denial_of_request(context, verb, subject):
             continue
+        # a denied subscription of any client in the account can explain why the subject has no subscriber
         may_be_missing_subscriber = verb == "subscribe" and context.complaint.subject and not has_subscriber
         involved_clients = account_clients if may_be_missing_subscriber else user_clients
         is_involved = event.peer in involved_clients
-        # without the system account, the account of a client is unknown
         if is_involved or not answered(live.clients):
             title = f"{cut_middle(event.peer, 40) or 'A client'} lacks the permission to {event.about}"
             if queue := re.search(r', Queue: \\?"([^"\\]*)', event.text):
@@ -321,12 +345,17 @@ def _recent_denials(context: RequestContext) -> list[tuple[str, LogEvent]]:
 
 
 def _is_denial_of_request(context: RequestContext, verb: str, denied_subject: str) -> bool:
-    """Tell whether a denied publish or subscription can belong to the request, or to its reply."""
+    """Tell whether a denied publish or subscription can belong to the request, or to its reply.
+
+    It is compared with the complaint's subject, unless a consumer is named; otherwise with the name of the stream or
+    its bucket. If neither applies, any denial fits an error about permissions.
+    """
     complaint = context.complaint
     if complaint.subject and not complaint.consumer:
         # nats-py reports the subject in lower case
         if overlap(denied_subject.lower(), complaint.subject.lower()):
             return True
+        # if a service may not publish its reply, the caller sees a transient error: a timeout
         is_reply = verb == "publish" and denied_subject.startswith(_REPLY_PREFIXES)
         return is_reply and context.error.is_transient and not complaint.stream
     if complaint.stream:
@@ -336,7 +365,10 @@ def _is_denial_of_request(context: RequestContext, verb: str, denied_subject: st
 
 
 def _needed_permissions(context: RequestContext, permissions: Permissions) -> Iterator[_NeededPermission]:
-    """Yield the permissions that the request may need: for its subject, its reply, and the JetStream API."""
+    """Yield the permissions that the request may need: for its subject, its reply, and the JetStream API.
+
+    If the complaint has no subject, a sample subject of its stream stands in. That is never certain to be needed.
+    """
     complaint = context.complaint
     subject = complaint.traced_subject(context.cluster)
     subscribable = permissions.subscribe.allow or ()
@@ -345,10 +377,12 @@ def _needed_permissions(context: RequestContext, permissions: Permissions) -> It
         is_subscription_error = re.search(r"(?i)subscription (to|violation)", complaint.error)
         if seems_subscriber or is_subscription_error:
             yield _NeededPermission("subscribe", subject, is_sure=bool(complaint.subject))
+        # a consumer's client publishes only to $ subjects, such as the API; any other subject is one that it reads
         elif subject.startswith("$") or not complaint.consumer:
             yield _NeededPermission("publish", subject, is_sure=bool(complaint.subject))
     may_expect_reply = complaint.stream or complaint.error or not subject
     if may_expect_reply:
+        # _INBOX.x.* stands for the default inbox, which a client with another inbox prefix does not need
         has_custom_inbox = any(pattern.startswith("_") or "inbox" in pattern.lower() for pattern in subscribable)
         yield _NeededPermission("subscribe", "_INBOX.x.*", is_sure=bool(complaint.error) and not has_custom_inbox)
     if complaint.stream:
@@ -356,7 +390,10 @@ def _needed_permissions(context: RequestContext, permissions: Permissions) -> It
 
 
 def _jetstream_permissions(context: RequestContext, subject: str) -> Iterator[_NeededPermission]:
-    """Yield the permissions that a client may need to use the consumer, get a key, or look up the stream."""
+    """Yield the permissions that a client may need to use the consumer, get a key, or look up the stream.
+
+    ``subject`` is that of the request, or else a sample subject of the stream.
+    """
     stream = context.complaint.stream
     for consumer in items_of(consumers_of(context)):
         if consumer.name != context.complaint.consumer:
@@ -365,6 +402,7 @@ def _jetstream_permissions(context: RequestContext, subject: str) -> Iterator[_N
             yield _NeededPermission("subscribe", str(deliver_subject), is_sure=False)
         else:
             yield _NeededPermission("publish", f"$JS.API.CONSUMER.MSG.NEXT.{stream}.{consumer.name}", is_sure=False)
+        # the numbers are placeholders for the counters and the time in a real acknowledgement
         yield _NeededPermission("publish", f"$JS.ACK.{stream}.{consumer.name}.1.1.1.1.1", is_sure=False)
     if stream.startswith("KV_") and subject.startswith("$KV."):
         yield _NeededPermission("publish", f"$JS.API.DIRECT.GET.{stream}.{subject}", is_sure=False)
@@ -375,6 +413,7 @@ def _jetstream_permissions(context: RequestContext, subject: str) -> Iterator[_N
 def client_link(context: RequestContext) -> Iterator[Note]:
     """Name the account's clients, those that the servers have disconnected, and the requests that they refused."""
     live = context.live
+    # the checks for clients that are slow, refused, lack permissions or leak subscriptions
     yield from context.finding_notes("SV005", "SV013", "SV010", "SV015", "SV017", "SV011", "SV018", is_sure=False)
     for node, peer, _ in _recently_disconnected(context):
         title = f"{node} has disconnected {peer.label}: {peer.reason}"
@@ -383,12 +422,13 @@ def client_link(context: RequestContext) -> Iterator[Note]:
             yield possible(title, error.advice, f"{error.cause}.")
         else:
             yield Note(title)
+    # ``live.clients`` has the response of each node; it is empty if the servers were not asked
     if live.clients:
         yield from gaps(live.clients.items())
     elif context.complaint.account:
         yield unseen(live.lacking)
     yield from unchecked_gaps(live.closed.items())
-    if names := dict.fromkeys(peer.label for _, peer in clients_in(live.clients)):
-        yield Note(f"connected: {first_few(names, 3)}")
+    if client_labels := dict.fromkeys(peer.label for _, peer in clients_in(live.clients)):
+        yield Note(f"connected: {first_few(client_labels, 3)}")
     elif live.clients and not gaps(live.clients.items()):
         yield Note("no client of the account is connected")

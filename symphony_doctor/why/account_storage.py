@@ -34,7 +34,10 @@ class Quota(Struct, frozen=True):
 
 
 def storage(context: RequestContext) -> Iterator[Note]:
-    """Judge whether the account has room for another message."""
+    """Judge whether the account has room for another message.
+
+    The usage that a server reports is preferred. Otherwise the sizes of the streams are compared with the JWT.
+    """
     account = context.cluster.account(context.complaint.account)
     if isinstance(context.live.usage, Seen):
         quotas = list(_reported_quotas(context.live.usage.value))
@@ -53,6 +56,7 @@ def storage(context: RequestContext) -> Iterator[Note]:
 def lacks_jetstream(context: RequestContext) -> bool:
     """Tell whether a server has just reported to a user that the account has no JetStream."""
     usage = context.live.usage
+    # the request for the usage has this reason only after "JetStream not enabled for account"
     return isinstance(usage, Missing) and usage.reason is Reason.ACCOUNT_LIMIT
 
 
@@ -64,10 +68,11 @@ def is_nearly_full(usage: AccountUsage) -> bool:
 def _reported_quotas(usage: AccountUsage) -> Iterator[Quota]:
     """Yield a quota for each disk or memory limit that the servers report for an account or its tiers."""
     # a tier is named after its number of replicas, as in R3
-    tiers = {int(name[1:]): tier for name, tier in usage.tiers.items() if name[1:].isdecimal()}
-    if not tiers:
-        tiers = {0: usage}
-    for replicas, tier in tiers.items():
+    usage_by_replicas = {int(name[1:]): tier for name, tier in usage.tiers.items() if name[1:].isdecimal()}
+    if not usage_by_replicas:
+        # 0 stands for limits that apply to any number of replicas
+        usage_by_replicas = {0: usage}
+    for replicas, tier in usage_by_replicas.items():
         # the limit of a tier is for one replica (jetstream.go, wouldExceedLimits)
         factor = max(1, replicas)
         if tier.limits.max_storage > 0:
@@ -77,7 +82,11 @@ def _reported_quotas(usage: AccountUsage) -> Iterator[Quota]:
 
 
 def _quotas_from_jwt(context: RequestContext, token: Token) -> Iterator[Quota]:
-    """Yield a quota for each disk or memory limit in an account's JWT. Its use is added up from the streams."""
+    """Yield a quota for each disk or memory limit in an account's JWT. Its use is added up from the streams.
+
+    A tier has the limits for streams with one number of replicas, and they are per replica. Without tiers, that number
+    is 0, and the limits apply to all streams.
+    """
     limits = [(tier.replicas, tier.max_file, tier.max_memory) for tier in token.tiers]
     if not limits:
         limits = [(0, token.max_file, token.max_memory)]
@@ -89,7 +98,10 @@ def _quotas_from_jwt(context: RequestContext, token: Token) -> Iterator[Quota]:
 
 
 def _used_bytes(context: RequestContext, replicas: int, *, is_file: bool) -> int:
-    """Add up the account's streams in one tier, with all replicas. A stream without a leader counts as empty."""
+    """Add up the bytes of the account's streams on disk (``is_file``) or in memory, counting each replica.
+
+    Only streams with this number of ``replicas`` count; all do for 0. A stream without a leader counts as empty.
+    """
     used = 0
     for stream in streams_in_tier(context, is_file=is_file, replicas=replicas):
         if state := retention.led_state(stream):
@@ -108,11 +120,16 @@ def _applies(context: RequestContext, quota: Quota) -> bool:
     if context.stream is None:
         return True
     config = context.stream.config
+    # a quota with 0 replicas covers streams with any number of them
     return config.is_file is quota.is_file and quota.replicas in {0, config.num_replicas}
 
 
 def _judge_quota(context: RequestContext, quota: Quota) -> Iterator[Note]:
-    """Yield the use of a quota. If it is nearly used up, yield that as a cause, with the largest streams."""
+    """Yield the use of a quota. If it is nearly used up, yield that as a cause, with the largest streams.
+
+    The quota is full if it is almost at its limit, or if an average message no longer fits. Only then is the cause
+    certain, and only if the error names the limit, or if there is no error and the request may be a write.
+    """
     state = retention.led_state(context.stream)
     average_message_bytes = 0
     if state and state.messages:
@@ -124,9 +141,10 @@ def _judge_quota(context: RequestContext, quota: Quota) -> Iterator[Note]:
     if not is_full and quota.used < _NEARLY_FULL_SHARE * quota.limit:
         yield Note(f"it uses {amount} of its {kind} limit{tier}")
         return
-    is_refusal = _RESOURCE_LIMITS_EXCEEDED in context.error.codes
+    is_limit_error = _RESOURCE_LIMITS_EXCEEDED in context.error.codes
     may_be_write = not context.complaint.error and context.stream is not None and not context.complaint.is_read
-    is_sure = is_full and (is_refusal or may_be_write)
+    is_sure = is_full and (is_limit_error or may_be_write)
+    # JS009 reports the same limit, but its remedy only raises it, so it is shown second
     findings = [note for note in context.finding_notes("JS009", is_sure=is_sure) if _is_account_finding(note)]
     title = f"Account {context.account_name()} uses {amount} of its {kind} limit{tier}"
     filling = filling_of_account(context, is_file=quota.is_file, replicas=quota.replicas)

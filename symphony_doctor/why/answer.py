@@ -47,15 +47,19 @@ def _servers_link(context: RequestContext) -> Iterator[Note]:
 
 
 def _logs_link(context: RequestContext) -> Iterator[Note]:
-    """Yield for each node whether its log contains the error, and if so the findings that quote the error."""
+    """Yield for each node whether its log contains the error, and if so the findings that quote the error.
+
+    Yield nothing if the logs were not searched.
+    """
     if context.live.log_lines is None:
         return
     for node in context.cluster.nodes:
-        lines = context.live.log_lines.get(node.name)
-        if lines:
+        # None if the log could not be read; empty if it lacks the error
+        matching_lines = context.live.log_lines.get(node.name)
+        if matching_lines:
             yield from _findings_quoting_error(context)
-            yield _logged(context, node.name, lines)
-        elif lines is not None:
+            yield _logged(context, node.name, matching_lines)
+        elif matching_lines is not None:
             phrases = join_names([f'"{phrase}"' for phrase in searched_phrases(context.complaint.error)])
             yield Note(f"the end of the log lacks {phrases}", node.name)
         elif log_gaps := gaps([(node.name, node.log)]):
@@ -65,13 +69,18 @@ def _logs_link(context: RequestContext) -> Iterator[Note]:
 
 
 def _findings_quoting_error(context: RequestContext) -> Iterator[Note]:
+    """Yield as a certain cause each finding whose evidence contains the text of the user's error."""
     for reported in context.report.findings:
         if any(contains(evidence.actual, context.complaint.error) for evidence in reported.finding.evidence):
             yield Note(reported.finding.title, state=LinkState.FAILED, cause=reported)
 
 
 def _logged(context: RequestContext, node: str, lines: list[str]) -> Note:
-    """Return the log lines with the error as a possible cause. If the last has only one known cause, name that."""
+    """Return a possible cause for the ``lines`` of a node's log that contain the user's error.
+
+    If the error always has the same cause (``is_exact``) and the last line is that error, name the cause. Otherwise
+    refer to the timeline.
+    """
     error = context.error
     summary = f"The log of {node} has this text in {plural(len(lines), 'line')}"
     if error.is_exact and known_error(lines[-1]) == error:
@@ -107,7 +116,7 @@ class Link(Struct, frozen=True):
 
     @property
     def state(self) -> LinkState:
-        """Return the worst state of its notes."""
+        """Return the worst state of its notes. ``LinkState`` lists the worst first."""
         return min((note.state for note in self.notes), key=list(LinkState).index)
 
     @property
@@ -145,7 +154,10 @@ class Answer(Struct, frozen=True):
 
 
 def answer_to(context: RequestContext) -> Answer:
-    """Judge the links that can cause the error, or all if it is unknown, and choose the causes from their notes."""
+    """Judge the links that can cause the error, or all if it is unknown, and choose the causes from their notes.
+
+    A link is one thing that the request needs, such as its account or its stream. Links without notes are omitted.
+    """
     notes_by_link = _judge_links(context)
     links = []
     all_notes = []
@@ -153,6 +165,7 @@ def answer_to(context: RequestContext) -> Answer:
         notes = notes_by_link.get(name)
         if not notes:
             continue
+        # the fault may have passed, so such a link is never shown as ruled out
         if name in _links_of_origin(context):
             notes.append(unchecked("it shows no fault now, but the error comes from this link"))
         notes.extend(skipped_checks(context, name))
@@ -163,13 +176,16 @@ def answer_to(context: RequestContext) -> Answer:
 
 
 def _judge_links(context: RequestContext) -> dict[str, list[Note]]:
-    """Return the notes of each link, with the causes from errors.toml and the findings that can affect the request."""
+    """Return the notes of each link, with the causes from errors.toml and the findings that can affect the request.
+
+    The first note that fails becomes the answer, so the order of the notes matters.
+    """
     error = context.error
     notes_by_link = {name: list(judge(context)) for name, judge in LINKS.items() if error.concerns(name)}
     if error.first_link:
         link_notes = notes_by_link[error.first_link]
         listed_causes = list(_listed_causes(context))
-        # a link is more specific than the checks, unless the error names a rule of the server
+        # the link's own notes are more specific and come first, unless the error blames a setting (``needs``)
         names_server_rule = error.needs and not error.is_transient
         if names_server_rule:
             notes_by_link[error.first_link] = listed_causes + link_notes
@@ -186,7 +202,10 @@ def _judge_links(context: RequestContext) -> dict[str, list[Note]]:
 
 
 def _links_of_origin(context: RequestContext) -> list[str]:
-    """Return the links that the error is about. Their present state cannot rule them out."""
+    """Return the links that the error comes from, which are not ruled out even if they show no fault at present.
+
+    An unknown error has none. Neither has a transient one, such as a timeout, which many links can cause.
+    """
     error = context.error
     if not error.cause or error.is_transient:
         return []
@@ -196,7 +215,11 @@ def _links_of_origin(context: RequestContext) -> list[str]:
 
 
 def _rank(note: Note) -> int:
-    """Return a sort key: failures, possible causes, failed requests, evidence, and last the unexamined parts."""
+    """Return the position of a note within its link.
+
+    The order: certain causes, possible causes, evidence that could not be read, evidence without a fault, and last the
+    things that were not examined.
+    """
     if note.cause is not None:
         return 0 if note.state is LinkState.FAILED else 1
     is_unrequested = note.missing is not None and note.missing.state is State.NOT_ASKED
@@ -206,7 +229,10 @@ def _rank(note: Note) -> int:
 
 
 def _causes(notes: list[Note]) -> tuple[ReportedFinding, ...]:
-    """Return the first failure, then other causes, each title once. After a failure, only findings of checks count."""
+    """Return the causes in some notes, each title once: the first certain one, then errors, then warnings.
+
+    Beside a certain cause, only the findings of checks stay. The notes that `why` makes itself have no check code.
+    """
     failures = [note.cause for note in notes if note.cause and note.state is LinkState.FAILED]
     causes = [note.cause for note in notes if note.cause]
     # errors come first: a warning can be about a state that is intended
@@ -230,6 +256,7 @@ def _listed_causes(context: RequestContext) -> Iterator[Note]:
     needs = error.needs
     if needs is None:
         return
+    # the usual cause holds only if a setting that it needs is set; ``shows`` adds settings only for display
     if in_effect(context, *needs.patterns, changed=needs.changed, named=needs.named):
         settings = in_effect(context, *needs.patterns, *error.shows, changed=needs.changed, named=needs.named)
         yield failed(error.cause, error.advice, settings, is_sure=not error.is_transient)

@@ -73,15 +73,19 @@ class Complaint(Struct, frozen=True):
 
     def with_names_in(self, text: str) -> Complaint:
         """Return a copy with the names that a text contains. Names that are already set stay."""
-        # the rest of a name with a masked part is not a name
+        # drop each word with a masked secret, so that its remainder is not mistaken for a name
         text = _MASKED_WORD.sub(",", text[:LONGEST])
         new_names = {kind: name for kind, name in _names_in(text).items() if not getattr(self, kind)}
         if self.bucket:
+            # a given bucket already determines the stream
             new_names.pop("stream", None)
         return replace(self, **new_names).with_entry_in(text)
 
     def with_entry_in(self, text: str) -> Complaint:
-        """Add the key or the object that a text names. Without a bucket, these words mean other things."""
+        """Return a copy with the key or the object that a text names, unless one is already set.
+
+        This needs a bucket: without one, "key" and "object" in an error mean other things.
+        """
         if self.entry or not self.has_bucket:
             return self
         key, object_name = entry_in(text, own_name(self.bucket or self.stream))
@@ -98,7 +102,10 @@ class Complaint(Struct, frozen=True):
         return []
 
     def _possible_stream_names(self) -> set[str]:
-        """Return the names that the stream can have. A bucket can be of either kind, or be given with its prefix."""
+        """Return the names that the stream can have.
+
+        Bucket NAME is the stream KV_NAME or OBJ_NAME. The user may also have given that stream name as the bucket.
+        """
         names = set()
         if self.stream:
             names.add(self.stream)
@@ -111,7 +118,11 @@ class Complaint(Struct, frozen=True):
         return names
 
     def resolved(self, cluster: Cluster) -> Complaint:
-        """Fill in the account and the stream if only one stream fits. Otherwise guess the stream of a bucket."""
+        """Return a copy with the account and the stream filled in, if exactly one stream of the cluster fits.
+
+        Otherwise only a bucket without a stream gets one: the first that fits, else OBJ_NAME if an object is named,
+        else KV_NAME.
+        """
         candidates = self._candidate_streams(cluster)
         if len(candidates) == 1:
             account, stream = candidates[0]
@@ -145,13 +156,16 @@ class Complaint(Struct, frozen=True):
         return [(account, stream) for account, stream in streams if self.account in {"", account}]
 
     def in_stream(self, stream: str) -> Complaint:
-        """Set the stream, whose kind decides whether the name is that of a key or of an object."""
+        """Return a copy with this stream. A named key or object becomes an object in an object store, else a key."""
         if stream.startswith("OBJ_"):
             return replace(self, stream=stream, key="", object=self.entry)
         return replace(self, stream=stream, key=self.entry, object="")
 
     def traced_subject(self, cluster: Cluster) -> str:
-        """Return the subject of the request. Without one, make up a subject of the stream, except for a consumer."""
+        """Return the subject on which to trace a message: that of the request, else a sample that the stream takes.
+
+        The sample is empty if the stream is unknown or has no subjects, or if the complaint is about a consumer.
+        """
         if self.subject:
             return self.subject
         stream = cluster.stream(self.account, self.stream)
@@ -182,7 +196,10 @@ def _names_in(text: str) -> dict[str, str]:
 
 
 def _likeliest_buckets(streams: list[Stream]) -> list[tuple[str, str]]:
-    """Return account and name of the likeliest streams: origins over mirrors, and in one account keys over objects."""
+    """Narrow down buckets of the same name, and return account and stream name of those that remain.
+
+    Prefer those that are not mirrors. If these are all in one account, prefer a key-value bucket to an object store.
+    """
     if origins := [stream for stream in streams if stream.config.mirror is None]:
         streams = origins
     key_value_buckets = [stream for stream in streams if stream.name.startswith("KV_")]

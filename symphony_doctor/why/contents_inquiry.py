@@ -25,9 +25,10 @@ _CONCURRENT_REQUESTS: Final = 16
 
 
 def reached_limit(state: StreamState, error: KnownError) -> str | None:
-    """Return ``max_msgs`` or ``max_bytes`` if the stream refuses messages for it.
+    """Return the limit at which a stream refuses messages: ``max_msgs``, ``max_bytes`` or ``None``.
 
-    A large message or object is refused earlier than a usual one, so with the error, half of max_bytes is enough.
+    A large message can be refused while smaller ones still fit. So if the user's ``error`` is that of a full stream,
+    max_bytes counts as reached from half of it.
     """
     if not retention.refuses_when_full(state.config):
         return None
@@ -47,69 +48,72 @@ async def read_contents(reader: StreamReader, subject: str, *, is_full: bool) ->
     """Read the number of messages of each subject, and if the stream ``is_full`` some sample messages too.
 
     If it is not full and the request has a ``subject``, only that subject is counted.
+
+    The samples of an object store are the descriptions of its objects. They reveal orphans: chunks of no object.
     """
     info = await reader.info(subject)
     if isinstance(info, Missing):
         return info
     subject_count = info.value.state.num_subjects
-    of_subject = info.value.state.subjects.get(subject, 0) if subject else None
+    messages_on_subject = info.value.state.subjects.get(subject, 0) if subject else None
     if subject and not is_full:
-        return Contents(subject_count, Seen(info.value.state.subjects, info.where), of_subject=of_subject)
-    subjects = await reader.subjects(info.value)
+        return Contents(subject_count, Seen(info.value.state.subjects, info.where), of_subject=messages_on_subject)
+    counts_by_subject = await reader.subjects(info.value)
     if not is_full:
-        return Contents(subject_count, subjects)
-    if Bucket(reader.stream).has_objects and isinstance(subjects, Seen):
-        description_subjects = [name for name in subjects.value if not is_chunk_subject(name.encode())]
+        return Contents(subject_count, counts_by_subject)
+    if Bucket(reader.stream).has_objects and isinstance(counts_by_subject, Seen):
+        description_subjects = [name for name in counts_by_subject.value if not is_chunk_subject(name.encode())]
         descriptions = await _last_messages(reader, _spread(description_subjects, _MAX_DESCRIPTIONS))
         contents = Contents(
             subject_count,
-            subjects,
+            counts_by_subject,
             samples=descriptions,
             has_all_descriptions=len(descriptions) == len(description_subjects),
-            of_subject=of_subject,
+            of_subject=messages_on_subject,
         )
         return replace(contents, orphan_age=await _orphan_age(reader, info.value, contents))
-    samples = await _samples(reader, info.value, subjects)
-    return Contents(subject_count, subjects, samples, of_subject=of_subject)
+    samples = await _samples(reader, info.value, counts_by_subject)
+    return Contents(subject_count, counts_by_subject, samples, of_subject=messages_on_subject)
 
 
 async def _orphan_age(reader: StreamReader, info: StreamInfo, contents: Contents) -> float | None:
     """Return the seconds since the last chunk of the largest upload that belongs to no object, if that is known."""
-    largest = [subject for subject, _ in contents.orphaned_chunks().most_common(1)]
-    last = await _last_messages(reader, largest)
-    return info.ts.timestamp() - last[0].stored_at if last else None
+    largest_upload_subjects = [subject for subject, _ in contents.orphaned_chunks().most_common(1)]
+    last_chunks = await _last_messages(reader, largest_upload_subjects)
+    return info.ts.timestamp() - last_chunks[0].stored_at if last_chunks else None
 
 
 async def _samples(reader: StreamReader, info: StreamInfo, subjects: Evidence[dict[str, int]]) -> tuple[Revision, ...]:
-    """Return messages from all over the stream.
+    """Return sample messages from all over the stream. ``subjects`` has the number of messages of each subject.
 
-    If the subjects are listed, only a key-value bucket needs samples: the last messages of some keys. Otherwise the
-    samples are taken at equal distances in the sequence.
+    If those numbers are known, only a key-value bucket needs samples: the last messages of some keys, which show its
+    delete markers. Otherwise the samples are taken at equal distances in the sequence.
     """
     state = info.state
+    # no more than fit into _MAX_BYTES, at the average size of a message
     max_count = min(_MAX_SAMPLES, _MAX_BYTES * state.messages // max(1, state.bytes))
     if isinstance(subjects, Seen):
         if not reader.stream.startswith("KV_"):
             return ()
         return await _last_messages(reader, _spread(sorted(subjects.value), max_count))
     span = state.last_seq - state.first_seq + 1
-    samples: dict[int, Revision] = {}
+    samples_by_sequence: dict[int, Revision] = {}
     for number in range(max_count):
         message = await reader.first_from(state.first_seq + number * span // max_count, ">")
         if isinstance(message, Missing) or message.value is None:
             break
-        samples[message.value.sequence] = message.value
-    return tuple(samples.values())
+        samples_by_sequence[message.value.sequence] = message.value
+    return tuple(samples_by_sequence.values())
 
 
 def _spread(subjects: Sequence[str], max_count: int) -> list[str]:
-    """Return at most so many subjects, at equal distances."""
+    """Pick at most ``max_count`` subjects, at equal distances in the list."""
     count = min(max_count, len(subjects))
     return [subjects[number * len(subjects) // count] for number in range(count)]
 
 
 async def _last_messages(reader: StreamReader, subjects: Sequence[str]) -> tuple[Revision, ...]:
-    """Return the last message of each subject, up to the first request that fails."""
+    """Return the last message of each subject that has one. Stop after the first batch in which a request fails."""
     messages = []
     for start in range(0, len(subjects), _CONCURRENT_REQUESTS):
         batch = await asyncio.gather(*map(reader.last, subjects[start : start + _CONCURRENT_REQUESTS]))

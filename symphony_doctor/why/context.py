@@ -142,13 +142,18 @@ class RequestContext(Struct, frozen=True):
         """Return the connection names and user keys of the account's clients and of the request's subscribers.
 
         With ``of_user``, the account's clients are limited to those of the ``--as`` user, if one was given.
+
+        A log identifies a client by either of them. Clients without a user JWT of an account on the request's path are
+        omitted.
         """
         live = self.live
         open_and_closed = clients_in(live.clients) + clients_in(live.closed)
         names_and_jwts = {(peer.name, peer.jwt) for _, peer in open_and_closed}
         if live.user is not None and of_user:
             names_and_jwts = {(name, jwt) for name, jwt in names_and_jwts if jwt == live.user.text}
+            # the key of this user counts even if it has no connection
             names_and_jwts.add(("", live.user.text))
+        # a hop is an account and a subject that the request reaches; its clients are the subscribers there
         for hop in live.hops:
             names_and_jwts.update((peer.name, peer.jwt) for _, peer in clients_in(hop.clients))
 
@@ -181,13 +186,17 @@ class RequestContext(Struct, frozen=True):
                     yield Note(reported.finding.title, state=state, cause=reported)
 
     def is_about(self, reported: ReportedFinding, complaint: Complaint) -> bool:
-        """Tell whether a finding can concern a complaint: it names no other account, stream, consumer or client."""
+        """Tell whether a finding can concern a complaint: it names no other account, stream, consumer or client.
+
+        The ``subject`` of a finding is the thing that it is about. That of a complaint is a NATS subject.
+        """
         subject = reported.finding.subject
         if complaint.account:
-            # these findings name clients, but not their account
+            # the findings of the next three checks name no account, so it is inferred from the clients
             if reported.code == _CLIENT_PERMISSIONS:
                 return any(subject.name.endswith(f" {name}") for name in self.client_names())
             if reported.code == _CLIENTS_REFUSED:
+                # with a user of --as, the doctor's own login decides instead
                 return self.live.user is None and self._names_refused_user(subject, complaint.account)
             if reported.code == _SLOW_CONSUMERS and subject.kind == "node":
                 return self._may_have_slow_consumer(complaint.account)
@@ -196,6 +205,7 @@ class RequestContext(Struct, frozen=True):
         if subject.kind not in {"stream", "consumer"}:
             return True
         stream, _, consumer = subject.name.partition(" > ")
+        # a complaint with a subject but without a stream is about none of the streams
         is_other_stream = complaint.stream != stream and bool(complaint.stream or complaint.subject)
         is_other_consumer = bool(consumer) and complaint.consumer not in {"", consumer}
         return not (is_other_stream or is_other_consumer)
@@ -209,7 +219,10 @@ class RequestContext(Struct, frozen=True):
         return False
 
     def _may_have_slow_consumer(self, account: str) -> bool:
-        """Tell whether a dropped slow client is in an account that the request passes. True if none is identified."""
+        """Tell whether a client that was dropped for being slow is in ``account``, or in one that the request reaches.
+
+        If the servers identify no such client, any account may be affected.
+        """
         affected_accounts: set[str] = set()
         for node in self.cluster.nodes:
             if isinstance(node.server, Seen):

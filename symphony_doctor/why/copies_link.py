@@ -21,7 +21,10 @@ _COPY_SECONDS: Final = 5.0
 
 
 def copies_link(context: RequestContext) -> Iterator[Note]:
-    """Judge whether each copy has the same last revision."""
+    """Judge whether a bucket's origins, replicas and mirrors have the same last revision of the key or object.
+
+    Yield nothing if that revision was not read: the link of the key or the object reports why.
+    """
     entry = context.live.entry
     if not isinstance(entry, BucketEntry) or isinstance(entry.last, Missing):
         return
@@ -40,29 +43,34 @@ def _describe_revision(sequence: int) -> str:
 
 
 def _compare_replicas(context: RequestContext, entry: BucketEntry, info: StreamInfo) -> Iterator[Note]:
-    """Yield whether the direct gets return the leader's revision, and which followers they did not reach."""
+    """Yield whether the direct gets return the leader's revision, and which followers they did not reach.
+
+    A random replica responds to each direct get of the key. A follower that was not reached is judged by its last
+    sequence instead. A sequence of 0 means no message.
+    """
     last = entry.last.get()
     reads = items_of(entry.direct_reads)
-    expected = last.sequence if last else 0
-    if differing := [read for read in reads if read.sequence != expected]:
-        yield _difference(context, entry, differing, expected)
+    leader_sequence = last.sequence if last else 0
+    if differing_reads := [read for read in reads if read.sequence != leader_sequence]:
+        yield _difference(context, entry, differing_reads, leader_sequence)
         return
     followers = sorted(replica.name for replica in info.cluster.replicas or ())
-    agreeing = {read.server for read in reads if read.stream in {"", entry.stream}}
-    unreached = [server for server in followers if server not in agreeing]
+    # a read from another stream came from a mirror; a reply without a message names no stream
+    reached_servers = {read.server for read in reads if read.stream in {"", entry.stream}}
+    unreached_followers = [server for server in followers if server not in reached_servers]
     if not entry.is_from_leader:
         yield unseen(entry.direct_reads if isinstance(entry.direct_reads, Missing) else "response of the leader")
         return
-    answering = sorted({info.cluster.leader or "its server", *followers} - {*unreached})
-    verb = "returns" if len(answering) == 1 else "return"
-    agreement = f"{join_names(answering)} {verb} {_describe_revision(expected)}"
-    if not unreached:
+    agreeing_servers = sorted({info.cluster.leader or "its server", *followers} - {*unreached_followers})
+    verb = "returns" if len(agreeing_servers) == 1 else "return"
+    agreement = f"{join_names(agreeing_servers)} {verb} {_describe_revision(leader_sequence)}"
+    if not unreached_followers:
         yield Note(agreement)
         return
-    yield Note(f"{agreement}; not seen: {', '.join(unreached)}")
-    yield _why_unreached(entry, unreached)
+    yield Note(f"{agreement}; not seen: {', '.join(unreached_followers)}")
+    yield _why_unreached(entry, unreached_followers)
     if last is not None:
-        yield from _compare_last_sequences(context, entry, last, unreached)
+        yield from _compare_last_sequences(context, entry, last, unreached_followers)
 
 
 def _why_unreached(entry: BucketEntry, followers: list[str]) -> Note:
@@ -77,21 +85,27 @@ def _why_unreached(entry: BucketEntry, followers: list[str]) -> Note:
     return unchecked(f"no difference in {plural(len(reads.value), 'direct get')}, but the replica is unknown")
 
 
-def _difference(context: RequestContext, entry: BucketEntry, differing: list[DirectRead], expected: int) -> Note:
-    """Return the fault that direct gets differ from the leader, through a replica or a mirror with mirror_direct."""
-    first = differing[0]
-    servers = sorted({read.server for read in differing if read.sequence == first.sequence and read.server})
+def _difference(
+    context: RequestContext, entry: BucketEntry, differing_reads: list[DirectRead], leader_sequence: int
+) -> Note:
+    """Return the fault that direct gets differ from the leader, through a replica or a mirror with mirror_direct.
+
+    Only the result of the first of ``differing_reads`` is described. A sequence of 0 means no message.
+    """
+    first_read = differing_reads[0]
+    servers = sorted({read.server for read in differing_reads if read.sequence == first_read.sequence and read.server})
     gets = f"Direct gets on {join_names(servers)}" if servers else "Some direct gets"
     title = (
-        f"{gets} find {_describe_revision(first.sequence)} for {label_of(context)}; "
-        f"the leader returns {_describe_revision(expected)}"
+        f"{gets} find {_describe_revision(first_read.sequence)} for {label_of(context)}; "
+        f"the leader returns {_describe_revision(leader_sequence)}"
     )
     detail = "Clients read from a random copy, so their results vary."
     fix = f"Compare the replicas with {doctor_command('verify')}, which offers the repair"
     mirrors = _direct_mirrors(context, entry.stream)
-    may_be_from_mirror = first.stream in mirrors or (mirrors and not first.stream)
+    # a reply without a message names no stream, so any of these mirrors can have sent it
+    may_be_from_mirror = first_read.stream in mirrors or (mirrors and not first_read.stream)
     if may_be_from_mirror:
-        detail += f" With mirror_direct, {first.stream or first_few(mirrors, 3)} responds too."
+        detail += f" With mirror_direct, {first_read.stream or first_few(mirrors, 3)} responds too."
         fix = "Examine the mirror with --stream, or turn off its mirror_direct. Then ask again"
     return failed(title, fix, detail)
 
@@ -110,7 +124,10 @@ def _direct_mirrors(context: RequestContext, origin: str) -> list[str]:
 def _compare_last_sequences(
     context: RequestContext, entry: BucketEntry, last: Revision, servers: list[str]
 ) -> Iterator[Note]:
-    """Yield whether the replicas on some servers have reached a revision. One that has can still have lost it."""
+    """Yield whether the replicas on some servers have reached the sequence of ``last``, the key's last revision.
+
+    That does not prove that they still store it. A replica that is behind counts only if it had time to catch up.
+    """
     for node in context.cluster.nodes:
         if node.peer_name not in servers:
             continue
@@ -133,13 +150,18 @@ def _is_settled(context: RequestContext, revision: Revision) -> bool:
 
 
 def _compare_origin(context: RequestContext, entry: BucketEntry, origin: OriginEntry) -> Note:
-    """Compare the last revision of a key in a mirroring or sourcing bucket with that in one of its origins."""
-    name = f"its origin {origin.stream}"
+    """Compare the last revision of a key in a mirroring or sourcing bucket with that in one of its origins.
+
+    The bucket fails if it lacks a newer revision of the origin, unless that revision is very recent, or deletes a key
+    that the bucket lacks anyway. A value that only the bucket has is a possible cause. A sequence of 0 means no
+    message.
+    """
+    origin_label = f"its origin {origin.stream}"
     if origin.account not in {"", context.complaint.account}:
-        name += f" of account {context.account_name(origin.account)}"
+        origin_label += f" of account {context.account_name(origin.account)}"
     if isinstance(origin.last, Missing):
         reason = origin.last
-        return Note(f"{name} was not read: {reason.why}", state=LinkState.NOT_SEEN, missing=reason)
+        return Note(f"{origin_label} was not read: {reason.why}", state=LinkState.NOT_SEEN, missing=reason)
     original = origin.last.value
     copy = entry.last.get()
     now = now_of(context, entry)
@@ -148,31 +170,35 @@ def _compare_origin(context: RequestContext, entry: BucketEntry, origin: OriginE
     if copy is not None and not is_mirror:
         # a sourced message gets a new sequence, and has its original one in a header
         if copy.source is None or copy.source.stream != origin.stream:
-            return Note(f"the last revision is not from {name}")
+            return Note(f"the last revision is not from {origin_label}")
         copied_sequence = copy.source.sequence
     original_sequence = original.sequence if original else 0
     if copied_sequence == original_sequence:
-        return Note(f"{name} has {_describe_revision(copied_sequence)} too")
+        return Note(f"{origin_label} has {_describe_revision(copied_sequence)} too")
     if original is not None and original.sequence > copied_sequence:
         if original.stored_at + _COPY_SECONDS > now:
-            return unchecked(f"{name} has just changed it, so the copy was not compared")
+            return unchecked(f"{origin_label} has just changed it, so the copy was not compared")
         if copy is None and original.operation is not Operation.WRITTEN:
-            return Note(f"{original.operation} in {name} {age_of(original, now)}")
-        return _behind_origin(context, entry, name, original, copied_sequence)
+            return Note(f"{original.operation} in {origin_label} {age_of(original, now)}")
+        return _behind_origin(context, entry, origin_label, original, copied_sequence)
+    # the copy is ahead of its origin, which matters only if the leader has returned a value and not a marker
     if copy is None or copy.operation is not Operation.WRITTEN or not entry.is_from_leader:
-        return Note(f"{name} has {_describe_revision(original_sequence)}")
-    title = f"{entry.stream} has a value of {label_of(context)} that {name} does not have"
+        return Note(f"{origin_label} has {_describe_revision(original_sequence)}")
+    title = f"{entry.stream} has a value of {label_of(context)} that {origin_label} does not have"
     detail = "A copy does not follow a purge of the stream, an expiry without a marker, or a restore of its origin."
     return possible(title, "Write or delete it in the origin: the copy follows that", detail)
 
 
 def _behind_origin(
-    context: RequestContext, entry: BucketEntry, name: str, original: Revision, copied_sequence: int
+    context: RequestContext, entry: BucketEntry, origin_label: str, original: Revision, copied_sequence: int
 ) -> Note:
-    """Return the fault that a copy lacks the last revision of its origin. ``name`` describes the origin."""
+    """Return the fault that a mirroring or sourcing bucket lacks ``original``, the key's last revision in its origin.
+
+    ``copied_sequence`` is the origin's sequence of the revision that the bucket has instead; 0 if it has none.
+    """
     info = entry.info.get()
     age = age_of(original, now_of(context, entry))
-    title = f"{entry.stream} lacks revision {original.sequence} of {label_of(context)}, which {name} has"
+    title = f"{entry.stream} lacks revision {original.sequence} of {label_of(context)}, which {origin_label} has"
     detail = f"It was {original.operation} there {age}. The copy has {_describe_revision(copied_sequence)}."
     if info.config.mirror is not None and info.state.last_seq >= original.sequence:
         detail += " The mirror has passed this sequence: a limit, a purge or its start position has left it out."
@@ -196,6 +222,7 @@ def _compare_mirrors(context: RequestContext, last: Revision) -> Iterator[Note]:
         is_filtered = any(path.startswith(("mirror.filter", "mirror.subject")) for path, _ in mirror.config.settings)
         if state is not None and state.last_sequence >= last.sequence:
             continue
+        # a lower sequence proves nothing if a filter may exclude the key, or if the revision is very recent
         if state is None or is_filtered or not _is_settled(context, last):
             unknown.append(name)
         else:
@@ -214,7 +241,8 @@ def _is_mirror_of(context: RequestContext, stream: Stream) -> bool:
     """Tell whether a stream mirrors the stream of the request, and not another one of the same name."""
     if context.stream is None or stream.config.mirror != context.stream.name or stream is context.stream:
         return False
+    # if the request's stream is a mirror itself, that of another account is taken to mirror the same origin
     if context.stream.config.mirror is not None and stream.account != context.stream.account:
-        return False  # the mirrors of one origin in several accounts share its name
+        return False  # it only seems to match, because a mirror can have the name of its origin
     api = retention.setting(stream.config, "mirror.external.api")
     return origins_of(context.stream.name, api, stream.account, context.cluster) == [context.stream]

@@ -33,18 +33,22 @@ _REPLICATION_SECONDS: Final = 1.0
 
 
 async def read_entry(complaint: Complaint, cluster: Cluster, open_reader: OpenReader) -> BucketEntry | Missing:
-    """Read the last revision of a complaint's key or object, then its details, its replicas and its origins."""
+    """Read the last revision of a complaint's key or object, then its details, its replicas and its origins.
+
+    If the user may not read the state of the stream, only the last revision is read.
+    """
     reader = await open_reader(complaint.account, complaint.stream)
     if isinstance(reader, Missing):
         return reader
     name = complaint.entry
+    # an invalid key cannot be stored, so it counts as not found without a request
     info: Evidence[StreamInfo] = Missing.of(Reason.NOT_FOUND, f"key {name}")
     if complaint.object or is_valid_key(name):
         info = await reader.info(_in_any_bucket(subject_of(reader.stream, name)))
-    is_listed = cluster.stream(complaint.account, complaint.stream) is not None
-    is_kind_guessed = complaint.bucket and complaint.key and not is_listed
+    is_stream_known = cluster.stream(complaint.account, complaint.stream) is not None
+    is_kind_guessed = complaint.bucket and complaint.key and not is_stream_known
     if isinstance(info, Missing) and is_kind_guessed:
-        # a user that may not list the streams can have named an object store
+        # the stream was only guessed to be KV_NAME, so try the object store of that name
         store = reader.of_stream(f"OBJ_{complaint.bucket}")
         store_info = await store.info(_in_any_bucket(subject_of(store.stream, name)))
         if isinstance(store_info, Seen):
@@ -57,9 +61,11 @@ async def read_entry(complaint: Complaint, cluster: Cluster, open_reader: OpenRe
     subject = _stored_subject(reader.stream, name, info.value)
     last = await _last_if_listed(reader, subject, info.value)
     entry = BucketEntry(reader.stream, info, last, revisions=info.value.state.subjects.get(subject, 0))
+    # the stream counts messages for the subject, but the get has returned none
     is_unreadable = entry.revisions and isinstance(last, Seen) and last.value is None
     if is_unreadable:
         entry.last = await _confirm_unreadable(reader, subject)
+    # without revisions, no get was sent: the absence comes from the leader's STREAM.INFO
     entry.is_from_leader = reader.can_ask_leader or not entry.revisions
     if isinstance(entry.last, Seen):
         await asyncio.gather(
@@ -71,7 +77,10 @@ async def read_entry(complaint: Complaint, cluster: Cluster, open_reader: OpenRe
 
 
 async def _read_without_info(reader: StreamReader, name: str, refusal: Missing) -> BucketEntry:
-    """Read only the last revision, for a user that may get messages but not the state of the stream."""
+    """Read only the last revision, for a user that may get messages but not the state of the stream.
+
+    ``refusal`` is why the state is missing. It also stands for all details that depend on the state.
+    """
     last = await reader.last(subject_of(reader.stream, name))
     return BucketEntry(
         stream=reader.stream,
@@ -92,9 +101,10 @@ def _in_any_bucket(subject: str) -> str:
 
 
 def _stored_subject(stream: str, name: str, info: StreamInfo) -> str:
-    """Return the subject under which a stream stores a key or an object. In a mirror, it can be the origin's.
+    """Return the subject under which a stream stores a key or an object. ``info`` lists only the subjects of that name.
 
-    ``info`` lists only the subjects of this key or object.
+    It is the stream's usual subject, except in a mirror that does not list that. There it is the listed subject, or
+    else the one that a copied message would get.
     """
     usual_subject = subject_of(stream, name)
     mirror = info.config.mirror
@@ -139,7 +149,10 @@ async def _read_last(reader: StreamReader, subject: str) -> Evidence[Revision | 
 
 
 async def _read_details(reader: StreamReader, entry: BucketEntry, info: StreamInfo) -> None:
-    """Add to an entry its earlier revisions, and its link target or chunks. If it is absent, add the other names."""
+    """Add to an entry its earlier revisions, and for an object whether its link target or its chunks exist.
+
+    If the bucket has no message for the entry, add the names of its other entries instead, to suggest similar ones.
+    """
     last = entry.last.get()
     if last is None and entry.revisions:
         return  # it is listed, but unreadable
@@ -200,7 +213,10 @@ async def _has_object(store: StreamReader, name: str) -> Evidence[bool]:
 
 
 async def _read_replicas(reader: StreamReader, entry: BucketEntry, subject: str, info: StreamInfo) -> None:
-    """Set ``entry.direct_reads`` to the results of direct gets. If one differs from the leader, wait and repeat."""
+    """Set ``entry.direct_reads`` to the results of direct gets. If one differs from the leader, wait and repeat.
+
+    The wait lets a healthy replica catch up. The leader is then asked again, in case a client has changed the key.
+    """
     if not info.config.allow_direct:
         entry.direct_reads = Missing.of(Reason.NOT_READ, "followers", "cannot be asked without allow_direct")
         return
@@ -208,72 +224,87 @@ async def _read_replicas(reader: StreamReader, entry: BucketEntry, subject: str,
         entry.direct_reads = Missing.of(Reason.NOT_ALLOWED, f"$JS.API.STREAM.MSG.GET.{reader.stream}")
         return
     last = entry.last.get()
-    expected = last.sequence if last else 0
+    leader_sequence = last.sequence if last else 0
     reads = await _direct_reads(reader, subject, info, last)
-    if isinstance(reads, Seen) and any(read.sequence != expected for read in reads.value):
+    if isinstance(reads, Seen) and any(read.sequence != leader_sequence for read in reads.value):
         await asyncio.sleep(_REPLICATION_SECONDS)
         reads = await _direct_reads(reader, subject, info, last)
         if entry.revisions:
-            reread = await reader.last(subject)
+            current_last = await reader.last(subject)
         else:
-            reread = await _read_last(reader, subject)
-        if isinstance(reread, Missing):
-            reads = reread
-        elif isinstance(reads, Seen) and reread.value != last:
+            # the key was absent, and a get of a missing message counts as an API error, so check the state first
+            current_last = await _read_last(reader, subject)
+        if isinstance(current_last, Missing):
+            reads = current_last
+        elif isinstance(reads, Seen) and current_last.value != last:
             # a client has changed the key, so only a revision before the expected one proves a fault
-            outdated = [read for read in reads.value if 0 < read.sequence < expected]
-            busy = Missing.of(Reason.NOT_READ, "replicas", "were not compared, because clients change it meanwhile")
-            reads = Seen(outdated, reads.where) if outdated else busy
+            outdated = [read for read in reads.value if 0 < read.sequence < leader_sequence]
+            not_compared = Missing.of(
+                Reason.NOT_READ, "replicas", "were not compared, because clients change it meanwhile"
+            )
+            reads = Seen(outdated, reads.where) if outdated else not_compared
     entry.direct_reads = reads
 
 
 async def _direct_reads(
     reader: StreamReader, subject: str, info: StreamInfo, last: Revision | None
 ) -> Evidence[list[DirectRead]]:
-    """Send direct gets until each online replica has responded, up to a limit of requests and bytes."""
+    """Send direct gets until each online replica has responded, up to a limit of requests and bytes.
+
+    A random replica responds to each. ``last`` is the leader's revision, whose size estimates that of a reply. After a
+    failure, the earlier results are returned as incomplete.
+    """
     followers = {replica.name for replica in info.cluster.replicas or () if not replica.offline}
-    waiting = {info.cluster.leader, *followers}
+    unreached_servers = {info.cluster.leader, *followers}
     payload_bytes = last.size if last else 0
-    max_reads = min(_READS_PER_REPLICA * len(waiting), _MAX_BYTES // max(1, payload_bytes))
+    max_reads = min(_READS_PER_REPLICA * len(unreached_servers), _MAX_BYTES // max(1, payload_bytes))
     reads: list[DirectRead] = []
-    while waiting and len(reads) < max(1, max_reads):
+    while unreached_servers and len(reads) < max(1, max_reads):
         read = await reader.read_directly(subject)
         if isinstance(read, Missing):
             return Seen(reads, "direct gets", lacking=read) if reads else read
         reads.append(read.value)
+        # a reply from another stream came from a mirror; one without a message names no stream
         if read.value.stream in {"", reader.stream}:
-            waiting.discard(read.value.server)
+            unreached_servers.discard(read.value.server)
     return Seen(reads, "direct gets")
 
 
 async def _read_origins(
     entry: BucketEntry, subject: str, info: StreamInfo, account: str, cluster: Cluster, open_reader: OpenReader
 ) -> None:
-    """Add to an entry its last revision in each stream that its bucket mirrors or sources, or why that is unknown."""
+    """Add to an entry its last revision in each stream that its bucket mirrors or sources, or why that is unknown.
+
+    ``subject``, ``info`` and ``account`` are those of the bucket. One last item stands for all origins above the limit.
+    """
     upstreams = [info.config.mirror] if info.config.mirror else list(info.config.sources or ())
     for upstream in upstreams[:_MAX_ORIGINS]:
-        api = upstream.external.get("api", "") if upstream.external else ""
-        candidates = origins_of(upstream.name, api, account, cluster)
+        external_api = upstream.external.get("api", "") if upstream.external else ""
+        candidates = origins_of(upstream.name, external_api, account, cluster)
         origin_subject = _subject_in_origin(upstream, subject)
-        owner = candidates[0].account if len(candidates) == 1 else ""
+        origin_account = candidates[0].account if len(candidates) == 1 else ""
         last: Evidence[Revision | None]
         if not origin_subject:
             last = Missing.of(Reason.NOT_READ, "a filter or transform", "may exclude or rename it")
-        elif not owner:
+        elif not origin_account:
             last = Missing.of(Reason.UNKNOWN, detail="its account")
         elif not candidates[0].by_leader:
             last = Missing.of(Reason.UNKNOWN, detail="its leader")
         else:
-            reader = await open_reader(owner, upstream.name)
+            reader = await open_reader(origin_account, upstream.name)
             last = reader if isinstance(reader, Missing) else await _read_last(reader, origin_subject)
-        entry.origins.append(OriginEntry(owner, upstream.name, last))
+        entry.origins.append(OriginEntry(origin_account, upstream.name, last))
     if len(upstreams) > _MAX_ORIGINS:
-        others = Missing.of(Reason.NOT_READ, f"only {_MAX_ORIGINS} sources", "are read")
-        entry.origins.append(OriginEntry("", upstreams[_MAX_ORIGINS].name, others))
+        not_read = Missing.of(Reason.NOT_READ, f"only {_MAX_ORIGINS} sources", "are read")
+        entry.origins.append(OriginEntry("", upstreams[_MAX_ORIGINS].name, not_read))
 
 
 def origins_of(name: str, api: str, account: str, cluster: Cluster) -> list[Stream]:
-    """Return the streams that a mirror or a source in an account can mean. ``api`` is its external prefix, if any."""
+    """Return the streams called ``name`` that can be the origin of a mirror or a source in ``account``.
+
+    ``api`` is its external API prefix. Without one, the origin is in the same account. With one, it is in an account
+    from which this one imports.
+    """
     named = [stream for stream in cluster.streams if stream.name == name]
     if not api:
         return [stream for stream in named if stream.account == account]
@@ -287,7 +318,10 @@ def origins_of(name: str, api: str, account: str, cluster: Cluster) -> list[Stre
 
 
 def _subject_in_origin(upstream: Upstream, subject: str) -> str:
-    """Return the subject in the origin that becomes ``subject`` in the copy; empty if none is known to."""
+    """Return the subject in the origin that a mirror or source stores as ``subject``; empty if none is known.
+
+    Only transforms that keep the subject or replace its prefix are reversed. The first that fits counts.
+    """
     if not upstream.subject_transforms:
         return subject if covers(upstream.filter_subject or ">", subject) else ""
     for transform in upstream.subject_transforms:

@@ -70,7 +70,10 @@ def age_of(revision: Revision, now: float) -> str:
 
 
 def is_read(context: RequestContext) -> bool:
-    """Tell whether the complaint is about reading the key. A write does not need it to exist."""
+    """Tell whether the complaint is about reading the key. A write does not need it to exist.
+
+    With an error, that is so for "key not found". Without one, a subject of a bucket means a write.
+    """
     if context.complaint.error:
         return _NO_MESSAGE in context.error.codes
     return not context.complaint.subject.startswith(("$KV.", "$O."))
@@ -85,6 +88,7 @@ def _is_object(context: RequestContext) -> bool:
 def _judge_entry(context: RequestContext) -> Iterator[Note]:
     """Yield whether the key or the object is invalid, not seen, unreadable, absent, present or removed."""
     complaint = context.complaint
+    # None if no read was tried, Missing if it failed
     entry = context.live.entry
     is_key_value_bucket = context.stream is not None and context.stream.name.startswith("KV_")
     is_bucket_identified = complaint.account and complaint.stream.startswith(("KV_", "OBJ_"))
@@ -113,24 +117,31 @@ def _judge_entry(context: RequestContext) -> Iterator[Note]:
 
 
 def _wrong_revision(context: RequestContext, entry: BucketEntry, last: Revision | None) -> Iterator[Note]:
-    """Compare the revision in a refusal of a write with the last one."""
+    """Explain the error "wrong last sequence" by ``last``, the key's last revision; ``None`` if it has no message.
+
+    The cause is certain only if the error names exactly that revision.
+    """
     label = label_of(context)
     if last is None:
         title = f"{entry.stream} has no revision of {label}, so it refuses an update"
         yield failed(title, "Let the client create or put the key", _possible_removals(entry), is_sure=False)
         return
-    reported = re.search(r"(?i)wrong last sequence: (\d{1,19})", context.complaint.error)
-    is_same = reported is not None and int(reported[1]) == last.sequence
+    sequence_match = re.search(r"(?i)wrong last sequence: (\d{1,19})", context.complaint.error)
+    is_same = sequence_match is not None and int(sequence_match[1]) == last.sequence
     title = f"The {label} has revision {last.sequence}, so a create or an update of another revision is refused"
     detail = f"That revision was {last.operation} {age_of(last, now_of(context, entry))}."
-    if reported is not None and int(reported[1]) < last.sequence:
-        detail += f" The error names {reported[1]}, so a client has changed the key since."
+    if sequence_match is not None and int(sequence_match[1]) < last.sequence:
+        detail += f" The error names {sequence_match[1]}, so a client has changed the key since."
     fix = "Let the client get the key and update it with its revision, or put it without one"
     yield failed(title, fix, detail, is_sure=is_same)
 
 
 def _fault_of_reading(context: RequestContext, title: str, fix: str, detail: str, *, is_sure: bool = True) -> Note:
-    """Return a fault that makes a read find nothing. If the complaint has another known error, it is a plain note."""
+    """Return a note on a state of the key that makes a read find nothing.
+
+    It fails the link if the complaint is about a read and the evidence ``is_sure``. It is a plain note if the complaint
+    has another known error, and a possible cause otherwise.
+    """
     if context.error.cause and not is_read(context):
         return Note(f"{title}. {detail}")
     return failed(title, fix, detail, is_sure=is_sure and is_read(context))
@@ -176,12 +187,13 @@ def _removed(context: RequestContext, entry: BucketEntry, marker: Revision) -> N
     label = label_of(context)
     title = f"{label[0].upper()}{label[1:]} {_REMOVALS[marker.operation]} {age_of(marker, now)}"
     detail = f"The marker is revision {marker.sequence} of {clock(marker.stored_at)} UTC."
-    values = [revision for revision in entry.earlier if revision.operation is Operation.WRITTEN]
+    earlier_values = [revision for revision in entry.earlier if revision.operation is Operation.WRITTEN]
     if marker.operation is Operation.EXPIRED:
         fix = "Write it again. To keep it, let its client write it before its TTL or the bucket's max_age ends"
-    elif values:
+    elif earlier_values:
         fix = (
-            f"If this is not intended, write it again. The bucket still has the value of revision {values[-1].sequence}"
+            f"If this is not intended, write it again. "
+            f"The bucket still has the value of revision {earlier_values[-1].sequence}"
         )
     else:
         fix = f"If this is not intended, write it again. {doctor_command('backup list')} shows the backups"
@@ -195,9 +207,9 @@ def _history(entry: BucketEntry, now: float) -> str:
     """Return a sentence on the revisions before the last one, the newest first; empty without any."""
     shown = list(reversed(entry.earlier[-_MAX_SHOWN_REVISIONS:]))
     parts = [f"revision {revision.sequence} {revision.operation} {age_of(revision, now)}" for revision in shown]
-    others = entry.revisions - 1 - len(shown)
-    if others > 0:
-        parts.append(f"{others} not shown")
+    unshown_count = entry.revisions - 1 - len(shown)
+    if unshown_count > 0:
+        parts.append(f"{unshown_count} not shown")
     return f"Earlier: {', '.join(parts)}." if parts else ""
 
 
@@ -216,15 +228,20 @@ def _present(context: RequestContext, entry: BucketEntry, last: Revision) -> Ite
         title = f"The {label_of(context)} should have expired {overdue} ago"
         fix = f"Delete it with a client. If more are overdue, restart the leader with {doctor_command('restart')}"
         detail = f"Its lifetime is {duration(lifetime)}. {history}"
+        # a late expiry does not explain a known error, so it is then only a possible cause
         yield failed(title, fix, detail, is_sure=not context.error.cause)
     elif lifetime == math.inf and _NO_MESSAGE not in context.error.codes:
+        # a value that never expires may be the complaint, unless the error is "key not found"
         yield from _without_lifetime(context, entry, last, history)
     if _is_object(context):
         yield from _judge_object_content(context, entry, last.description)
 
 
 def _describe_value(entry: BucketEntry, last: Revision, expires_at: float, now: float) -> str:
-    """Return one line with the revision, the age, the size and the expiry of a key or an object."""
+    """Return one line with the revision, the age, the size and the expiry of a key or an object.
+
+    Only an object has a description. The times are Unix seconds; ``expires_at`` is infinite without an expiry.
+    """
     description = last.description
     facts = [f"revision {last.sequence} written {age_of(last, now)}"]
     if description is None:
@@ -243,19 +260,25 @@ def _describe_value(entry: BucketEntry, last: Revision, expires_at: float, now: 
 
 
 def _lifetime(revision: Revision, config: InfoConfig) -> float:
-    """Return the seconds after which the server removes a value; infinite if it does not."""
+    """Return the seconds after which the server removes a value; infinite if it does not.
+
+    A TTL of ``never`` (infinite) overrides max_age. Otherwise the shorter of max_age and an allowed TTL counts.
+    """
     max_age = config.max_age / NANOSECONDS if config.max_age else math.inf
     if revision.ttl == math.inf:
         return math.inf
     if not (revision.ttl and config.allow_msg_ttl):
         return max_age
-    # with a history, servers extend a TTL to that of the markers
+    # if a bucket keeps several revisions of a key, the server raises a TTL to that of the delete markers
     min_ttl = config.subject_delete_marker_ttl / NANOSECONDS if config.max_msgs_per_subject != 1 else 0.0
     return min(max_age, max(revision.ttl, min_ttl))
 
 
 def _without_lifetime(context: RequestContext, entry: BucketEntry, last: Revision, history: str) -> Iterator[Note]:
-    """Yield a possible cause if a value that never expires seems meant to: its TTL is missing or has no effect."""
+    """Yield a possible cause if a value that never expires seems meant to: its TTL is missing or has no effect.
+
+    ``history`` is a text on the key's revisions, which ends the detail.
+    """
     allows_ttl = entry.info.get().config.allow_msg_ttl
     name = f"{label_of(context)} in {entry.stream}"
     if allows_ttl and not last.ttl:
@@ -263,6 +286,7 @@ def _without_lifetime(context: RequestContext, entry: BucketEntry, last: Revisio
         detail = f"The bucket allows a TTL for each key, and has no max_age. {history}"
         yield possible(f"The last value of {name} has no TTL, so it does not expire", fix, detail)
     elif not allows_ttl and 0 < last.ttl < math.inf:
+        # such a stream refuses a write with a TTL, so it has copied this value from an origin
         fix = "Create the copy with allow_msg_ttl, or let the origin write limit markers (subject_delete_marker_ttl)"
         detail = f"The value has a TTL of {duration(last.ttl)}, but the stream lacks allow_msg_ttl. {history}"
         yield possible(f"The TTL of {name} has no effect", fix, detail)
@@ -275,7 +299,10 @@ def _describe_link_target(link: ObjectDescription) -> str:
 def _judge_object_content(
     context: RequestContext, entry: BucketEntry, description: ObjectDescription | None
 ) -> Iterator[Note]:
-    """Judge whether an object has as many chunks as its description lists, or whether a link has its target."""
+    """Judge whether an object has as many chunks as its description lists, or whether a link has its target.
+
+    A link is an object that refers to another object or store. ``description`` is ``None`` if it could not be parsed.
+    """
     name = f"Object {cut_middle(context.complaint.entry, _LONGEST_NAME)}"
     fix = f"Put the object again. If you have no copy, {doctor_command('backup list')} shows the backups"
     if description is None:

@@ -46,7 +46,11 @@ def name_in(subject: str) -> str:
 
 
 def entry_in(text: str, bucket: str) -> tuple[str, str]:
-    """Return the key and the object that a text about a bucket names. At least one of them is empty."""
+    """Return the key and the object that a text about a bucket names. At least one of them is empty.
+
+    A subject such as ``$KV.bucket.key`` decides, and gives no name if it is of another bucket. Without one, a phrase
+    such as ``key=NAME`` counts, and then ``object=NAME``.
+    """
     if match := re.search(_IN_SUBJECT, text):
         subject = match[0]
         kind, subject_bucket, _ = subject.split(".", 2)

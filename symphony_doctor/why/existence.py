@@ -21,7 +21,7 @@ def unanswered_streams(context: RequestContext) -> tuple[str, ...]:
     listing = _listing(context)
     if listing is None:
         return ()
-    # a replica, or the meta leader, responds in place of a missing leader
+    # a stream without a leader can still have a state in the list, which a follower or the meta leader has reported
     leaderless = [state.config.name for state in items_of(listing.streams) if state.replicas and not state.leader]
     return tuple(dict.fromkeys((*listing.unanswered, *leaderless)))
 
@@ -37,7 +37,11 @@ def listed_streams(context: RequestContext) -> set[str]:
 
 
 def gaps_in_streams(context: RequestContext) -> list[Note]:
-    """Return the reasons why the account may have streams whose names are unknown."""
+    """Return the reasons why the account may have streams whose names are unknown.
+
+    The meta leader's list of the streams is complete. Without it, every peer of the meta group must have reported its
+    own streams. If a node has not, the failure of that list is the preferred reason.
+    """
     listing = _listing(context)
     nodes = context.cluster.nodes
     if listing is not None and isinstance(listing.streams, Seen):
@@ -51,7 +55,7 @@ def gaps_in_streams(context: RequestContext) -> list[Note]:
     disabled = Missing.of(Reason.NOT_READ, "its server", "lists no streams without JetStream")
     notes = [unseen(disabled, node.name) for node in nodes if not node.jetstream.get().enabled]
     # a stream with one replica can be on a peer that is gone
-    views = filter(None, map(meta_view, nodes))
-    if any(view.size > len(nodes) for view in views):
+    meta_group_views = filter(None, map(meta_view, nodes))
+    if any(view.size > len(nodes) for view in meta_group_views):
         notes.append(unseen("response from a further peer of the meta group"))
     return notes

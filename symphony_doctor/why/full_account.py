@@ -16,7 +16,11 @@ _MAX_NAMED: Final = 3
 
 
 def filling_of_account(context: RequestContext, *, is_file: bool, replicas: int) -> Filling:
-    """Return the largest streams in one kind of storage, and the remedy. ``replicas`` names the tier, or is 0."""
+    """Describe the account's largest streams on disk (``is_file``) or in memory, with a remedy that frees room.
+
+    Only streams with this number of ``replicas`` count; all do for 0. If the largest is the stream of the request, its
+    contents are described too.
+    """
     states = []
     are_all_seen = not gaps_in_streams(context) and not unanswered_streams(context)
     for stream in streams_in_tier(context, is_file=is_file, replicas=replicas):

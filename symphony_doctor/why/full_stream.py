@@ -49,27 +49,33 @@ class Filling(Struct, frozen=True):
 
 
 def full_stream(context: RequestContext) -> Iterator[Note]:
-    """Yield the limit at which the stream refuses messages, with what fills it."""
+    """Yield the limit at which the stream refuses messages, with the data that fills it.
+
+    A limit of the whole stream is judged first, and otherwise the limit for each subject.
+    """
     state = retention.led_state(context.stream)
-    is_refused = context.error.is_of_full_stream
+    is_full_stream_error = context.error.is_of_full_stream
     is_read = bool(context.complaint.consumer) or context.complaint.subject.startswith("$JS.")
     # a full stream explains neither a failed read nor a refusal by another rule of the server
-    is_unrelated = (is_read or context.error.needs) and not is_refused
+    is_unrelated = (is_read or context.error.needs) and not is_full_stream_error
     if state is None or is_unrelated:
         return
+    # ``lacking`` is the reason to show if the contents were not requested
     contents = context.live.contents or context.live.lacking
     if limit := reached_limit(state, context.error):
         if _has_given_up(context):
+            # the check for messages that no consumer will deliver
             yield from context.finding_notes("CO005")
         filling = filling_of(context, state, limit)
-        is_sure = is_refused or not context.complaint.is_read
+        is_sure = is_full_stream_error or not context.complaint.is_read
         fix = f"{filling.fix}. Otherwise raise {limit}"
         note = failed(_title(state, limit), fix, filling.detail, is_sure=is_sure)
+        # JS009 reports the same limit; this note must be shown before that finding
         yield ahead_of(context.finding_notes("JS009"), note)
     elif limit_of_subjects(state) and isinstance(contents, Missing):
         yield unseen(contents)
     elif limit_of_subjects(state) and isinstance(contents, Contents):
-        yield from _full_subjects(state, contents, is_refused=is_refused)
+        yield from _full_subjects(state, contents, is_refused=is_full_stream_error)
 
 
 def ahead_of(findings: Iterable[Note], note: Note) -> Note:
@@ -95,20 +101,27 @@ def _title(state: StreamState, limit: str) -> str:
 
 
 def _has_given_up(context: RequestContext) -> bool:
-    """Tell whether a consumer can have given up messages, which then count as neither waiting nor unacknowledged."""
+    """Tell whether a consumer may have given up messages after max_deliver attempts.
+
+    Such messages still count as redelivered, but no longer as unacknowledged.
+    """
     return any(consumer.num_redelivered > consumer.num_ack_pending for consumer in items_of(consumers_of(context)))
 
 
 def _full_subjects(state: StreamState, contents: Contents, *, is_refused: bool) -> Iterator[Note]:
-    """Yield a fault that names the subjects which have reached max_msgs_per_subject, and so refuse messages."""
+    """Yield a fault that names the subjects which have reached max_msgs_per_subject, and so refuse messages.
+
+    It is certain if the user's error is that of a full stream (``is_refused``), or if only the subject of the request
+    was counted (``contents.of_subject`` is set).
+    """
     if isinstance(contents.subjects, Missing):
         yield unseen(contents.subjects)
         return
     maximum = limit_of_subjects(state)
-    full = sorted(subject for subject, count in contents.subjects.value.items() if count >= maximum)
-    if not full:
+    full_subjects = sorted(subject for subject, count in contents.subjects.value.items() if count >= maximum)
+    if not full_subjects:
         return
-    names = first_few((cut_middle(subject, _LONGEST_NAME) for subject in full), _MAX_NAMED)
+    names = first_few((cut_middle(subject, _LONGEST_NAME) for subject in full_subjects), _MAX_NAMED)
     title = f"Stream {state.config.name} refuses messages on {names}"
     detail = f"It keeps {plural(maximum, 'message')} for each subject, and has discard_new_per_subject."
     if retention.removes_acknowledged(state.config):
@@ -120,7 +133,11 @@ def _full_subjects(state: StreamState, contents: Contents, *, is_refused: bool) 
 
 
 def filling_of(context: RequestContext, state: StreamState, limit: str) -> Filling:
-    """Return what fills the stream of the complaint. ``limit`` is ``max_bytes`` or ``max_msgs``."""
+    """Describe the data that fills a stream, with a remedy. ``limit`` is the reached one: max_bytes or max_msgs.
+
+    An explanation for its kind (queue, object store, key-value bucket) is preferred to the general one. If the contents
+    were not read, the reason is appended.
+    """
     name = state.config.name
     contents = context.live.contents or context.live.lacking
     filling = None
@@ -148,19 +165,22 @@ def _subject_counts(contents: Contents | Missing) -> dict[str, int]:
 
 
 def _most_frequent(counts: Mapping[str, int]) -> str:
-    """Name the subjects with the most messages. If none stands out, name their common beginnings."""
+    """Name the subjects with the most messages. ``counts`` has the number of messages of each subject.
+
+    Until one has a notable share, they are grouped by ever shorter prefixes: ``a.b.c``, then ``a.b.>``, then ``a.>``.
+    """
     total = sum(counts.values())
-    groups = Counter(counts)
-    depth = min(8, max((subject.count(".") for subject in counts), default=0))
-    while depth > 0 and max(groups.values()) < _NOTABLE_SHARE * total:
-        groups = Counter()
+    counts_by_group = Counter(counts)
+    prefix_tokens = min(8, max((subject.count(".") for subject in counts), default=0))
+    while prefix_tokens > 0 and max(counts_by_group.values()) < _NOTABLE_SHARE * total:
+        counts_by_group = Counter()
         for subject, count in counts.items():
             tokens = subject.split(".")
-            if len(tokens) > depth:
-                tokens = [*tokens[:depth], ">"]
-            groups[".".join(tokens)] += count
-        depth -= 1
-    largest_groups = groups.most_common(_MAX_NAMED)
+            if len(tokens) > prefix_tokens:
+                tokens = [*tokens[:prefix_tokens], ">"]
+            counts_by_group[".".join(tokens)] += count
+        prefix_tokens -= 1
+    largest_groups = counts_by_group.most_common(_MAX_NAMED)
     return ", ".join(f"{cut_middle(subject, _LONGEST_NAME)} ({count:,})" for subject, count in largest_groups)
 
 
@@ -204,29 +224,34 @@ def _general_filling(context: RequestContext, state: StreamState, contents: Cont
 
 
 def _queue_filling(context: RequestContext, state: StreamState, contents: Contents | Missing) -> Filling | None:
-    """Explain a full work queue or interest stream: it has no consumer, unselected subjects, or a slow consumer.
+    """Explain a full work queue or interest stream; ``None`` if no explanation fits.
 
-    Return ``None`` if none of these explains it.
+    The first of these counts: it has no consumer; more messages match no consumer's filter than wait for the slowest
+    consumer; a notable share waits for that consumer. The first two need the complete list of consumers.
     """
     evidence = consumers_of(context)
     consumers = items_of(evidence)
     are_all_known = isinstance(evidence, Seen) and evidence.lacking is None and len(consumers) >= state.consumers
-    oldest = _oldest_sentence(context, state)
+    age_sentence = _oldest_sentence(context, state)
     if are_all_known and not consumers:
         detail = f"It has no consumer, so no message is removed. {_subjects_sentence(contents)}".strip()
         return Filling(detail, "Create a consumer and start its client: it then gets these messages")
-    unread = _unread_subjects(consumers, _subject_counts(contents)) if are_all_known else {}
+    unselected_counts = _unread_subjects(consumers, _subject_counts(contents)) if are_all_known else {}
+    # only the leader of a consumer reports true counts
     with_leader = [consumer for consumer in consumers if not consumer.is_of_follower]
     slowest = max(with_leader, key=lambda consumer: consumer.num_pending + consumer.num_ack_pending, default=None)
     backlog = slowest.num_pending + slowest.num_ack_pending if slowest else 0
-    if sum(unread.values()) > backlog:
-        detail = f"No consumer selects {sum(unread.values()):,} of its messages: {_most_frequent(unread)}. {oldest}"
+    if sum(unselected_counts.values()) > backlog:
+        detail = (
+            f"No consumer selects {sum(unselected_counts.values()):,} of its messages: "
+            f"{_most_frequent(unselected_counts)}. {age_sentence}"
+        )
         return Filling(detail, "Add a consumer for these subjects, and correct the publisher if they are a mistake")
     if slowest is None or backlog < _NOTABLE_SHARE * state.messages:
         return None
     detail = (
         f"Consumer {slowest.name} has not acknowledged {backlog:,} of its messages: {slowest.num_pending:,} wait, "
-        f"{slowest.num_ack_pending:,} were delivered. {oldest}"
+        f"{slowest.num_ack_pending:,} were delivered. {age_sentence}"
     )
     action = f"Resume consumer {slowest.name}" if slowest.paused else f"Start or speed up the client of {slowest.name}"
     return Filling(detail, f"{action}: each acknowledgement makes room. Deleting the consumer can lose its messages")
@@ -246,10 +271,14 @@ def _unread_subjects(consumers: tuple[ConsumerState, ...], counts: Mapping[str, 
 
 
 def _bucket_filling(state: StreamState, contents: Contents, limit: str) -> Filling | None:
-    """Explain a full key-value bucket by its delete markers or its earlier revisions; ``None`` if both are few."""
+    """Explain a full key-value bucket by its delete markers or its earlier revisions; ``None`` if both are few.
+
+    ``limit`` is the reached one: ``max_bytes`` or ``max_msgs``.
+    """
     bucket = own_name(state.config.name)
     samples = contents.samples
     markers = [sample for sample in samples if sample.operation is not Operation.WRITTEN]
+    # each key is one subject, so all further messages are earlier revisions
     earlier_count = state.messages - contents.subject_count
     marker_share = len(markers) / max(1, len(samples))
     if limit == "max_bytes" and markers and not earlier_count:
@@ -275,21 +304,28 @@ def _bucket_filling(state: StreamState, contents: Contents, limit: str) -> Filli
 
 
 def _object_store_filling(state: StreamState, contents: Contents) -> Filling | None:
-    """Explain a full object store by orphaned chunks, by deleted objects, or else by its largest objects."""
-    orphans = contents.orphaned_chunks()
+    """Explain a full object store by orphaned chunks, by deleted objects, or else by its largest objects.
+
+    Orphaned chunks belong to no object. They can be identified only if all descriptions were read; the numbers of
+    subjects still give a lower bound. Return ``None`` if the subjects or the objects are unknown.
+    """
+    orphan_counts = contents.orphaned_chunks()
     object_bytes = sum(sample.description.size for sample in contents.samples if sample.description)
-    has_many_orphans = orphans.total() >= _NOTABLE_SHARE * state.messages
+    has_many_orphans = orphan_counts.total() >= _NOTABLE_SHARE * state.messages
     has_unexplained_bytes = state.stored_bytes - object_bytes >= _NOTABLE_SHARE * state.stored_bytes
-    if orphans and (has_many_orphans or has_unexplained_bytes):
-        return _orphan_filling(state, orphans, contents.orphan_age)
+    if orphan_counts and (has_many_orphans or has_unexplained_bytes):
+        return _orphan_filling(state, orphan_counts, contents.orphan_age)
 
     # each upload has one subject for its chunks, and each object has one for its description
     subjects = _subject_counts(contents)
     uploads = [subject for subject in subjects if is_chunk_subject(subject.encode())]
     description_count = len(subjects) - len(uploads)
-    surplus = len(uploads) - description_count
-    if surplus >= max(1, _NOTABLE_SHARE * len(uploads)):
-        detail = f"At least {surplus:,} of its {len(uploads):,} uploads belong to no object: they failed, or still run."
+    min_orphaned_uploads = len(uploads) - description_count
+    if min_orphaned_uploads >= max(1, _NOTABLE_SHARE * len(uploads)):
+        detail = (
+            f"At least {min_orphaned_uploads:,} of its {len(uploads):,} uploads belong to no object: "
+            "they failed, or still run."
+        )
         return Filling(detail, "Find out why uploads fail. Then copy the objects to a new store")
 
     deleted = [sample for sample in contents.samples if sample.operation is not Operation.WRITTEN]
@@ -314,7 +350,8 @@ def _largest_objects(contents: Contents) -> Filling | None:
 def _orphan_filling(state: StreamState, orphans: Counter[str], age: float | None) -> Filling:
     """Describe the chunks that belong to no object. Offer a purge only if the largest upload is abandoned.
 
-    ``age`` is the seconds since the last chunk of that upload.
+    ``orphans`` has the number of chunks by the subject of their upload. ``age`` is the seconds since the last chunk of
+    the largest upload. A stream that copies from an origin gets no purge.
     """
     detail = f"{orphans.total():,} of its {state.messages:,} messages are chunks that belong to no object."
     if state.config.mirror or state.config.sources:

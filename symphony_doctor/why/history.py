@@ -49,7 +49,7 @@ def past_events(context: RequestContext) -> Iterator[Note]:
 
 
 def _episodes(context: RequestContext) -> tuple[Episode, ...]:
-    """Return the episodes of the last 24 hours."""
+    """Return the episodes (groups of related events) in the timeline of the last 24 hours."""
     timeline = context.report.overview.timeline
     return timeline.episodes if timeline is not None else ()
 
@@ -61,20 +61,24 @@ def _incident(episode: Episode, now: float) -> Note:
 
 
 def _recent_changes(context: RequestContext) -> list[str]:
-    """Describe the restarts and the election of the last minutes."""
+    """Describe the recent restarts of nodes, and a recent change of the leader of the request's stream."""
     now = context.cluster.observed_at
-    creations = [stream.state.created_at for stream in context.cluster.streams if stream.state]
-    # an earlier start was the first one of the cluster
-    first_creation = min(filter(None, creations), default=now)
-    changes = {}
+    stream_creation_times = [stream.state.created_at for stream in context.cluster.streams if stream.state]
+    # a start before the oldest stream was created is taken as the first start, not as a restart
+    first_creation = min(filter(None, stream_creation_times), default=now)
+    time_by_change = {}
     for node in context.cluster.nodes:
         started_at = _started_at(node)
         if started_at is not None and started_at > first_creation:
-            changes[f"{node.name} was restarted"] = started_at
+            time_by_change[f"{node.name} was restarted"] = started_at
     state = context.stream.state if context.stream else None
     if state and state.led_since > state.created_at + _FIRST_ELECTION_SECONDS:
-        changes[f"{state.leader} became the leader of {state.config.name}"] = state.led_since
-    return [f"{change} {duration(now - time)} ago" for change, time in changes.items() if now - time < _RECENT_SECONDS]
+        time_by_change[f"{state.leader} became the leader of {state.config.name}"] = state.led_since
+    return [
+        f"{change} {duration(now - time)} ago"
+        for change, time in time_by_change.items()
+        if now - time < _RECENT_SECONDS
+    ]
 
 
 def _started_at(node: Node) -> float | None:
@@ -85,26 +89,30 @@ def _started_at(node: Node) -> float | None:
 
 
 def memory_loss(context: RequestContext, stream: Stream, state: StreamState) -> Iterator[Note]:
-    """Yield a note if a stream in memory has lost its messages through restarts, or if that is unknown."""
+    """Yield a note if a stream in memory has lost its messages through restarts, or if that is unknown.
+
+    A mirror or a stream with sources is skipped, because it copies its messages again.
+    """
     is_refilled = stream.config.mirror or stream.config.sources
     if stream.config.is_file or is_refilled:
         return
     peers = {state.leader, *(replica.name for replica in state.replicas)}
-    starts = {}
+    started_at_by_node = {}
     for node in context.cluster.nodes:
         has_replica = node.peer_name in peers or node.name in stream.listed_by
         started_at = _started_at(node)
         if has_replica and started_at is not None:
-            starts[node.name] = started_at
-    if any(started_at < state.created_at for started_at in starts.values()):
+            started_at_by_node[node.name] = started_at
+    if any(started_at < state.created_at for started_at in started_at_by_node.values()):
         return  # a replica has run ever since the stream was created
-    if len(starts) < len(peers):
+    if len(started_at_by_node) < len(peers):
         yield unchecked(f"{stream.name} is in memory, and the restarts of its nodes are unknown")
         return
+    # an empty stream still reports the time of its last message; 0 means unknown
     oldest_message_at = state.first_at if state.messages else state.last_at
-    if state.last_sequence and 0 < oldest_message_at < max(starts.values()):
+    if state.last_sequence and 0 < oldest_message_at < max(started_at_by_node.values()):
         return  # a message, or at least its sequence, has survived
-    yield from _loss_by_restarts(context, stream, state, starts)
+    yield from _loss_by_restarts(context, stream, state, started_at_by_node)
 
 
 def _loss_by_restarts(
@@ -112,24 +120,28 @@ def _loss_by_restarts(
 ) -> Iterator[Note]:
     """Yield a certain or possible loss for a stream in memory that has no message from before its nodes restarted.
 
-    ``starts`` has the time of the last start of each of these nodes.
+    ``starts`` has the time of the last start by node. The loss is certain if all were down at once, or if a consumer is
+    ahead of the stream. It is possible if the sequence begins at 1, or if the restarts were close together.
+
+    A loss is current if it is recent, or if nothing was stored since. Any other is reported only until max_age would
+    have removed the messages anyway.
     """
     last_start = max(starts.values())
-    restart_seconds = last_start - min(starts.values())
-    is_together = restart_seconds < timing.HEARTBEAT or _were_all_down(context, set(starts))
+    seconds_between_starts = last_start - min(starts.values())
+    is_together = seconds_between_starts < timing.HEARTBEAT or _were_all_down(context, set(starts))
     is_certain = is_together or _has_consumer_ahead(context, stream, state)
-    names = join_names(sorted(starts))
+    node_names = join_names(sorted(starts))
     age = duration(context.cluster.observed_at - last_start)
-    title = f"Stream {stream.name} is in memory, and has no message from before {names} restarted"
+    title = f"Stream {stream.name} is in memory, and has no message from before {node_names} restarted"
     if is_certain:
         how = " together" if is_together and len(starts) > 1 else ""
-        title = f"Stream {stream.name} is in memory, and became empty when {names} restarted{how}"
+        title = f"Stream {stream.name} is in memory, and became empty when {node_names} restarted{how}"
         detail = f"That was {age} ago. All messages from before are lost."
     elif state.first_sequence <= 1:
         detail = f"That was {age} ago. Its sequence begins after that time, so any earlier messages are lost."
-    elif restart_seconds < _HASTY_RESTART_SECONDS:
+    elif seconds_between_starts < _HASTY_RESTART_SECONDS:
         detail = (
-            f"They restarted within {duration(restart_seconds)}, {age} ago. "
+            f"They restarted within {duration(seconds_between_starts)}, {age} ago. "
             "Unless each replica caught up before the next restart, the messages of that time are lost."
         )
     else:
@@ -138,7 +150,7 @@ def _loss_by_restarts(
         "Publish the lost messages again, and create the stream with file storage. "
         f"Restart nodes with {doctor_command('restart')}, which waits for the replicas"
     )
-    # the loss does not explain a refused write, or the complaints of later days
+    # a loss explains a failed read, such as the routine "key not found", but not a refused write
     is_about_reading = not context.complaint.error or bool(context.complaint.consumer) or context.error.is_routine
     is_current = not state.last_sequence or context.cluster.observed_at - last_start < _RECENT_SECONDS
     if is_current or _is_within_max_age(context, state, last_start):
@@ -150,17 +162,17 @@ def _is_within_max_age(context: RequestContext, state: StreamState, lost_at: flo
     return context.cluster.observed_at - lost_at < retention.max_age(state.config)
 
 
-def _were_all_down(context: RequestContext, names: set[str]) -> bool:
+def _were_all_down(context: RequestContext, node_names: set[str]) -> bool:
     """Tell whether the logs show that the last restarts of some nodes overlap."""
-    last_outages: dict[str, Absence] = {}
+    last_outage_by_node: dict[str, Absence] = {}
     for episode in _episodes(context):
         for absence in episode.absences:
-            if absence.node in names and absence.cause.kind in DOWN:
-                last_outages[absence.node] = absence
-    if last_outages.keys() != names:
+            if absence.node in node_names and absence.cause.kind in DOWN:
+                last_outage_by_node[absence.node] = absence
+    if last_outage_by_node.keys() != node_names:
         return False
-    last_stop = max(absence.at for absence in last_outages.values())
-    first_return = min(absence.until for absence in last_outages.values())
+    last_stop = max(absence.at for absence in last_outage_by_node.values())
+    first_return = min(absence.until for absence in last_outage_by_node.values())
     return last_stop < first_return
 
 
@@ -169,6 +181,7 @@ def _has_consumer_ahead(context: RequestContext, stream: Stream, state: StreamSt
     for consumer in reported_consumers(*context.cluster.nodes):
         is_of_stream = (consumer.account, consumer.stream) == (stream.account, stream.name)
         delivery = consumer.delivery
+        # ``stream_end`` is the stream's last sequence at the time of the consumer's report, so it can be newer
         if is_of_stream and delivery and delivery.sequence > max(delivery.stream_end, state.last_sequence):
             return True
     return False

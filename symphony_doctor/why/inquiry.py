@@ -68,14 +68,23 @@ class Inquiry:
     """The requests about one complaint. Responses are added to ``live``; ``stack`` closes the connections."""
 
     def __init__(self, request: Request, cluster: Cluster, live: LiveEvidence, stack: AsyncExitStack) -> None:
+        """Prepare to ask the servers of an observed cluster.
+
+        ``request`` has the doctor's options for access and timeouts. Responses are added to ``live``, and ``stack``
+        closes the connections.
+        """
         self._request = request
         self._cluster = cluster
         self._live = live
         self._stack = stack
         self._access = repair_access_of(request, RepairOptions(), cluster)
+        """the credentials, signing seeds and TLS settings for logins; nothing is repaired"""
         self._nodes = [node for node in cluster.nodes if not node.is_down]
+        """the nodes to ask"""
         self._system_clients: dict[str, Client] = {}
+        """the connection of the system account, by node name"""
         self._timed_out: dict[str, Missing] = {}
+        """the first timeout by node name; such a node is not asked again"""
 
     @property
     def live(self) -> LiveEvidence:
@@ -95,28 +104,33 @@ class Inquiry:
         live = self._live
         account = complaint.account
         await self.log_in_to_system()
+        # state=1 selects the closed connections
         read_closed = self.ask_each_server("CONNZ", state=1, sort="stop", limit=FIRST_PAGE, auth=True)
         live.closed, _ = await asyncio.gather(read_closed, self._read_account(account))
         if account:
             live.clients = await self.ask_each_server("CONNZ", acc=account, sort="subs", limit=_MAX_CLIENTS, auth=True)
+        # a trace needs a login to the account. With one, a sample subject of the stream can replace a missing subject
         can_trace = given or self._access.has_key(account, self._cluster)
         subject = complaint.traced_subject(self._cluster) if can_trace else complaint.subject
         is_traceable = False
         if subject:
             is_traceable = await self._follow_subject(account, subject)
 
-        list_consumers = f"$JS.API.CONSUMER.LIST.{complaint.stream}"
-        publish = [_ACCOUNT_INFO]
+        consumer_list_subject = f"$JS.API.CONSUMER.LIST.{complaint.stream}"
+        publish_permissions = [_ACCOUNT_INFO]
         if complaint.stream:
-            publish.append(list_consumers)
+            publish_permissions.append(consumer_list_subject)
         if is_traceable:
-            publish.append(subject)
-        clients = await self._log_in_as_user(account, given, publish)
-        first_client = _first_client(clients)
+            publish_permissions.append(subject)
+        clients_by_node = await self._log_in_as_user(account, given, publish_permissions)
+        first_client = _first_client(clients_by_node)
         if first_client and self._may_have_meta_leader():
             live.usage = await _read_usage(first_client)
         if is_traceable:
-            live.traces = await _gather_by_node({node: _trace(client, subject) for node, client in clients.items()})
+            live.traces = await _gather_by_node(
+                {node: _trace(client, subject) for node, client in clients_by_node.items()}
+            )
+        # the named key or object, and the contents of a full stream
         await StoredInquiry(complaint, self._cluster, self._reading_client).read(live, first_client)
 
         if self._cluster.stream(account, complaint.stream) is None:
@@ -124,13 +138,14 @@ class Inquiry:
         if self._system_clients:
             await self._read_consumers_as_system(complaint)
         elif first_client:
-            await self._read_consumers_as_user(first_client, list_consumers)
+            await self._read_consumers_as_user(first_client, consumer_list_subject)
 
     def _may_have_meta_leader(self) -> bool:
-        """Tell whether a request to the JetStream API is worth its wait: without a leader, it times out."""
+        """Tell whether the meta group may have a leader. Without one, a request to the JetStream API times out."""
         views = [view for view in map(meta_view, self._nodes) if view]
         if views:
             return any(view.leader for view in views)
+        # no server has reported on the meta group, but a list of streams succeeds only with a leader
         return all(isinstance(listing.streams, Seen) for listing in self._cluster.listings)
 
     async def _read_consumers_as_system(self, complaint: Complaint) -> None:
@@ -154,8 +169,10 @@ class Inquiry:
         if isinstance(response, Missing):
             return
         page = response.value
+        # the type also allows a number, which ``consumers`` is in a JSZ response
         if page.error or not isinstance(page.consumers, tuple):
             return
+        # ``missing`` names the consumers whose leader did not respond, so their counts are unknown
         leaderless = [ConsumerState(name, is_of_follower=True) for name in page.missing or ()]
         consumers = [*page.consumers, *leaderless]
         lacking = None
@@ -164,7 +181,10 @@ class Inquiry:
         self._live.consumers = Seen(consumers, "CONSUMER.LIST", lacking)
 
     async def log_in_to_system(self, extra_seconds: float = 0.0) -> None:
-        """Log in to the system account on each node, if that is possible. ``extra_seconds`` extend the login."""
+        """Log in to the system account on each responding node, if that is possible, and keep the connections.
+
+        If the doctor makes a user for this, that stays valid for ``extra_seconds`` longer than usual.
+        """
         account = system_account(self._cluster) or ""
         user = await self.user_of(account, READ_SUBJECTS, extra_seconds=extra_seconds)
         if user:
@@ -174,9 +194,10 @@ class Inquiry:
     async def user_of(
         self, account: str, publish: Iterable[str], subscribe: Iterable[str] = (), extra_seconds: float = 0.0
     ) -> Credentials | None:
-        """Return the credentials that were given for an account, unless they have failed.
+        """Return the credentials that were given for an account, unless they have failed in the diagnosis.
 
-        Otherwise make a short-lived user with these permissions; ``None`` if no seed can sign it.
+        Otherwise make a short-lived user that may use its inbox and the subjects in ``publish`` and ``subscribe``.
+        ``extra_seconds`` extend its lifetime. Return ``None`` if no seed can sign it.
         """
         failed_sources = {access.source for access in self._cluster.access if access.failure}
         given = self._access.given.get(account)
@@ -197,7 +218,7 @@ class Inquiry:
         return None
 
     async def log_in(self, user: Credentials, nodes: Iterable[Node]) -> tuple[dict[str, ProbeStep], dict[str, Client]]:
-        """Return the result of a login to each node, and the clients that are logged in."""
+        """Log in to the nodes concurrently. Return the results and the logged-in clients, both by node name."""
         logins = Logins(self._cluster, user, self._access.tls, self._access.pods, self._request.seconds, self._stack)
         attempts = await asyncio.gather(*map(logins.to_node, nodes))
         results = {attempt.name: attempt.login for attempt, _ in attempts}
@@ -222,9 +243,10 @@ class Inquiry:
         return await self.log_in_to_first(user, self._nodes)
 
     async def _log_in_as_user(self, account: str, given: Credentials | None, publish: list[str]) -> dict[str, Client]:
-        """Log in as the ``given`` user, else as an own one that may ``publish``. Return the clients by node.
+        """Log in as the ``given`` user of ``--as``, else with the doctor's own access. Return the clients by node.
 
-        The permissions of a given user are recorded in ``live``, if possible as a server reports them.
+        ``publish`` has further subjects to allow if the doctor makes a user. The permissions of a given user are
+        recorded in ``live``, if possible as a server reports them.
         """
         live = self._live
         credentials: Credentials | None
@@ -254,7 +276,10 @@ class Inquiry:
         return replace(credentials, permissions=live.permissions or Permissions())
 
     async def _try_logins(self, account: str, user: Credentials) -> dict[str, Client]:
-        """Log in to all nodes, or to one if connections may be scarce. Record the results, and return the clients."""
+        """Log in to all nodes, or to one if connections may be scarce. Record the results, and return the clients.
+
+        If only some nodes refuse the login, these are tried once more.
+        """
         live = self._live
         # near the limit, simultaneous logins would make the servers disconnect clients
         nodes = self._nodes if self._has_room_for_logins(account) else self._nodes[:1]
@@ -268,9 +293,9 @@ class Inquiry:
             clients.update(further_clients)
         return clients
 
-    def _has_room_for_logins(self, key: str) -> bool:
+    def _has_room_for_logins(self, account_key: str) -> bool:
         """Tell whether an account is known to stay below its connection limit with one more login on each node."""
-        account = self._cluster.account(key)
+        account = self._cluster.account(account_key)
         if account is None:
             return False
         limit = account.token.max_connections
@@ -278,7 +303,7 @@ class Inquiry:
             return True
         if not self._system_clients:
             return False  # only the system account can count the connections
-        return self._live.connection_count(key) + len(self._nodes) < limit
+        return self._live.connection_count(account_key) + len(self._nodes) < limit
 
     async def ask_each_server(self, endpoint: str, **options: object) -> ByNode:
         """Return the response of each server to a request of the system account, such as SUBSZ."""
@@ -292,10 +317,12 @@ class Inquiry:
             return self._timed_out[node.name]
         client = self._system_clients.get(node.name) or _first_client(self._system_clients)
         if client is None:
+            # the reason why the doctor has no login
             return self._live.lacking
         account = str(options.get("acc", ""))
         if account and node.name not in self._live.in_effect(account):
-            # CONNZ would make the server load the account. It has no clients there, so reuse the ACCOUNTZ response
+            # CONNZ with ``acc`` would make this server load the account. An account that is not loaded has no clients,
+            # so the earlier ACCOUNTZ response stands in: it lists none, or has the reason for a failure
             return self._live.accounts[account][node.name]
         response = await _call(client, f"$SYS.REQ.SERVER.{node.server.value.server_id}.{endpoint}", **options)
         if isinstance(response, Missing) and response.reason is Reason.TIMED_OUT:
@@ -305,35 +332,39 @@ class Inquiry:
             return Missing.of(Reason.UNEXPECTED_RESPONSE, endpoint, str(response.value.error.get("description")))
         return response
 
-    async def _read_account(self, key: str) -> None:
+    async def _read_account(self, account_key: str) -> None:
         """Record the state of an account on each server, and the claims of its newest trusted JWT. Do so only once."""
         live = self._live
-        if not key or key in live.accounts:
+        if not account_key or account_key in live.accounts:
             return
-        live.accounts[key] = await self.ask_each_server("ACCOUNTZ", account=key)
-        jwts = await self._account_jwts(key)
-        newest = max(trusted_jwts(jwts, key, operator_keys(self._cluster)), key=issued_at, default=None)
+        live.accounts[account_key] = await self.ask_each_server("ACCOUNTZ", account=account_key)
+        jwts = await self._account_jwts(account_key)
+        newest = max(trusted_jwts(jwts, account_key, operator_keys(self._cluster)), key=issued_at, default=None)
         if newest:
-            live.claims[key] = claims_of(newest).get("nats") or {}
+            live.claims[account_key] = claims_of(newest).get("nats") or {}
 
-    async def _account_jwts(self, key: str) -> list[bytes]:
+    async def _account_jwts(self, account_key: str) -> list[bytes]:
         """Return the JWTs of an account that the servers have loaded, else those in files, else one from a lookup."""
-        jwts = [state.jwt.encode() for state in self._live.in_effect(key).values()]
+        jwts = [state.jwt.encode() for state in self._live.in_effect(account_key).values()]
         if not jwts:
-            nodes = self._cluster.nodes if is_account_key(key) else ()
+            # an account that was not found still has its name in place of a key, and so has no file
+            nodes = self._cluster.nodes if is_account_key(account_key) else ()
             with suppress(NodeFailed):
-                jwts = await self._access.account_files(key, nodes)
+                jwts = await self._access.account_files(account_key, nodes)
         if any(jwts):
             return jwts
         client = _first_client(self._system_clients)
-        if client and self._cluster.account(key):
+        if client and self._cluster.account(account_key):
             with suppress(StepError):
-                reply = await client.request(f"$SYS.REQ.ACCOUNT.{key}.CLAIMS.LOOKUP")
+                reply = await client.request(f"$SYS.REQ.ACCOUNT.{account_key}.CLAIMS.LOOKUP")
                 return [reply.data]
         return jwts
 
     async def _follow_subject(self, account: str, subject: str) -> bool:
         """Follow a subject through mappings and service imports, and record each hop with its subscribers.
+
+        A hop is an account and the subject that the message has there. If the last has no subscriber, also read the
+        subscriptions that the client may have meant.
 
         Return whether a trace is safe: all hops are known, and none has a wildcard or leads to an API of the servers.
         """
@@ -380,15 +411,16 @@ class Inquiry:
         responses = await self.ask_each_server(
             "JSZ", account=account, accounts=True, streams=True, consumer=True, config=True
         )
-        consumers: dict[str, ConsumerState] = {}
+        consumers_by_name: dict[str, ConsumerState] = {}
         for node, response in answered(responses):
             for consumer in _consumers_in(response, stream):
                 is_leader = consumer.cluster.get("leader") == node_of(self._cluster, node).peer_name
-                if is_leader or consumer.name not in consumers:
+                if is_leader or consumer.name not in consumers_by_name:
+                    # a consumer without ``cluster`` is not replicated, so its only report has true counts
                     is_follower = bool(consumer.cluster) and not is_leader
-                    consumers[consumer.name] = replace(consumer, is_of_follower=is_follower)
+                    consumers_by_name[consumer.name] = replace(consumer, is_of_follower=is_follower)
         failures = [response for response in responses.values() if isinstance(response, Missing)]
-        return Seen(list(consumers.values()), "JSZ", lacking=failures[0] if failures else None)
+        return Seen(list(consumers_by_name.values()), "JSZ", lacking=failures[0] if failures else None)
 
 
 def _first_client(clients: Mapping[str, Client]) -> Client | None:
@@ -404,7 +436,10 @@ def _consumers_in(jsz: Response, stream_name: str) -> Iterator[ConsumerState]:
 
 
 def _mapped_subjects(states: Iterable[AccountState], subject: str) -> list[str]:
-    """Return the distinct subjects to which an account maps a subject; the subject itself if no mapping applies."""
+    """Return the distinct subjects to which an account maps a subject; the subject itself if no mapping applies.
+
+    ``states`` are that one account as each server has it.
+    """
     mapped = []
     for state in states:
         for source, destinations in state.mappings.items():
@@ -414,7 +449,10 @@ def _mapped_subjects(states: Iterable[AccountState], subject: str) -> list[str]:
 
 
 def _import_targets(states: Iterable[AccountState], subject: str) -> Iterator[tuple[str, str]]:
-    """Yield the exporting account and the subject there, for each valid service import of a subject."""
+    """Yield the exporting account and the subject there, for each valid service import of a subject.
+
+    ``states`` are the importing account as each server has it, so a target can repeat.
+    """
     for state in states:
         services = [share for share in state.imports if share.type == "service" and not share.invalid]
         for service in services:
@@ -436,6 +474,7 @@ def _apply_mapping(subject: str, source: str, destination: str) -> str:
     captures = [token for token, pattern in zip(tokens, source_tokens, strict=False) if pattern == "*"]
     captures_by_number = {str(number): token for number, token in enumerate(captures, 1)}
     remaining_captures = iter(captures)
+    # the tokens that a final > in ``source`` matches
     tail = ".".join(tokens[len(source_tokens) - 1 :])
 
     def fill(placeholder: re.Match[str]) -> str:
@@ -452,6 +491,7 @@ def _apply_mapping(subject: str, source: str, destination: str) -> str:
 
 def _is_plain(subject: str) -> bool:
     """Tell whether a subject has no wildcard, and is neither an API of the servers nor the reply to an import."""
+    # any $ subject except those of buckets ($KV, $O), and the reply prefix of imports (_R_)
     is_reserved = re.match(r"\$(?!KV\.|O\.)|_R_\.", subject)
     return subject == _without_wildcards(subject) and not is_reserved
 
@@ -505,6 +545,7 @@ async def _trace(client: Client, subject: str) -> Evidence[list[Event]]:
         events.extend(new_report.events)
         # the report of the first server, which got the message from the client, can come last
         has_first_server = any(event.type == "in" and event.kind == CLIENT for event in events)
+        # ``hops`` counts the servers to which one has forwarded the message; each reports, as does the first
         return has_first_server and len(reports) > sum(report.hops for report in reports)
 
     try:

@@ -56,7 +56,10 @@ def _is_unrelated_to_requests(code: str) -> bool:
 
 
 def checks_of_link(context: RequestContext, link: str) -> list[CheckResult]:
-    """Return the results of the checks whose findings a link would show."""
+    """Return the results of the checks whose findings a link would show.
+
+    Omit the checks that cannot affect a request, and those that were skipped only for optional or absent evidence.
+    """
     relevant = (result for result in context.report.applicable if not _is_unrelated_to_requests(result.code))
     return [result for result in relevant if _link_of(result.code) == link and not _is_unrequested(result)]
 
@@ -67,7 +70,7 @@ def _is_unrequested(result: CheckResult) -> bool:
 
 
 def _reasons_of_skipping(result: CheckResult) -> list[str]:
-    """Return why a check lacks evidence that a diagnosis with full access has."""
+    """Return why a check has crashed or lacks evidence. Optional evidence, and proven absences, do not count."""
     if result.status is Status.CRASHED:
         return [result.reason]
     lacking = (gap.missing for gap in result.gaps if not gap.missing.is_absence)

@@ -19,7 +19,7 @@ _NOT_REPORTED = "a refused publish or an unanswered request causes no advisory"
 
 
 def advisories_link(context: RequestContext) -> Iterator[Note]:
-    """Yield the refused requests with their clients, the other advisories, the pulls, and the counters."""
+    """Yield the observations of `--listen`: JetStream advisories, pulls, and counters. Yield nothing without it."""
     evidence = context.live.advisories
     listened = context.live.listened
     if evidence is None or listened is None:
@@ -33,6 +33,7 @@ def advisories_link(context: RequestContext) -> Iterator[Note]:
         yield Note(f"in {listened.seconds:g} s: {summary}")
     yield from _causes(context, evidence)
     are_all_seen = isinstance(evidence, Seen) and not evidence.lacking
+    # some failures cause no advisory, so even a complete list without errors does not rule out this link
     if are_all_seen and not any(event.error for event in events):
         yield Note(_NOT_REPORTED, state=LinkState.NOT_SEEN)
 
@@ -46,7 +47,10 @@ def _line_of(event: Event) -> str:
 
 
 def _causes(context: RequestContext, evidence: Evidence[list[Event]]) -> Iterator[Note]:
-    """Yield as causes the first refused request and the first consumer that has given up messages."""
+    """Yield as causes the first refused request and the first consumer that has given up messages.
+
+    ``evidence`` has the advisories. A refusal is certain if it is the user's error, unless working clients get it too.
+    """
     events = items_of(evidence)
     refusals = [event for event in events if event.error]
     if refusals:
@@ -70,7 +74,11 @@ def _unseen_pulls(context: RequestContext, listened: Listened) -> Iterator[Note]
 
 
 def _summary(context: RequestContext, evidence: Evidence[list[Event]], listened: Listened) -> Iterator[str]:
-    """Yield phrases on the pulls, the stored messages and the API errors during `--listen`."""
+    """Yield phrases on the pulls, the stored messages and the API errors during `--listen`.
+
+    ``evidence`` has the advisories. If they are incomplete, the error counters of the servers stand in, unless the
+    doctor's own requests may have raised them.
+    """
     complaint = context.complaint
     for name, count in _pulls_by_consumer(context, listened).most_common(3):
         pulls = plural(count, "pull") if count else "no pull"
@@ -84,7 +92,6 @@ def _summary(context: RequestContext, evidence: Evidence[list[Event]], listened:
             scope = f" about {complaint.stream}" if complaint.stream else ""
             yield f"no API error was reported{scope}"
     elif not listened.has_own_errors:
-        # advisories may be missing, so use the counters of the servers
         before = _api_errors(listened.before, complaint.account)
         after = _api_errors(context.cluster, complaint.account)
         if before is not None and after is not None and after > before:

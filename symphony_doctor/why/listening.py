@@ -38,11 +38,15 @@ class _Advisories:
     """Keeps the advisories about refused requests, lost messages and deletions."""
 
     def __init__(self) -> None:
+        """Start without any advisories."""
         self.events: list[Event] = []
+        """the advisories about refused requests, losses and deletions"""
         self.lacking: Missing | None = None
+        """the reason why some may have been missed"""
         self.has_changes = False
         """a stream or a consumer was created or deleted, or has elected a leader"""
         self.watch: StreamWatch | None = None
+        """the watcher of a stream's pulls, which learns of new and deleted consumers from the advisories"""
 
     async def subscribe(self, client: Client) -> None:
         """Subscribe to the advisories if the user may. Set ``lacking`` if its permissions can hide some of them."""
@@ -54,6 +58,7 @@ class _Advisories:
         denied_subjects = [rule.partition(" ")[0] for rule in allowed.deny or ()]  # a queue group can follow
         if any(overlap(subject, _ADVISORIES) for subject in denied_subjects):
             self.lacking = _DENIED
+        # only a USER_INFO request shows the permissions that the server really applies
         elif not client.can_publish(USER_INFO):
             self.lacking = Missing.of(
                 Reason.NOT_READ, "the permissions in effect", "are unknown, and can hide advisories"
@@ -61,7 +66,10 @@ class _Advisories:
         await client.listen(_ADVISORIES, self._receive)
 
     def _receive(self, data: bytes, _reply: str) -> None:
-        """Pass an advisory to the watch of the pulls, and keep it if it reports an error, a loss or a deletion."""
+        """Pass an advisory to the watch of the pulls, and keep it if it reports an error, a loss or a deletion.
+
+        Advisories about the doctor's own requests are ignored. Of an API response, only the error text is kept.
+        """
         event = parsed(data, Event) or Event()
         if event.client.name.startswith(OWN_NAME):
             return
@@ -85,7 +93,12 @@ class _Advisories:
 async def listen_to(
     inquiry: Inquiry, complaint: Complaint, given: Credentials | None, seconds: float, announce: Callable[[str], None]
 ) -> None:
-    """Record the advisories and the pulls of an account for some seconds. Without a login, only read counters."""
+    """Record the advisories and the pulls of an account for some seconds. Without a login, only read counters.
+
+    ``given`` is the user of ``--as``, and ``announce`` prints the invitation to try again. The results go to
+    ``inquiry.live``. The servers' message counters are read twice before and twice after the wait. That gives an inner
+    period within an outer one, although the servers are not read at the same moment.
+    """
     listened = Listened(seconds, before=inquiry.cluster)
     inquiry.live.listened = listened
     await inquiry.log_in_to_system(seconds)
@@ -93,7 +106,7 @@ async def listen_to(
     start_counters = await _read_counters_twice(inquiry, complaint.account)
     if isinstance(client, Missing):
         inquiry.live.advisories = client
-        is_steady = False
+        are_consumers_unchanged = False
         hint = " Use --as CREDS." if client == NO_USER else ""
         announce(f"{_invitation(seconds)}\nWithout a login, the requests of the account are not seen.{hint}")
         # the logs and the closed connections record an attempt too
@@ -101,7 +114,7 @@ async def listen_to(
     else:
         advisories = await _listen_as(client, complaint, listened, announce)
         inquiry.live.advisories = Seen(advisories.events, "advisories", advisories.lacking)
-        is_steady = not (advisories.lacking or advisories.has_changes)
+        are_consumers_unchanged = not (advisories.lacking or advisories.has_changes)
     end_counters = None
     if start_counters:
         end_counters = await _read_counters_twice(inquiry, complaint.account)
@@ -109,12 +122,17 @@ async def listen_to(
         outer_start, inner_start = start_counters
         inner_end, outer_end = end_counters
         listened.counted_pulls = counted_pulls(outer_start, outer_end, complaint.stream)
-        listened.unreceived = unreceived((outer_start, outer_end), (inner_start, inner_end), is_steady=is_steady)
+        listened.unreceived = unreceived(
+            (outer_start, outer_end), (inner_start, inner_end), is_steady=are_consumers_unchanged
+        )
     await _find_receivers(inquiry, complaint.account, listened)
 
 
 async def _read_counters_twice(inquiry: Inquiry, account: str) -> tuple[Counters, Counters] | None:
-    """Return two successive readings, to bound an inner and an outer period; ``None`` if either is incomplete."""
+    """Read the servers' message counters twice in a row; ``None`` if either reading is incomplete.
+
+    The servers are not read at the same moment, but each first value is older than all second ones.
+    """
     first = await read_counters(inquiry, account)
     if first is None:
         return None
@@ -131,7 +149,10 @@ def _invitation(seconds: float) -> str:
 async def _listen_as(
     client: Client, complaint: Complaint, listened: Listened, announce: Callable[[str], None]
 ) -> _Advisories:
-    """Collect advisories and watch pulls, then close the client. The full time passes even if the connection fails."""
+    """Collect advisories and watch pulls, then close the client. The full time passes even if the connection fails.
+
+    The pulls are recorded in ``listened``. ``announce`` prints the invitation to try again, once all is subscribed.
+    """
     advisories = _Advisories()
     watch = StreamWatch(client, complaint.stream, complaint.consumer, listened) if complaint.stream else None
     advisories.watch = watch
@@ -145,7 +166,7 @@ async def _listen_as(
         try:
             await client.stay(listened.seconds)
             if client.can_publish(USER_INFO):
-                # a server that hangs keeps the connection open
+                # a server that hangs keeps the connection open, so only a response proves that it still works
                 await client.request(USER_INFO)
         except StepError as error:
             advisories.lacking = error.failure
@@ -164,7 +185,11 @@ async def _listen_as(
 async def _log_in(
     inquiry: Inquiry, complaint: Complaint, given: Credentials | None, seconds: float
 ) -> Client | Missing:
-    """Log in to one node in order to listen: with the doctor's own access to the account, else as ``given``."""
+    """Log in to one node in order to listen: with the doctor's own access to the account, else as ``given``.
+
+    ``given`` is the user of ``--as``, and ``seconds`` the time to listen. The last free connection of the account is
+    never taken.
+    """
     publish = [USER_INFO]
     if complaint.stream:
         publish += requests_about(complaint.stream)
@@ -190,9 +215,10 @@ async def _has_one_connection_left(inquiry: Inquiry, account: str) -> bool:
 
 
 def _leader_first(cluster: Cluster, complaint: Complaint) -> list[Node]:
-    """Return the running nodes, with the leader of the consumer first.
+    """Return the running nodes in the order in which to try a login: the leader of the consumer first.
 
-    If that node stops, a subscription there ends together with the consumer's.
+    If that node stops, the doctor's subscription to the pulls ends with the consumer's. On another node it would
+    remain, and turn the clients' "no responders" into a timeout.
     """
     wanted = (complaint.account, complaint.stream, complaint.consumer)
     leaders = [
@@ -206,14 +232,16 @@ def _leader_first(cluster: Cluster, complaint: Complaint) -> list[Node]:
 
 async def _find_receivers(inquiry: Inquiry, account: str, listened: Listened) -> None:
     """Record the clients that subscribe to the reply subject of a refused pull. A pull does not name its sender."""
-    refusing = [watched for watched in listened.consumers.values() if watched.refusals and watched.refused_reply]
-    if not refusing:
+    refusing_consumers = [
+        watched for watched in listened.consumers.values() if watched.refusals and watched.refused_reply
+    ]
+    if not refusing_consumers:
         return
-    # CONNZ is only sent to the servers that have loaded the account
+    # ``ask_each_server`` needs this entry, to send CONNZ only to the servers that have loaded the account
     inquiry.live.accounts[account] = await inquiry.ask_each_server("ACCOUNTZ", account=account)
-    for watched in refusing:
+    for watched in refusing_consumers:
         watched.receivers = await inquiry.ask_each_server("CONNZ", acc=account, filter_subject=watched.refused_reply)
-    del inquiry.live.accounts[account]  # so that ``follow`` reads the account, and its claims too
+    del inquiry.live.accounts[account]  # otherwise ``Inquiry.follow`` would skip the account as already read
 
 
 def with_refusal(complaint: Complaint, live: LiveEvidence) -> Complaint:
@@ -223,15 +251,15 @@ def with_refusal(complaint: Complaint, live: LiveEvidence) -> Complaint:
     """
     if not isinstance(live.advisories, Seen):
         return complaint
-    reported_error = known_error(complaint.error)
+    user_error = known_error(complaint.error)
     events = live.advisories.value
     error_texts = {event.error for event in events}
-    errors = {text: known_error(text) or KnownError() for text in error_texts}
+    known_error_by_text = {text: known_error(text) or KnownError() for text in error_texts}
 
     def relevance(event: Event) -> tuple[bool, bool, bool]:
         """Return a sort key that puts refusals first: those with the user's error at the top, routine ones last."""
-        error = errors[event.error]
-        return not event.error, error != reported_error, error.is_routine
+        error = known_error_by_text[event.error]
+        return not event.error, error != user_error, error.is_routine
 
     if complaint.stream:
         events[:] = [event for event in events if _stream_of(event) in {"", complaint.stream}]
@@ -239,12 +267,13 @@ def with_refusal(complaint: Complaint, live: LiveEvidence) -> Complaint:
     if not events or not events[0].error:
         return complaint
     refusal = events[0]
-    is_other_error = errors[refusal.error] != reported_error
+    is_other_error = known_error_by_text[refusal.error] != user_error
     is_publish = complaint.subject and not complaint.subject.startswith("$")
-    # working clients get routine errors too: they ask whether a stream exists before they create it
-    if is_other_error and (errors[refusal.error].is_routine or is_publish):
+    # another error does not fit if working clients get it too, or if the user publishes, which causes no advisory
+    if is_other_error and (known_error_by_text[refusal.error].is_routine or is_publish):
         return complaint
-    names_server_rule = reported_error is not None and reported_error.needs
+    # the user's error stays if it already blames a setting (``needs``)
+    names_server_rule = user_error is not None and user_error.needs
     if not names_server_rule:
         complaint = replace(complaint, error=refusal.error)
     return complaint.with_names_in(refusal.subject)

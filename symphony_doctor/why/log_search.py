@@ -24,11 +24,14 @@ _MIN_WORDS = 3
 
 @cache
 def searched_phrases(error: str) -> tuple[str, ...]:
-    """Return the phrases of an error to search for: its longest part, and its last if that has enough words.
+    """Return the phrases of an error to search for, in lower case and without numbers.
 
-    The whole text would rarely match, because each program adds its own prefix, time and numbers.
+    The whole text would rarely match, because each program adds its own prefix, time and numbers. So it is split at
+    separators such as ": ". The longest phrase counts, and the last too if it has enough words. If no phrase has
+    several words, the whole text counts, with its numbers.
     """
     message = unwrap(error)
+    # if the text is a warning or an error from a server's log, keep only its message
     if server_line := read_complaint(message):
         _, message = server_line
     parts = re.split(r": |\] |\n|\bdescription=", message)
@@ -60,6 +63,9 @@ def search(
     """Return the lines with an error, for each node whose log can be read.
 
     Only the last line keeps its text, masked and without client data. The others are empty, and only counted.
+
+    ``log_files`` has the file access through which the diagnosis read each log, ``bundles`` are saved diagnoses with
+    the ends of logs, and ``mask`` hides secrets.
     """
     tails = _tails_in_bundles(bundles) + _tails_on_nodes(cluster, log_files, is_from_bundle=bool(bundles))
     lines_by_node = {}
@@ -98,7 +104,11 @@ def _tails_in_bundles(bundles: Iterable[Path]) -> list[tuple[str, str]]:
 def _tails_on_nodes(
     cluster: Cluster, log_files: Mapping[Log, LogFiles], *, is_from_bundle: bool
 ) -> list[tuple[str, str]]:
-    """Return the node name and the end of each log that can be read, through ``log_files`` or on this machine."""
+    """Return the node name and the end of each log that can be read, through ``log_files`` or on this machine.
+
+    ``log_files`` has the file access through which the diagnosis read each log. ``is_from_bundle`` means that nodes may
+    come from a saved diagnosis, so only the logs in ``log_files`` are read.
+    """
     tails = []
     for node in cluster.nodes:
         for log in items_of(node.log):
@@ -106,6 +116,7 @@ def _tails_on_nodes(
                 continue  # its path is not one of this machine
             path = Path(log.path)
             files = log_files.get(log, LOCAL)
+            # with ``since``, more of the log is read, but the result is empty if no line has a timestamp
             text = tail_of(path, since=0.0, files=files)
             if not text:
                 text = tail_of(path, since=None, files=files)

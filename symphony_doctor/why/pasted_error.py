@@ -43,34 +43,44 @@ _BELOW_SOURCE: Final = lazy_pattern(r"(?:^|\s)~*\^[~^]*$|\.go:[0-9]+ \+0x[0-9a-f
 
 
 def complaint_of(pasted: str, given: Complaint) -> Complaint:
-    """Add the error of a text to the given names. Of a traceback or a log, that is the most specific line."""
+    """Return the ``given`` complaint with the error in a pasted text, which can be a traceback or a log.
+
+    A short text without a stack is taken whole if it is one message, or a known error that a terminal has wrapped.
+    Otherwise the order is: the line with the most specific known error, the whole of such a short text, the last
+    exception, the last line. Names that only other exceptions contain are added too.
+    """
     lines = _lines_of(pasted)
+    # a message is a line that is neither a stack frame nor source code
     message_indexes = list(_message_indexes(lines))
     messages = [lines[index] for index in message_indexes]
     candidates = messages or lines
-    joined = " ".join(" ".join(candidates).split())
+    whole_text = " ".join(" ".join(candidates).split())
     has_stack = len(candidates) < len(lines)
-    is_plain = not has_stack and len(joined) <= LONGEST
-    # a terminal may have wrapped one message
-    if is_plain and (len(messages) <= 1 or known_error(joined)):
-        return replace(given, error=joined)
-    parts = _distinct_parts(candidates)
-    exceptions = _tail([part for part in parts if _EXCEPTION.search(part)])
-    with_stack = _tail(_distinct_parts(_exceptions_with_stack(lines, message_indexes)))
-    if known_line := _line_with_known_error(with_stack, exceptions, _tail(parts)):
+    is_short_without_stack = not has_stack and len(whole_text) <= LONGEST
+    if is_short_without_stack and (len(messages) <= 1 or known_error(whole_text)):
+        return replace(given, error=whole_text)
+    distinct_lines = _distinct_parts(candidates)
+    exceptions = _tail([line for line in distinct_lines if _EXCEPTION.search(line)])
+    exceptions_with_stack = _tail(_distinct_parts(_exceptions_with_stack(lines, message_indexes)))
+    if known_line := _line_with_known_error(exceptions_with_stack, exceptions, _tail(distinct_lines)):
         error = known_line
-    elif is_plain:
-        error = joined
+    elif is_short_without_stack:
+        error = whole_text
     elif exceptions:
         error = exceptions[-1]
     else:
-        error = parts[-1]
+        error = distinct_lines[-1]
     return replace(_with_names_of_wrappers(given, error, exceptions), error=error)
 
 
-def _line_with_known_error(with_stack: Sequence[str], exceptions: Sequence[str], lines: Sequence[str]) -> str:
-    """Choose a known error: from the exceptions with a stack, else from all exceptions, else from all lines."""
-    for candidates in (with_stack, exceptions):
+def _line_with_known_error(
+    exceptions_with_stack: Sequence[str], exceptions: Sequence[str], lines: Sequence[str]
+) -> str:
+    """Choose a known error: from the exceptions with a stack, else from all exceptions, else from all lines.
+
+    Return its line, or an empty text. A timeout or a failed connection gives way to a line that explains it.
+    """
+    for candidates in (exceptions_with_stack, exceptions):
         if exception := _most_specific(candidates):
             return _underlying_error(exception, lines)
     return _most_specific(lines)
@@ -100,12 +110,14 @@ def _message_indexes(lines: Sequence[str]) -> Iterator[int]:
     frame_index = 0
     for index, line in enumerate(lines):
         if frame := _PYTHON_FRAME.search(line):
+            # remember where this Python frame starts, to recognise its source code in the next lines
             frame_column = frame.start()
             frame_index = index
             continue
         if frame_column is not None:
-            # the column also works behind the prefix of a log; a chat removes the indentation
+            # indentation is measured from the frame's column, because a log can put a prefix before each line
             is_indented = not line[frame_column : frame_column + 2].strip()
+            # a chat program removes indentation, so the line right after a frame counts too
             follows_frame = index == frame_index + 1
             if is_indented or (follows_frame and not _EXCEPTION.search(line)):
                 continue  # the source code of a Python frame
@@ -116,7 +128,10 @@ def _message_indexes(lines: Sequence[str]) -> Iterator[int]:
 
 
 def _exceptions_with_stack(lines: Sequence[str], message_indexes: Sequence[int]) -> list[str]:
-    """Return the exceptions that have a stack. A library also logs errors from which it recovers, but without one."""
+    """Return the exceptions that have a stack. A library also logs errors from which it recovers, but without one.
+
+    ``message_indexes`` are the positions of the ``lines`` that are not part of a stack.
+    """
     stack_indexes = set(range(len(lines))).difference(message_indexes)
     is_python = any(_PYTHON_FRAME.search(line) for line in lines)
     # only Python prints the stack before its exception
@@ -125,20 +140,22 @@ def _exceptions_with_stack(lines: Sequence[str], message_indexes: Sequence[int])
     return [line for line in beside_stack if _EXCEPTION.search(line)]
 
 
-def _underlying_error(thrown: str, lines: Sequence[str]) -> str:
-    """Return the ``thrown`` line. For a timeout or a failed connection, prefer a more specific error in ``lines``."""
-    error = known_error(thrown)
+def _underlying_error(exception_line: str, lines: Sequence[str]) -> str:
+    """Return ``exception_line``. For a timeout or a failed connection, prefer a more specific one of ``lines``."""
+    error = known_error(exception_line)
+    # timeouts and failed connections are the transient errors that a login can cause
     if error is None or not (error.is_transient and error.concerns("login")):
-        return thrown
+        return exception_line
     reasons = [line for line in lines if _EXCEPTION.search(line) or _LIBRARY_ERROR.search(line)]
-    if _TIMEOUT.search(thrown):
+    if _TIMEOUT.search(exception_line):
         # an earlier timeout does not explain a later one
         reasons = [line for line in reasons if not _TIMEOUT.search(line)]
-    return _most_specific([*reasons, thrown])
+    return _most_specific([*reasons, exception_line])
 
 
 def _is_below_source(line: str) -> bool:
-    """Tell whether a line is the marker under a line of source, or the place under a function of Go."""
+    """Tell whether the line above this one is code: this is a marker such as ``~~^^``, or Go's ``file.go:12``."""
+    # the search for substrings spares most lines the slower pattern
     return ("^" in line or ".go:" in line) and bool(_BELOW_SOURCE.search(line[-LONGEST:]))
 
 
@@ -150,7 +167,10 @@ def _tail(lines: Sequence[str]) -> Sequence[str]:
 
 
 def _distinct_parts(lines: Sequence[str]) -> list[str]:
-    """Return each line once, at its last place, and a very long line in parts."""
+    """Return the lines with single spaces and without duplicates, of which the last stays.
+
+    A line above ``LONGEST`` characters is cut into overlapping parts, so that one of them has the whole error.
+    """
     parts = []
     for line in lines:
         text = " ".join(line.split())
@@ -161,7 +181,11 @@ def _distinct_parts(lines: Sequence[str]) -> list[str]:
 
 
 def _most_specific(lines: Sequence[str]) -> str:
-    """Return the last line with the most specific known error; empty without one. Routine errors rank lowest."""
+    """Return the line with the most specific known error, the last if several tie; empty without one.
+
+    ``known_errors`` lists the most specific first. Routine errors, which working clients get too, come after all
+    others.
+    """
     best_line = ""
     best_rank = None
     for line in lines:
@@ -176,12 +200,16 @@ def _most_specific(lines: Sequence[str]) -> str:
 
 
 def _with_names_of_wrappers(given: Complaint, error: str, exceptions: Sequence[str]) -> Complaint:
-    """Add the names that only the other exceptions of a chain contain, such as the bucket that a program opened."""
+    """Add the names that only the other exceptions of a chain contain, such as the bucket that a program opened.
+
+    ``error`` is the chosen line. Its names take precedence, but are added only later, so their fields stay empty.
+    """
     from_error = given.with_names_in(error)
     from_chain = from_error
     for line in exceptions:
         from_chain = from_chain.with_names_in(line)
     added = {kind: name for kind, name in asdict(from_chain).items() if not getattr(from_error, kind)}
     if from_chain.stream:
+        # a known stream already determines the bucket
         added.pop("bucket", None)
     return replace(given, **added)

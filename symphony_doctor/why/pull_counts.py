@@ -36,7 +36,10 @@ class Counters(Struct, frozen=True):
 
 
 async def read_counters(inquiry: Inquiry, account: str) -> Counters | None:
-    """Return the counters of all servers; ``None`` if any is unknown."""
+    """Read the message count of each subscription to the JetStream API, in an account and in the system account.
+
+    Return ``None`` unless all servers have responded completely.
+    """
     system = system_account(inquiry.cluster)
     if not account or not system or any(node.is_down for node in inquiry.cluster.nodes):
         return None
@@ -51,42 +54,56 @@ async def read_counters(inquiry: Inquiry, account: str) -> Counters | None:
 
 
 def counted_pulls(before: Counters, after: Counters, stream: str) -> dict[str, int]:
-    """Return the number of pulls for each consumer of a stream that has kept its leader."""
+    """Return by consumer name how many pulls the consumers of a stream have received between two readings.
+
+    The leader of a consumer subscribes to its exact pull subject. The count is known only if that subscription is the
+    only one, and is in both readings; a new leader makes a new one.
+    """
     prefix = f"{PULLS}.{stream}."
-    subscribers = Counter(subscription.subject for subscription in after.of_account)
-    counts = {}
+    subscriptions_per_subject = Counter(subscription.subject for subscription in after.of_account)
+    pulls_by_consumer = {}
     for subscription, messages in after.of_account.items():
         subject = subscription.subject
-        earlier = before.of_account.get(subscription)
-        is_consumer = subject.startswith(prefix) and not subject.endswith((".*", ".>")) and subscribers[subject] == 1
-        if is_consumer and earlier is not None and earlier <= messages:
-            counts[subject.removeprefix(prefix)] = messages - earlier
-    return counts
+        messages_before = before.of_account.get(subscription)
+        is_consumer = (
+            subject.startswith(prefix)
+            and not subject.endswith((".*", ".>"))
+            and subscriptions_per_subject[subject] == 1
+        )
+        if is_consumer and messages_before is not None and messages_before <= messages:
+            pulls_by_consumer[subject.removeprefix(prefix)] = messages - messages_before
+    return pulls_by_consumer
 
 
 def unreceived(outer: tuple[Counters, Counters], inner: tuple[Counters, Counters], *, is_steady: bool) -> int:
-    """Return a lower bound for the number of pulls and direct gets that had no subscriber.
+    """Return a lower bound for the number of pulls and direct gets that had no subscriber; 0 if it is unknown.
 
-    This is the number of imported requests minus the number of delivered ones. Servers are not read at
-    the same moment, so the former are counted in the ``inner`` period, and the latter in the longer ``outer`` one.
-    A deleted consumer loses its counter. ``is_steady`` is true if no consumer was created or deleted.
+    The account's import of ``$JS.API.>`` counts every request. From that, subtract the ordinary API requests, which the
+    system account receives, and the pulls and direct gets that a consumer or a stream has received.
+
+    ``outer`` and ``inner`` are the readings at the start and the end of two nested periods. Servers are not read at the
+    same moment, so the total is from the inner period, and the subtracted counts are from the outer one. ``is_steady``
+    means that no consumer was created or deleted.
     """
     outer_start, outer_end = outer
     inner_start, inner_end = inner
-    api_requests = _increases(outer_start.of_system, outer_end.of_system)
-    received = _increases(outer_start.of_account, outer_end.of_account)
-    sent = _increases(inner_start.of_account, inner_end.of_account)
-    if not api_requests or received is None or sent is None:
+    system_increases = _increases(outer_start.of_system, outer_end.of_system)
+    outer_increases = _increases(outer_start.of_account, outer_end.of_account)
+    inner_increases = _increases(inner_start.of_account, inner_end.of_account)
+    if not system_increases or outer_increases is None or inner_increases is None:
         return 0
-    api_request_count = max(api_requests.values())
-    imports = [subscription for subscription in sent if subscription.subject == _API]
+    # the system account receives each API request on every server
+    api_request_count = max(system_increases.values())
+    imports = [subscription for subscription in inner_increases if subscription.subject == _API]
+    # each server has one import, so a further subscription to its subject is a client's
     has_other_subscriber = len(imports) > len({subscription.node for subscription in imports})
+    # an API request may have deleted a consumer, and with it the count of its pulls
     if has_other_subscriber or (api_request_count and not is_steady):
         return 0
     # a request that has a subscriber passes the import of each server that it is routed to
-    server_count = len({subscription.node for subscription in api_requests})
-    deliveries = sum(count for subscription, count in received.items() if subscription.subject != _API)
-    imported = sum(sent[subscription] for subscription in imports)
+    server_count = len({subscription.node for subscription in system_increases})
+    deliveries = sum(count for subscription, count in outer_increases.items() if subscription.subject != _API)
+    imported = sum(inner_increases[subscription] for subscription in imports)
     return max(0, imported - api_request_count - server_count * deliveries)
 
 

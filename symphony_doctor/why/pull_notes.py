@@ -16,7 +16,10 @@ _LIMIT_FIX: Final = "Let the client's fetch keep to these settings, or raise the
 
 
 def refused_pulls(context: RequestContext, *, is_sure: bool) -> Iterator[Note]:
-    """Yield the rules that the pulls of clients have broken during `--listen`."""
+    """Yield the rules that pulls have broken during `--listen`, then the consumers that have reached max_waiting.
+
+    With ``is_sure`` a broken rule fails the link. All else is only a possible cause.
+    """
     consumers = context.live.listened.consumers if context.live.listened else {}
     for name, watched in consumers.items():
         for rule, refusal in watched.refusals.items():
@@ -30,7 +33,10 @@ def refused_pulls(context: RequestContext, *, is_sure: bool) -> Iterator[Note]:
 
 
 def unreceived_pulls(context: RequestContext) -> Iterator[Note]:
-    """Yield the pulls that had no responders during `--listen`, unless the request is known to be another one."""
+    """Yield a possible cause if pulls or direct gets had no responders during `--listen`.
+
+    It does not apply if the complaint is about a publish, or if its consumer has received pulls.
+    """
     complaint = context.complaint
     listened = context.live.listened
     is_publish = complaint.subject and not complaint.subject.startswith("$")
@@ -48,7 +54,11 @@ def unreceived_pulls(context: RequestContext) -> Iterator[Note]:
 
 
 def without_delivery(context: RequestContext, consumer: ConsumerState) -> Iterator[Note]:
-    """Yield what can explain why a pull consumer delivers nothing, if no pull was seen to break a rule."""
+    """Yield what can explain why a pull consumer delivers nothing, if no pull was seen to break a rule.
+
+    The possible causes: it has reached max_waiting; its pulls are unknown, and it has limits that can refuse them; or
+    it got pulls during `--listen`, and delivered nothing. The last two need pending messages and no waiting pull.
+    """
     complaint = context.complaint
     listened = context.live.listened
     is_publish = complaint.subject and not complaint.subject.startswith("$JS.") and not complaint.consumer
@@ -60,20 +70,24 @@ def without_delivery(context: RequestContext, consumer: ConsumerState) -> Iterat
     # with max_waiting = 1, a single healthy client reaches the limit
     if 1 < consumer.config.get("max_waiting", 0) <= consumer.num_waiting:
         yield _max_waiting_reached(consumer.name, consumer)
-    pulls = count_of_pulls(context, consumer.name)
-    if pulls == 0 or not consumer.num_pending or consumer.num_waiting:
+    # None if unknown, as without --listen
+    pull_count = count_of_pulls(context, consumer.name)
+    if pull_count == 0 or not consumer.num_pending or consumer.num_waiting:
         return
     # pulls that were watched have been compared with the limits, and broke none
     is_compared = watched is not None and watched.pulls > 0
-    limits = [] if is_compared else limits_in(consumer.config)
-    if pulls is None and limits:
-        title = f"Consumer {consumer.name} has messages and no waiting pull, and limits pulls: {join_names(limits)}"
+    suspected_limits = [] if is_compared else limits_in(consumer.config)
+    if pull_count is None and suspected_limits:
+        title = (
+            f"Consumer {consumer.name} has messages and no waiting pull, "
+            f"and limits pulls: {join_names(suspected_limits)}"
+        )
         detail = f"It refuses a pull that breaks such a limit. {_TIMEOUT_HINT} Its client may also be stopped or busy."
         yield possible(title, f"{_LIMIT_FIX}. {_how_to_see_pulls(context)}", detail)
-    elif pulls and _has_delivered_nothing(context, consumer.name):
-        title = f"Consumer {consumer.name} has messages, and delivered none for {plural(pulls, 'pull')}"
-        if limits:
-            detail = f"It refuses a pull that breaks its limits: {join_names(limits)}. {_TIMEOUT_HINT}"
+    elif pull_count and _has_delivered_nothing(context, consumer.name):
+        title = f"Consumer {consumer.name} has messages, and delivered none for {plural(pull_count, 'pull')}"
+        if suspected_limits:
+            detail = f"It refuses a pull that breaks its limits: {join_names(suspected_limits)}. {_TIMEOUT_HINT}"
             yield possible(title, f"{_LIMIT_FIX}. {_how_to_see_pulls(context)}", detail)
         else:
             fix = "Check the options of the client's fetch, and that the client may subscribe to its inbox"
@@ -84,16 +98,17 @@ def _how_to_see_pulls(context: RequestContext) -> str:
     """Return advice on the options that `why` still needs in order to watch the pulls of a consumer."""
     if context.live.listened is not None:
         return "To see its pulls, add --as with a user that may subscribe to $JS.API.>"
+    # logins were tried only if the doctor has credentials for the account
     if context.live.logins:
         return "To see its pulls, add --listen 30s"
     return "To see its pulls, add --listen 30s and --as CREDS"
 
 
-def _has_delivered_nothing(context: RequestContext, name: str) -> bool:
-    """Tell whether the leader has reported the same time of the last delivery before and after `--listen`."""
+def _has_delivered_nothing(context: RequestContext, consumer_name: str) -> bool:
+    """Tell whether a consumer has the same time of its last delivery before and after `--listen`."""
     if context.live.listened is None:
         return False
-    wanted = (context.complaint.account, context.complaint.stream, name)
+    wanted = (context.complaint.account, context.complaint.stream, consumer_name)
     observations = (context.live.listened.before, context.cluster)
     delivery_times = []
     for cluster in observations:
@@ -101,11 +116,15 @@ def _has_delivered_nothing(context: RequestContext, name: str) -> bool:
             if (consumer.account, consumer.stream, consumer.name) != wanted:
                 continue
             delivery_times.append(consumer.active_at)
+    # only its leader reports a consumer, so each observation adds one time
     return len(delivery_times) == len(observations) and len(set(delivery_times)) == 1
 
 
 def count_of_pulls(context: RequestContext, consumer: str) -> int | None:
-    """Return the number of pulls for a consumer during `--listen`; ``None`` if none was seen and some may be missed."""
+    """Return the number of pulls for a consumer during `--listen`; ``None`` if it is unknown.
+
+    The doctor's own count is preferred, unless it is 0 and may have missed pulls. Then the server's counter applies.
+    """
     listened = context.live.listened
     if listened is None:
         return None

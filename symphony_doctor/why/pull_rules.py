@@ -60,7 +60,10 @@ def pull_in(body: bytes) -> Pull | None:
 
 
 def refusal_of(pull: Pull | None, config: Mapping[str, Any]) -> PullRefusal | None:
-    """Return the first rule that a pull breaks, in the order of the server."""
+    """Return the first rule that a pull breaks, in the order of the server.
+
+    ``pull`` is ``None`` if its JSON is invalid. ``config`` is the configuration of the consumer.
+    """
     if config.get("deliver_subject"):
         return _PUSH
     if pull is None:
@@ -123,7 +126,7 @@ def _limit_refusal(pull: Pull, config: Mapping[str, Any]) -> PullRefusal | None:
 
 def _priority_refusal(pull: Pull, config: Mapping[str, Any]) -> PullRefusal | None:
     """Return a refusal if the priority options of a pull do not fit the policy or the groups of its consumer."""
-    # from 2.11, which has introduced priorities, the leader adds its version
+    # priorities exist from nats-server 2.11, which is also the first to write its version into the metadata
     version = version_numbers(config.get("metadata", {}).get("_nats.ver", "2.10.0"))
     if not pull.is_json or version < (2, 11):
         return None

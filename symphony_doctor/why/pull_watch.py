@@ -63,12 +63,18 @@ class StreamWatch:
     """Watches the named ``consumer``, else the first consumers of a stream. The results are added to ``listened``."""
 
     def __init__(self, client: Client, stream: str, consumer: str, listened: Listened) -> None:
+        """Prepare to watch the pulls for one consumer of a stream, or for several if ``consumer`` is empty.
+
+        The results are added to ``listened``.
+        """
         self._client = client
         self._stream = stream
         self._named_consumer = consumer
         self._listened = listened
         self._watches: dict[str, _ConsumerWatch] = {}
+        """the watch of each consumer, by its name"""
         self._tasks: list[asyncio.Task[None]] = []
+        """the tasks that run these watches"""
         self._is_stopped = False
 
     async def start(self) -> None:
@@ -91,6 +97,7 @@ class StreamWatch:
         is_gone = advisory.action == "delete" or advisory.type.endswith("consumer_quorum_lost")
         if is_gone or advisory.action == "create" or advisory.type.endswith("consumer_leader_elected"):
             for name, watch in self._watches.items():
+                # an advisory without a consumer is about the stream, and so concerns all of them
                 if advisory.consumer in {"", name}:
                     watch.check_now(is_gone=is_gone)
 
@@ -108,18 +115,21 @@ class StreamWatch:
             task.cancel()
 
     async def _consumer_names(self) -> tuple[str, ...]:
-        """Request the names of the stream's consumers. A failure is recorded in ``listened``."""
+        """Request the names of the stream's consumers. A failure is recorded in ``listened``.
+
+        ``has_own_errors`` notes there that the doctor itself may have raised the account's count of API errors.
+        """
         try:
             reply = await _request(self._client, f"$JS.API.CONSUMER.NAMES.{self._stream}")
         except StepError as error:
             self._listened.pulls_lacking = error.failure
             self._listened.has_own_errors = True
             return ()
-        names = parsed(reply, _Reply) or _Reply(error={"description": "an unexpected response"})
-        if names.error:
-            self._listened.pulls_lacking = _refused("CONSUMER.NAMES", names.error)
+        response = parsed(reply, _Reply) or _Reply(error={"description": "an unexpected response"})
+        if response.error:
+            self._listened.pulls_lacking = _refused("CONSUMER.NAMES", response.error)
             self._listened.has_own_errors = True
-        return names.consumers or ()
+        return response.consumers or ()
 
     def _watch_consumer(self, name: str, lacking: Missing | None) -> None:
         """Start to watch a consumer, unless too many are watched. ``lacking`` is why some pulls may be missed."""
@@ -140,7 +150,9 @@ class _ConsumerWatch:
     """Compares the pulls for one consumer with its configuration, while its leader responds."""
 
     def __init__(self, client: Client, stream: str, name: str, listened: Listened) -> None:
+        """Prepare to watch the pulls for consumer ``name``. The results go to its existing entry in ``listened``."""
         self.started = asyncio.Event()
+        """set after the first check of the consumer, or after a failure"""
         self._client = client
         self._stream = stream
         self._name = name
@@ -148,12 +160,16 @@ class _ConsumerWatch:
         self._watched = listened.consumers[name]
         self._subject = f"{PULLS}.{stream}.{name}"
         self._subscription = ""
+        """the ID of the subscription to the pulls; empty while not subscribed"""
         self._wake = asyncio.Event()
+        """ends the wait between two checks early"""
         self._is_gone = False
+        """since the last check, an advisory has reported that the consumer was deleted or lost its leader"""
         self._is_stopped = False
         self._byte_limits: list[int] = []
         """max_bytes of each valid pull since the last delivery"""
         self._last_reply_subject = ""
+        """the reply subject of the last valid pull, which identifies its client"""
 
     def check_now(self, *, is_gone: bool) -> None:
         """Wake the watch to read the consumer again. ``is_gone`` means that it was deleted or lost its leader."""
@@ -173,10 +189,11 @@ class _ConsumerWatch:
                 self._watched.lacking = Missing.of(Reason.NOT_ALLOWED, "subscription to pulls")
                 return
             while not self._is_stopped:
-                exists = await self._check()
+                may_exist = await self._check()
                 self.started.set()
-                # each request about a missing consumer would count as an error of the account
-                timeout = _CHECK_INTERVAL_SECONDS if exists else None
+                # a missing consumer is not polled, because each request would count as an API error of the account. An
+                # advisory wakes the loop when it is created
+                timeout = _CHECK_INTERVAL_SECONDS if may_exist else None
                 with suppress(TimeoutError):
                     await asyncio.wait_for(self._wake.wait(), timeout)
                 self._wake.clear()
@@ -191,10 +208,10 @@ class _ConsumerWatch:
         if self._is_gone:
             self._is_gone = False
             await self._unsubscribe(Missing.of(Reason.NOT_READ, "the consumer", "was deleted or lost its leader"))
-        state, exists = await self._read_state()
+        state, may_exist = await self._read_state()
         if isinstance(state, Missing):
             await self._unsubscribe(state)
-            return exists
+            return may_exist
         self._record_state(state)
         remaining_pulls = _MAX_PULLS - self._watched.pulls
         # an advisory can have set ``_is_gone`` again during the request
@@ -203,7 +220,11 @@ class _ConsumerWatch:
         return True
 
     async def _read_state(self) -> tuple[ConsumerState | Missing, bool]:
-        """Return the state that the leader reports, and whether the consumer may exist."""
+        """Return the consumer's state from its leader, or why that is missing, and whether the consumer may exist.
+
+        Only "not found" proves that it does not. A failed request sets ``has_own_errors``, because it can raise the
+        account's count of API errors. Raise ``StepError`` if the request is forbidden or the connection is lost.
+        """
         subject = f"$JS.API.CONSUMER.INFO.{self._stream}.{self._name}"
         self._client.require(subject)
         no_leader = Missing.of(Reason.REQUEST_TIMED_OUT, "the leader of the consumer")
@@ -220,7 +241,7 @@ class _ConsumerWatch:
             return _refused("CONSUMER.INFO", error), error.get("err_code") not in _NOT_FOUND
         state = parsed(reply, ConsumerState)
         is_clustered = self._listened.before.size > 1
-        # a replica responds for a consumer without a leader, and the meta leader for one that is being created
+        # a response does not prove a leader: a follower or the meta leader responds if the consumer has none
         if state is None or (is_clustered and not state.cluster.get("leader")):
             return no_leader, True
         return state, True
@@ -242,12 +263,13 @@ class _ConsumerWatch:
         watched = self._watched
         earlier = self._watched.state
         if earlier is not None and earlier.config != state.config:
-            # the refusals are past, and the last of them were judged by an outdated configuration
+            # the refusals were judged by the old configuration
             watched.refusals = {}
             watched.refused = {}
             watched.was_full = False
         has_delivered = earlier and earlier.delivered.get("consumer_seq") != state.delivered.get("consumer_seq")
         if has_delivered or not state.num_pending:
+            # the max_bytes of the pulls so far are suspect only while messages wait and none is delivered
             self._byte_limits.clear()
         if 0 < state.config.get("max_waiting", 0) <= state.num_waiting:
             watched.was_full = True
@@ -275,7 +297,10 @@ class _ConsumerWatch:
         self._watched.refused_reply = reply
 
     async def _finish(self) -> None:
-        """Unsubscribe. If each pull had a max_bytes and got nothing, compare them with the next message."""
+        """Unsubscribe, and record a refusal if the next message is larger than the max_bytes of all recent pulls.
+
+        ``_byte_limits`` has the max_bytes of each valid pull since the last delivery; 0 for a pull without one.
+        """
         was_subscribed = bool(self._subscription)
         await self._unsubscribe(None)
         if not was_subscribed:
@@ -289,23 +314,30 @@ class _ConsumerWatch:
         all_had_max_bytes = bool(self._byte_limits) and min(self._byte_limits) > 0
         if state.num_waiting or not all_had_max_bytes:
             return
-        largest = max(self._byte_limits)
-        size = await self._min_size_of_next(state)
-        if size > largest:
-            reason = f"their max_bytes is {largest}, and the next message needs at least {size} bytes"
+        largest_max_bytes = max(self._byte_limits)
+        next_message_bytes = await self._min_size_of_next(state)
+        if next_message_bytes > largest_max_bytes:
+            reason = (
+                f"their max_bytes is {largest_max_bytes}, "
+                f"and the next message needs at least {next_message_bytes} bytes"
+            )
             refusal = PullRefusal(
                 "next message", reason, "Raise max_bytes in the client's fetch above the largest message"
             )
             self._record_refusal(refusal, len(self._byte_limits), self._last_reply_subject)
 
     async def _min_size_of_next(self, state: ConsumerState) -> int:
-        """Return a lower bound for the size of the next message as max_bytes counts it. Its content is not kept."""
+        """Return a lower bound for the size of the next message as max_bytes counts it. Its content is not kept.
+
+        max_bytes counts the reply subject for the acknowledgement too. That alone is the bound if the message cannot be
+        read. With several filters, the next message is the match with the lowest sequence.
+        """
         config = state.config
         ack_bytes = _SHORTEST_ACK_BYTES + len(self._stream) + len(self._name)
         subject = f"$JS.API.STREAM.MSG.GET.{self._stream}"
         # last_per_subject skips messages, and headers_only omits their content
-        is_plain = config.get("deliver_policy") != "last_per_subject" and not config.get("headers_only")
-        if not (is_plain and self._client.can_publish(subject)):
+        delivers_as_stored = config.get("deliver_policy") != "last_per_subject" and not config.get("headers_only")
+        if not (delivers_as_stored and self._client.can_publish(subject)):
             return ack_bytes
         sequences_and_sizes = []
         single_filter = config.get("filter_subject") or ">"
@@ -315,6 +347,7 @@ class _ConsumerWatch:
             data = await _request(self._client, subject, msgspec.json.encode(body))
             reply = parsed(data, _Reply) or _Reply()
             if reply.message is None:
+                # the servers count this failed get among the API errors of the account
                 self._listened.has_own_errors = True
             else:
                 message = reply.message
@@ -336,5 +369,6 @@ async def _request(client: Client, subject: str, body: bytes = b"") -> bytes:
 def _refused(request: str, error: Mapping[str, Any]) -> Missing:
     """Turn an error of the JetStream API into the reason why pulls are not watched."""
     if error.get("err_code") in _NOT_FOUND:
+        # a subscription of the doctor would turn the clients' "no responders" into a timeout
         return Missing.of(Reason.NOT_READ, "listening to the pulls of a missing consumer", "would hide its error")
     return Missing.of(Reason.UNEXPECTED_RESPONSE, request, str(error.get("description")))

@@ -52,7 +52,7 @@ class Result(Struct, frozen=True):
 
     @property
     def explanation(self) -> str:
-        """Return the meaning and the settings."""
+        """Return the meaning of the error, followed by the settings in effect that concern it."""
         return f"{self.meaning} {self.settings}".strip()
 
 
@@ -93,7 +93,7 @@ def to_screen(result: Result, width: int, *, color: bool, verbose: bool) -> str:
         page.extend(link_lines)
     else:
         _add_links_by_state(page, result)
-    # the meaning of the error always stays
+    # while the screen is too long, drop the settings from the conclusion, and then the next step too
     without_settings = replace(result, settings="")
     without_next_step = replace(without_settings, next_step=("", ()))
     for shorter in (without_settings, without_next_step):
@@ -157,7 +157,10 @@ class _Line(Struct, frozen=True):
 
 
 def _add_link(page: ReportPage, link: Link, report: Report, *, verbose: bool) -> None:
-    """Add the notes of a link: all if ``verbose``, otherwise the first, or the first few of the advisories."""
+    """Add the notes of a link: all if ``verbose``, otherwise the first, or the first few of the advisories.
+
+    Equal notes of several nodes share a line. Unless ``verbose``, a line is cut to one row, or two for an advisory.
+    """
     is_advisories = link.name == "advisories"
     # the causes among the advisories repeat other notes
     notes = [note for note in link.notes if not (is_advisories and note.cause)]
@@ -173,15 +176,16 @@ def _add_link(page: ReportPage, link: Link, report: Report, *, verbose: bool) ->
             if is_plain_evidence and link.is_partly_seen and not is_advisories:
                 text = f"partly seen; {text}"
             max_rows = 2 if is_advisories else 1
+            # the indent, the mark and the name of the link take 15 columns
             text = cut(text, (page.width - 15) * max_rows)
         mark = _mark(line, link, stands_for_link=is_advisories or not verbose)
         heading = link.name if index == 0 else ""
         page.wrap([mark, (f" {heading:<11}", ""), (text, "")], indent=2, hanging=13)
 
 
-def _node_prefix(names: list[str], report: Report) -> str:
+def _node_prefix(node_names: list[str], report: Report) -> str:
     """Return a prefix such as ``node1, node2: `` or ``all nodes: ``; empty if no node is named."""
-    nodes = sorted({name for name in names if name})
+    nodes = sorted({name for name in node_names if name})
     if not nodes:
         return ""
     if len(nodes) > 1 and len(nodes) == len(report.nodes):
@@ -190,7 +194,10 @@ def _node_prefix(names: list[str], report: Report) -> str:
 
 
 def _mark(line: _Line, link: Link, *, stands_for_link: bool) -> Span:
-    """Return the symbol before a line. A passed line that stands for its whole link shows the link's state."""
+    """Return the symbol and the style before a line: that of its state, or ``?`` for a possible cause.
+
+    With ``stands_for_link``, a passed line gets the state of the whole link, whose worse notes may not be shown.
+    """
     if line.state is not LinkState.PASSED:
         return _MARKS[line.state]
     if line.is_cause:
@@ -199,12 +206,17 @@ def _mark(line: _Line, link: Link, *, stands_for_link: bool) -> Span:
 
 
 def _conclusion(result: Result, width: int, *, verbose: bool, is_short: bool = False) -> ReportPage:
-    """Return the part of the screen below the links: the causes with their remedies, and the verdict."""
+    """Return the part of the screen below the links: the causes with their remedies, and the verdict.
+
+    ``verbose`` shows all causes in full; otherwise only the first, and the titles of the next two. ``is_short`` also
+    drops those titles and the manual steps.
+    """
     page = ReportPage(width)
     report = result.report
     problems = problems_of(report, verbose=True)
     if problems:
         first = problems[0]
+        # for the finding of a check, first suggest reading more nodes, which can let the doctor offer a repair
         page.first_command = first_command(report) if first.code and report.next_reads_nodes else None
         shown = problems if verbose else (_with_first_repair(first, is_short=is_short),)
         page.problems(shown, verbose=verbose)
@@ -213,7 +225,7 @@ def _conclusion(result: Result, width: int, *, verbose: bool, is_short: bool = F
         for other in problems[1:3]:
             page.add((cut(f"Also (-v): {other.title}", page.width), ""))
     if result.other_problems:
-        # the diagnosis has also used the credentials of --as
+        # `run` needs the credentials of --as if they were the only access to the servers
         run = doctor_command("run", "--creds", result.user_file) if result.user_file else doctor_command("run")
         page.wrap([(f"{run} reports {plural(result.other_problems, 'other problem')}.", "yellow")])
     if result.answer.failed:

@@ -43,11 +43,15 @@ class TraceReport(Struct, frozen=True):
 def is_whole_trace(reports: Sequence[TraceReport]) -> bool:
     """Tell whether each server that the message passed has reported."""
     has_start = any(report.is_entered_by(_CLIENT) for report in reports)
+    # the first server, and those to which each has forwarded the message (``hops``)
     return has_start and len(reports) == 1 + sum(report.hops for report in reports)
 
 
 def responder_in(reports: Sequence[TraceReport]) -> str:
-    """Return the name of the server that has responded; empty if other subscribers make that ambiguous."""
+    """Return the name of the server that has responded to a traced request, from the report of each server.
+
+    It is empty if a report is missing, or if other subscribers make the result ambiguous.
+    """
     if not is_whole_trace(reports):
         return ""
     if len(reports) == 1:

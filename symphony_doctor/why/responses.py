@@ -203,6 +203,7 @@ class WatchedConsumer(Struct):
     lacking: Missing | None = None
     pulls: int = 0
     refusals: dict[str, PullRefusal] = {}
+    """the first refusal for each rule"""
     refused: dict[str, int] = {}
     """the number of refused pulls for each rule"""
     refused_reply: str = ""
@@ -218,6 +219,7 @@ class Listened(Struct):
 
     seconds: float
     before: Cluster
+    """the cluster as it was observed before listening"""
     consumers: dict[str, WatchedConsumer] = {}
     pulls_lacking: Missing | None = None
     """the reason why further consumers of the stream were not watched"""
@@ -234,28 +236,35 @@ class LiveEvidence(Struct):
 
     lacking: Missing
     accounts: dict[str, ByNode] = {}
+    """the ACCOUNTZ responses, by account key"""
     claims: dict[str, dict[str, Any]] = {}
     """the ``nats`` section of the JWT of each account that the request passes"""
     user: Jwt | None = None
+    """the user of ``--as``"""
     permissions: Permissions | None = None
     logins: dict[str, ProbeStep] = {}
+    """the result of the doctor's login to the account, by node"""
     hops: list[Hop] = []
     elsewhere: ByNode = {}
     """the subscriptions to the subject in all accounts"""
     nearby: ByNode = {}
     """subscriptions to any subject in the last account that the request reaches"""
     clients: ByNode = {}
+    """the open connections of the account"""
     closed: ByNode = {}
+    """the last closed connections of all accounts"""
     readers: ByNode = {}
     """the clients of the push consumer"""
     consumers: Evidence[list[ConsumerState]] | None = None
     usage: Evidence[AccountUsage] | None = None
     traces: dict[str, Evidence[list[Event]]] = {}
+    """the steps of a traced message, by the node through which it was sent"""
     advisories: Evidence[list[Event]] | None = None
     listened: Listened | None = None
     entry: BucketEntry | Missing | None = None
     contents: Contents | Missing | None = None
     log_lines: dict[str, list[str]] | None = None
+    """the lines with the error, by node; ``None`` if the logs were not searched"""
 
     def declared(self, account: str) -> AccountState | None:
         """Return the imports, exports and mappings in the JWT of an account; ``None`` if they are unknown."""

@@ -43,6 +43,7 @@ def requested_consumers(context: RequestContext) -> Seen[list[ConsumerState]] | 
     consumers = context.live.consumers
     if not isinstance(consumers, Seen):
         return None
+    # an empty list proves nothing if a server has not responded
     if consumers.lacking and not consumers.value:
         return None
     return consumers
@@ -118,7 +119,10 @@ def in_effect(context: RequestContext, *patterns: str, changed: bool = False, na
 
 
 def _values_by_key(context: RequestContext) -> dict[str, list[str]]:
-    """Return the values of each setting that is set. The items of a list share one key."""
+    """Return the values of each setting by its dotted key, except unlimited ones and free text.
+
+    List indexes are removed from the keys, so the items of a list share one key.
+    """
     leaves: list[tuple[str, str]] = []
     for prefix, section in _settings(context):
         flatten(section, prefix, leaves)
@@ -133,7 +137,11 @@ def _values_by_key(context: RequestContext) -> dict[str, list[str]]:
 
 
 def _changed_keys(context: RequestContext, values_by_key: dict[str, list[str]]) -> list[str]:
-    """Return the keys of the current and of the requested value, for each setting that a refused request changes."""
+    """Return the keys of the current and of the requested value, for each setting that a refused request changes.
+
+    For example, ``stream.max_age`` and ``request.max_age``. A setting without a current value has only the latter. The
+    result is empty if the stream or the consumer does not exist yet.
+    """
     kind = "consumer" if context.complaint.consumer else "stream"
     exists = f"{kind}.name" in values_by_key
     if not exists:
@@ -151,7 +159,11 @@ def _changed_keys(context: RequestContext, values_by_key: dict[str, list[str]]) 
 
 
 def _keys_named_in(error: str, keys: Iterable[str]) -> list[str]:
-    """Return the stream and consumer settings of several words that an error names: MaxRequestBatch is max_batch."""
+    """Return the ``keys`` of the stream and consumer settings that an error names.
+
+    Only letters are compared, without the word "request", so MaxRequestBatch matches ``consumer.max_batch``. Settings
+    of a single word are skipped, because they would match ordinary text.
+    """
     error_letters = re.sub(r"[^a-z]|request", "", error.lower())
     named_keys = []
     for key in keys:
@@ -172,7 +184,10 @@ def _format_value(key: str, value: str) -> str:
 
 
 def _settings(context: RequestContext) -> Iterator[tuple[str, object]]:
-    """Yield all settings that concern the request, as pairs of a key prefix and a value, which can be nested."""
+    """Yield all settings that concern the request, as pairs of a key prefix and a value, which can be nested.
+
+    The patterns in errors.toml select from these keys. They include facts such as the clients with most subscriptions.
+    """
     complaint = context.complaint
     live = context.live
     claims = live.claims.get(complaint.account, {})
@@ -181,8 +196,9 @@ def _settings(context: RequestContext) -> Iterator[tuple[str, object]]:
         yield "object", complaint.entry
     if live.user:
         yield "user", rights_of(live.user, claims)
-    request = _refused_request(live)
-    yield "request", request.get("config", request)
+    refused_request = _refused_request(live)
+    # a request for a consumer has its settings under "config"; one for a stream has them at the top
+    yield "request", refused_request.get("config", refused_request)
 
     clients = [peer for _, peer in clients_in(live.clients)]
     clients.sort(key=lambda peer: peer.subscriptions, reverse=True)
@@ -191,9 +207,10 @@ def _settings(context: RequestContext) -> Iterator[tuple[str, object]]:
     if context.stream:
         yield from _consumer_settings(context)
 
+    # list the streams that overlap with the subjects of a refused stream, else with that of the complaint
     subjects = [complaint.subject or ">"]
-    if isinstance(request.get("subjects"), list):
-        subjects = [str(subject) for subject in request["subjects"]]
+    if isinstance(refused_request.get("subjects"), list):
+        subjects = [str(subject) for subject in refused_request["subjects"]]
     yield from _stream_settings(context, subjects)
     yield from _node_settings(context.cluster)
 
@@ -220,7 +237,11 @@ def _consumer_settings(context: RequestContext) -> Iterator[tuple[str, object]]:
 
 
 def _stream_settings(context: RequestContext, subjects: list[str]) -> Iterator[tuple[str, object]]:
-    """Yield the account's streams that take some subjects, the details of the request's stream, and the storage use."""
+    """Yield facts about the account's streams, as pairs of a key prefix and a value.
+
+    ``streams`` names those that take one of ``subjects``. ``stream`` and ``state`` describe that of the request.
+    ``account`` has the bytes that all of them use, or reserve through max_bytes.
+    """
     streams = [stream for stream in context.cluster.streams if stream.account == context.complaint.account]
     buckets_last = sorted(streams, key=lambda stream: stream.name.startswith(("KV_", "OBJ_")))
     used_bytes = Counter[str]()

@@ -151,9 +151,11 @@ class BucketEntry(Struct):
     is_from_leader: bool = True
     """otherwise ``last`` is from a direct get, which any replica can answer"""
     revisions: int = 0
+    """the number of its stored messages, including markers"""
     earlier: list[Revision] = field(default_factory=list)
     """the earlier revisions that were read, the oldest first"""
     other_names: Evidence[list[str]] = NOT_ASKED
+    """the keys or objects that the bucket has, if this one is absent"""
     stored_chunks: Evidence[int] = NOT_ASKED
     has_link_target: Evidence[bool] = NOT_ASKED
     direct_reads: Evidence[list[DirectRead]] = NOT_ASKED
@@ -184,11 +186,11 @@ class Contents(Struct, frozen=True):
         descriptions = [sample.description for sample in objects if sample.description]
         if len(descriptions) < len(objects):
             return Counter()
-        # the chunks of a store that was restored under another name keep the former name in their subject
+        # compare only the upload IDs: in a store that was restored under another name, the subjects have the old name
         used_uploads = {_upload_id(description.chunk_subject) for description in descriptions}
         orphans = Counter[str]()
         for subject, count in self.subjects.value.items():
-            # a subject with a wildcard would make a purge delete other chunks
+            # an orphan's subject is offered for a purge, in which a wildcard would delete other chunks too
             is_chunk = is_chunk_subject(subject.encode()) and not has_wildcard(subject)
             if is_chunk and _upload_id(subject) not in used_uploads:
                 orphans[subject] = count

@@ -26,11 +26,14 @@ class StoredInquiry:
     def __init__(
         self, complaint: Complaint, cluster: Cluster, log_in: Callable[[str], Awaitable[Client | Missing]]
     ) -> None:
+        """Prepare to read the stored data of a complaint. ``log_in`` opens the doctor's own access to an account."""
         self._complaint = complaint
         self._cluster = cluster
         self._log_in = log_in
         self._user: Client | None = None
+        """the existing login to the account of the complaint, which ``read`` sets"""
         self._own_clients: dict[str, Client | Missing] = {}
+        """the result of ``log_in`` by account key, so that each login is tried only once"""
 
     async def read(self, live: LiveEvidence, user: Client | None) -> None:
         """Add to ``live`` the named key or object, and the contents of a stream that may refuse messages.
@@ -65,21 +68,30 @@ class StoredInquiry:
         return await read_entry(self._complaint, self._cluster, self._open_reader)
 
     async def _read_contents(self, live: LiveEvidence, state: StreamState, *, is_full: bool) -> Contents | Missing:
-        """Read the contents of the stream. Count the request's subject too, if its stored form is known."""
+        """Read the contents of the stream. Count the request's subject too, if its stored form is known.
+
+        ``is_full`` means that the stream or its account is at or near a limit, so sample messages are read too.
+        """
         reader = await self._open_reader(self._complaint.account, self._complaint.stream)
         if isinstance(reader, Missing):
             return reader
         subject = self._complaint.subject
         if subject and live.hops:
+            # the subject after the account's mappings
             subject = live.hops[0].subject
-        # a further hop or a transform changes the subject, and a wildcard can match millions
+        # the stored subject is unknown after a further mapping or import, or a transform of the stream
         may_change = len(live.hops) > 1 or retention.setting(state.config, "subject_transform.dest")
+        # a wildcard, which no valid key has, could match millions of subjects
         if may_change or not is_valid_key(subject):
             subject = ""
         return await read_contents(reader, subject, is_full=is_full)
 
     async def _open_reader(self, account: str, stream: str) -> StreamReader | Missing:
-        """Return a reader with the user's login. If that may not read everything, prefer the doctor's own access."""
+        """Return a reader for a stream, or the reason why no login to its account has succeeded.
+
+        The order: the user's login if it may read everything, the doctor's own if that may, and then the user's or else
+        the doctor's with limited permissions.
+        """
         user = self._user if account == self._complaint.account else None
         if user is not None and StreamReader(user, stream).can_read_all:
             return StreamReader(user, stream)

@@ -32,11 +32,14 @@ _MIRROR_CHECKS = ("JS008", "JS029")
 def stream_link(context: RequestContext) -> Iterator[Note]:
     """Judge whether the stream exists, has a leader, and would store a message."""
     complaint = context.complaint
+    # a subject for which no stream was found is taken as a request without JetStream
     may_use_stream = complaint.stream or not complaint.subject
     if may_use_stream:
+        # no leader, an unfinished restore, a subject that is not received, or the last copy on a lost node
         yield from context.finding_notes("JS004", "JS035", "JS036", "DL003")
+        # faults of storage or of single replicas, with which a stream may still work
         yield from context.finding_notes("JS009", "JS017", "JS010", "JS003", "JS002", is_sure=False)
-    # wrong content causes no error, except those for which errors.toml lists these checks
+    # damaged or differing replicas rarely cause an error; errors.toml lists these checks for those that they do
     yield from context.finding_notes("JS016", "JS025", "JS026", is_sure=not complaint.error)
     if complaint.stream:
         yield from _judge_named_stream(context)
@@ -56,6 +59,7 @@ def _judge_named_stream(context: RequestContext) -> Iterator[Note]:
     elif stream is None:
         yield from _absent_stream(context)
     elif state is None:
+        # the checks for a lost quorum and for a meta group without a leader
         yield from context.finding_notes("QU001", "JS006")
         if stream_gaps := gaps_in_streams(context):
             yield from stream_gaps
@@ -70,38 +74,50 @@ def _judge_named_stream(context: RequestContext) -> Iterator[Note]:
             yield from _why_empty(context, f"Stream {stream.name}", state, may_be_lost=bool(losses))
 
 
-def _leaderless(context: RequestContext, name: str, *, is_sure: bool) -> Note:
-    """Return the fault of a stream that the meta leader lists without a response from its leader."""
-    down = [node.name for node in context.cluster.nodes if node.is_down]
+def _leaderless(context: RequestContext, stream_name: str, *, is_sure: bool) -> Note:
+    """Return the fault of a stream that the meta leader lists without a response from its leader.
+
+    With ``is_sure`` it fails the link; otherwise it is only a possible cause.
+    """
+    down_node_names = [node.name for node in context.cluster.nodes if node.is_down]
     detail = "A stream needs a majority of its replicas for a leader: with one or two replicas, it needs all."
-    fix = f"Start {join_names(down)}" if down else "Check that the nodes of its replicas run and have routes"
-    return failed(f"Stream {name} exists, but no leader of it responds", fix, detail, is_sure=is_sure)
+    fix = (
+        f"Start {join_names(down_node_names)}"
+        if down_node_names
+        else "Check that the nodes of its replicas run and have routes"
+    )
+    return failed(f"Stream {stream_name} exists, but no leader of it responds", fix, detail, is_sure=is_sure)
 
 
 def _absent_stream(context: RequestContext) -> Iterator[Note]:
-    """Judge a named stream that the diagnosis has not seen. It fails only if the evidence proves its absence."""
+    """Judge a named stream that the diagnosis has not seen. It fails only if the evidence proves its absence.
+
+    Even then it is a plain note if the error may have refused the creation of the stream: the absence is its result.
+    """
     complaint = context.complaint
     namesakes = [stream for stream in context.cluster.streams if stream.name == complaint.stream]
     other_accounts = first_few((context.account_name(stream.account) for stream in namesakes), 3)
     if other_accounts and not complaint.account:
         yield unseen(f"account was named, and this stream exists in {other_accounts}")
         return
-    names = listed_streams(context)
-    if complaint.stream in names:
+    stream_names = listed_streams(context)
+    if complaint.stream in stream_names:
         yield unseen(f"response from the node that leads {complaint.stream}")
         return
+    # a lost quorum, a meta group without a leader, or a missing system bucket
     yield from context.finding_notes("QU001", "JS006", "JS005")
+    # streams that a server has deleted, or a store that is unused, not mounted or temporary
     yield from context.finding_notes("DL006", "JS013", "JS020", "JS015", is_sure=False)
     if stream_gaps := gaps_in_streams(context):
         yield from stream_gaps
-        if similar := nearest(complaint.stream, names, _TYPO_SIMILARITY):
+        if similar := nearest(complaint.stream, stream_names, _TYPO_SIMILARITY):
             yield unchecked(f"{complaint.stream} is not among the streams that were seen. {similar}")
         return
     if complaint.account:
         title = f"Account {context.account_name()} has no stream {complaint.stream}"
     else:
         title = f"No account has a stream {complaint.stream}"
-    detail = nearest(complaint.stream, names)
+    detail = nearest(complaint.stream, stream_names)
     if _may_refuse_creation(context.error):
         yield Note(f"{title}. {detail}")
         return
@@ -112,7 +128,11 @@ def _absent_stream(context: RequestContext) -> Iterator[Note]:
 
 
 def _may_refuse_creation(error: KnownError) -> bool:
-    """Tell whether an error can be the response to the request that creates the stream."""
+    """Tell whether an error can be the response to the request that creates the stream.
+
+    ``error.needs`` describes the settings that cause the error. A setting in the request (``changed``, ``named``) or a
+    limit of the account or the server can refuse a creation. One of an existing stream or consumer cannot.
+    """
     if "LG003" in error.checks:  # the check for failed attempts to create a bucket
         return True
     if error.needs is None:
@@ -126,37 +146,41 @@ def _may_refuse_creation(error: KnownError) -> bool:
 def _judge_storing(context: RequestContext, stream: Stream, state: StreamState) -> Iterator[Note]:
     """Yield the settings, limits and traces that show why a stream would not store a message or respond."""
     config = stream.config
-    name = f"Stream {stream.name}"
+    label = f"Stream {stream.name}"
     subject = context.complaint.subject
     is_read = bool(context.complaint.consumer) or subject.startswith("$JS.")
     hops = context.live.hops
+    # the subjects that the message has after mappings and imports
     hop_subjects = [hop.subject for hop in hops] if hops else [subject]
-    is_taken = any(takes_subject(stream, hop_subject) for hop_subject in hop_subjects)
+    stream_takes_subject = any(takes_subject(stream, hop_subject) for hop_subject in hop_subjects)
     needs_matching_subject = not (is_read or config.mirror or config.sources)
+    # an error of the subscriber link, such as "no responders", can come from a write to a mirror
     if config.mirror and not is_read and context.error.first_link == "subscriber":
-        yield possible(f"{name} is a mirror, which takes no writes", "Let the owner of its origin make the change")
-    elif subject and needs_matching_subject and not is_taken:
-        yield failed(f"{name} does not take {subject}", "Correct the subject", in_effect(context, "stream.subjects"))
+        yield possible(f"{label} is a mirror, which takes no writes", "Let the owner of its origin make the change")
+    elif subject and needs_matching_subject and not stream_takes_subject:
+        yield failed(f"{label} does not take {subject}", "Correct the subject", in_effect(context, "stream.subjects"))
     if not is_read and retention.refuses_when_full(config) and retention.reached_limit(state):
+        # the check for storage limits
         yield from context.finding_notes("JS009", is_sure=not context.complaint.is_read)
-    yield from _judge_traces(context, name)
+    yield from _judge_traces(context, label)
     if retention.setting(config, "retention") == "interest" and not state.consumers:
         fix = "Create the consumers before clients publish, or use limits retention"
-        yield possible(f"{name} has interest retention and no consumer, so it drops each message", fix)
+        yield possible(f"{label} has interest retention and no consumer, so it drops each message", fix)
     for key, effect in (("no_ack", "publishers time out"), ("sealed", "it refuses messages")):
         if retention.setting(config, key):
-            yield possible(f"{name} has {key} set, so {effect}", _CONFIG_FIX)
+            yield possible(f"{label} has {key} set, so {effect}", _CONFIG_FIX)
     if not retention.setting(config, "allow_direct") and ".DIRECT.GET." in subject:
-        yield failed(f"{name} lacks allow_direct, so a direct get has no responders", _CONFIG_FIX)
+        yield failed(f"{label} lacks allow_direct, so a direct get has no responders", _CONFIG_FIX)
 
 
 def _why_empty(context: RequestContext, label: str, state: StreamState, *, may_be_lost: bool) -> Iterator[Note]:
     """Yield why a stream is empty: max_age has removed its messages, or it never had one for the named consumer.
 
-    ``may_be_lost`` means that another note already reports a possible loss of the messages.
+    ``label`` is "Stream NAME". ``may_be_lost`` means that another note already reports a possible loss of the messages.
     """
     had_messages = bool(state.last_sequence)
     if had_messages:
+        # a queue is normally empty, and an expiry does not explain a transient error such as a timeout
         if retention.removes_acknowledged(state.config) or context.error.is_transient:
             return
         if max_age := in_effect(context, "stream.max_age"):
@@ -180,12 +204,15 @@ def _has_started_empty(cluster: Cluster) -> bool:
     return all(stream.state and stream.state.created_at > min(starts) for stream in cluster.streams)
 
 
-def _judge_traces(context: RequestContext, label: str) -> Iterator[Note]:
-    """Yield for each node whether the stream accepts, refuses or never gets a message that was traced from there."""
+def _judge_traces(context: RequestContext, stream_label: str) -> Iterator[Note]:
+    """Yield for each node whether the stream accepts, refuses or never gets a message that was traced from there.
+
+    In a trace, a ``js`` event is the arrival at a stream, and ``sm`` a subject mapping.
+    """
     for node, trace in context.live.traces.items():
         if isinstance(trace, Missing):
             text = f"not traced: {trace.why}"
-            # the checks stand in for a trace that an old server or the user's permissions rule out
+            # if an old server or the user's permissions prevent a trace, the link can still pass on its other evidence
             is_impossible = trace.reason in {Reason.NOT_READ, Reason.NOT_ALLOWED}
             yield Note(text, node) if is_impossible else unchecked(text, node)
             continue
@@ -194,19 +221,25 @@ def _judge_traces(context: RequestContext, label: str) -> Iterator[Note]:
             if event.error:
                 error = known_error(event.error)
                 fix = error.advice if error and error.advice else _CONFIG_FIX
-                yield failed(f"{label} refuses messages: {event.error}", fix)
+                yield failed(f"{stream_label} refuses messages: {event.error}", fix)
             else:
                 yield Note("it accepts a traced message", node)
         is_mapped = any(event.type == "sm" for event in trace.value)
         # without a subject in the complaint, one of the stream's subjects was traced
         should_arrive = not context.complaint.subject and not is_mapped
         if should_arrive and not stream_events:
+            # the checks for missing, unstable and incomplete routes
             yield from context.finding_notes("RT006", "RT010", "RT011")
-            yield failed(f"{label} does not get a traced message", "Move its leader, and check the routes", node=node)
+            yield failed(
+                f"{stream_label} does not get a traced message", "Move its leader, and check the routes", node=node
+            )
 
 
 def mirror_link(context: RequestContext) -> Iterator[Note]:
-    """Judge the connection of a mirror or a source to its origin."""
+    """Judge the connection of a mirror or a source to its origin.
+
+    If the stream is unknown, only the findings about mirrors count. With an error, they are only possible causes.
+    """
     stream = context.stream
     if stream is None:
         yield from context.finding_notes(*_MIRROR_CHECKS, is_sure=not context.complaint.error)
@@ -219,15 +252,21 @@ def mirror_link(context: RequestContext) -> Iterator[Note]:
 
 
 def _judge_origin(context: RequestContext, stream: Stream, origin: str, config_path: str) -> Iterator[Note]:
-    """Judge whether a stream gets messages from one origin, which is in its account, another account or a domain."""
+    """Judge whether a stream gets messages from one origin, which is in its account, another account or a domain.
+
+    ``origin`` is the name of that stream, and ``config_path`` its place in the configuration: ``mirror`` or
+    ``sources.N``. A specific cause comes first, then the findings of checks, then the state of the connection.
+    """
     external_api = retention.setting(stream.config, f"{config_path}.external.api")
     state = retention.led_state(stream)
     upstream = _upstream_state(stream, origin)
     findings = list(context.finding_notes(*_MIRROR_CHECKS))
+    # ``active`` is negative if there has never been any contact
     has_no_contact = upstream is not None and (upstream.error or upstream.active < 0)
     is_broken = bool(findings or has_no_contact)
     is_behind = upstream is not None and upstream.lag
     has_copied_nothing = state is not None and not state.last_sequence
+    # an API prefix with $JS. leads to another domain, any other to another account, and none to the same account
     if external_api.startswith("$JS."):
         if is_broken:
             yield possible(f"{stream.name} gets no response from the JetStream domain in {external_api}", DOMAIN_FIX)
@@ -238,7 +277,7 @@ def _judge_origin(context: RequestContext, stream: Stream, origin: str, config_p
         yield from _absent_origin(context, stream, origin)
 
     yield from findings
-    # JS028 reports the filters of consumers too
+    # JS028 reports filters that match nothing; those of consumers do not belong here
     yield from (note for note in context.finding_notes("JS028") if _is_stream_finding(note))
     if upstream is None:
         yield unseen(f"state of its connection to {origin}")
@@ -268,24 +307,29 @@ def _absent_origin(context: RequestContext, stream: Stream, origin: str) -> Iter
     """Yield a fault if the evidence proves that the account lacks the origin of a stream."""
     if origin in listed_streams(context) or gaps_in_streams(context):
         return
+    # the check for a missing system bucket of Symphony
     yield from context.finding_notes("JS005", about=Complaint(stream=origin))
     fix = "Create the origin, or correct its name. An origin in another account needs `external`"
     yield failed(f"Account {context.account_name()} has no stream {origin}, the origin of {stream.name}", fix)
 
 
 def _judge_origin_imports(context: RequestContext, stream: Stream, origin: str, config_path: str) -> Iterator[Note]:
-    """Judge the imports that a stream needs in order to copy from an origin in another account."""
-    api = retention.setting(stream.config, f"{config_path}.external.api")
-    deliver = retention.setting(stream.config, f"{config_path}.external.deliver") or "$JS"
-    needed_imports = {f"{api}.CONSUMER.CREATE.>": "service", f"{deliver}.>": "stream"}
+    """Judge the imports that a stream needs in order to copy from an origin in another account.
+
+    ``config_path`` is the place of the origin in the stream's configuration: ``mirror`` or ``sources.N``.
+    """
+    api_prefix = retention.setting(stream.config, f"{config_path}.external.api")
+    deliver_prefix = retention.setting(stream.config, f"{config_path}.external.deliver") or "$JS"
+    import_kind_by_subject = {f"{api_prefix}.CONSUMER.CREATE.>": "service", f"{deliver_prefix}.>": "stream"}
     upstream = _upstream_state(stream, origin)
-    # flow control begins only after many messages
+    # flow control begins only after many messages, so its import is suspect only after a lag or an error about it
     if upstream and (upstream.lag or "flow control" in str(upstream.error)):
-        needed_imports["$JS.FC.>"] = "service"
-    for subject, kind in needed_imports.items():
+        import_kind_by_subject["$JS.FC.>"] = "service"
+    for subject, kind in import_kind_by_subject.items():
         if notes := list(imports_of(context, stream.account, subject, kind)):
             yield from notes
         else:
+            # the JWT declares no such import. AC011 is the check for broken imports
             yield from context.finding_notes("AC011")
             fix = f"Export it as a {kind} from the account of {origin}, and import it"
             yield failed(f"Account {context.account_name()} has no {kind} import of {subject}", fix)
@@ -316,7 +360,7 @@ def consumer_link(context: RequestContext) -> Iterator[Note]:
 def _consumer_findings(context: RequestContext, consumers: list[ConsumerState]) -> Iterator[Note]:
     """Yield the pulls that failed during `--listen`, and the findings of the checks of consumers."""
     complaint = context.complaint
-    # the fault of some consumer need not be that of this request
+    # a consumer's fault is certain if that consumer is named, or if no error or subject points to another request
     is_sure = bool(complaint.consumer) or not (complaint.error or complaint.subject)
     yield from pull_notes.refused_pulls(context, is_sure=is_sure)
     yield from pull_notes.unreceived_pulls(context)
@@ -324,12 +368,17 @@ def _consumer_findings(context: RequestContext, consumers: list[ConsumerState]) 
     all_have_leaders = bool(consumers) and all(consumer.cluster.get("leader") for consumer in consumers)
     may_only_lack_replica = all_have_leaders and any(node.is_down for node in context.cluster.nodes)
     yield from context.finding_notes("CO002", is_sure=is_sure and not may_only_lack_replica)
+    # a filter that matches nothing, and messages that are skipped, stuck, redelivered or removed unread
     yield from context.finding_notes("JS028", "CO006", "CO001", "CO005", "CO004", "CO007", is_sure=is_sure)
+    # many abandoned consumers
     yield from context.finding_notes("CO003", is_sure=False)
 
 
 def _absent_consumer(context: RequestContext, other_names: list[str], consumer_gaps: list[Note]) -> Iterator[Note]:
-    """Judge a named consumer that was not seen. It fails only if the list of consumers has no gaps."""
+    """Judge a named consumer that was not seen. It fails only if the list of consumers has no gaps.
+
+    ``other_names`` are the consumers that were seen, and ``consumer_gaps`` the reasons why some may have been missed.
+    """
     complaint = context.complaint
     if consumer_gaps:
         yield from consumer_gaps
@@ -341,7 +390,7 @@ def _absent_consumer(context: RequestContext, other_names: list[str], consumer_g
     else:
         title = f"No stream has a consumer {complaint.consumer}"
     if context.error.needs:
-        # a rule of the server may have refused the request that creates it
+        # the error blames a setting, which may have refused the creation: the absence is then only its result
         yield Note(title)
         return
     detail = "Servers delete a consumer that has no client for its inactive_threshold: 5 s unless it is durable. "
@@ -351,9 +400,13 @@ def _absent_consumer(context: RequestContext, other_names: list[str], consumer_g
 
 
 def _judge_delivery(context: RequestContext, consumer: ConsumerState) -> Iterator[Note]:
-    """Yield the backlog of a consumer, and the reasons why it may not deliver."""
+    """Yield the backlog of a consumer, and the reasons why it may not deliver.
+
+    The counts are judged, and a pause is a certain cause, only if the complaint names the consumer.
+    """
     name = f"Consumer {consumer.name}"
     is_named = bool(context.complaint.consumer)
+    # only a leader reports true counts
     if consumer.is_of_follower:
         yield unseen(f"response from a leader of {consumer.name}")
         return
@@ -369,7 +422,10 @@ def _judge_delivery(context: RequestContext, consumer: ConsumerState) -> Iterato
 
 
 def _judge_backlog(context: RequestContext, consumer: ConsumerState) -> Iterator[Note]:
-    """Yield possible causes in a consumer's counts: missing acknowledgements, redeliveries, no client, no message."""
+    """Yield possible causes in a consumer's counts: missing acknowledgements, redeliveries, no client, no message.
+
+    ``num_pending`` counts undelivered messages, and ``num_waiting`` the pulls that wait for one.
+    """
     name = f"Consumer {consumer.name}"
     config = consumer.config
     ack_settings = in_effect(

@@ -127,7 +127,10 @@ class StreamReader:
         return _direct_revision(request, await self._request(request, body))
 
     async def first_from(self, sequence: int, subjects: str) -> Evidence[Revision | None]:
-        """Return the first message at or after a sequence whose subject matches a pattern."""
+        """Return the first message at or after a sequence whose subject matches a pattern.
+
+        The leader is asked, unless the user may only send direct gets.
+        """
         body = {"seq": sequence, "next_by_subj": subjects}
         request = f"$JS.API.DIRECT.GET.{self.stream}"
         if self.can_ask_leader or not self._client.can_publish(request):
@@ -158,7 +161,8 @@ class StreamReader:
     def _direct_request(self, subject: str) -> tuple[str, Mapping[str, object] | None]:
         """Return the subject and the body of a direct get for the last message of a subject.
 
-        The form without a body is preferred, because permissions for single keys allow only that.
+        The form without a body is preferred, because permissions for single keys allow only that. The form with a body
+        is for a subject that is too long, or that the user may not append.
         """
         plain = f"$JS.API.DIRECT.GET.{self.stream}"
         if len(subject.encode()) < _MAX_SUBJECT_BYTES and self._client.can_publish(f"{plain}.{subject}"):
@@ -241,17 +245,19 @@ def _revision(message: _StoredMessage) -> Revision:
     """Return the metadata of a stored message, from its headers and, for an object, from its description."""
     headers = _headers(message.hdrs)
     operation = _OPERATIONS.get(headers.get("KV-Operation", ""), Operation.WRITTEN)
+    # the reason in a marker of the server overrides the operation of a client
     operation = _MARKER_REASONS.get(headers.get("Nats-Marker-Reason", ""), operation)
     description = None
-    store = re.match(r"\$O\.([^.]+)\.M\.", message.subject)
-    if store and operation is Operation.WRITTEN:
+    # a message on $O.STORE.M.NAME is the description of an object
+    store_match = re.match(r"\$O\.([^.]+)\.M\.", message.subject)
+    if store_match and operation is Operation.WRITTEN:
         info = parsed(message.data, _ObjectInfo)
         if info is not None and info.deleted:
             operation = Operation.DELETED
         elif info is not None:
-            description = _description(info, Bucket(f"OBJ_{store[1]}"))
-    # a stream of another account has a hash after its name
-    source = re.match(r"([^\s:]+)\S* ([0-9]{1,20})\b", headers.get("Nats-Stream-Source", ""))
+            description = _description(info, Bucket(f"OBJ_{store_match[1]}"))
+    # the header begins with "STREAM SEQUENCE", or with "STREAM:HASH SEQUENCE" for a stream of another account
+    source_match = re.match(r"([^\s:]+)\S* ([0-9]{1,20})\b", headers.get("Nats-Stream-Source", ""))
     return Revision(
         subject=message.subject,
         sequence=message.seq,
@@ -259,13 +265,16 @@ def _revision(message: _StoredMessage) -> Revision:
         size=len(message.data),
         operation=operation,
         ttl=ttl_seconds(headers.get("Nats-TTL", "")),
-        source=SourcePosition(stream=source[1], sequence=int(source[2])) if source else None,
+        source=SourcePosition(stream=source_match[1], sequence=int(source_match[2])) if source_match else None,
         description=description,
     )
 
 
 def _description(info: _ObjectInfo, store: Bucket) -> ObjectDescription | None:
-    """Return the description of a link or an object; ``None`` if it has no valid target and no valid upload ID."""
+    """Return the description of an object, or of a link to another object or store.
+
+    Return ``None`` if it has neither a valid link target nor a valid ``nuid``, the ID in the subject of its chunks.
+    """
     link = info.options.link if info.options else None
     if link is not None and re.fullmatch(r"[\w-]{1,255}", link.bucket):
         return ObjectDescription(size=0, chunks=0, chunk_subject="", link_bucket=link.bucket, link_name=link.name or "")

@@ -40,12 +40,17 @@ DOMAIN_FIX = "Check that a server has this jetstream.domain, or remove the domai
 
 
 def import_link(context: RequestContext) -> Iterator[Note]:
-    """Judge whether the imports of the subject are in effect on each node; without a subject, all imports."""
+    """Judge whether the imports of the subject are in effect on each node; without a subject, all imports.
+
+    A complaint with a stream and no subject needs no import. Each hop is judged: each account that the request reaches,
+    with the subject that it has there.
+    """
     complaint = context.complaint
     hops = context.live.hops
     if complaint.stream and not complaint.subject:
         return
     if not complaint.account or not context.live.in_effect(complaint.account):
+        # no server shows the imports in effect, so use the check for broken imports, which may be about another subject
         yield from context.finding_notes("AC011", is_sure=not (complaint.subject or complaint.error))
     if hops and hops[0].subject != complaint.subject:
         yield Note(f"the account maps {complaint.subject} to {hops[0].subject}")
@@ -62,15 +67,21 @@ def import_link(context: RequestContext) -> Iterator[Note]:
 
 
 def _not_imported(context: RequestContext, subject: str) -> Iterator[Note]:
-    """Yield that the account has no import of a subject, after a fault if it imports it under another name."""
-    name = context.account_name()
+    """Yield that the account has no import of a subject, after a fault if it imports it under another name.
+
+    That fault is certain unless the subject may have a subscriber.
+    """
+    account_name = context.account_name()
     declared = context.live.declared(context.complaint.account) or AccountState()
-    is_unused = all(_is_proven_unsubscribed(hop) for hop in context.live.hops)
-    for share in declared.imports:
-        if overlap(share.subject, subject) and not subject.startswith("$JS."):
-            title = f"{name} imports {share.subject} from {context.account_name(share.account)} as {share.local}"
-            yield failed(title, f"Use {share.local}", is_sure=is_unused)
-    yield Note(f"{name} has no import of {subject}" if subject else f"{name} has no import")
+    has_no_subscriber = all(_is_proven_unsubscribed(hop) for hop in context.live.hops)
+    for declared_import in declared.imports:
+        if overlap(declared_import.subject, subject) and not subject.startswith("$JS."):
+            title = (
+                f"{account_name} imports {declared_import.subject} "
+                f"from {context.account_name(declared_import.account)} as {declared_import.local}"
+            )
+            yield failed(title, f"Use {declared_import.local}", is_sure=has_no_subscriber)
+    yield Note(f"{account_name} has no import of {subject}" if subject else f"{account_name} has no import")
 
 
 def _is_proven_unsubscribed(hop: Hop) -> bool:
@@ -85,6 +96,7 @@ def imports_of(context: RequestContext, account: str, subject: str, kind: str = 
     """
     declared = context.live.declared(account)
     if declared is None:
+        # shown as "no JWT of ... was read"; if the servers were not asked at all, the reason for that is shown
         yield unseen(
             f"JWT of {context.account_name(account)} was read" if context.live.accounts else context.live.lacking
         )
@@ -95,26 +107,29 @@ def imports_of(context: RequestContext, account: str, subject: str, kind: str = 
 
 
 def _judge_import(
-    context: RequestContext, account: str, share: Share, all_imports: tuple[Share, ...]
+    context: RequestContext, account: str, declared_import: Share, all_imports: tuple[Share, ...]
 ) -> Iterator[Note]:
-    """Yield for each server that has loaded an account whether one of its declared imports is in effect."""
-    states = context.live.in_effect(account)
+    """Yield for each server that has loaded an account whether one of its declared imports is in effect.
+
+    ``all_imports`` are all that the account's JWT declares.
+    """
+    state_by_node = context.live.in_effect(account)
     if account_gaps := gaps(context.live.accounts[account].items()):
         yield from account_gaps
-    elif not states:
+    elif not state_by_node:
         yield unseen("server has the account in use")
-    exporter = context.account_name(share.account)
-    label = f"{share.type} import of {share.local} from {exporter}"
-    for node, state in states.items():
-        if _is_in_effect(share, state):
+    exporter = context.account_name(declared_import.account)
+    label = f"{declared_import.type} import of {declared_import.local} from {exporter}"
+    for node, state in state_by_node.items():
+        if _is_in_effect(declared_import, state):
             yield Note(f"the {label} is in effect", node)
             continue
         broken_imports = [other for other in all_imports if not _is_in_effect(other, state)]
-        # a finding describes only one import of an account, so with several it may be about another
+        # the check AC011 describes only one broken import of an account, so with several it may be about another
         if len(broken_imports) == 1:
             yield from context.finding_notes("AC011", about=Complaint(account=account))
-        yield from context.finding_notes("AC011", about=Complaint(account=share.account), is_sure=False)
-        fix = f"Export this {share.type} from {exporter}. A private export needs an activation token"
+        yield from context.finding_notes("AC011", about=Complaint(account=declared_import.account), is_sure=False)
+        fix = f"Export this {declared_import.type} from {exporter}. A private export needs an activation token"
         yield failed(f"The {label} is not in effect for {context.account_name(account)}", fix, node=node)
 
 
@@ -137,7 +152,8 @@ def subscriber_link(context: RequestContext) -> Iterator[Note]:
             yield unseen("subject was named; use --subject")
         return
     if complaint.stream and not complaint.subject.startswith("$JS."):
-        # the subjects of a mirror or a stream with sources need no subscriber, and an unseen stream may be one
+        # a mirror or a stream with sources stores subjects without subscribing to them, so this link does not apply. A
+        # stream that was not seen may be of that kind
         if stream is None:
             if stream_gaps := gaps_in_streams(context):
                 yield from stream_gaps
@@ -145,35 +161,41 @@ def subscriber_link(context: RequestContext) -> Iterator[Note]:
         elif stream.config.mirror or stream.config.sources:
             return
     if complaint.stream:
+        # the check for a stream that acknowledges the requests of a service
         yield from context.finding_notes("JS027")
     yield from _judge_receivers(context)
 
 
 def _judge_receivers(context: RequestContext) -> Iterator[Note]:
-    """Yield the receivers of the subject according to subscriptions and traces, or the lack of any."""
+    """Yield the receivers of the subject according to subscriptions and traces, or the lack of any.
+
+    There are two kinds of evidence: the servers' lists of subscriptions, and a message that was traced from each node.
+    Faults and listed receivers come first, then incomplete evidence, then the conclusion.
+    """
     live = context.live
     subscription_gaps = _subscription_gaps(context)
-    receivers = list(_all_receivers(context))
-    traces = {node: trace.value for node, trace in live.traces.items() if isinstance(trace, Seen)}
-    delivering_nodes = {node for node, events in traces.items() if _reaches_receiver(events)}
+    receiver_notes = list(_all_receivers(context))
+    trace_by_node = {node: trace.value for node, trace in live.traces.items() if isinstance(trace, Seen)}
+    delivering_nodes = {node for node, events in trace_by_node.items() if _reaches_receiver(events)}
     # a trace is conclusive only if the message stays in one account, under one subject
     is_single_hop = len(live.hops) == 1
-    yield from _undelivered(context, traces, delivering_nodes if is_single_hop else set())
-    yield from receivers
-    if receivers and not subscription_gaps and not is_single_hop:
+    yield from _undelivered(context, trace_by_node, delivering_nodes if is_single_hop else set())
+    yield from receiver_notes
+    if receiver_notes and not subscription_gaps and not is_single_hop:
+        # one destination of a mapping or an import can lack a subscriber although another has one
         yield from _unserved_hops(context)
 
-    are_traces_complete = bool(traces) and len(traces) == len(live.traces)
-    if traces and not are_traces_complete:
+    are_traces_complete = bool(trace_by_node) and len(trace_by_node) == len(live.traces)
+    if trace_by_node and not are_traces_complete:
         yield from unchecked_gaps(live.traces.items())
-    if receivers and not delivering_nodes:
+    if receiver_notes and not delivering_nodes:
         for gap in subscription_gaps:
             yield unchecked(gap.text, gap.node)
 
     if delivering_nodes and is_single_hop:
         for node in sorted(delivering_nodes):
             yield Note("a traced message reaches a receiver", node)
-    elif not receivers:
+    elif not receiver_notes:
         yield from _no_receiver(context, subscription_gaps, is_traced=are_traces_complete and is_single_hop)
 
 
@@ -193,7 +215,10 @@ def _subscription_gaps(context: RequestContext) -> list[Note]:
 
 
 def _all_receivers(context: RequestContext) -> Iterator[Note]:
-    """Yield the streams, clients and stream exports that get the subject. Without hops, no client is known."""
+    """Yield the streams, clients and stream exports that get the subject, in each account that it reaches (a hop).
+
+    Without hops, the servers were not asked for subscriptions, so no client is known.
+    """
     complaint = context.complaint
     for hop in context.live.hops:
         yield from _receiving_streams(context, hop)
@@ -210,7 +235,10 @@ def _reaches_receiver(trace: list[Event]) -> bool:
 
 
 def _unserved_hops(context: RequestContext) -> Iterator[Note]:
-    """Yield a possible cause for each hop in a loaded account whose subject is known and has no subscription."""
+    """Yield a possible cause for each hop (an account and a subject that the request reaches) without a subscription.
+
+    Skip an account that no server has loaded, and a subject with ``*``, which can stand for an unknown mapped token.
+    """
     for hop in context.live.hops:
         may_be_served = subscriptions_in(hop.subscriptions) or "*" in hop.subject
         if context.live.in_effect(hop.account) and not may_be_served:
@@ -220,7 +248,8 @@ def _unserved_hops(context: RequestContext) -> Iterator[Note]:
 def _no_receiver(context: RequestContext, subscription_gaps: list[Note], *, is_traced: bool) -> Iterator[Note]:
     """Yield the fault that the subject has no receiver, or the reason why one may have been missed.
 
-    ``is_traced`` means that conclusive traces have found no receiver either.
+    ``subscription_gaps`` are the reasons why the lists of subscriptions are incomplete. ``is_traced`` means that
+    conclusive traces have found no receiver either, so that only a stream without a leader leaves a doubt.
     """
     if not is_traced and subscription_gaps:
         yield from subscription_gaps
@@ -241,13 +270,17 @@ def _has_leaf_nodes_or_gateways(context: RequestContext) -> bool:
 
 
 def _undelivered(context: RequestContext, traces: dict[str, list[Event]], delivering_nodes: set[str]) -> Iterator[Note]:
-    """Yield the traced messages that did not arrive. ``delivering_nodes`` are the nodes through which one did."""
+    """Yield the traced messages that did not arrive. ``delivering_nodes`` are the nodes through which one did.
+
+    ``traces`` has the steps of a message by the node through which it was sent. A node fails only if another delivers.
+    """
     for node, events in traces.items():
         for event in events:
             is_egress_to_client = event.type == "eg" and event.kind == CLIENT
             if is_egress_to_client and event.error:
                 yield possible(f"The server does not deliver to {event.name}: {event.error}", "Check its permissions")
         if delivering_nodes and node not in delivering_nodes:
+            # the checks for missing, unstable and incomplete routes
             yield from context.finding_notes("RT006", "RT010", "RT011")
             title = f"A message on {context.complaint.subject} does not reach its subscriber through {node}"
             fix = f"Check the routes of {node}, and their `permissions` in nats.config"
@@ -265,6 +298,7 @@ def _receiving_streams(context: RequestContext, hop: Hop) -> Iterator[Note]:
     """Yield the streams that take the subject of a hop. For those of another account, yield their findings too."""
     for stream in Complaint(account=hop.account, subject=hop.subject).streams(context.cluster):
         if hop.account != context.complaint.account:
+            # the checks for a stream that has no leader, or does not receive one of its subjects
             yield from context.finding_notes(
                 "JS004", "JS036", about=Complaint(account=stream.account, stream=stream.name)
             )
@@ -274,15 +308,19 @@ def _receiving_streams(context: RequestContext, hop: Hop) -> Iterator[Note]:
 
 
 def _receiving_clients(context: RequestContext, hop: Hop) -> Iterator[Note]:
-    """Yield the clients that subscribe to the subject of a hop, or a note that the servers themselves do."""
+    """Yield the clients that subscribe to the subject of a hop, or a note that the servers themselves do.
+
+    A hop is a subject in one account. If no account was named, it has the clients and subscriptions of all accounts.
+    """
     place = _account_suffix(context, hop)
-    peers = {(node, peer.cid): peer for node, peer in clients_in(hop.clients)}
-    subscriptions = {
+    # a node and a client ID identify a connection
+    peer_by_connection = {(node, peer.cid): peer for node, peer in clients_in(hop.clients)}
+    subscription_by_connection = {
         (node, subscription.cid): subscription for node, subscription in subscriptions_in(hop.subscriptions)
     }
-    for (node, client_id), peer in peers.items():
-        if (node, client_id) in subscriptions:
-            subscription = subscriptions[node, client_id]
+    for (node, client_id), peer in peer_by_connection.items():
+        if (node, client_id) in subscription_by_connection:
+            subscription = subscription_by_connection[node, client_id]
         elif hop.account:
             subscription = Subscription(hop.subject)  # with an account, the servers have listed only subscribers
         else:
@@ -291,19 +329,23 @@ def _receiving_clients(context: RequestContext, hop: Hop) -> Iterator[Note]:
         yield Note(f"{peer.label}{place} subscribes to {subscription.subject}{queue}", node)
         yield from _reply_faults(context, hop, peer, subscription)
 
-    served_subjects = {subscription.subject for subscription in subscriptions.values()}
+    served_subjects = {subscription.subject for subscription in subscription_by_connection.values()}
     # an import is a subscription of the server too, but it only forwards
     for state in context.live.in_effect(hop.account).values():
         served_subjects -= {share.local for share in state.imports}
-    if not peers and hop.subject.startswith("$") and served_subjects:
+    if not peer_by_connection and hop.subject.startswith("$") and served_subjects:
         yield Note("the servers respond to it")
-    elif not hop.account and subscriptions:
-        accounts = {context.account_name(subscription.account) for subscription in subscriptions.values()}
+    elif not hop.account and subscription_by_connection:
+        accounts = {context.account_name(subscription.account) for subscription in subscription_by_connection.values()}
         yield unseen(f"account was named; it has subscriptions only in {first_few(sorted(accounts), 3)}")
 
 
 def _reply_faults(context: RequestContext, hop: Hop, peer: Peer, subscription: Subscription) -> Iterator[Note]:
-    """Yield the signs that a subscriber does not respond. They matter only if the message is a request."""
+    """Yield the signs that ``peer``, a subscriber in the account of ``hop``, does not respond.
+
+    They are an export that drops late replies, no permission to reply, or messages received and none sent. They matter
+    only for a request to a service, which is assumed if the complaint has an error and no stream.
+    """
     if context.complaint.stream or not context.complaint.error:
         return
     is_imported = hop.account != context.complaint.account
@@ -317,6 +359,7 @@ def _reply_faults(context: RequestContext, hop: Hop, peer: Peer, subscription: S
     rights = rights_of(user, context.live.claims.get(hop.account, {})) if user else {}
     permissions = permissions_in(rights)
     reply_prefix = "_R_" if is_imported else "_INBOX"
+    # the claim "resp" allows replies regardless of the publish permissions
     if permissions and not rights.get("resp") and not permissions.publish.permits(f"{reply_prefix}.x.x"):
         fix = "Allow responses in the permissions of its user (`nsc edit user --allow-pub-response`)"
         yield possible(f"The subscriber {peer.label} may not publish replies to {reply_prefix}.>", fix)
@@ -335,6 +378,7 @@ def _importers(context: RequestContext) -> list[Note]:
     )
     if not is_exported:
         return []
+    # a transient error such as a timeout, without a stream, suggests a request that waits for a reply
     if context.error.is_transient and not context.stream:
         fix = "For requests, export it as a service from the account that responds, and import it here"
         return [
@@ -354,10 +398,12 @@ def _unserved(context: RequestContext, hop: Hop, *, is_sure: bool) -> Note:
     place = f" in account {context.account_name(hop.account)}" if hop.account else ""
     title = f"No client or stream subscribes to {hop.subject}{place}"
     stream_imports = _matching_imports(context.live, complaint.account, complaint.subject, "stream")
+    # a single hop means that no service import forwards the request
     if stream_imports and len(context.live.hops) == 1:
         exporter = context.account_name(stream_imports[0].account)
         detail = f"It is a stream import, which only carries messages from {exporter} to here."
         return failed(title, "Start the subscriber. For requests, export and import a service instead", detail)
+    # the API of a JetStream domain: $JS.DOMAIN.API
     if re.match(r"\$JS\.[^.]+\.API\.", hop.subject):
         return failed(title, DOMAIN_FIX)
     if accounts := first_few(_other_subscribing_accounts(context), 3):
@@ -381,18 +427,24 @@ def _matching_imports(live: LiveEvidence, account: str, subject: str, kind: str)
 def _other_subscribing_accounts(context: RequestContext) -> list[str]:
     """Return the names of the other accounts that subscribe to the subject, except through ``>`` or an import."""
     live = context.live
-    keys = {subscription.account for _, subscription in subscriptions_in(live.elsewhere) if subscription.subject != ">"}
-    keys.discard(context.complaint.account)
-    names = []
-    for key in keys:
+    account_keys = {
+        subscription.account for _, subscription in subscriptions_in(live.elsewhere) if subscription.subject != ">"
+    }
+    account_keys.discard(context.complaint.account)
+    account_names = []
+    for key in account_keys:
+        # a service import looks like a subscription, and can be excluded only for an account that was read
         was_read = key in live.accounts
         if was_read and not _matching_imports(live, key, context.complaint.subject, "service"):
-            names.append(context.account_name(key))
-    return sorted(names)
+            account_names.append(context.account_name(key))
+    return sorted(account_names)
 
 
 def _served_subjects(context: RequestContext, hop: Hop) -> Iterator[str]:
-    """Yield the subjects of subscriptions and streams that a client may have meant instead of that of a hop."""
+    """Yield the subjects of subscriptions and streams that a client may have meant instead of that of a hop.
+
+    Internal subjects, such as APIs and inboxes, count only if they begin like the subject of the hop.
+    """
     subjects = [subscription.subject for _, subscription in subscriptions_in(context.live.nearby)]
     for stream in context.cluster.streams:
         if stream.account == hop.account:

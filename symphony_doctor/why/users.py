@@ -81,14 +81,18 @@ def refusal_reasons(
     yield f"The server refuses user {name}", "Check that the client signs with the seed of this JWT. Else reissue both"
 
 
-def _validity_faults(cluster: Cluster, user: Jwt, name: str, now: float) -> Iterator[tuple[str, str]]:
+def _validity_faults(cluster: Cluster, user: Jwt, user_name: str, now: float) -> Iterator[tuple[str, str]]:
     """Yield a reason and a remedy if a user's JWT has an unknown issuer, is revoked, or is not valid at this time."""
     token = token_of(user)
     account = cluster.account(token.account or "")
+    # without issuer_account, the signing key is mistaken for the account, so look for the account that has this key
     if account is None:
         for signer in cluster.accounts:
             if user.issuer in signer.token.signing_keys:
-                yield f"A signing key signed user {name}, but its JWT lacks issuer_account", f"Set it to {signer.key}"
+                yield (
+                    f"A signing key signed user {user_name}, but its JWT lacks issuer_account",
+                    f"Set it to {signer.key}",
+                )
                 break
     is_expired = user.expires_at is not None and user.expires_at <= now
     # without the JWTs of the accounts, only an expiry can be proven
@@ -98,18 +102,24 @@ def _validity_faults(cluster: Cluster, user: Jwt, name: str, now: float) -> Iter
         is_known_issuer = account is not None and user.issuer in {account.key, *account.token.signing_keys}
         if not is_known_issuer and not is_expired:
             fix += ". If the account or its key is new, push the account JWT instead (`nsc push`)"
-        yield f"{before_name}{name}{after_name}", fix
+        yield f"{before_name}{user_name}{after_name}", fix
     if (user.not_before or 0) > now:
-        yield f"The credentials of {name} are not valid yet", "Correct the clock of the issuer, and reissue them"
+        yield f"The credentials of {user_name} are not valid yet", "Correct the clock of the issuer, and reissue them"
 
 
-def _signing_faults(cluster: Cluster, user: Jwt, name: str) -> Iterator[tuple[str, str]]:
+def _signing_faults(cluster: Cluster, user: Jwt, user_name: str) -> Iterator[tuple[str, str]]:
     """Yield a reason and a remedy if the key that signed a user may not sign such a JWT."""
     token = token_of(user)
     account = cluster.account(token.account or "")
     claims = claims_of(user).get("nats") or {}
     is_scoped = account is not None and user.issuer in account.token.scoped_keys
     if is_scoped and any(claims.get(claim) for claim in ("pub", "sub", "subs", "payload")):
-        yield f"User {name} has permissions or limits, which its scoped signing key forbids", "Reissue it without them"
+        yield (
+            f"User {user_name} has permissions or limits, which its scoped signing key forbids",
+            "Reissue it without them",
+        )
     if user.issuer == token.account and any(operator.strict_signing for operator in operators_of(cluster)):
-        yield f"The account key signed user {name}; the operator requires signing keys", "Reissue it with a signing key"
+        yield (
+            f"The account key signed user {user_name}; the operator requires signing keys",
+            "Reissue it with a signing key",
+        )
