@@ -98,8 +98,8 @@ class StoredInquiry:
         if account not in self._own_clients:
             self._own_clients[account] = await self._log_in(account)
         own_client = self._own_clients[account]
-        if isinstance(own_client, Client) and (user is None or StreamReader(own_client, stream).can_read_all):
+        if user is None:
+            return own_client if isinstance(own_client, Missing) else StreamReader(own_client, stream)
+        if isinstance(own_client, Client) and StreamReader(own_client, stream).can_read_all:
             return StreamReader(own_client, stream)
-        if user is not None:
-            return StreamReader(user, stream)
-        return own_client if isinstance(own_client, Missing) else StreamReader(own_client, stream)
+        return StreamReader(user, stream)
