@@ -355,7 +355,7 @@ class _KeyAddition:
         self._plan = plan
 
     async def begin(self) -> None:
-        """Push the system account's new key if a server accepts it already, as after an interrupted attempt.
+        """Push the JWT with the new key to all servers if one server accepts that key already, as after an interrupt.
 
         If none does or the push fails, schedule the key for the next start of the plan's node. A plan without a node
         relies on the push, so it raises ``Outdated`` if no server accepts the key; ``finish`` retries a failed push.

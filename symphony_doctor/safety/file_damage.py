@@ -389,6 +389,7 @@ def _symphony_configs(cluster: Cluster) -> dict[str, SymphonyConfig]:
 
 def valid_key_paths(config: SymphonyConfig) -> set[KeyPath]:
     """Return the settings that have a seed with the right checksum, or a JWT with a valid signature."""
+    # the parser keeps only seeds with the right checksum
     places = {seed.where for seed in config.seeds}
     places |= {token.where for token in config.tokens if token.value.signature_valid}
     return {setting.path for setting in config.settings if setting.where in places}

@@ -222,7 +222,8 @@ class WholeCopies(Assignments):
             yield replica.peer or peer_id(replica.name)
         for comparison, leader, copy in self._follower_comparisons(stream):
             has_gap = not comparison.removals.is_consumed and comparison.has_removed_more(copy, leader)
-            if has_gap or comparison.relation(copy, leader) in LASTING:
+            follower_differs_permanently = has_gap or comparison.relation(copy, leader) in LASTING
+            if follower_differs_permanently:
                 yield self.peer(copy.node)
             elif copy.is_current and comparison.relation(leader, copy) is Relation.LACKING:
                 yield self.peer(leader.node)

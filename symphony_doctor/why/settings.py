@@ -193,7 +193,7 @@ def _settings(context: RequestContext) -> Iterator[tuple[str, object]]:
     claims = live.claims.get(complaint.account, {})
     yield "account", claims.get("limits") or _reported_limits(live.usage)
     if complaint.stream.startswith("OBJ_"):
-        yield "object", complaint.entry
+        yield "object", complaint.entry  # the name of the requested object
     if live.user:
         yield "user", rights_of(live.user, claims)
     refused_request = _refused_request(live)
@@ -207,7 +207,7 @@ def _settings(context: RequestContext) -> Iterator[tuple[str, object]]:
     if context.stream:
         yield from _consumer_settings(context)
 
-    # list the streams that overlap with the subjects of a refused stream, else with that of the complaint
+    # find overlapping streams by the complaint's subject, or by the subjects in a refused request to create a stream
     subjects = [complaint.subject or ">"]
     if isinstance(refused_request.get("subjects"), list):
         subjects = [str(subject) for subject in refused_request["subjects"]]

@@ -103,6 +103,9 @@ def test_fewer_than_one_odd_phrase_in_a_thousand_words(texts: Callable[[], Itera
 
 ODD_IN_DOCSTRINGS = {
     "api.py": 0,
+    "assemble": 61,
+    "backup": 0,
+    "bundles": 62,
     "changes": 0,
     "cli": 0,
     "formats": 48,
@@ -113,6 +116,8 @@ ODD_IN_DOCSTRINGS = {
     "safety": 0,
     "sources": 0,
     "steps": 0,
+    "why": 2,
+    "workflows": 2,
 }
 """The odd phrases that are left in each part of symphony_doctor/. Lower a number or add a part; never raise one."""
 

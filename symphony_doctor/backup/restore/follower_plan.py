@@ -171,13 +171,13 @@ class _MirrorPlanner:
         live = self._situation.streams.get(key)
         if live and not live.is_mirror:
             return None  # another kind of stream has taken the name of a recorded mirror
-        open_mirror = self._open_stream(key)
+        open_mirror = self._stream_if_open(key)
         origin_step = self._steps.get(origin_key)
         if open_mirror and origin_step and origin_step.action.changes:
             return self._new_rebuild(open_mirror, origin_step)
         return self._unfinished_rebuild(key, origin_key)
 
-    def _open_stream(self, key: Key) -> StreamRecord | None:
+    def _stream_if_open(self, key: Key) -> StreamRecord | None:
         """Return an existing stream, unless it is the closed remainder of an interrupted restore."""
         live = self._situation.streams.get(key)
         if live is None or restoring(live.config):
@@ -228,7 +228,7 @@ class _MirrorPlanner:
         recorded = self._recorded.get(key)
         if recorded is None or origin_key not in history.unfinished:
             return None
-        open_mirror = self._open_stream(key)
+        open_mirror = self._stream_if_open(key)
         is_rebuilt = open_mirror and key in history.unfinished and plans.is_restored(history, open_mirror)
         if is_rebuilt:
             return None
@@ -252,7 +252,7 @@ class _MirrorPlanner:
                 rebuild.definition, RestoreAction.UNCONFIRMED, live, reason, confirm_with=self._plan.label(key)
             )
 
-        open_mirror = self._open_stream(key)
+        open_mirror = self._stream_if_open(key)
         if open_mirror is None:
             return StreamStep(rebuild.definition, RestoreAction.RESTORE, live)
         if _is_view(rebuild.definition):

@@ -74,7 +74,8 @@ def may_lag(info: StreamInfo, index: int) -> bool:
     """Tell whether the source with this index may have messages left to copy."""
     if _source_states(info)[index].get("lag"):
         return True
-    # a full stream that refuses new messages does not report the last two as lag
+    # A full stream with `discard: new` can report no lag while up to two messages still wait. To be safe, assume that
+    # any such stream with messages is full.
     return info.config.get("discard") == "new" and bool(info.state.messages)
 
 

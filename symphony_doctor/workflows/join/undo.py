@@ -152,8 +152,11 @@ async def _plan_undo(context: JoinContext) -> list[NamedLoss]:
 async def _needs_system_account(context: JoinContext) -> bool:
     """Tell whether an undo must log in: to change a cluster, to restore streams in memory, or to remove keys."""
     record = context.record
-    # other nodes have streams, or the join extended a cluster, or the first state of a new cluster is written
-    has_cluster = record.phase not in REVERSIBLE or record.grows or record.phase is Phase.PREPARED
+    # in the REVERSIBLE phases, no other node has a stream that must move back
+    must_move_streams_back = record.phase not in REVERSIBLE
+    has_written_meta_group = record.phase is Phase.PREPARED
+    extends_existing_cluster = record.grows
+    has_cluster = must_move_streams_back or extends_existing_cluster or has_written_meta_group
     # `is_held`: the join has frozen streams in memory, or has not restored them yet
     if has_cluster or record.is_held:
         return True
