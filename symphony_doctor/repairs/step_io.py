@@ -210,7 +210,7 @@ class StepIO(ActionRequests):
     async def _replace(self, path: str, expected: bytes | None, content: bytes | None, *, keep: bool) -> None:
         """Write ``content`` to a local or remote file that still has the ``expected`` content.
 
-        ``None`` stands for no file. With ``keep``, the old file stays as a backup, unless a remote file is deleted.
+        ``None`` stands for no file. With ``keep``, the old file stays as a backup.
         """
         host, remote_path = split_location(path)
         if not host:
@@ -222,11 +222,13 @@ class StepIO(ActionRequests):
         shell = self._remote_shell(path)
         if await shell.read(remote_path) != expected:
             raise RepairRefused(f"{path} changed since it was read")
+        _, remote_backup = split_location(self.kept_name(path))
         try:
             if content is None:
+                if keep and expected is not None:
+                    await shell.copy(remote_path, remote_backup)
                 await shell.remove(remote_path)
             else:
-                _, remote_backup = split_location(self.kept_name(path))
                 await shell.write(remote_path, content, remote_backup if keep else "")
         except NodeFailed as error:
             raise RepairUncertain(str(error)) from None

@@ -1,4 +1,4 @@
-"""A step that ends between two files is a failure that can be undone, and not a refusal."""
+"""The files that a step has replaced can be restored, also if the step has ended between two of them."""
 
 import asyncio
 from types import SimpleNamespace
@@ -8,13 +8,15 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.node_shell import NodeFailed
+from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.model.action import Action, Step
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.plan import Plan, PlannedStep, Verdict
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.repairs.executor import Executor
 from symphony_doctor.repairs.history import history
+from symphony_doctor.repairs.step_io import StepIO
+from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import healthy
 from tests.support.sessions import NO_FINDINGS, FakeSession
 
@@ -59,3 +61,17 @@ def test_an_unreachable_host_fails_only_the_undo_of_its_step(tmp_path):
     (undone,) = asyncio.run(executor.undo([(past.last, past.before)]))
 
     assert (undone.has_failed, undone.message) == (True, "p-1 was not undone: node2: connection lost")
+
+
+@pytest.mark.parametrize(("keep", "backups"), [(True, {"file.before-p-1": "old"}), (False, {})])
+def test_a_deleted_file_of_another_host_gets_its_backup(tmp_path, monkeypatch, keep, backups):
+    (tmp_path / "file").write_text("old")
+    shell = NodeShell("node2", NodeDirectory(tmp_path), {"PATH": "/usr/bin:/bin"}, "")
+    monkeypatch.setattr(StepIO, "_remote_shell", lambda *_: shell)
+    executor = executor_in(tmp_path)
+    action_io = StepIO(None, executor.change, executor.repair_access, executor.session.journal.step("p-1", "", ""))
+    action_io.began({})
+
+    asyncio.run(action_io.replace(f"ssh://node2{tmp_path}/file", b"old", None, keep=keep))
+
+    assert {path.name: path.read_text() for path in tmp_path.glob("file*")} == backups
