@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import re
 import subprocess
 import sys
 import textwrap
@@ -60,7 +61,9 @@ class Run:
         findings = [each for each in report["findings"] if each["code"] not in others]
         kept = {code: outcome for code, outcome in outcomes(report).items() if code in alone}
         assert kept == alone
-        assert findings == self.plain["findings"]
+        # the offered commands repeat the directory
+        without_directory = re.sub(r' --checks-dir [^ "]+', "", json.dumps(findings))
+        assert json.loads(without_directory) == self.plain["findings"]
 
 
 @pytest.fixture(scope="module")

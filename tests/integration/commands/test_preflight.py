@@ -75,5 +75,7 @@ def test_the_limit_that_is_named_is_enough(start: Callable[..., Lab], version: s
     assert refused["commands"] == [], "`fix` would refuse"
     needed = int(re.findall(r"\(([\d,]+) bytes\)", refused["title"])[0].replace(",", ""))
     asyncio.run(limit(needed))
-    assert remedy()["commands"][-1].startswith("nats stream edit DATA --replicas 3")
+    # on 2.10, only the doctor can scale a stream with messages safely
+    scaling = "symphony-doctor fix --select JS001" if version == OLDEST else "nats stream edit DATA --replicas 3"
+    assert remedy()["commands"][-1].startswith(scaling)
     asyncio.run(scale_and_write())
