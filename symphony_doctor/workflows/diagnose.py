@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.node_services import services_in
 from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.changes.unfinished_work import abandoned_work
 from symphony_doctor.console.invocation import remember
 from symphony_doctor.console.output import is_ascii, is_colored, write_clean
 from symphony_doctor.console.progress import checking_notice
@@ -39,7 +40,6 @@ from symphony_doctor.steps.surroundings import Access, Surroundings
 from symphony_doctor.workflows.gather import pause_or_stop
 from symphony_doctor.workflows.next_command import credentials_command, with_next_command
 from symphony_doctor.workflows.second_sample import Sampler
-from symphony_doctor.workflows.unfinished import with_unfinished
 
 if TYPE_CHECKING:
     from symphony_doctor.sources.bundle import Origin
@@ -65,7 +65,11 @@ async def diagnose_cluster(
     With the directory of a ``journal``, the report names the commands that were interrupted.
     """
     report, cluster = await diagnose_with_snapshot(request, checks, secrets, confirms=True, **options)
-    if journal is not None and request.network and not request.bundles:
+    is_live = request.network and not request.bundles
+    if is_live and journal is not None and abandoned_work(journal):
+        # this imports all the code that repairs, which a diagnosis rarely needs
+        from symphony_doctor.workflows.unfinished import with_unfinished
+
         report = with_unfinished(report, cluster, journal)
     return with_offered_commands(report, cluster, request)
 
