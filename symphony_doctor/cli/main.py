@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import functools
 import gc
 import importlib
 import io
@@ -24,6 +25,7 @@ from symphony_doctor.model.offers import PROGRAM
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
+    from types import ModuleType
 
 GROUPS = {
     "Diagnose": {
@@ -118,6 +120,17 @@ def _show_version(context: click.Context, _option: click.Parameter, is_wanted: b
         context.exit()
 
 
+@functools.cache
+def _import_command(name: str) -> ModuleType:
+    """Import the module of a subcommand, and exempt the imported objects from garbage collection.
+
+    They live until the process ends, and on a small cluster they are most of what a collection would scan.
+    """
+    module = importlib.import_module(f"symphony_doctor.commands.{name.replace('-', '_')}")
+    gc.freeze()
+    return module
+
+
 class _Commands(SuggestingGroup):
     """The root group, which imports the module of a subcommand only when it is used."""
 
@@ -127,7 +140,7 @@ class _Commands(SuggestingGroup):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:  # noqa: ARG002
         if cmd_name not in COMMANDS:
             return None
-        module = importlib.import_module(f"symphony_doctor.commands.{cmd_name.replace('-', '_')}")
+        module = _import_command(cmd_name)
         command = module.command
         if not isinstance(command, click.Command):
             raise TypeError(f"{module.__name__}.command is not a click command")
