@@ -23,14 +23,14 @@ Run this as root on a node. It reads the node's files, its log and its NATS serv
 - **The first day:** [install](install.md) the doctor, and give it [access](access.md), also in
   [containers](containers.md). Set up [backups](backups.md) and [monitoring](monitoring.md).
 - **Something is wrong:** [find the cause](troubleshooting.md) and [repair it](repairs.md). You can also examine
-  [a past outage](timeline.md), [client connections](client-paths.md) or [stored messages](verify.md), or send
-  [a bundle](bundles.md) to support.
-- **Routine work:** [restart, upgrade or remove a node](maintenance.md), or
+  [one error](why.md), [a past outage](timeline.md), [client connections](client-paths.md) or
+  [stored messages](verify.md), or send [a bundle](bundles.md) to support.
+- **Routine work:** [restart, upgrade or remove a node](maintenance.md), [renew certificates](certificates.md), or
   [grow from one instance to three](from-one-to-three.md).
 - **Disaster:** read [how clusters lose data](keeping-data.md), then [restore](restore.md).
 - **Reference:** look up [a check](rules/index.md), [options](options.md), [the inventory](inventory.md),
   [limits](limits.md) or [measurements](measurements.md).
-- **Development:** [write a check](writing-a-check.md).
+- **Development:** write [a check](writing-a-check.md) or [a repair](writing-a-repair.md).
 """
 
 
