@@ -73,6 +73,9 @@ stream {{
 _STREAM_MODULE = Path("/usr/lib/nginx/modules/ngx_stream_module.so")
 
 
+_SAVING = threading.Lock()
+
+
 class HostLab(Lab):
     """A lab whose servers are services of their hosts. The tests, and nginx, are on one more host."""
 
@@ -115,6 +118,11 @@ class HostLab(Lab):
                 if (words := Path(f"/proc/{pid}/cmdline").read_text().split("\0")[:-1])[:1] == [PROGRAM]:
                     return processes.identify(pid, words)
         return Process(2**22, 0, ())  # none has this number
+
+    def save(self) -> None:
+        """Write the state. The thread of ``following`` does so too, through the same temporary file."""
+        with _SAVING:
+            super().save()
 
     def follow_services(self) -> None:
         """Take over the servers that were started on the hosts."""

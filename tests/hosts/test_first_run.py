@@ -214,7 +214,8 @@ def test_a_bundle_of_one_node_has_the_journal_and_the_cluster(lab: HostLab) -> N
     path = lab.node("node1").directory / "bundle.tar.gz"
     with tarfile.open(path) as bundle:
         texts = {each.name: file.read().decode() for each in bundle if (file := bundle.extractfile(each))}
-    assert "Server is ready" in texts["nodes/node1/log-tail.txt"]
+    # the lab is shared, so the server's start can be before the tail
+    assert "node1 symphony[" in texts["nodes/node1/log-tail.txt"]
     assert "answers/node3/JSZ.json" in texts
     assert not [name for name, text in texts.items() if lab.keys.identity.system.seed in text]
     assert lab["node1"].doctor("bundle verify /opt/symphony/bundle.tar.gz").status == 0
