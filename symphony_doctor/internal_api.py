@@ -57,6 +57,7 @@ from symphony_doctor.safety.node_identity import meta_peers
 from symphony_doctor.safety.node_store import assignments_in, denied_data, has_vanished_store, held_by, meta_logs
 from symphony_doctor.safety.only_copies import OnlyCopy
 from symphony_doctor.safety.scaling import is_single_by_rule
+from symphony_doctor.safety.second_copies import second_copies
 from symphony_doctor.safety.store_damage import StoreDamage, StoreDamages
 from symphony_doctor.safety.vanished_stores import CATCH_UP_SECONDS, VanishedStores
 from symphony_doctor.steps.nats_versions import has_newer_settings, keeping_settings
@@ -197,6 +198,7 @@ __all__ = [
     "retention",
     "route_addresses",
     "routes_between",
+    "second_copies",
     "selects_all",
     "shell_line",
     "store_in_use",

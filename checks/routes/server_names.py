@@ -11,6 +11,7 @@ from symphony_doctor.api import (
     Iterator,
     Kind,
     Node,
+    Prediction,
     ReadLog,
     Remedy,
     Restart,
@@ -20,12 +21,13 @@ from symphony_doctor.api import (
     check,
     on_each,
 )
-from symphony_doctor.internal_api import is_absent, node_finding, node_of, require
+from symphony_doctor.internal_api import is_absent, node_finding, node_of, require, second_copies
 
 from ..common.former_names import former_name, renamed_nodes
 from ..common.unread import read_first
 from ..common.wording import listing
 from ..remedies.commands import edit, restart, set_key
+from ..remedies.second_copies import rename_keeping_copies
 
 
 @check("RT004", name="server-name", severity=Severity.ERROR, needs=(Kind.SERVER_NAME,), repairs_start=True)
@@ -42,7 +44,8 @@ def server_name(cluster: Cluster) -> Iterator[Finding | Gap]:
     What else it could be: --node names the same directory twice.
 
     By hand: give the node the name that it had before: the meta group still has a peer with that name. With another
-    name, the node is a new peer and deletes its copy of every stream.
+    name, the node is a new peer and deletes its copy of every stream. If the shared name has streams with one replica,
+    both servers accept writes to them. Move the renamed node's copies out of its store first, or it deletes them.
 
     Verify: `nats server list` shows every name once.
     """
@@ -123,6 +126,8 @@ def _name_server(cluster: Cluster, node: str) -> Remedy:
         if node in taken or not node.isprintable() or any(character in node for character in " /"):
             return edit("nats.config", (node,), change)
         return set_key((node,), "server_name", node, f"{change}, such as {node}")
+    if streams := second_copies(cluster, node_of(cluster, node), Prediction(cluster).assignments):
+        return rename_keeping_copies(cluster, node_of(cluster, node), former, streams)
     named = (
         restart((node,), f"nats.config has its former name {former}, but the server still runs under another")
         if _is_pending(node_of(cluster, node), former)

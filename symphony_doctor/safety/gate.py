@@ -29,6 +29,7 @@ _DANGER_TEXTS: Final = {
     Danger.STORE_CHANGE: "{node} would start with a different store, because its store_dir was changed or replaced",
     Danger.STORE_GONE: "The store of {node} has vanished, and a plain restart can lose messages",
     Danger.SEPARATION: "{node} would leave the cluster at its next start, because its nats.config was changed",
+    Danger.SECOND_COPY: "{node} runs under another node's name. Its next start deletes its second copy of {streams}",
 }
 _DEFAULT_DANGER_TEXT: Final = "The next start of {node} would delete {streams}"
 

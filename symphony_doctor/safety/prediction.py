@@ -43,6 +43,7 @@ from symphony_doctor.safety.node_store import (
     unused_stores,
     will_be_clustered,
 )
+from symphony_doctor.safety.second_copies import deleted_at_next_start
 from symphony_doctor.safety.whole_copies import WholeCopies
 
 
@@ -67,6 +68,8 @@ class Danger(StrEnum):
     """the server leads diverged streams, or has their only complete copy; after the start, another copy may lead"""
     SEPARATION = "other cluster"
     """the server starts with settings that separate it from the cluster; that alone loses no stream"""
+    SECOND_COPY = "second copy"
+    """the server has accepted writes under the name of another, and deletes them when it starts under its own"""
 
 
 class Loss(Struct, frozen=True):
@@ -227,6 +230,8 @@ class Prediction(WholeCopies):
         if name in self.emptied and name not in self.empty_majority:
             yield Loss(name, Danger.LAST_COPY, self.emptied[name])
         node = self._cluster.node(name)
+        if node is not None and (second_copies := deleted_at_next_start(self._cluster, node, self.assignments)):
+            yield Loss(name, Danger.SECOND_COPY, second_copies)
         has_vanished = node is not None and has_vanished_store(node)
         if has_vanished or name in stopped_beside_vanished(self._cluster):
             yield Loss(name, Danger.STORE_GONE, ())

@@ -71,6 +71,8 @@ def danger_words(loss: Loss | PossibleLoss) -> str:
         Danger.FILES_GONE: f"it leads {streams} but has no files for {pronoun}",
         Danger.OTHER_HISTORY: f"a replica with different messages could replace {streams}",
         Danger.SEPARATION: "it would leave the cluster, because its nats.config was changed",
+        Danger.SECOND_COPY: f"the server would delete its second copy of {streams}, made under another node's name. "
+        "While it is stopped, move that copy out of its store",
     }[loss.danger]
 
 

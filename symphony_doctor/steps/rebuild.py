@@ -8,12 +8,13 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.rebuild import Part
-from symphony_doctor.model.steps import AnyStep, Start, Stop, Wait
+from symphony_doctor.model.steps import AnyStep, DeriveConfiguration, Start, Stop, Wait
 from symphony_doctor.model.words import first_few, join_names
 from symphony_doctor.safety.lost_machines import is_needed_for_replacement, needs_replacement, peers_to_start_first
 from symphony_doctor.safety.node_store import held_streams
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
 from symphony_doctor.safety.prediction import Danger, Loss, Prediction
+from symphony_doctor.safety.second_copies import second_copies
 from symphony_doctor.steps.rebuild_data import data_repair, owner_repair
 from symphony_doctor.steps.rebuild_files import file_repair
 
@@ -64,7 +65,12 @@ def _title(node: Node, files: Part, data: Part) -> str:
 
 def _start_loses_data(cluster: Cluster, node: Node, files: Part, data: Part) -> bool:
     """Tell whether the start of a node would destroy data, even after the rebuild."""
+    prediction = Prediction(cluster)
+    new_names = {step.server_name for step in files.steps if isinstance(step, DeriveConfiguration)}
+    is_renamed = bool(new_names - {node.peer_name})
+    if is_renamed and second_copies(cluster, node, prediction.assignments):
+        return True
     removed = _FROM_FILES if files.steps else frozenset()
     removed |= {Danger.FILES_GONE, Danger.STORE_CHANGE, Danger.STORE_GONE} if data.refills else set()
-    risks = Prediction(cluster).forecast(Operation.START, (node.name,)).risks
+    risks = prediction.forecast(Operation.START, (node.name,)).risks
     return any(not isinstance(risk, Loss) or risk.danger not in removed for risk in risks)

@@ -104,7 +104,7 @@ def follow_seed(
         operator, first = workplace.enter(site, min({*_NODES} - {*blank}))
         written = [("alice", f"KV_{bucket}") for bucket in buckets.EXTENSION_BUCKETS]
         if has_single_copy:
-            holder = asyncio.run(_add_single_copy(site, avoided=[*targets, *blank]))
+            holder = asyncio.run(add_single_copy(site, avoided=[*targets, *blank]))
             trial.setting.append(f"a single copy on {holder}")
             written.append(_SINGLE_COPY)
         keys = _keys_of(site, sample_buckets(site) | set(written))
@@ -131,7 +131,7 @@ def follow_seed(
     return trial
 
 
-async def _add_single_copy(site: Site, avoided: list[str]) -> str:
+async def add_single_copy(site: Site, avoided: list[str]) -> str:
     """Create a bucket with one replica on a node that gets no mistake, and return that node."""
     account, stream = _SINGLE_COPY
     fillers: list[str] = []

@@ -7,11 +7,13 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.model.cluster import Cluster, HeldStream, Kind
-from symphony_doctor.model.command import Command
+from symphony_doctor.model.command import Command, Operation
 from symphony_doctor.model.evidence import Evidence, Missing, Seen, State
 from symphony_doctor.model.finding import EvidenceEntry, Subject
 from symphony_doctor.model.jetstream import Assignment, MetaStore
 from symphony_doctor.model.raft import peer_id
+from symphony_doctor.model.steps import MoveAside, Start, Stop
+from symphony_doctor.safety.prediction import Danger, Prediction
 from symphony_doctor.testing import changed, healthy, replace, without
 from symphony_doctor.testing.parts import log
 
@@ -202,3 +204,41 @@ def test_rt004_the_operator_decides_if_the_evidence_does_not(cluster: Cluster) -
     assert remedy.title.startswith("Decide which of a and b was called node2")
     assert remedy.action is None
     assert not [each for each in remedy.commands if isinstance(each, Command) and each.operation is not None]
+
+
+def _with_copy_on_owner() -> Cluster:
+    """Host a was node2 and runs as node3. The real node3, on host b, has a stream with one replica."""
+    return _with_single_copy(_with_twins(a="node2"), "b", "node3")
+
+
+def test_rt004_moves_a_second_copy_aside_before_the_renamed_server_starts() -> None:
+    (remedy,) = only("RT004", _with_single_copy(_with_copy_on_owner(), "a", "node3")).remedies
+
+    stop, move, start = [step for step in remedy.procedure if isinstance(step, Stop | MoveAside | Start)]
+    assert (type(stop), type(move), type(start)) == (Stop, MoveAside, Start)
+    assert move.node == "a"
+    assert move.path.endswith("/streams/ONLY")
+    assert remedy.action is None
+
+
+def test_rt004_renames_a_server_that_has_made_no_second_copy() -> None:
+    assert _renamed_by_fix(_with_copy_on_owner()) == "a"
+
+
+def test_rt004_renames_no_server_whose_unread_store_may_have_a_second_copy() -> None:
+    cluster = changed(_with_copy_on_owner(), "a", stream_directories=Missing(State.DENIED, "permission denied"))
+
+    (remedy,) = only("RT004", cluster).remedies
+    assert "whether a new name would delete messages of ONLY" in remedy.title
+    assert remedy.action is None
+
+
+@pytest.mark.parametrize(("last_name", "is_refused"), [("node1", True), ("node3", False)])
+def test_a_stopped_server_keeps_the_copy_that_it_made_under_another_name(last_name, is_refused) -> None:
+    """Under its own name, node3 can only have the directory from a copied store, which has no writes of its own."""
+    cluster = _with_single_copy(_with_single_copy(healthy(), "node1", "node1"), "node3", "node1")
+    stopped = replace(node_of(cluster, "node3").running.get(), up=False)
+    cluster = changed(cluster, "node3", running=Seen(stopped, "systemd"), log=Seen((log(last_name),), "journal"))
+
+    losses = Prediction(cluster).forecast(Operation.START, ["node3"]).losses
+    assert (Danger.SECOND_COPY in {loss.danger for loss in losses}) is is_refused

@@ -1,0 +1,50 @@
+"""The second copies of unreplicated streams, which a server makes while it runs under the name of another.
+
+Both servers take the stream's assignment for their own, and each acknowledges the writes that reach it. Neither copy
+has all messages. When the server starts under its own name again, it deletes its copy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.jetstream import Assignment
+from symphony_doctor.model.lookup import items_of
+from symphony_doctor.model.raft import peer_id
+from symphony_doctor.safety.node_store import StreamKey, are_stored_streams_known, held_streams, is_renamed
+
+_Assignments = Mapping[StreamKey, Assignment] | None
+
+
+def second_copies(cluster: Cluster, node: Node, assignments: _Assignments) -> tuple[StreamKey, ...]:
+    """Return the unreplicated streams that a node has, or may have, under a server name that another node has too.
+
+    Mirrors do not count, because they accept no writes.
+    """
+    name = _last_server_name(node)
+    has_namesake = any(other.peer_name == name for other in cluster.nodes if other.name != node.name)
+    if not has_namesake:
+        return ()
+    streams = set()
+    for key, assignment in (assignments or {}).items():
+        stores_writes = assignment.storage == "file" and not assignment.is_mirror
+        if stores_writes and assignment.peers == (peer_id(name),):
+            streams.add(key)
+    if are_stored_streams_known(node):
+        streams &= held_streams(node)
+    return tuple(sorted(streams))
+
+
+def deleted_at_next_start(cluster: Cluster, node: Node, assignments: _Assignments) -> tuple[StreamKey, ...]:
+    """Return the second copies of a node whose nats.config no longer has the name under which it made them."""
+    gets_other_name = is_renamed(node) or _last_server_name(node) != node.peer_name
+    return second_copies(cluster, node, assignments) if gets_other_name else ()
+
+
+def _last_server_name(node: Node) -> str:
+    """Return the name under which a server runs, or else the one under which it ran last, according to its log."""
+    logs = [log for log in items_of(node.log) if log.server_name]
+    if node.is_down and logs:
+        return max(logs, key=lambda log: log.started_at or 0.0).server_name
+    return node.peer_name

@@ -1,0 +1,86 @@
+"""A node runs under the name of another, and both accept writes to a bucket that has one replica."""
+
+import asyncio
+import re
+import shutil
+import subprocess
+
+import nats
+import pytest
+
+from symphony_doctor.lab import buckets
+from tests.measure.following.hosts import Site
+from tests.measure.following.seeded import add_single_copy
+from tests.support.kubernetes import wait
+
+from .clients import restart_all
+from .lab import lab_of_hosts, roots
+
+pytestmark = pytest.mark.cluster
+
+
+def set_name(site, name):
+    site["node3"].sh(f"sed -i 's/^server_name.*/server_name: {name}/' /opt/symphony/nats.config")
+
+
+async def put(site, node, key):
+    async with site.client("alice", node) as client:
+        await buckets.put(client, f"$KV.legacy.{key}", b"value", within=60)
+
+
+async def read_copy(copy, folder, key):
+    """Read a key from the directory of a stream with a plain server, as docs/keeping-data.md describes."""
+    shutil.copytree(copy, folder / "jetstream/$G/streams" / copy.name)
+    command = ["nats-server", "-js", "-sd", folder, "-a", "127.0.0.1", "-p", "-1"]
+    server = await asyncio.create_subprocess_exec(*command, stderr=subprocess.PIPE)
+    try:
+        log = await server.stderr.readuntil(b"Server is ready")
+        async with await nats.connect(re.search(r"client connections on (\S+)", log.decode())[1]) as client:
+            bucket = await client.jetstream().key_value("legacy")
+            return (await bucket.get(key)).value
+    finally:
+        server.terminate()
+        await server.communicate()
+
+
+def test_the_rename_keeps_what_the_second_copy_has_acknowledged(tmp_path):
+    with lab_of_hosts(tmp_path, bridged=True, base=Site) as site:
+        here = site["node1"]
+        asyncio.run(add_single_copy(site, avoided=["node2", "node3"]))
+        set_name(site, "node1")
+        site.systemctl("node3", "restart")
+        data = site.data_of("node3")
+        wait(lambda: list(data.glob("storage/jetstream/*/streams/KV_legacy")), "the second copy")
+        asyncio.run(put(site, "node3", "only-on-node3"))
+
+        assert "systemctl restart" not in here.doctor("run --select RT004").out
+        repair = "fix --ssh --restart --system-key --temporary-keys --yes --yes-destructive node3 --timeout 30s"
+        with site.following():
+            refused = here.doctor(repair)
+        assert refused.status != 0, refused.out
+        screen = here.doctor("run -v --select RT004 --ssh --timeout 30s").out
+        assert "Move the second copy of KV_legacy on node3 aside" in screen
+
+        # the rebuild of a lost nats.config would rename the server too
+        site["node3"].sh("mv /opt/symphony/nats.config /run/nats.config")
+        with site.following():
+            rebuilt = here.doctor(repair)
+        assert list(data.glob("storage/jetstream/*/streams/KV_legacy")), rebuilt.out
+        site["node3"].sh("mv /run/nats.config /opt/symphony/nats.config")
+
+        # an operator who corrects the name first is stopped, whether the server runs or not
+        set_name(site, "node3")
+        stopping = here.doctor("ok-to-stop node3 --ssh --timeout 30s")
+        assert (stopping.status, "second copy" in " ".join(stopping.out.split())) == (1, True), stopping.out
+        site.systemctl("node3", "stop")
+        stopped = here.doctor("run --ssh --timeout 30s").out
+        assert "Do not start node3 yet" in stopped
+
+        printed_commands = re.findall(r"^ +sudo (.*)", screen, re.MULTILINE)
+        site["node3"].sh("\n".join(printed_commands))
+        site.follow_services()
+        asyncio.run(site.wait_healthy())
+        restart_all(site)
+        assert roots(here.doctor("run --json --ssh --ignore JS001 --wait 90s")) == []
+        (copy,) = data.glob("second-copies.before-*/*/streams/KV_legacy")
+        assert asyncio.run(read_copy(copy, tmp_path / "reader", "only-on-node3")) == b"value"
