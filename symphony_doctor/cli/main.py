@@ -81,8 +81,9 @@ Diagnose and repair a Symphony cluster.
 
 def _short_help() -> str:
     commands = (f"{title + ':':<10}{', '.join(group)}" for title, group in GROUPS.items())
-    more = f"`{shell_line(PROGRAM, 'COMMAND', '-h')}` shows examples. --help describes all commands."
-    return "\n".join((with_own_program(_EXAMPLES), *commands, "", more))
+    examples_hint = f"{shell_line(PROGRAM, 'COMMAND', '-h')} shows examples."
+    help_hint = f"{shell_line(PROGRAM, '--help')} lists all commands."
+    return "\n".join((with_own_program(_EXAMPLES), *commands, "", examples_hint, help_hint))
 
 
 def _show_short_help(context: click.Context, _option: click.Parameter, is_wanted: bool) -> None:
