@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import tomllib
 from functools import cache
 from importlib.resources import files
 from typing import Final
@@ -76,6 +75,8 @@ class KnownError(Struct, frozen=True, forbid_unknown_fields=True):
 @cache
 def known_errors() -> tuple[KnownError, ...]:
     """Return the errors of servers and client libraries, the most specific first."""
+    import tomllib  # noqa: PLC0415 - a healthy cluster has no error to explain
+
     text = files(__package__).joinpath("errors.toml").read_text("utf-8")
     return msgspec.convert(tomllib.loads(text)["error"], tuple[KnownError, ...])
 
