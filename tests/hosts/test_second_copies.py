@@ -2,7 +2,6 @@
 
 import asyncio
 import re
-import shutil
 import subprocess
 
 import nats
@@ -28,11 +27,9 @@ async def put(site, node, key):
         await buckets.put(client, f"$KV.legacy.{key}", b"value", within=60)
 
 
-async def read_copy(copy, folder, key):
-    """Read a key from the directory of a stream with a plain server, as docs/keeping-data.md describes."""
-    shutil.copytree(copy, folder / "jetstream/$G/streams" / copy.name)
-    command = ["nats-server", "-js", "-sd", folder, "-a", "127.0.0.1", "-p", "-1"]
-    server = await asyncio.create_subprocess_exec(*command, stderr=subprocess.PIPE)
+async def read_key(server_command, folder, key):
+    """Start a plain server in a folder, and return the value that a key of the bucket has there."""
+    server = await asyncio.create_subprocess_exec(*server_command.split(), cwd=folder, stderr=subprocess.PIPE)
     try:
         log = await server.stderr.readuntil(b"Server is ready")
         async with await nats.connect(re.search(r"client connections on (\S+)", log.decode())[1]) as client:
@@ -43,7 +40,7 @@ async def read_copy(copy, folder, key):
         await server.communicate()
 
 
-def test_the_rename_keeps_what_the_second_copy_has_acknowledged(tmp_path):
+def test_the_rename_keeps_what_the_second_copy_has_acknowledged(tmp_path, documented):
     with lab_of_hosts(tmp_path, bridged=True, base=Site) as site:
         here = site["node1"]
         asyncio.run(add_single_copy(site, avoided=["node2", "node3"]))
@@ -83,4 +80,7 @@ def test_the_rename_keeps_what_the_second_copy_has_acknowledged(tmp_path):
         restart_all(site)
         assert roots(here.doctor("run --json --ssh --ignore JS001 --wait 90s")) == []
         (copy,) = data.glob("second-copies.before-*/*/streams/KV_legacy")
-        assert asyncio.run(read_copy(copy, tmp_path / "reader", "only-on-node3")) == b"value"
+        documented.run("^mkdir", tmp_path)
+        documented.run("^cp", tmp_path, names={"second-copies.before-TIME/ACCOUNT/streams/STREAM": copy})
+        on_free_port = documented.take("^nats-server", {"14222": -1})
+        assert asyncio.run(read_key(on_free_port, tmp_path, "only-on-node3")) == b"value"

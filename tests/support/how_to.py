@@ -35,6 +35,9 @@ RUN_BY = {
         ),
         "test_certificates_are_renewed_after_all_have_expired": r"^for node in |run --ssh --wait 3m",
     },
+    "hosts/test_second_copies.py": {
+        "test_the_rename_keeps_what_the_second_copy_has_acknowledged": r"reader/jetstream|-sd reader"
+    },
     "hosts/test_restart_on_hosts.py": {
         "test_an_upgrade_runs_on_each_host_while_its_service_is_stopped": r"^symphony-doctor restart ",
     },
