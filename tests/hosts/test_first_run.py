@@ -237,6 +237,8 @@ def test_ok_to_stop_answers_as_far_as_the_accounts_see(lab: HostLab) -> None:
 
 @pytest.mark.extended
 def test_fix_scales_a_bucket_with_the_credentials_of_its_owner_alone(lab: HostLab) -> None:
+    # an earlier test may have stopped a node, and its route errors count as current for a while
+    assert roots(lab["node1"].doctor("run --json --wait 120s")) == []
     made = asyncio.run(lab.break_("r1-bucket"))
     assert roots(lab["node1"].doctor("run --json")) == [("JS001", list(made.nodes))]
     done = lab["node1"].doctor(f"fix --yes --json --repair-creds {give(lab, 'alice')}")
