@@ -144,6 +144,7 @@ ELSEWHERE: Mapping[str, str] = {
     "K8001 pod_restarting": "tests/integration/sources/test_kubernetes.py",
     "K8008 _deadlocks": "tests/integration/sources/test_kubernetes.py",
     "CF015 edit": "tests/hosts/test_rebuild_files.py",
+    "RT004 rename_keeping_copies": "tests/hosts/test_second_copies.py",
     "CF001 _recode": "tests/unit/checks/test_saved_files.py",
     **dict.fromkeys(("JS036 reconnect", "JS036 restart"), "tests/integration/checks/test_in_effect.py"),
     "AC011 reissue": "tests/integration/checks/test_mirrors.py",
