@@ -24,7 +24,8 @@ from symphony_doctor.lab.ports import RANGE_VARIABLE  # noqa: E402 - after the t
 from tests.support.how_to import Documented  # noqa: E402
 from tests.support.program import PROGRAM  # noqa: E402
 
-pytest_plugins = [f"tests.plugins.{name}" for name in ("live", "failures", "recording", "stages", "summary")]
+_PLUGINS = ("live", "failures", "recording", "draws", "durations", "stages", "summary")
+pytest_plugins = [f"tests.plugins.{name}" for name in _PLUGINS]
 
 _STARTUP = str(Path(network_guard.__file__).parent)
 os.environ["PYTHONPATH"] = os.pathsep.join(dict.fromkeys((_STARTUP, *filter(None, [os.environ.get("PYTHONPATH")]))))

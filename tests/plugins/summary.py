@@ -1,4 +1,4 @@
-"""The last lines of a run: clusters that were started or made again, and tests that could not run."""
+"""The last lines of a run: clusters that were started or made again, the seed, and tests that could not run."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
+
+from tests.plugins import draws
 
 _FILE = os.environ.pop("SYMPHONY_DOCTOR_TESTS_SUMMARY", None)
 """Gets these lines too, for the end of .ci/run. Workers, and runs of pytest inside a test, do not inherit it."""
@@ -20,6 +22,9 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> Genera
     reports = [each for group in stats.values() for each in group]
     lines = [f"{each.nodeid}: {note}" for each in reports for note in getattr(each, "notes", ())]
     lines.append(f"Clusters started: {sum(getattr(each, 'clusters', 0) for each in reports)}")
+    if any("thorough" in getattr(each, "keywords", ()) for each in reports):
+        lines.append(f"Server versions and kill points were drawn with --seed {draws.seed()}")
+    lines += [f"KNOWN TO FAIL: {each.nodeid}: {each.wasxfail}" for each in stats.get("xfailed", ())]
     lines += _skipped(stats.get("skipped", []))
     for line in lines:
         terminalreporter.write_line(line)

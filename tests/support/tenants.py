@@ -20,7 +20,7 @@ _NUMBERS = itertools.count(1)
 
 class Tenant:
     drops_responses = False
-    """whether each question is repeated without each response, and may then only get a weaker answer"""
+    """whether each question is repeated with dropped responses, and may then only get a weaker answer"""
 
     def __init__(self, lab, stack):
         self.lab = lab

@@ -1,4 +1,4 @@
-"""Asks `why` again with each response dropped in turn, and lists the answers that do not only get weaker."""
+"""Asks `why` again with one response dropped at a time, and lists the answers that do not only get weaker."""
 
 import json
 import re
@@ -13,8 +13,11 @@ from symphony_doctor.probe.client import Client, StepError
 from symphony_doctor.sources.observation import SYSTEM_ANSWERS, NodeFiles, ResolverPack, ServerAnswers
 from symphony_doctor.why import inquiry
 from symphony_doctor.workflows import second_sample
+from tests.plugins.draws import some_of
 from tests.support.program import call
 
+_DRAWN_DROPS = 2
+"""For each question, of its pieces of evidence and of its requests."""
 _TIMED_OUT = Missing.of(Reason.REQUEST_TIMED_OUT, "the server")
 _DENIED = Missing.of(Reason.PERMISSION_DENIED, "the file")
 _FIELDS = {
@@ -94,9 +97,10 @@ def _partial_answers(arguments, full):
         for field in _FIELDS.get(type(observation), ())
         if isinstance(getattr(observation, field), Seen)
     ]
-    for group in _groups(places, lambda place: place[1]):
+    for group in some_of(_groups(places, lambda place: place[1]), _DRAWN_DROPS):
         yield group, _Run(arguments, _without(full.snapshot, group)).answer
-    for group in _groups(list(full.requests), lambda request: (request[1].rpartition(".")[2], request[2])):
+    requests = _groups(list(full.requests), lambda request: (request[1].rpartition(".")[2], request[2]))
+    for group in some_of(requests, _DRAWN_DROPS):
         yield group, _Run(arguments, full.snapshot, group).answer
 
 

@@ -4,23 +4,16 @@ import asyncio
 from contextlib import AsyncExitStack, contextmanager
 from unittest.mock import patch
 
-import pytest
-
 from symphony_doctor.lab.cluster import Lab
-from tests.support.servers import NEWEST, server_of
+from tests.support.servers import server_of
 from tests.support.tenants import Tenant
-
-DROPPING = "dropping"
-"""In place of a version: the newest server, with each question repeated without each response."""
 
 
 @contextmanager
 def lab_of(version, directory):
-    is_dropping = version == DROPPING
-    lab = asyncio.run(Lab.create(directory / "lab", server=server_of(NEWEST if is_dropping else version)))
+    lab = asyncio.run(Lab.create(directory / "lab", server=server_of(version)))
     try:
-        with patch.object(Tenant, "drops_responses", is_dropping):
-            yield lab
+        yield lab
     finally:
         asyncio.run(lab.stop())
 
@@ -35,18 +28,17 @@ def run_with_tenant(lab, case, **limits):
 
 def with_tenant(case):
     def test(lab):
-        if Tenant.drops_responses:
-            pytest.skip("the case is not repeated with dropped responses")
         run_with_tenant(lab, case)
 
     return test
 
 
 def with_tenant_and_drops(case):
-    """Run a case in the lab ``DROPPING`` too. Its state must last for minutes."""
+    """Repeat each question of a case without some responses. With `--seed all`, its state must last for minutes."""
 
     def test(lab):
-        run_with_tenant(lab, case)
+        with patch.object(Tenant, "drops_responses", new=True):
+            run_with_tenant(lab, case)
 
     return test
 

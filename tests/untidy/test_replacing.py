@@ -125,6 +125,7 @@ def test_a_message_above_the_servers_new_limit_stops_the_restore_before_the_dele
     _on_lab(tmp_path, scenario)
 
 
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [NEWEST, MIDDLE, OLDEST])
 @pytest.mark.parametrize("fails", [False, True], ids=["restored", "put-back"])
 def test_writers_lose_nothing_when_a_replacement_is_killed_at_each_phase(tmp_path, version, fails):
@@ -163,6 +164,7 @@ def test_writers_lose_nothing_when_a_replacement_is_killed_at_each_phase(tmp_pat
     _on_lab(tmp_path, scenario, version)
 
 
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [NEWEST, MIDDLE, OLDEST])
 def test_the_trials_reach_no_client_and_cause_no_finding(tmp_path, version):
     async def scenario(lab):
@@ -184,6 +186,7 @@ def test_the_trials_reach_no_client_and_cause_no_finding(tmp_path, version):
     _on_lab(tmp_path, scenario, version)
 
 
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [NEWEST, MIDDLE])
 def test_the_node_of_the_doctors_connection_dies_after_the_deletion(tmp_path, version):
     async def scenario(lab):
@@ -220,6 +223,7 @@ def _fill(folder, leave):
     (folder / "filler").write_bytes(bytes(status.f_bavail * status.f_frsize - leave))
 
 
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [NEWEST, MIDDLE])
 def test_a_disk_that_fills_costs_no_stream(tmp_path, small_disk, version):
     async def scenario(lab):
@@ -279,6 +283,7 @@ def test_a_spoiled_upload_of_the_former_stream_is_repeated_with_its_replicas(tmp
     _on_lab(tmp_path, scenario, MIDDLE)
 
 
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [NEWEST, MIDDLE])
 def test_a_backup_names_the_streams_that_their_account_would_not_take_back(tmp_path, version):
     limits = {

@@ -69,6 +69,7 @@ async def _compare(one: Site, backup: Backup, before: dict[Name, list[Message]],
             await ask(client, f"STREAM.DELETE.{stream.name}")
 
 
+@pytest.mark.drawn("version", "encrypted")
 @variants.every_server_and_newest_in_ci
 def test_a_killed_backup_continues_and_has_every_message(tmp_path: Path, version: str, *, encrypted: bool) -> None:
     async def scenario() -> None:

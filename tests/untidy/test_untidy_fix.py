@@ -36,6 +36,7 @@ async def _killed_and_repeated(one: Site, command: list[str]) -> Done:
     return await commands.run(command)
 
 
+@pytest.mark.drawn("version", "encrypted")
 @variants.every_server_and_newest_in_ci
 def test_fix_adds_replicas_and_loses_nothing(tmp_path: Path, version: str, *, encrypted: bool) -> None:
     async def scenario() -> None:
@@ -52,6 +53,7 @@ def test_fix_adds_replicas_and_loses_nothing(tmp_path: Path, version: str, *, en
     asyncio.run(scenario())
 
 
+@pytest.mark.drawn("version", "encrypted")
 @variants.every_server_and_newest_in_ci
 def test_undo_takes_the_whole_plan_back(tmp_path: Path, version: str, *, encrypted: bool) -> None:
     async def scenario() -> None:

@@ -109,6 +109,7 @@ def test_a_memory_stream_under_lowered_limits_is_carried_or_stops_the_join(tmp_p
     asyncio.run(scenario())
 
 
+@pytest.mark.drawn("version", "encrypted")
 @variants.with_each_series(variants.every_server_and_newest_in_ci)
 def test_join_loses_nothing(tmp_path: Path, version: str, *, encrypted: bool) -> None:
     async def scenario() -> None:
@@ -121,6 +122,7 @@ def test_join_loses_nothing(tmp_path: Path, version: str, *, encrypted: bool) ->
     asyncio.run(scenario())
 
 
+@pytest.mark.drawn("version", "encrypted")
 @variants.with_each_series(variants.every_server)
 def test_undo_of_a_complete_join_loses_nothing(tmp_path: Path, version: str, *, encrypted: bool) -> None:
     async def scenario() -> None:
@@ -172,6 +174,7 @@ async def _finish(one: Site, disturbed: Callable[[], Awaitable[None]], sequel: s
 @_SEQUELS
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT], ids=lambda each: each.name)
 @pytest.mark.parametrize("phase", _PHASES, ids=lambda each: each.name)
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [NEWEST, OLDEST])
 def test_a_join_that_is_stopped_loses_nothing(
     tmp_path: Path, version: str, phase: Phase, number: signal.Signals, sequel: str
@@ -190,6 +193,7 @@ def test_a_join_that_is_stopped_loses_nothing(
 
 
 @pytest.mark.parametrize("node", NODES)
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [NEWEST, OLDEST])
 def test_a_node_that_starts_late_loses_nothing(tmp_path: Path, version: str, node: str) -> None:
     """Every start of this node takes longer than the servers wait before they delete unknown streams."""
@@ -224,6 +228,7 @@ def test_growing_to_five_nodes_loses_nothing(tmp_path: Path) -> None:
 
 
 @_SEQUELS
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [NEWEST, OLDEST])
 def test_growing_that_is_killed_loses_nothing(tmp_path: Path, version: str, sequel: str) -> None:
     """The join is killed when node4 is a peer. The undo is killed too, when it has stopped node4."""

@@ -15,6 +15,7 @@ from tests.untidy import audit, clients, site, variants
 pytestmark = pytest.mark.cluster
 
 
+@pytest.mark.drawn("version", "encrypted")
 @variants.every_server_and_newest_in_ci
 def test_probe_touches_no_other_data(tmp_path: Path, version: str, *, encrypted: bool) -> None:
     async def scenario() -> None:

@@ -40,6 +40,7 @@ async def _rebuild_after_a_kill(one: Site) -> commands.Done:
     return await commands.run(command)
 
 
+@pytest.mark.drawn("version", "encrypted")
 @variants.every_server
 @pytest.mark.parametrize("keeps_data", [True, False], ids=["files", "blank"])
 def test_a_rebuild_loses_nothing(tmp_path: Path, version: str, *, encrypted: bool, keeps_data: bool) -> None:

@@ -75,6 +75,7 @@ def test_a_removal_stops_when_a_second_node_fails_and_continues_later(tmp_path: 
     asyncio.run(scenario())
 
 
+@pytest.mark.drawn("version")
 @every_version
 def test_five_nodes_become_three_under_load(tmp_path: Path, version: str) -> None:
     async def scenario() -> None:
@@ -91,6 +92,7 @@ def test_five_nodes_become_three_under_load(tmp_path: Path, version: str) -> Non
     asyncio.run(scenario())
 
 
+@pytest.mark.drawn("version")
 @every_version
 def test_a_removal_that_is_killed_in_each_phase_continues(tmp_path: Path, version: str) -> None:
     async def kill_in(one: Site, name: str, phase: str, delay: float) -> None:
@@ -119,6 +121,7 @@ def test_a_removal_that_is_killed_in_each_phase_continues(tmp_path: Path, versio
     asyncio.run(scenario())
 
 
+@pytest.mark.drawn("version")
 @every_version
 def test_a_dead_node_costs_only_what_was_confirmed(tmp_path: Path, version: str) -> None:
     async def scenario() -> None:

@@ -187,6 +187,7 @@ def test_an_upgrade_under_load_loses_nothing(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [NEWEST, MIDDLE, OLDEST])
 def test_a_restart_that_is_killed_in_each_phase_continues(tmp_path: Path, version: str) -> None:
     log = tmp_path / "ran"
@@ -231,6 +232,7 @@ def test_a_restart_that_is_killed_in_each_phase_continues(tmp_path: Path, versio
     asyncio.run(scenario())
 
 
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [NEWEST, MIDDLE, OLDEST])
 def test_a_fix_that_is_killed_in_its_restart_continues(tmp_path: Path, version: str) -> None:
     async def scenario() -> None:

@@ -277,6 +277,7 @@ def test_dl001_fault_two_identities_have_data(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", ["2.10.26", NEWEST])
 def test_js016_absent_and_dl005_absent_while_clients_write_and_remove(version: str, start: Callable[..., Lab]) -> None:
     """Keys are overwritten, and messages expire, are purged and exceed limits. Then all nodes stop under that load."""

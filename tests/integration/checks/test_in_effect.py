@@ -62,6 +62,7 @@ def activation(signer: AccountKeys, exporter: AccountKeys, importer: AccountKeys
     return jwt_make.encode({"sub": importer.key, "nats": own} | claims, signer.seed, issued_at=1000)
 
 
+@pytest.mark.drawn("version")
 @VERSIONS
 def test_imports_that_a_server_refuses(start: Callable[..., Lab], version: str) -> None:
     """Each has its reason. Corrected imports are in effect, in every notation."""
@@ -191,6 +192,7 @@ def test_a_stream_with_one_replica_subscribes_after_a_restart(start: Callable[..
     assert asyncio.run(refusing(lab, "us.1")) == []
 
 
+@pytest.mark.drawn("version")
 @VERSIONS
 def test_a_subject_that_the_routes_do_not_carry(start: Callable[..., Lab], version: str) -> None:
     """The finding names exactly the nodes whose publishers fail."""

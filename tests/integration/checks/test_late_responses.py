@@ -84,6 +84,7 @@ def alarms(report: dict[str, Any]) -> list[tuple[str, str]]:
     return [(each["code"], each["title"]) for each in report["findings"] if each["severity"] != "info"]
 
 
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", ["2.10.26", NEWEST])
 def test_a_healthy_cluster_raises_no_alarm(version: str, start: Callable[..., Lab]) -> None:
     lab = start(server=server_of(version))

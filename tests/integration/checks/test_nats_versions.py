@@ -243,6 +243,7 @@ def keep_files(lab: Lab, account: str, store: Path) -> None:
 
 
 @pytest.mark.cluster
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", PROGRAMS)
 def test_commands_change_only_what_they_say(version: str, start: Callable[..., Lab], tmp_path: Path) -> None:
     program = PROGRAMS[version]

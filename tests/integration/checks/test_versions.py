@@ -26,6 +26,7 @@ CLUSTERS = tuple(itertools.product((OLDEST, MIDDLE, NEWEST), (1, 3, 4, 5), (Fals
 """Version, number of nodes, and whether routes and clients have TLS."""
 
 
+@pytest.mark.drawn("version", "tls")
 @pytest.mark.parametrize(("version", "nodes", "tls"), CLUSTERS)
 def test_healthy_clusters_of_every_version(
     version: str, nodes: int, *, tls: bool, start: Callable[..., Lab], recorder: Recorder

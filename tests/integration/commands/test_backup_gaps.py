@@ -24,6 +24,7 @@ async def put(lab, *keys):
             await client.request(f"$KV.cfg.{key}", b"value", timeout=30)
 
 
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [MIDDLE, NEWEST])
 def test_a_key_that_cannot_be_read_makes_the_backup_incomplete(version, start, tmp_path, monkeypatch):
     lab = start(1, server_of(version), user_accounts=1)
@@ -51,6 +52,7 @@ def test_a_key_that_cannot_be_read_makes_the_backup_incomplete(version, start, t
     )
 
 
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [MIDDLE, NEWEST])
 @pytest.mark.parametrize("lost", [0, 2])
 def test_an_earlier_backup_is_compared_with_the_counts_of_the_cluster(version, lost, start, tmp_path):

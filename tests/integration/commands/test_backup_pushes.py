@@ -96,6 +96,7 @@ def test_a_lasting_key_is_added_once_and_can_be_removed(start, tmp_path):
     asyncio.run(scenario())
 
 
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [NEWEST, OLDEST])
 def test_an_unchanged_account_gets_no_key(version, start, tmp_path):
     lab = start(nodes=3, user_accounts=1, server=server_of(version))

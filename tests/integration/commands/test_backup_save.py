@@ -177,6 +177,7 @@ def test_the_commands_of_the_page(start: Callable[..., Lab], tmp_path: Path, doc
     assert len(decrypt_identity(open_backup(directory), "four words are enough")) == 2
 
 
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", NATS)
 def test_the_nats_command_line_restores_a_stream(version: str, start: Callable[..., Lab], tmp_path: Path) -> None:
     program, server = NATS[version]

@@ -17,7 +17,7 @@ from tests.support.program import PROGRAM
 from tests.support.servers import NEWEST, OLDEST, server_of
 from tests.untidy import commands
 
-pytestmark = [pytest.mark.cluster, pytest.mark.parametrize("version", [NEWEST, OLDEST])]
+pytestmark = [pytest.mark.cluster, pytest.mark.drawn("version"), pytest.mark.parametrize("version", [NEWEST, OLDEST])]
 
 
 def test_a_stream_is_restored_into_an_account_with_a_small_payload_limit(version, start, tmp_path):

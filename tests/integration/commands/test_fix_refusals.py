@@ -151,15 +151,20 @@ def test_a_connection_lost_in_the_middle_is_judged_by_another_look(start: Callab
         assert replicas(lab) == 3
 
 
-@pytest.mark.parametrize("every", [11, 1])
-def test_killed_at_any_step_of_an_action_on_a_stream(start: Callable[..., Lab], every: int) -> None:
+_STRIDE = 16
+"""A case kills the doctor at each 16th step. All cases together reach every step."""
+
+
+@pytest.mark.drawn("first")
+@pytest.mark.parametrize("first", range(_STRIDE))
+def test_killed_at_any_step_of_an_action_on_a_stream(start: Callable[..., Lab], first: int) -> None:
     """The stream has its old or its new configuration, whole; the journal can be read and says which step it was."""
     lab = start()
     doctor = Repairer(lab)
     update_stream(lab, "symphony", STREAM, num_replicas=1)
     before = stream_config(lab, "symphony", STREAM)
     states = set()
-    at = 0
+    at = first
     status = -9
     with Killer("fix", *doctor.arguments("both"), "--select", "JS001", "--yes") as killer:
         while status == -9:
@@ -172,7 +177,7 @@ def test_killed_at_any_step_of_an_action_on_a_stream(start: Callable[..., Lab], 
             if now["num_replicas"] == 3:
                 assert "interrupted" in log or "done" in log
                 update_stream(lab, "symphony", STREAM, num_replicas=1)
-            at += every
+            at += _STRIDE
     assert status == 0
     assert states == {1, 3}
-    assert at > 8
+    assert at > first + _STRIDE

@@ -23,7 +23,7 @@ from tests.support.backups import save_words
 from tests.support.program import call
 from tests.support.servers import NEWEST, OLDEST, server_of
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.drawn("lab")]
 
 SUBJECTS = (resolvers.UPDATE, "$SYS.REQ.ACCOUNT.{}.CLAIMS.UPDATE", "$SYS.ACCOUNT.{}.CLAIMS.UPDATE")
 

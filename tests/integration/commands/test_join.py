@@ -176,6 +176,7 @@ async def _start_node4(one: Instance) -> None:
 
 
 @pytest.mark.parametrize("state", ["never started", "is a peer", "is a peer that is down", "becomes a peer"])
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [NEWEST, OLDEST])
 def test_a_node_that_was_just_added_can_be_taken_back(tmp_path: Path, version: str, state: str) -> None:
     """The nodes that were a cluster before go on all the time."""

@@ -22,6 +22,7 @@ pytestmark = pytest.mark.cluster
 CONFIG = {"name": "DATA", "subjects": ["data"], "storage": "file", "num_replicas": 1}
 
 
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [NEWEST, OLDEST])
 @pytest.mark.parametrize("has_tiers", [False, True])
 def test_the_limit_that_is_named_is_enough(start: Callable[..., Lab], version: str, *, has_tiers: bool) -> None:

@@ -137,6 +137,7 @@ async def _switch_off(site: Instance, name: str) -> None:
     site.lab.save()
 
 
+@pytest.mark.drawn("version")
 @_VERSIONS
 @pytest.mark.parametrize("new", ["node4", "node3"])
 def test_a_new_machine_takes_the_place_of_a_dead_one(tmp_path: Path, version: str, new: str) -> None:
@@ -165,6 +166,7 @@ def test_a_new_machine_takes_the_place_of_a_dead_one(tmp_path: Path, version: st
     asyncio.run(scenario())
 
 
+@pytest.mark.drawn("version")
 @_VERSIONS
 def test_a_replacement_that_was_begun_by_hand_is_finished(tmp_path: Path, version: str) -> None:
     """node4 has its files and runs, no route leads to node3 any more, and node3 is still a peer."""
@@ -187,6 +189,7 @@ def test_a_replacement_that_was_begun_by_hand_is_finished(tmp_path: Path, versio
     asyncio.run(scenario())
 
 
+@pytest.mark.drawn("version")
 @_VERSIONS
 def test_two_lost_nodes_are_replaced_and_cannot_return(tmp_path: Path, version: str) -> None:
     """The old nodes come back with a quorum of their own."""
@@ -218,6 +221,7 @@ def test_two_lost_nodes_are_replaced_and_cannot_return(tmp_path: Path, version: 
     asyncio.run(scenario())
 
 
+@pytest.mark.drawn("version")
 @_VERSIONS
 @pytest.mark.parametrize("new", ["node4", "node3"])
 def test_the_only_copy_of_a_stream_comes_from_the_last_backup(tmp_path: Path, version: str, new: str) -> None:
@@ -244,6 +248,7 @@ def test_the_only_copy_of_a_stream_comes_from_the_last_backup(tmp_path: Path, ve
     asyncio.run(scenario())
 
 
+@pytest.mark.drawn("version")
 @_VERSIONS
 def test_rt013_fault_a_replaced_node_returns(tmp_path: Path, version: str) -> None:
     """node3 starts again after node4 has replaced it. It had the only copy of a stream, of which there is no backup."""

@@ -24,7 +24,7 @@ from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
 from tests.untidy import commands
 from tests.untidy.commands import Done
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.drawn("cluster")]
 
 T = TypeVar("T")
 KEYS = "--temporary-keys"

@@ -27,7 +27,7 @@ from tests.support.servers import server_of
 from tests.support.terminal import on_terminal
 from tests.untidy import commands
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.drawn("lab")]
 
 LARGE = random.Random(1).randbytes(3_000_000)  # noqa: S311
 MANY = 1500

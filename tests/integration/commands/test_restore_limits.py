@@ -79,6 +79,7 @@ def warnings_of(lab, directory):
     return [each for each in done.report["warnings"] if "identity" not in each]
 
 
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [OLDEST, MIDDLE, *BETWEEN])
 def test_a_memory_stream_keeps_every_byte_of_its_headers(version, start, tmp_path):
     async def scenario(client):
@@ -103,6 +104,7 @@ def test_a_memory_stream_keeps_every_byte_of_its_headers(version, start, tmp_pat
     assert warnings_of(lab, tmp_path / "backups") == []
 
 
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [MIDDLE, BETWEEN[1]])
 def test_counters_schedules_and_batches_do_not_act_again(version, start, tmp_path):
     async def fill(client):
@@ -136,6 +138,7 @@ def test_counters_schedules_and_batches_do_not_act_again(version, start, tmp_pat
     on(lab, scenario)
 
 
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [OLDEST, MIDDLE, NEWEST])
 def test_expired_messages_are_counted_and_do_not_come_back(version, start, tmp_path):
     async def scenario(client):
@@ -224,6 +227,7 @@ BUSY = {
 }
 
 
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [OLDEST, MIDDLE, NEWEST])
 def test_a_stream_that_changed_during_its_backup_is_not_refused(version, start, tmp_path):
     async def write(client, name):

@@ -127,6 +127,7 @@ async def key_of(client: Client) -> str:
     return str(json.loads((await client.request("$SYS.REQ.USER.INFO", b"", timeout=10)).data)["data"]["account"])
 
 
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", VERSIONS)
 def test_scaling_under_load_keeps_every_message_and_setting(version: str, start: Callable[..., Lab]) -> None:
     lab = start(server=server_of(version))
@@ -197,6 +198,7 @@ def dying(client: Client, changes: int) -> JetStream:
     return Dying(client)
 
 
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", VERSIONS)
 def test_js022_fault_a_scaling_is_killed_after_each_request(version: str, start: Callable[..., Lab]) -> None:
     """The next repair finishes each, and one call undoes its whole plan."""

@@ -285,6 +285,7 @@ def test_an_encrypted_store_is_not_verified(start: Callable[..., Lab]) -> None:
     assert "the store is encrypted" in " ".join(done.out.split())
 
 
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [OLDEST, MIDDLE])
 def test_older_servers(start: Callable[..., Lab], version: str) -> None:
     lab = start(server=server_of(version))

@@ -13,12 +13,12 @@ from symphony_doctor.lab import buckets
 from tests.support.diagnosing import Doctor
 from tests.support.program import doctor
 from tests.support.servers import MIDDLE, NEWEST, OLDEST
-from tests.support.why_cases import DROPPING, assert_cause, assert_no_cause, lab_of, with_tenant, with_tenant_and_drops
+from tests.support.why_cases import assert_cause, assert_no_cause, lab_of, with_tenant, with_tenant_and_drops
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.drawn("lab")]
 
 
-@pytest.fixture(scope="module", params=[NEWEST, MIDDLE, OLDEST, DROPPING])
+@pytest.fixture(scope="module", params=[NEWEST, MIDDLE, OLDEST])
 def lab(request, tmp_path_factory):
     with lab_of(request.param, tmp_path_factory.mktemp("why")) as made:
         yield made

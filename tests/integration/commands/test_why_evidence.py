@@ -31,6 +31,7 @@ async def wait_for_leader(tenant, stream="ORDERS"):
     raise AssertionError(f"{stream} has no leader")
 
 
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [pytest.param(NEWEST, marks=pytest.mark.extended), OLDEST])
 def test_a_stream_without_a_leader_exists(start, version):
     lab = start(server=server_of(version), user_accounts=0)
@@ -60,6 +61,7 @@ async def fill_account(client):
     raise AssertionError("the account has no limit")
 
 
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [NEWEST, OLDEST])
 @pytest.mark.parametrize("is_tiered", [False, True])
 def test_a_full_account_is_not_ruled_out(start, version, is_tiered):
@@ -82,6 +84,7 @@ def test_a_full_account_is_not_ruled_out(start, version, is_tiered):
     run_with_tenant(lab, case, **(tiered if is_tiered else {"disk_storage": 1_500_000}))
 
 
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [NEWEST, OLDEST])
 def test_a_stream_in_memory_loses_its_messages_if_all_nodes_restart(start, version):
     lab = start(server=server_of(version), user_accounts=0)

@@ -15,7 +15,7 @@ from tests.support.program import doctor
 from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
 from tests.support.tenants import Tenant
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.drawn("lab")]
 
 SECOND = 10**9
 WORKER = ("--stream", "ORDERS", "--consumer", "worker")

@@ -18,14 +18,14 @@ from symphony_doctor.why.entry_names import subject_of
 from tests.support.diagnosing import Doctor
 from tests.support.program import call, doctor
 from tests.support.servers import NEWEST, OLDEST
-from tests.support.why_cases import DROPPING, assert_cause, assert_no_cause, lab_of, with_tenant, with_tenant_and_drops
+from tests.support.why_cases import assert_cause, assert_no_cause, lab_of, with_tenant, with_tenant_and_drops
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.drawn("lab")]
 
 SECRET = "confidential"
 
 
-@pytest.fixture(scope="module", params=[NEWEST, OLDEST, DROPPING])
+@pytest.fixture(scope="module", params=[NEWEST, OLDEST])
 def lab(request, tmp_path_factory):
     with lab_of(request.param, tmp_path_factory.mktemp("why")) as made:
         yield made
