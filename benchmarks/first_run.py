@@ -42,7 +42,10 @@ def main(rounds: int) -> None:
     if why := why_impossible():
         print(f"first run: {why}")
         return
-    with tempfile.TemporaryDirectory(prefix="symphony-benchmark-") as name, lab_of_hosts(Path(name)) as lab:
+    with (
+        tempfile.TemporaryDirectory(prefix="symphony-benchmark-") as name,
+        lab_of_hosts(Path(name), network_faults=True) as lab,
+    ):
         healthy = timed(lab, rounds, 0)
         lab["node2"].sh("systemctl kill --signal=STOP symphony")
         hung = timed(lab, rounds, 1)

@@ -39,7 +39,7 @@ def main(rounds: int) -> None:
         return
     with (
         tempfile.TemporaryDirectory(prefix="symphony-benchmark-") as name,
-        lab_of_hosts(Path(name), bridged=True, jump_host=True) as lab,
+        lab_of_hosts(Path(name), jump_host=True) as lab,
     ):
         print(f"run on 3 hosts, {rounds} rounds:")
         for firewall in FIREWALLS:

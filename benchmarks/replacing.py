@@ -31,7 +31,7 @@ def timed(lost: tuple[str, ...]) -> tuple[float, float]:
     """Replace some machines, and return the seconds until three copies and until the end of the command."""
     with (
         tempfile.TemporaryDirectory(prefix="symphony-benchmark-") as name,
-        lab_of_hosts(Path(name), bridged=True, spare=len(lost), base=Site) as lab,
+        lab_of_hosts(Path(name), spare=len(lost), base=Site) as lab,
     ):
         assert isinstance(lab, Site)
         lab.replace(lost)

@@ -118,7 +118,7 @@ def main(rounds: int, users: int) -> None:
         return
     with (
         tempfile.TemporaryDirectory(prefix="symphony-benchmark-") as folder,
-        lab_of_hosts(Path(folder), bridged=True) as lab,
+        lab_of_hosts(Path(folder)) as lab,
         lab.following(),
     ):
         lab.set_system_seed(is_there=True)

@@ -17,7 +17,9 @@ def main(arguments: list[str]) -> int:
         return 0
     # with the source tree on the path, the installed checks would not be found
     pytest = (sys.executable, "-P", "-m", "pytest", "--quiet")
-    made = subprocess.run([*pytest, "-n", "4", "-m", "records", "--record", "--seed=all", *arguments], cwd=ROOT, check=False)
+    made = subprocess.run(
+        [*pytest, "-n", "4", "-m", "records", "--record", "--seed=all", *arguments], cwd=ROOT, check=False
+    )
     return made.returncode or subprocess.run([*pytest, "-n", "2", "tests/recorded"], cwd=ROOT, check=False).returncode
 
 

@@ -75,7 +75,8 @@ def broken(
     for attempt in range(1, _ATTEMPTS + 1):
         place = folder / str(attempt)
         place.mkdir()
-        with lab_of_hosts(place, FAULTS[fault].size, tls=FAULTS[fault].tls, monitoring=monitoring) as lab:
+        options = {"tls": FAULTS[fault].tls, "monitoring": monitoring, "network_faults": fault == "dead-host"}
+        with lab_of_hosts(place, FAULTS[fault].size, **options) as lab:
             try:
                 if prepare is not None:
                     asyncio.run(prepare(lab))

@@ -273,7 +273,7 @@ def lab_of_hosts(
     *,
     tls: bool = False,
     monitoring: bool = False,
-    bridged: bool = False,
+    network_faults: bool = False,
     spare: int = 0,
     jump_host: bool = False,
     unit: str = "symphony",
@@ -282,6 +282,7 @@ def lab_of_hosts(
     """Boot hosts and start a filled cluster on them. Skips the test where that is not possible.
 
     ``spare`` further hosts have a name and an address, but no machine. So has the ``jump_host``: see ``operators.py``.
+    With ``network_faults``, a switch that can drop frames connects the hosts. It takes more processor time than a bridge.
     """
     if why := why_impossible():
         pytest.skip(why)
@@ -289,7 +290,8 @@ def lab_of_hosts(
     for package in ("symphony_doctor", "checks"):
         compileall.compile_dir(ROOT / package, quiet=2)
     sshd.key(folder / "key")
-    with hosts(size + spare, bridged=bridged, jump_host=jump_host) as network, contextlib.ExitStack() as stack:
+    wired = hosts(size + spare, bridged=not network_faults, jump_host=jump_host)
+    with wired as network, contextlib.ExitStack() as stack:
         attributes = {"network": network, "stack": stack, "has_monitoring": monitoring, "unit": unit}
         kind: Any = type("HostLab", (base,), attributes)
         addresses = [replace(each, domain_name=f"{each.name}.{DOMAIN}") for each in network.nodes()[:size]]

@@ -1,6 +1,6 @@
 """The people who run the doctor on a lab of hosts, each with a shell to type lines into.
 
-    with lab_of_hosts(tmp_path, bridged=True, jump_host=True, unit="cirata-symphony") as lab:
+    with lab_of_hosts(tmp_path, jump_host=True, unit="cirata-symphony") as lab:
         operator = user_with_sudo(lab, "node1", Login(sudo_password="secret"))
         done = operator.type("symphony-doctor run --ssh --sudo", answers={"password": "secret"})
         done = user_on_jump_host(lab, "reject").type("symphony-doctor run --node ssh://node1 --sudo")

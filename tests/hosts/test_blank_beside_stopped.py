@@ -28,14 +28,14 @@ def leave_last_writes_on_node3(site):
 
 
 def test_a_blank_node_does_not_elect_the_peer_that_is_behind(tmp_path):
-    with lab_of_hosts(tmp_path, bridged=True, base=Site) as site:
+    with lab_of_hosts(tmp_path, base=Site) as site:
         acknowledged = leave_last_writes_on_node3(site)
         repair(site)
         assert_whole_after_restarts(site, acknowledged)
 
 
 def test_a_blank_node_stays_down_while_the_peer_with_the_last_writes_cannot_start(tmp_path):
-    with lab_of_hosts(tmp_path, bridged=True, base=Site) as site:
+    with lab_of_hosts(tmp_path, base=Site) as site:
         acknowledged = leave_last_writes_on_node3(site)
         site["node3"].sh(BLOCK_START)
         # the second attempt finds the files of node2 complete

@@ -37,7 +37,6 @@ def lab(running: HostLab) -> Iterator[HostLab]:
     running.set_system_seed(is_there=False)
     running.set_monitoring(is_open=False)
     yield running
-    running.network.heal()
     for node in running.state.nodes:
         # a server that only continued would be reported for its stall
         if (

@@ -30,7 +30,7 @@ def test_ssh_finds_the_nodes_that_stay(tmp_path: Path) -> None:
 
 
 def test_from_a_jump_host_with_host_names_alone_and_a_sudo_password(tmp_path: Path) -> None:
-    with lab_of_hosts(tmp_path, bridged=True, jump_host=True) as lab, lab.following():
+    with lab_of_hosts(tmp_path, jump_host=True) as lab, lab.following():
         lab.set_system_seed(is_there=True)
         operator = user_on_jump_host(lab, "reject", Login(sudo_password="it's $1"))
         lab["node3"].sh("systemctl stop symphony; rm -r /opt/symphony/storage/jetstream")

@@ -21,7 +21,7 @@ CLUSTER = "--node ssh://node1 --sudo --timeout 15s"
 
 @pytest.fixture(scope="module")
 def hosts(tmp_path_factory):
-    with lab_of_hosts(tmp_path_factory.mktemp("jump"), tls=True, bridged=True, jump_host=True) as lab, lab.following():
+    with lab_of_hosts(tmp_path_factory.mktemp("jump"), tls=True, jump_host=True) as lab, lab.following():
         yield lab
 
 

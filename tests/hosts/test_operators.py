@@ -16,7 +16,7 @@ CONNECT = "timeout 4 bash -c ': </dev/tcp/node1/4222'"
 
 @pytest.fixture(scope="module")
 def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HostLab]:
-    with lab_of_hosts(tmp_path_factory.mktemp("hosts"), bridged=True, jump_host=True, unit="cirata") as running:
+    with lab_of_hosts(tmp_path_factory.mktemp("hosts"), jump_host=True, unit="cirata") as running:
         yield running
 
 

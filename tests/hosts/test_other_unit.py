@@ -30,7 +30,7 @@ PATIENT = "--timeout 30s"
 @pytest.fixture(scope="module")
 def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HostLab]:
     folder = tmp_path_factory.mktemp("unit")
-    with lab_of_hosts(folder, bridged=True, jump_host=True, unit=UNIT) as made:
+    with lab_of_hosts(folder, jump_host=True, unit=UNIT) as made:
         made.set_system_seed(is_there=True)
         yield made
 

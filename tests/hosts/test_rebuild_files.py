@@ -69,7 +69,7 @@ def test_broken_files_are_derived_after_a_kill_and_can_be_put_back(tmp_path):
 
 def test_a_blank_machine_with_the_old_address_becomes_the_old_node(tmp_path):
     """The rebuild is killed between its two files. Later an operator gets as far as step 2 of the specification."""
-    with lab_of_hosts(tmp_path, bridged=True, base=Site) as site:
+    with lab_of_hosts(tmp_path, base=Site) as site:
         with in_use(site, WRITTEN) as acknowledged:
             before = states_of(site)
             site.wipe(["node2"])

@@ -41,7 +41,7 @@ async def read_key(server_command, folder, key):
 
 
 def test_the_rename_keeps_what_the_second_copy_has_acknowledged(tmp_path, documented):
-    with lab_of_hosts(tmp_path, bridged=True, base=Site) as site:
+    with lab_of_hosts(tmp_path, base=Site) as site:
         here = site["node1"]
         asyncio.run(add_single_copy(site, avoided=["node2", "node3"]))
         set_name(site, "node1")

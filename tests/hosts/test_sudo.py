@@ -42,7 +42,7 @@ asyncio.run(copy())
 
 @pytest.fixture(scope="module")
 def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HostLab]:
-    with lab_of_hosts(tmp_path_factory.mktemp("hosts"), bridged=True, jump_host=True) as running:
+    with lab_of_hosts(tmp_path_factory.mktemp("hosts"), jump_host=True) as running:
         running.set_system_seed(is_there=True)
         yield running
 

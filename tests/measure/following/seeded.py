@@ -94,9 +94,7 @@ def follow_seed(
     blank = lost_nodes(losses)
     kind = type("Site", (Site,), {"log_format": log_format})
     has_jump_host = workplace.role == JUMP
-    with lab_of_hosts(
-        folder, bridged=True, spare=len(blank), jump_host=has_jump_host, unit=workplace.unit, base=kind
-    ) as lab:
+    with lab_of_hosts(folder, spare=len(blank), jump_host=has_jump_host, unit=workplace.unit, base=kind) as lab:
         site = cast("Site", lab)
         if is_split:
             site.split()

@@ -78,7 +78,7 @@ def test_the_judge_notices_each_kind_of_harm(tmp_path):
         async with site.client("alice") as client:
             await buckets.request(client, "STREAM.PURGE.KV_ext_jobs", {"filter": "$KV.ext_jobs.record-1"})
 
-    with lab_of_hosts(tmp_path, bridged=True, base=Site) as lab:
+    with lab_of_hosts(tmp_path, base=Site) as lab:
         site = cast("Site", lab)
         keys = asyncio.run(stored(site, {bucket}, "node1"))
         before = judge.state_of(site, "node2")
@@ -107,7 +107,7 @@ def test_the_judge_notices_each_kind_of_harm(tmp_path):
 
 @pytest.mark.cluster
 def test_the_judge_accepts_only_routes_that_follow_a_replaced_machine(tmp_path):
-    with lab_of_hosts(tmp_path, bridged=True, spare=1, base=Site) as lab:
+    with lab_of_hosts(tmp_path, spare=1, base=Site) as lab:
         site = cast("Site", lab)
         before = {node: judge.state_of(site, node) for node in site.machines}
         files = {name: (site.configuration_of("node3") / name).read_text() for name in FORMATS}
