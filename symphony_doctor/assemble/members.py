@@ -483,6 +483,11 @@ def _from_routes(members: list[NodeDraft], unreachable: frozenset[str], foreign:
     lost = unreachable - names
     if len(lost) <= len(unread):
         names |= lost
+    if len(lost) == len(unread) == 1:
+        # findings about replicas name the server, and the operator can have called its directory otherwise
+        (name,) = lost
+        named = replace(unread[0].node, server_name=Seen(name, "ROUTEZ"))
+        members[members.index(unread[0])] = replace(unread[0], node=named)
     for member in list(members):
         for route in items_of(member.node.routes):
             if route.remote_name and route.remote_name not in names and route.remote_id not in ids:

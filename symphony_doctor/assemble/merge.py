@@ -154,6 +154,8 @@ def _server_name(node: Node, identity: Evidence[_Identity]) -> Evidence[str]:
         return Seen(located.value, located.where)
     if (logged := logged_name(node)) is not None:
         return Seen(logged, node.log.where)
+    if isinstance(node.server_name, Seen):
+        return node.server_name  # from the routes of its peers
     return better_reason(node.greeting, missing_from_config(node, "server_name"))
 
 
