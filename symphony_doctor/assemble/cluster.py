@@ -13,6 +13,7 @@ from symphony_doctor.model.accounts import Account
 from symphony_doctor.model.cluster import Cluster, HeldStream, Node
 from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.model.jetstream import Stream, StreamDirectory, reported_accounts
+from symphony_doctor.model.keys import keys_trusted_by
 from symphony_doctor.model.lookup import by_key, items_of
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 
@@ -40,6 +41,12 @@ def _name(nodes: tuple[Node, ...]) -> str:
 
 
 def _accounts(nodes: tuple[Node, ...]) -> tuple[Account, ...]:
+    """Return each account with its newest JWT. One that no operator has signed counts only if there is no other."""
+    trusted_keys = keys_trusted_by(nodes)
+
+    def rank(account: Account) -> tuple[bool, int]:
+        return account.token.issuer in trusted_keys, account.token.issued_at or 0
+
     newest: dict[str, Account] = {}
     for node in nodes:
         for account in items_of(node.account_claims):
@@ -47,7 +54,7 @@ def _accounts(nodes: tuple[Node, ...]) -> tuple[Account, ...]:
             if account.token.subject != account.key:
                 continue
             known = newest.get(account.key)
-            if known is None or (account.token.issued_at or 0) > (known.token.issued_at or 0):
+            if known is None or rank(account) > rank(known):
                 newest[account.key] = account
     return tuple(newest[key] for key in sorted(newest))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from symphony_doctor.model.access import account_signers, user_signers
-from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.words import first_few
@@ -13,7 +13,12 @@ from symphony_doctor.model.words import first_few
 
 def operator_keys(cluster: Cluster) -> frozenset[str]:
     """Return all keys of the operators that any node trusts; see ``trusted_signers`` for those that may sign."""
-    operators = [node.operator.value for node in cluster.nodes if isinstance(node.operator, Seen)]
+    return keys_trusted_by(cluster.nodes)
+
+
+def keys_trusted_by(nodes: Iterable[Node]) -> frozenset[str]:
+    """Return the keys of the operators of these nodes, with their signing keys."""
+    operators = [node.operator.value for node in nodes if isinstance(node.operator, Seen)]
     signing = frozenset(key for each in operators for token in each.tokens for key in token.signing_keys)
     return signing | {key for each in operators for key in each.keys}
 

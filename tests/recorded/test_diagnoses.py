@@ -9,7 +9,7 @@ import pytest
 from symphony_doctor.commands import run
 from symphony_doctor.lab.faults import FAULTS
 from tests.hosts import faults as on_hosts
-from tests.support.diagnosing import MODES, above_info
+from tests.support.diagnosing import MODES, above_info, roots
 from tests.support.expected import LAB_FAULTS, assert_diagnosed
 from tests.support.recorded_proofs import verdict
 from tests.support.recordings import Recording, recording, recordings
@@ -66,3 +66,15 @@ def test_a_single_copy_without_files_among_untidy_data() -> None:
     """Its server lists the stream NOTES, and no sample has its directory."""
     (finding,) = recording("kept/single-copy-without-files").diagnose("020").findings("JS002")
     assert (finding["subject"]["name"], finding["nodes"]) == ("NOTES", ["node3"])
+
+
+def test_a_dead_host_under_another_name_explains_the_replicas_of_its_server() -> None:
+    """The operator has called the directory of node3 "third", and it cannot be read."""
+    done = recording("kept/dead-host-under-another-name").diagnose("001")
+    assert done.findings("JS003")
+    assert roots(done.report) == [("QU002", "error", ("third",), "quorum")]
+
+
+def test_a_newer_jwt_of_another_operator_is_not_the_account() -> None:
+    """Only node2 has it. No server has its imports, and none should."""
+    assert recording("kept/newer-foreign-jwt").diagnose("011").codes == {"AC003"}
