@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from symphony_doctor.lab import control
 from symphony_doctor.lab.cluster import Lab
 from tests.support.namespaces import Hosts, hosts
 from tests.support.program import Done, doctor
@@ -45,7 +46,14 @@ class Site:
 
     def heal(self) -> None:
         """Let everything through again, and wait until the servers have found each other."""
+
+        async def stalled() -> str | None:
+            names = [name for name in self.names if self.hosts.is_retransmitting(name)]
+            return f"connections of {names} still wait" if names else None
+
         self.hosts.heal()
+        # the servers are healthy once the route of the system account works, but TCP can delay the others for longer
+        asyncio.run(control.until(stalled, within=120, every=0.5))
         asyncio.run(self.lab.wait_healthy())
 
 

@@ -282,7 +282,7 @@ def test_an_address_of_no_node_that_refuses_is_named(lab: Lab) -> None:
 @pytest.mark.parametrize(
     ("given", "status", "said"),
     [
-        (["--offline"], 0, "use `symphony-doctor credentials`, or --creds FILE"),
+        (["--offline"], 0, "use `symphony-doctor credentials {nodes}`, or --creds FILE"),
         (["--creds"], 0, "NATS yes yes yes"),
         (["--server", "127.0.0.1:1"], 3, "127.0.0.1:1 refuses connections"),
     ],
@@ -294,7 +294,7 @@ def test_self_test_says_what_this_access_sees(given: list[str], status: int, sai
     more = [*given, str(lab.system_credentials)] if given == ["--creds"] else given
     done = doctor("self-test", *nodes, *more)
     assert done.status == status, done.out
-    assert said in " ".join(done.out.split())
+    assert said.format(nodes=" ".join(nodes)) in " ".join(done.out.split())
 
 
 def test_streams_and_diff_of_a_real_cluster(lab: Lab) -> None:
