@@ -27,7 +27,7 @@ from symphony_doctor.model.action import (
     Step,
 )
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import doctor_command
+from symphony_doctor.model.command import Operation, doctor_command
 from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.steps import (
     AnyStep,
@@ -61,11 +61,18 @@ from symphony_doctor.repairs.actions._procedure_steps import (
 )
 from symphony_doctor.repairs.actions._shared import split_names
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
+from symphony_doctor.safety.prediction import Danger, Prediction
 from symphony_doctor.safety.refusal import danger_words
 from symphony_doctor.safety.server_files import ONLY_TESTED, untested, versions_in
 
 _EDIT_OPERATIONS: Final = frozenset({"set", "unset", "add", "remove", "replace"})
 _IN_STORE: Final = lazy_pattern(r"(?:^|/)jetstream/(?:A[A-Z2-7]{55}|[^/]+/(?:streams|_js_))(?:/|$)")
+_ENDANGERED: Final = "endangered"
+"""The parameter with the nodes that kept their data only because they were still running."""
+_DANGERS_OF_FILES: Final = frozenset(
+    {Danger.UNASSIGNED, Danger.STORE_CHANGE, Danger.STORE_GONE, Danger.RENAME, Danger.SECOND_COPY}
+)
+"""The losses at a start that come back with a node's files. The others end when it stops leading, or lose no stream."""
 _NO_VERSION: Final = (
     f"no server responds, so the NATS version is unknown. {ONLY_TESTED}. If the log shows one of these, run the "
     "printed commands by hand"
@@ -209,6 +216,8 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
     nodes = _changed_nodes(steps)
     running = [node.name for node in cluster.nodes if node.is_up and node.name in nodes]
     step_parameters = [("nodes", ",".join(nodes)), ("running", ",".join(running)), ("steps", parameters["steps"])]
+    if endangered := _endangered_by_start(running, cluster):
+        step_parameters.append((_ENDANGERED, ",".join(endangered)))
     if parameters.get(REBUILDS):
         step_parameters.append((REBUILDS, parameters[REBUILDS]))
     return (
@@ -222,6 +231,29 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
             confirm=nodes[0] if risk is Risk.DESTRUCTIVE else "",
         ),
     )
+
+
+def _endangered_by_start(names: Sequence[str], cluster: Cluster) -> list[str]:
+    """Return the running nodes that would lose data if they started with the files that they have now."""
+    prediction = Prediction(cluster)
+    endangered = []
+    for name in names:
+        losses = prediction.forecast(Operation.RESTART, [name]).losses
+        if any(loss.danger in _DANGERS_OF_FILES for loss in losses):
+            endangered.append(name)
+    return endangered
+
+
+def _endangered(step: Step) -> Sequence[str]:
+    """Return the nodes that must not start after a step's files are restored."""
+    return split_names(dict(step.parameters).get(_ENDANGERED, ""))
+
+
+def _explain_endangered(nodes: Sequence[str]) -> str:
+    """Return the message for nodes that the doctor leaves stopped, because a start would lose data."""
+    verb = "stay" if len(nodes) > 1 else "stays"
+    state = f"{join_names(nodes)} {verb} stopped, because a start with the restored files can lose data"
+    return f"{state}. {doctor_command('run')} shows the next step"
 
 
 def _obstacle(steps: Sequence[Executable], cluster: Cluster) -> str:
@@ -320,31 +352,35 @@ async def _apply(procedure_step: Step, action_io: ActionIO) -> str:
         elif stopped and _moves_torn_parts(steps):
             message = f"{error}. {_explain_stopped(stopped)}"
         else:
-            message = await _roll_back(error, replaced, action_io, nodes=nodes, running=running, stopped=stopped)
+            message = await _roll_back(error, procedure_step, replaced, action_io, stopped=stopped)
         raise RepairFailed(message) from None
     return _describe_result(steps, replaced)
 
 
 async def _roll_back(
-    error: DoctorError,
-    replaced: Sequence[Replaced],
-    action_io: ActionIO,
-    *,
-    nodes: Sequence[str],
-    running: Sequence[str],
-    stopped: Sequence[str],
+    error: DoctorError, step: Step, replaced: Sequence[Replaced], action_io: ActionIO, *, stopped: Sequence[str]
 ) -> str:
     """Restore the files of a procedure that failed before it started a node. Return the message for the failure.
 
-    Of its ``nodes``, those that were ``running`` before it start again. ``stopped`` are those that it has stopped.
+    Its nodes that were running before it start again, unless that loses data. ``stopped`` are those that it has
+    stopped.
     """
+    if not (replaced or stopped):
+        return str(error)
+    nodes = split_names(step["nodes"])
+    running = split_names(step["running"])
     if isinstance(error, GateRefused):
         # the gate forbids further stops, so the other nodes stay as they are
-        nodes = stopped
-        running = [name for name in running if name in stopped]
-    if replaced or stopped:
-        await restore_paths(replaced, action_io, stop=nodes, start=running)
-    return f"{error}; all files were restored" if replaced else str(error)
+        nodes = tuple(stopped)
+        running = tuple(name for name in running if name in stopped)
+    endangered = [name for name in running if name in _endangered(step)]
+    await restore_paths(replaced, action_io, stop=nodes, start=[name for name in running if name not in endangered])
+    results = [str(error)]
+    if replaced:
+        results.append("all files were restored")
+    if endangered:
+        results.append(_explain_endangered(endangered))
+    return "; ".join(results)
 
 
 def _describe_result(steps: Sequence[Executable], replaced: Sequence[Replaced]) -> str:
@@ -377,7 +413,7 @@ async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> s
     """Restore the paths and the file owners that a procedure has changed, from its journal record ``before``.
 
     Damaged ("torn") parts that it has moved out of a store never come back. If files of such a node are restored, the
-    node stays stopped.
+    node stays stopped. So does a node that would lose data by a start with its restored files.
     """
     replaced = msgspec.convert(before["replaced"], type=tuple[Replaced, ...])
     owners = msgspec.convert(before.get("owners", ()), type=tuple[FormerOwners, ...])
@@ -393,8 +429,12 @@ async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> s
     running_before = before["running"]
     results = []
     if replaced:
-        await restore_paths(replaced, action_io, stop=nodes, start=() if had_torn_store else running_before)
+        endangered = _endangered(step)
+        startable = [name for name in running_before if name not in endangered]
+        await restore_paths(replaced, action_io, stop=nodes, start=() if had_torn_store else startable)
         results.append(f"restored {plural(len(replaced), 'path')} on {', '.join(nodes)}")
+        if endangered and not had_torn_store:
+            results.append(_explain_endangered(endangered))
     elif owners and not running_before:
         # the nodes were down with their former owners, so they only need to stop again
         await restore_paths((), action_io, stop=nodes, start=())

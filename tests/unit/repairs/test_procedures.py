@@ -203,6 +203,32 @@ def test_a_node_that_does_not_start_after_an_undo_keeps_no_other_from_starting(t
     assert (tmp_path / "services").read_text().splitlines()[-2:] == ["start node1", "start node2"]
 
 
+@pytest.mark.parametrize("ending", ["undone", "failed"])
+def test_a_node_whose_store_dir_was_edited_does_not_start_with_its_restored_files(tmp_path: Path, ending: str) -> None:
+    """node2 runs with a store that its nats.config no longer names, so it would start empty."""
+    config = healthy().node("node2").nats_config.get()
+    block = replace(config.jetstream, store_dir=Located("bigdisk", "nats.config:12:3"))
+    cluster = changed(healthy(), "node2", nats_config=Seen(replace(config, jetstream=block), "nats.config"))
+    nodes = Nodes(tmp_path, f"echo {{action}} {{node}} >> {tmp_path / 'services'}", cluster=cluster)
+    before = nodes.files()
+    source = "storage" if ending == "undone" else "absent"
+    move = Command(("sudo", "mv", "-T", source, "bigdisk"), "node2")
+    remedy = with_procedure(Remedy("Move the store", (stop("node2"), move, start("node2")), Risk.DISRUPTIVE))
+    (step,) = procedure.plan(parameters_of(remedy), cluster)
+
+    if ending == "undone":
+        run(procedure.apply(step, nodes.step_io))
+        message = run(procedure.undo(step, nodes.before, nodes.step_io))
+    else:
+        with pytest.raises(RepairFailed) as failure:
+            run(procedure.apply(step, nodes.step_io))
+        message = str(failure.value)
+
+    assert nodes.files() == before
+    assert (tmp_path / "services").read_text().splitlines()[-1] == "stop node2"
+    assert "node2 stays stopped, because a start with the restored files can lose data" in message
+
+
 def test_a_procedure_that_fails_before_a_start_leaves_all_as_it_was(tmp_path: Path) -> None:
     nodes = Nodes(tmp_path, "true")
     before = nodes.files()
