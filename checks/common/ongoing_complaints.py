@@ -39,6 +39,7 @@ _SHORTEST_SILENCE = 30.0
 _LONGEST_SILENCE = 3600.0
 _LONGEST_COPY = 7 * 86_400.0
 _MISSED = 3
+_FLOOD = 100
 _POOL = 2
 _SETTLED = 5.0
 
@@ -175,7 +176,15 @@ def _goes_on(log: Log, event: LogEvent, end: float | None, lasts: float, silent:
         return False
     lasted = event.last_at - event.first_at
     interval = lasted / (event.count - 1)
-    return lasted >= lasts and since <= min(silent, max(_SHORTEST_SILENCE, _MISSED * interval))
+    has_lasted = lasted >= lasts or _fills_the_tail(log, event)
+    return has_lasted and since <= min(silent, max(_SHORTEST_SILENCE, _MISSED * interval))
+
+
+def _fills_the_tail(log: Log, event: LogEvent) -> bool:
+    """Tell whether a complaint floods its log, so that it began before the part that was read."""
+    if not log.truncated or log.first_at is None or event.first_at is None:
+        return False
+    return event.count >= _FLOOD and event.first_at - log.first_at < 1.0
 
 
 def end_of(cluster: Cluster, node: Node, log: Log) -> float | None:

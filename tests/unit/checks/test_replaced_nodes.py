@@ -12,6 +12,8 @@ from symphony_doctor.testing import changed, healthy
 
 from .judging import causes, only, silent, with_log, with_streams
 
+REFUSAL = "[ERR] 10.0.0.9:4711 - rid:7 - authentication error"
+
 
 def _without_route(cluster: Cluster, name: str, target: str) -> Cluster:
     routes = items_of(node_of(cluster, name).configured_routes)
@@ -33,7 +35,7 @@ def _beside_three_nodes() -> Cluster:
 
 
 def _refusing(*ages: int) -> Cluster:
-    refusals = ((age, "[ERR] 10.0.0.9:4711 - rid:7 - authentication error") for age in ages)
+    refusals = ((age, REFUSAL) for age in ages)
     return with_log(healthy(), *refusals, (0, "[INF] JetStream cluster new metadata leader: node1/c"))
 
 
@@ -63,3 +65,20 @@ def test_rt013_fault_the_password_keeps_an_old_node_out() -> None:
 def test_rt013_near_miss_the_old_node_was_stopped() -> None:
     """The refusals ended a minute ago."""
     assert silent("RT013", _refusing(*range(80, 60, -1)))
+
+
+def _flooded(*, is_truncated: bool) -> Cluster:
+    """Return a cluster in which the log of node2 has 500 refusals in its last two seconds, and nothing earlier."""
+    cluster = with_log(healthy(), *[(2, REFUSAL)] * 250, *[(0, REFUSAL)] * 250)
+    seen = node_of(cluster, "node2").log
+    return changed(cluster, "node2", log=replace(seen, value=(replace(seen.value[0], truncated=is_truncated),)))
+
+
+def test_rt013_fault_the_refusals_fill_the_part_of_the_log_that_is_read() -> None:
+    """NATS 2.10 reconnects a refused route without a pause."""
+    assert "10.0.0.9" in only("RT013", _flooded(is_truncated=True)).title
+
+
+def test_rt013_near_miss_a_short_burst_in_a_whole_log() -> None:
+    """The log shows that the refusals began two seconds ago."""
+    assert silent("RT013", _flooded(is_truncated=False))
