@@ -8,7 +8,7 @@ from typing import Final
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.finding import Remedy, Severity
 from symphony_doctor.model.report import ReportedFinding
-from symphony_doctor.model.steps import CopyConfiguration, Edit
+from symphony_doctor.model.steps import CopyConfiguration, Doctor, Edit
 from symphony_doctor.safety.file_damage import damage_of, has_damaged_identity, is_unusable
 from symphony_doctor.steps.rebuild import rebuild
 
@@ -40,7 +40,14 @@ def _needs_rebuild(cluster: Cluster, node: Node, findings: Sequence[ReportedFind
         return False
     if is_unusable(node.nats_config) or is_unusable(node.symphony_config) or has_damaged_identity(cluster, node):
         return True
-    return any(found.cause is None and not _has_exact_repair(found) for found in findings)
+    roots = [found for found in findings if found.cause is None]
+    return any(not _has_exact_repair(found) and not _is_culprit_unknown(found) for found in roots)
+
+
+def _is_culprit_unknown(found: ReportedFinding) -> bool:
+    """Tell whether a finding names several suspects, and its remedy is to read more nodes."""
+    remedies = found.finding.remedies
+    return len(found.finding.nodes) > 1 and bool(remedies) and _has_step(remedies[0], Doctor)
 
 
 def _has_exact_repair(found: ReportedFinding) -> bool:
