@@ -52,7 +52,7 @@ install_programs() {
         command -v nats >/dev/null || from_go go natscli/nats@v0.5.1
         command -v nsc >/dev/null || from_go go nsc/v2@v2.15.0
         test -n "${OLDEST_NATS_CLI:-}" || from_go go-oldest natscli/nats@v0.2.2
-    else
+    elif [ "$1" = commit ]; then
         find_newest_python
     fi
 }

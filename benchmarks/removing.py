@@ -45,7 +45,7 @@ async def main(version: str, nodes: int) -> None:
     """Remove all nodes but three while clients write, print the longest pauses, and check that nothing is lost."""
     with tempfile.TemporaryDirectory(prefix="symphony-benchmark-") as folder:
         async with site.running(Path(folder) / "lab", nodes=nodes, server=server_of(version)) as one:
-            await variants.place(one, f"node{nodes}", ("basic", "NOTES"), ("tight", "KV_data"), ("alice", "TASKS"))
+            await site.place(one, f"node{nodes}", ("basic", "NOTES"), ("tight", "KV_data"), ("alice", "TASKS"))
             calls: dict[float, str] = {}
             async with clients.busy(one):
                 for name in (f"node{number}" for number in range(nodes, 3, -1)):

@@ -1,4 +1,4 @@
-# Every pull request runs .ci/run: lint, types, the quick and extended tests, the documentation site and the demo.
+# Every pull request runs .ci/run: lint, types, the quick, safety and extended tests, the documentation site and the demo.
 name: CI
 
 on:
@@ -13,7 +13,7 @@ concurrency:
 jobs:
   run:
     runs-on: ubuntu-24.04
-    timeout-minutes: 40
+    timeout-minutes: 60
     permissions:
       contents: read
     steps:
@@ -28,7 +28,7 @@ jobs:
         with:
           init-shell: none
           cache-environment: false
-      # as root: without it, the tests of hosts, containers and network namespaces are skipped
+      # as root: without it, the tests of hosts, containers and network namespaces are skipped, also those for safety
       - name: .ci/run
         run: |
           sudo git config --system --add safe.directory "$GITHUB_WORKSPACE"

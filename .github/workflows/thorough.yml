@@ -1,4 +1,4 @@
-# Every night: the live tests that .ci/run leaves out, the other server versions, and new recordings.
+# Every night: the tests that .ci/run leaves out, in parts. One seed draws their server versions and kill points.
 name: Thorough
 
 on:
@@ -11,7 +11,11 @@ permissions: {}
 jobs:
   run:
     runs-on: ubuntu-24.04
-    timeout-minutes: 360
+    timeout-minutes: 40
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12]
     permissions:
       contents: read
     steps:
@@ -32,20 +36,23 @@ jobs:
           cache-environment: false
       # as root: without it, the tests of hosts, containers and network namespaces are skipped
       - name: .ci/run thorough
+        env:
+          SEED: ${{ github.run_number }}
+          PART: ${{ matrix.part }}/${{ strategy.job-total }}
         run: |
           sudo git config --system --add safe.directory "$GITHUB_WORKSPACE"
-          sudo env "PATH=$PATH" CI=true .ci/run thorough
+          sudo env "PATH=$PATH" CI=true "SEED=$SEED" .ci/run thorough "$PART"
       - if: always()
         run: sudo chown -R "$USER" .
       - if: failure() || cancelled()
         uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
         with:
-          name: test-failures
+          name: test-failures-${{ matrix.part }}
           path: test-failures
           if-no-files-found: ignore
       - if: always()
         uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
         with:
-          name: recordings
+          name: recordings-${{ matrix.part }}
           path: build/recordings
           if-no-files-found: ignore

@@ -278,11 +278,13 @@ def lab_of_hosts(
     jump_host: bool = False,
     unit: str = "symphony",
     base: type[HostLab] = HostLab,
+    **filling: int,
 ) -> Iterator[HostLab]:
     """Boot hosts and start a filled cluster on them. Skips the test where that is not possible.
 
     ``spare`` further hosts have a name and an address, but no machine. So has the ``jump_host``: see ``operators.py``.
-    With ``network_faults``, a switch that can drop frames connects the hosts. It takes more processor time than a bridge.
+    With ``network_faults``, a switch that can drop frames connects the hosts. It is slower than the usual bridge.
+    ``filling`` has options of ``Lab.create``, such as ``user_accounts``.
     """
     if why := why_impossible():
         pytest.skip(why)
@@ -295,7 +297,7 @@ def lab_of_hosts(
         attributes = {"network": network, "stack": stack, "has_monitoring": monitoring, "unit": unit}
         kind: Any = type("HostLab", (base,), attributes)
         addresses = [replace(each, domain_name=f"{each.name}.{DOMAIN}") for each in network.nodes()[:size]]
-        lab = asyncio.run(kind.create(folder / "lab", addresses=addresses, tls=tls))
+        lab = asyncio.run(kind.create(folder / "lab", addresses=addresses, tls=tls, **filling))
         stack.callback(lambda: asyncio.run(lab.stop()))
         yield lab
 

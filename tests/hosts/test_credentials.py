@@ -187,6 +187,7 @@ def test_remove_node_offers_one_command_that_completes(tmp_path: Path) -> None:
         assert done.status == 0, done.out + done.err
 
 
+@pytest.mark.safety
 def test_only_credentials_for_repairs_can_change_anything(lab: HostLab) -> None:
     lab.set_system_seed(is_there=True)
     lab["node1"].sh("symphony-doctor credentials --expires 2d; symphony-doctor credentials --repair")

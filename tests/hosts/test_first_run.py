@@ -68,8 +68,8 @@ def give(lab: HostLab, account: str) -> str:
     return f"/run/{account}.creds"
 
 
+@pytest.mark.safety
 @pytest.mark.parametrize("has_system_seed", [False, True])
-@pytest.mark.extended
 def test_a_healthy_cluster_takes_twelve_lines_and_ends_with_the_next_command(
     lab: HostLab, has_system_seed: bool
 ) -> None:
@@ -110,6 +110,7 @@ def test_the_best_means_at_hand_is_used(lab: HostLab) -> None:
     assert "files" in given.report["cluster"]["nodes"][0]["sources"], "--creds does not turn discovery off"
 
 
+@pytest.mark.safety
 @pytest.mark.parametrize("has_system_seed", [False, True])
 def test_ordinary_credentials_are_named_and_cost_nothing(lab: HostLab, has_system_seed: bool) -> None:
     lab.set_system_seed(is_there=has_system_seed)

@@ -60,7 +60,7 @@ def nft(lab, node, command):
     return subprocess.run(words, check=True, capture_output=True, text=True).stdout
 
 
-@pytest.mark.extended
+@pytest.mark.safety
 def test_a_healthy_cluster_is_seen_whole_with_the_user_and_port_of_one_url(lab):
     operator = user_on_jump_host(lab, "reject", Login(ssh_port=2222, remote_user="deploy"))
 
@@ -99,6 +99,7 @@ def test_each_command_reaches_the_servers(lab, command):
     assert not re.search("refuses|unreachable|cannot reach|not trusted", done.out), done.out
 
 
+@pytest.mark.safety
 def test_given_credentials_work_behind_the_firewall_and_are_used_directly_without_one(lab):
     operator = user_on_jump_host(lab, "drop")
     assert operator.type(f"symphony-doctor credentials {CLUSTER} --yes").status == 0
@@ -157,6 +158,7 @@ def test_without_forwarding_the_screen_leads_to_a_node(lab):
     assert roots(root(lab).machine.doctor("run --ssh --json --wait 90s")) == []
 
 
+@pytest.mark.safety
 def test_on_a_node_ssh_reaches_client_ports_that_are_closed_between_the_nodes(lab):
     operator = user_with_sudo(lab)
     for node in ("node2", "node3"):

@@ -3,12 +3,11 @@
     @pytest.mark.drawn("version", "phase", count=2)
 
 runs two combinations of these parameters for each value of the others. As ``pytestmark``, it draws the same values for
-all tests of the file, so that they can share a cluster. ``--seed N`` repeats a draw, and ``--seed all`` runs every case.
+all tests of the file, so that they can share a cluster. ``--seed N`` repeats a draw; ``--seed all`` runs every case.
 """
 
 from __future__ import annotations
 
-import os
 import random
 from collections import defaultdict
 from collections.abc import Sequence
@@ -21,6 +20,8 @@ _MAX_SEED = 1_000_000
 
 _Value = TypeVar("_Value")
 _seed = ALL
+_thorough_test = ""
+"""The ID of the running test, if that is a thorough one. Other tests draw nothing."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -41,6 +42,11 @@ def pytest_configure_node(node: Any) -> None:
     node.workerinput["seed"] = _seed
 
 
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    global _thorough_test  # noqa: PLW0603
+    _thorough_test = item.nodeid if item.get_closest_marker("thorough") else ""
+
+
 def seed() -> str:
     """Return the seed of this run."""
     return _seed
@@ -53,10 +59,9 @@ def function_of(test_id: str) -> str:
 
 def some_of(values: Sequence[_Value], count: int) -> Sequence[_Value]:
     """Draw from the kill points or dropped responses that the running test finds."""
-    if _seed == ALL or len(values) <= count:
+    if _seed == ALL or not _thorough_test or len(values) <= count:
         return values
-    test = os.environ["PYTEST_CURRENT_TEST"]
-    return random.Random(f"{_seed} {test} {len(values)}").sample(values, count)
+    return random.Random(f"{_seed} {_thorough_test} {len(values)}").sample(values, count)
 
 
 def not_drawn(items: Sequence[pytest.Item]) -> set[pytest.Item]:

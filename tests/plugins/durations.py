@@ -102,7 +102,7 @@ def shared_out(items: Sequence[pytest.Item], workers: int) -> list[pytest.Item]:
         del share[size:]
     for share in shares:
         missing = size - len(share)
-        share += short[:missing]
+        share.extend(short[:missing])
         del short[:missing]
     return [*(item for share in shares for item in share), *short]
 

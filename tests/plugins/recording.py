@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Generator
+from pathlib import Path
 
 import pytest
 
@@ -28,7 +29,7 @@ class Recorder:
     def save(self, name: str, **facts: object) -> None:
         """Write the recording, whatever the doctor has reported."""
         if self._item.config.option.record:
-            recordings.save(recordings.FOLDER / name, self._item.nodeid, self._snapshots, **facts)
+            recordings.save(self._item.config.option.record_in / name, self._item.nodeid, self._snapshots, **facts)
 
 
 @pytest.fixture
@@ -38,6 +39,7 @@ def recorder(request: pytest.FixtureRequest) -> Recorder:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--record", action="store_true", help="replace the recordings of the live tests that run")
+    parser.addoption("--record-in", type=Path, default=recordings.FOLDER, metavar="DIR", help="save them there instead")
 
 
 def _proofs(item: pytest.Function) -> list[tuple[str, str]]:
@@ -59,9 +61,8 @@ def pytest_runtest_call(item: pytest.Function) -> Generator[None]:
     verdicts = {name: lines for name, _, lines in chosen}
     if chosen:
         snapshots = {name: snapshot for name, snapshot, _ in chosen}
-        recordings.save(
-            recordings.FOLDER / "checks" / folder_name(item.name), item.nodeid, snapshots, verdicts=verdicts
-        )
+        folder = item.config.option.record_in / "checks" / folder_name(item.name)
+        recordings.save(folder, item.nodeid, snapshots, verdicts=verdicts)
     for code, kind in proofs:
         if f"{code}-{'found' if kind == 'fault' else 'passed'}" not in verdicts:
             note(item, f"{code} is not recorded: no bundle gives the result of the live run")

@@ -22,7 +22,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> Genera
     reports = [each for group in stats.values() for each in group]
     lines = [f"{each.nodeid}: {note}" for each in reports for note in getattr(each, "notes", ())]
     lines.append(f"Clusters started: {sum(getattr(each, 'clusters', 0) for each in reports)}")
-    if any("thorough" in getattr(each, "keywords", ()) for each in reports):
+    if any(isinstance(each, pytest.TestReport) and "thorough" in each.keywords for each in reports):
         lines.append(f"Server versions and kill points were drawn with --seed {draws.seed()}")
     lines += [f"KNOWN TO FAIL: {each.nodeid}: {each.wasxfail}" for each in stats.get("xfailed", ())]
     lines += _skipped(stats.get("skipped", []))

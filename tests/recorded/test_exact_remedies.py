@@ -54,6 +54,7 @@ def changes_file_or_jwt(remedy: Remedy) -> bool:
     return not is_procedure and any(re.search(r"\.config$|\.CLAIMS\.|\.ACCOUNT\.PURGE", it) for it in (*files, *words))
 
 
+@pytest.mark.quick_cases(20)
 @pytest.mark.parametrize(("recorded", "name"), VIEWS, ids=str)
 def test_an_exact_edit_or_jwt_request_can_be_planned(recorded: Recording, name: str) -> None:
     cluster = cluster_of(read_bundle(recorded.bundle(name)).snapshot)

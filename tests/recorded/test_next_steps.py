@@ -35,6 +35,7 @@ def healthy(view="symphony-seed-any-node", lacking=None):
     return operator
 
 
+@pytest.mark.quick_cases(12)
 @pytest.mark.parametrize(("fault", "view"), VIEWS)
 def test_the_first_command_leads_to_the_repair(fault, view):
     operator = Operator(fault, view)
@@ -98,6 +99,7 @@ def test_some_checks_give_no_verdict_on_the_cluster(options):
     assert "only the selected checks, not the whole cluster" in " ".join(done.stdout.split())
 
 
+@pytest.mark.quick_cases(10)
 @pytest.mark.parametrize(("fault", "view"), [(fault, view) for fault, view in VIEWS if not view.endswith("ssh")])
 def test_no_repair_comes_before_reading_the_other_nodes(fault, view):
     offers = Screen("run", "\n".join(lines_of(Operator(fault, view)))).offers

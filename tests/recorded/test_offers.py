@@ -10,6 +10,7 @@ from symphony_doctor.workflows.fix.planner import Planner
 from .operators import VIEWS, Operator
 
 
+@pytest.mark.quick_cases(12)
 @pytest.mark.parametrize(("fault", "view"), VIEWS)
 def test_an_offer_has_every_option_that_its_plan_needs_and_yes_alone_permits_none(fault, view):
     operator = Operator(fault, view)

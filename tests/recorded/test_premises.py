@@ -41,11 +41,13 @@ def without_store(snapshot: Snapshot, name: str) -> Snapshot:
     return replace(snapshot, observations=tuple(observations))
 
 
+@pytest.mark.quick_cases(15)
 @pytest.mark.parametrize(("recorded", "name"), FULL_VIEWS, ids=str)
 def test_the_remedies_of_a_fault_have_true_premises(recorded: Recording, name: str) -> None:
     assert withheld(read_bundle(recorded.bundle(name)).snapshot) == []
 
 
+@pytest.mark.quick_cases(5)
 @pytest.mark.parametrize("recorded", recordings("lab"), ids=str)
 def test_no_root_cause_is_repaired_from_a_store_that_has_vanished(recorded: Recording) -> None:
     snapshot = read_bundle(recorded.bundle("both")).snapshot

@@ -59,6 +59,7 @@ def test_a_name_that_may_be_on_a_stopped_node_is_not_called_missing():
     assert {each["name"]: each["state"] for each in answer["links"]}["stream"] == "not seen"
 
 
+@pytest.mark.quick_cases(8)
 @pytest.mark.parametrize("error", [each for each in known_errors() if not each.needs], ids=lambda each: each.example)
 def test_an_error_alone_fails_no_link(error):
     answer = why("lab/resolver-interval", error.example, *BUCKET)
@@ -66,6 +67,7 @@ def test_an_error_alone_fails_no_link(error):
     assert error.cause in answer["meaning"]
 
 
+@pytest.mark.quick_cases(5)
 @pytest.mark.parametrize("made", recordings("lab"), ids=str)
 def test_the_answer_is_one_screen(made):
     done = call("why", "timeout", *BUCKET, "--bundle", made.bundle("both"))

@@ -17,7 +17,7 @@ OLDEST = "2.10.26"
 MIDDLE = "2.12.8"
 NEWEST = "newest"
 BETWEEN = ("2.11.11", "2.14.6")
-"""The other release series. Only the tests that write a server's files use them."""
+"""The other release series, for the tests of changes and of a server's files."""
 
 _PATIENCE = 180
 _PIP = (sys.executable, "-m", "pip", "install", "--quiet", "--no-deps")

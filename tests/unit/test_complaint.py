@@ -12,6 +12,7 @@ from tests.support.program import call
 KEY = "A" + "B" * 55
 
 
+@pytest.mark.quick_cases(20)
 @pytest.mark.parametrize("error", known_errors(), ids=lambda each: each.example)
 def test_each_entry_is_reached_and_names_what_exists(error):
     assert {known_error(str(each)) for each in (error.example, *error.codes)} == {error}

@@ -39,6 +39,7 @@ def circle(root: Path, *packages: str) -> list[str]:
     return []
 
 
+@pytest.mark.extended
 def test_the_source_has_no_import_circle() -> None:
     assert circle(ROOT, "symphony_doctor", "checks") == []
 

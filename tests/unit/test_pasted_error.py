@@ -91,6 +91,7 @@ def test_a_traceback_can_be_copied_in_any_way(language: str, copy: str) -> None:
     assert_is_like(COPIES[copy](traceback), like)
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize("copy", COPIES)
 def test_the_output_of_real_clients(copy: str) -> None:
     outputs = recordings()

@@ -94,6 +94,7 @@ def odd_phrases(texts: Iterable[str]) -> tuple[list[str], int]:
     return odd, sum(len(text.split()) for text in every)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("texts", [help_texts, explanations, finding_texts, messages])
 def test_fewer_than_one_odd_phrase_in_a_thousand_words(texts: Callable[[], Iterator[str]]) -> None:
     odd, words = odd_phrases(texts())
@@ -136,6 +137,7 @@ def docstrings(part: str) -> Iterator[str]:
                 yield re.sub(r"``.*?``|^Tell (?=whether)", "CODE ", each.value.value, flags=re.DOTALL)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("part", ODD_IN_DOCSTRINGS)
 def test_the_odd_phrases_in_docstrings_only_become_fewer(part: str) -> None:
     odd, words = odd_phrases(docstrings(part))

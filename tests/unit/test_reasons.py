@@ -93,6 +93,7 @@ def test_a_comparison_with_a_sentence_is_found(line: str) -> None:
     assert list(compared_sentences(line)) == [1]
 
 
+@pytest.mark.extended
 def test_no_code_compares_or_parses_sentences() -> None:
     """A verdict that depends on the wording of a message changes with the wording."""
     assert len(SOURCES) > 100

@@ -6,8 +6,9 @@
         assert done.status == 0, done.output
         assert await audit.after_change(one) == []               # audit, restart of every node, audit
 
-``site.running`` also takes ``server=`` and ``encrypted=True``. ``data.STREAMS`` lists the streams, and ``data.UNFIT``
-those that cannot get three replicas. The audit uses the lab and the servers' API, and none of the doctor's judgement.
+``site.running`` also takes ``server=``, ``encrypted=True``, and ``single=`` for data that has its replicas already.
+``data.STREAMS`` lists the streams, and ``data.UNFIT`` those that cannot get three replicas. The audit uses the lab and
+the servers' API, and none of the doctor's judgement.
 
 Clients never publish a message twice. If a request gets no confirmation, the audit accepts both outcomes. It also
 accepts these differences:

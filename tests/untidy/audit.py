@@ -12,7 +12,7 @@ from functools import partial
 
 from nats.aio.client import Client
 
-from symphony_doctor.lab import buckets, layout, sample_data
+from symphony_doctor.lab import buckets, control, layout, sample_data
 from tests.untidy import clients, reading
 from tests.untidy.data import SECOND, Json, Name, Stream
 from tests.untidy.reading import eventually
@@ -82,8 +82,12 @@ async def restart(site: Site) -> None:
     for node in site.lab.nodes:
         if node.pid is not None:
             await site.lab.restart_node(node.name)
-            # a replica in memory must be whole again before the next one goes; the audit reports what is not
-            await eventually(partial(_recovered, site), WITHIN, node.name)
+            await recover(site, node.name)
+
+
+async def recover(site: Site, node: str) -> None:
+    """Wait until the replicas of a started node are whole, before the next one goes. The audit reports what is not."""
+    await eventually(partial(_recovered, site), WITHIN, node)
 
 
 async def replica_counts(site: Site) -> dict[Name, int]:
@@ -108,7 +112,11 @@ def _some(numbers: Iterable[int]) -> str:
 async def _recovered(site: Site) -> list[str]:
     lab = site.lab
     if len(lab.urls()) > 1:
-        await sample_data.wait_settled(lab, [each.name for each in lab.nodes if each.pid is not None], within=10)
+        # a new machine can have inherited the name of a lost server
+        async with lab.system_client() as system:
+            names = frozenset(await control.ping(system, "JSZ", expect=len(lab.urls())))
+            if complaint := await sample_data._unsettled(system, names):
+                return [complaint]
     return await _states(site)
 
 

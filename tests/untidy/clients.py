@@ -99,6 +99,17 @@ async def busy(site: Site) -> AsyncIterator[None]:
         await asyncio.gather(*tasks)
 
 
+async def until_acknowledged(site: Site, count: int = 20) -> None:
+    """Wait until the busy clients have stored that many further orders."""
+    orders = site.records["alice", "ORDERS"]
+    wanted = len(orders.messages) + count
+
+    async def complaint() -> str | None:
+        return None if len(orders.messages) >= wanted else "the writers do not write"
+
+    await control.until(complaint, within=60)
+
+
 async def _work(site: Site, account: str, is_over: asyncio.Event) -> None:
     """Connect to one running node after the other, as behind a load balancer, and work while the connection lasts."""
     turn = 0

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+import json
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -15,6 +16,8 @@ from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.processes import Process
 from symphony_doctor.lab.state import NodeState
+from tests.hosts.lab import HostLab, lab_of_hosts
+from tests.hosts.machine import Machine
 from tests.untidy import clients, data, reading
 from tests.untidy.data import Name, Stream
 from tests.untidy.record import ConsumerRecord, StreamRecord
@@ -23,6 +26,11 @@ _FILLING = 30
 _ACKNOWLEDGED = 4
 _PENDING = 2
 _WITHIN = 90.0
+_MOVED_WITHIN = 120.0
+_FIRST_NODE = "node1"
+
+AS_JOINED = data.UNFIT | {("alice", "TAGGED")}
+"""The streams that keep a single replica after ``join``, whose new nodes have no tags."""
 
 
 @dataclass
@@ -33,11 +41,12 @@ class Site:
     minor_version: int = 0
     streams: tuple[Stream, ...] = ()
     records: dict[Name, StreamRecord] = field(default_factory=dict)
+    hosts: HostLab | None = None
 
     @property
     def lab(self) -> Lab:
         """The lab as it is now: the doctor starts and stops nodes from other processes."""
-        return Lab.open(self.root)
+        return self.hosts or Lab.open(self.root)
 
     @property
     def accounts(self) -> list[str]:
@@ -52,23 +61,49 @@ class Site:
 
 @asynccontextmanager
 async def running(
-    root: Path, *, nodes: int, server: Path | None = None, encrypted: bool = False
+    root: Path,
+    *,
+    nodes: int,
+    server: Path | None = None,
+    encrypted: bool = False,
+    single: frozenset[Name] | None = None,
 ) -> AsyncIterator[Site]:
-    """Start a lab, fill it with the data set in single replicas, and stop all of its nodes at the end."""
+    """Start a lab, fill it with the data set in single replicas, and stop all of its nodes at the end.
+
+    With ``single``, only these streams have one replica, and the others three. The first node then has all single
+    copies, those of consumers too.
+    """
 
     class Configured(Lab):
         def start_server(self, node: NodeState) -> Process:
             _configure(self.root / node.address.name, encrypted=encrypted)
             return super().start_server(node)
 
-    lab = await Configured.create(root, nodes=nodes, user_accounts=1, server=server, detached=True)
+    options = {"user_accounts": 1, "mirror_replicas": 1 if single is None else 3}
+    lab = await Configured.create(root, nodes=nodes, server=server, detached=True, **options)
     site = Site(lab.root)
     try:
         await data.add_accounts(lab)
-        await _fill(site)
+        await _fill(site, single)
         yield site
     finally:
         await site.lab.stop()
+
+
+@contextmanager
+def on_hosts(folder: Path, *, single: frozenset[Name]) -> Iterator[Site]:
+    """Boot three hosts, and fill their cluster likewise."""
+
+    class Configured(HostLab):
+        def power_on(self, host: str) -> Machine:
+            _configure(self.root / host, encrypted=False)
+            return super().power_on(host)
+
+    with lab_of_hosts(folder, base=Configured, user_accounts=1, mirror_replicas=3) as lab, lab.following():
+        site = Site(lab.root, hosts=lab)
+        asyncio.run(data.add_accounts(lab))
+        asyncio.run(_fill(site, single))
+        yield site
 
 
 def _configure(directory: Path, *, encrypted: bool) -> None:
@@ -80,7 +115,7 @@ def _configure(directory: Path, *, encrypted: bool) -> None:
     layout.write_private(path, text)
 
 
-async def _fill(site: Site) -> None:
+async def _fill(site: Site, single: frozenset[Name] | None) -> None:
     lab = site.lab
     keys = {each.name: each.key for each in (lab.keys.identity.symphony, *lab.keys.users)}
     async with lab.system_client() as system:
@@ -98,8 +133,14 @@ async def _fill(site: Site) -> None:
         # origins first: a mirror without its origin waits long for its next attempt
         for stream in site.streams:
             config = stream.config(keys[stream.account])
+            if single is not None and (stream.account, stream.name) not in single:
+                config["num_replicas"] = 3
             await buckets.request(connections[stream.account], f"STREAM.CREATE.{stream.name}", config, within=_WITHIN)
+        if single is not None:
+            await place(site, _FIRST_NODE, *single)
         await for_each(_create_consumers)
+        if single is not None:
+            await for_each(_gather_single_consumers)
         await for_each(_publish)
         await for_each(_await_origins)
         await buckets.request(connections["alice"], "STREAM.PURGE.RECENT", {"keep": 5}, within=_WITHIN, attempt=10)
@@ -115,11 +156,26 @@ async def connected(site: Site) -> AsyncIterator[dict[str, Client]]:
 
 
 async def _create_consumers(client: Client, stream: Stream, record: StreamRecord) -> None:
-    for name, more in stream.consumers.items():
-        config = {"durable_name": name, "ack_policy": "explicit", "ack_wait": 4 * data.SECOND, **more}
-        body = {"stream_name": stream.name, "config": config}
-        await buckets.request(client, f"CONSUMER.DURABLE.CREATE.{stream.name}.{name}", body, within=_WITHIN)
+    for name in stream.consumers:
+        await _create_consumer(client, stream, name)
         record.consumers[name] = ConsumerRecord()
+
+
+async def _create_consumer(client: Client, stream: Stream, name: str) -> None:
+    config = {"durable_name": name, "ack_policy": "explicit", "ack_wait": 4 * data.SECOND, **stream.consumers[name]}
+    body = {"stream_name": stream.name, "config": config}
+    await buckets.request(client, f"CONSUMER.DURABLE.CREATE.{stream.name}.{name}", body, within=_WITHIN)
+
+
+async def _gather_single_consumers(client: Client, stream: Stream, _: StreamRecord) -> None:
+    """Create each consumer with one replica again, until the servers happen to put it on the first node."""
+    for name, settings in stream.consumers.items():
+        while settings.get("num_replicas") == 1:
+            state = await buckets.request(client, f"CONSUMER.INFO.{stream.name}.{name}", within=_WITHIN)
+            if state["cluster"]["leader"] == _FIRST_NODE:
+                break
+            await buckets.request(client, f"CONSUMER.DELETE.{stream.name}.{name}", attempt=_WITHIN)
+            await _create_consumer(client, stream, name)
 
 
 async def _publish(client: Client, stream: Stream, record: StreamRecord) -> None:
@@ -179,3 +235,19 @@ async def _record(site: Site, connections: dict[str, Client]) -> None:
 async def _require(probe: Callable[[], Awaitable[list[str]]], stream: Stream) -> None:
     if complaints := await reading.eventually(probe, _WITHIN, stream.name):
         raise LabError(f"cannot fill {stream.name}: {complaints}")
+
+
+async def place(site: Site, server: str, *names: data.Name) -> None:
+    """Move streams with one replica to a server. Each has its name as a tag."""
+    keys = {each.name: each.key for each in site.lab.keys.users}
+    async with site.lab.system_client() as system:
+
+        async def misplaced() -> list[str]:
+            held = await reading.replicas(site.lab)
+            left = [name for name in names if list(held.get(name, ())) != [server]]
+            for account, stream in (name for name in left if len(held.get(name, ())) == 1):
+                subject = f"$JS.API.ACCOUNT.STREAM.MOVE.{keys[account]}.{stream}"
+                await system.request(subject, json.dumps({"tags": [server]}).encode(), timeout=30)
+            return [stream for _, stream in left]
+
+        assert await reading.eventually(misplaced, _MOVED_WITHIN, server) == []

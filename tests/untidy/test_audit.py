@@ -7,22 +7,16 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.lab import buckets, control
+from symphony_doctor.lab import buckets
 from tests.untidy import audit, clients, reading, site
 from tests.untidy.site import Site
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.safety]
 
 
 async def _work_a_little(one: Site) -> None:
-    orders = one.records["alice", "ORDERS"]
-    wanted = len(orders.messages) + 20
-
-    async def complaint() -> str | None:
-        return None if len(orders.messages) >= wanted else "the writers do not write"
-
     async with clients.busy(one):
-        await control.until(complaint, within=60)
+        await clients.until_acknowledged(one)
 
 
 def _unreported(complaints: list[str], *expected: str) -> list[str]:

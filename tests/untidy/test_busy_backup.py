@@ -80,10 +80,11 @@ async def _problems(lab, seed, directory):
     return await compare()
 
 
+@pytest.mark.drawn("version", "seed", count=2)
 @pytest.mark.parametrize(
     ("version", "nodes", "seed"),
     [
-        *(pytest.param(version, 1, 0, marks=pytest.mark.extended) for version in (MIDDLE, NEWEST)),
+        *(pytest.param(version, 1, 0, marks=pytest.mark.safety) for version in (MIDDLE, NEWEST)),
         *((version, 3, seed) for version in (OLDEST, MIDDLE, *BETWEEN, NEWEST) for seed in range(1, 4)),
     ],
 )

@@ -21,6 +21,7 @@ async def _run_losing_keys(one, command, seed, longest_delay):
         return await commands.run(command)
 
 
+@pytest.mark.drawn("version", "seed")
 @each_draw
 def test_fix(tmp_path, version, seed):
     async def scenario():
@@ -50,11 +51,12 @@ def test_fix_removes_the_keys_of_a_killed_backup_and_is_killed_itself(tmp_path):
     asyncio.run(scenario())
 
 
+@pytest.mark.drawn("version", "seed")
 @each_draw
 def test_remove_node(tmp_path, version, seed):
     async def scenario():
         async with site.running(tmp_path / "lab", nodes=4, server=server) as one:
-            await variants.place(one, "node4", ("basic", "NOTES"), ("tight", "KV_data"), ("alice", "TASKS"))
+            await site.place(one, "node4", ("basic", "NOTES"), ("tight", "KV_data"), ("alice", "TASKS"))
             async with clients.busy(one):
                 assert (await _run_losing_keys(one, commands.remove_node(one, "node4"), seed, 0.5)).status == 0
             variants.expect_replicated_consumers(one)
@@ -64,6 +66,7 @@ def test_remove_node(tmp_path, version, seed):
     asyncio.run(scenario())
 
 
+@pytest.mark.drawn("version", "seed")
 @each_draw
 def test_save_and_restore(tmp_path, version, seed):
     async def scenario():

@@ -125,6 +125,7 @@ def test_a_message_above_the_servers_new_limit_stops_the_restore_before_the_dele
     _on_lab(tmp_path, scenario)
 
 
+@pytest.mark.safety_case(version=NEWEST, fails=True)
 @pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [NEWEST, MIDDLE, OLDEST])
 @pytest.mark.parametrize("fails", [False, True], ids=["restored", "put-back"])

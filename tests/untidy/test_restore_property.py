@@ -64,10 +64,11 @@ async def _problems(lab, seeds, directory):
     return problems
 
 
+@pytest.mark.drawn("version", "seeds")
 @pytest.mark.parametrize(
     ("version", "seeds"),
     [
-        pytest.param(NEWEST, range(12), id="few", marks=pytest.mark.extended),
+        pytest.param(NEWEST, range(12), id="few", marks=pytest.mark.safety),
         *(
             pytest.param(version, range(first, first + _ROUND), id=f"{version}-from-{first}")
             for version in (NEWEST, MIDDLE, OLDEST)

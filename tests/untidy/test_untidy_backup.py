@@ -15,7 +15,7 @@ from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.sources.backups import Backup, open_backup
 from tests.support.backups import ask, restore_archive, save_words, signing_keys, stream_of
 from tests.support.program import PROGRAM
-from tests.support.servers import server_of
+from tests.support.servers import NEWEST, server_of
 from tests.untidy import audit, clients, commands, reading, site, variants
 from tests.untidy.data import Name
 from tests.untidy.record import Message
@@ -69,8 +69,8 @@ async def _compare(one: Site, backup: Backup, before: dict[Name, list[Message]],
             await ask(client, f"STREAM.DELETE.{stream.name}")
 
 
-@pytest.mark.drawn("version", "encrypted")
-@variants.every_server_and_newest_in_ci
+@pytest.mark.safety_case(version=NEWEST, encrypted=False)
+@variants.drawn_server
 def test_a_killed_backup_continues_and_has_every_message(tmp_path: Path, version: str, *, encrypted: bool) -> None:
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=3, server=server, encrypted=encrypted) as one:

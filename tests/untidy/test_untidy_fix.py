@@ -10,7 +10,7 @@ import pytest
 
 from symphony_doctor.lab import buckets
 from tests.support.program import lab_service
-from tests.support.servers import server_of
+from tests.support.servers import NEWEST, server_of
 from tests.untidy import audit, clients, commands, data, site, variants
 from tests.untidy.commands import Done
 from tests.untidy.site import Site
@@ -36,8 +36,8 @@ async def _killed_and_repeated(one: Site, command: list[str]) -> Done:
     return await commands.run(command)
 
 
-@pytest.mark.drawn("version", "encrypted")
-@variants.every_server_and_newest_in_ci
+@pytest.mark.safety_case(version=NEWEST, encrypted=False)
+@variants.drawn_server
 def test_fix_adds_replicas_and_loses_nothing(tmp_path: Path, version: str, *, encrypted: bool) -> None:
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=3, server=server, encrypted=encrypted) as one:
@@ -53,8 +53,8 @@ def test_fix_adds_replicas_and_loses_nothing(tmp_path: Path, version: str, *, en
     asyncio.run(scenario())
 
 
-@pytest.mark.drawn("version", "encrypted")
-@variants.every_server_and_newest_in_ci
+@pytest.mark.safety_case(version=NEWEST, encrypted=False)
+@variants.drawn_server
 def test_undo_takes_the_whole_plan_back(tmp_path: Path, version: str, *, encrypted: bool) -> None:
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=3, server=server, encrypted=encrypted) as one:

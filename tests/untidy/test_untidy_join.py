@@ -20,7 +20,7 @@ from tests.measure.joining.instance import wait_for_peers
 from tests.support.account_writer import dropping_keys
 from tests.support.program import killing_service
 from tests.support.servers import NEWEST, OLDEST, server_of
-from tests.untidy import audit, clients, commands, data, draws, site, variants
+from tests.untidy import audit, clients, data, draws, repairing, site, variants
 from tests.untidy.commands import NODES, Done
 from tests.untidy.joining import run_join
 from tests.untidy.site import Site
@@ -49,8 +49,7 @@ async def _assert_cluster(one: Site, done: Done, nodes: tuple[str, ...] = NODES)
     one.records["alice", "EVENTS"].may_keep_more = one.minor_version == 10
     assert await audit.after_change(one) == []
     left = await variants.single_replicas(one)
-    # new nodes have no tags
-    assert left == data.UNFIT | {("alice", "TAGGED")}
+    assert left == site.AS_JOINED
     assert variants.unnamed(left, done.output) == []
     assert _is_joined(done)
 
@@ -71,6 +70,7 @@ def _config(one: Site) -> bytes:
     return (one.root / "node1" / "nats.config").read_bytes()
 
 
+@pytest.mark.drawn("seed")
 @pytest.mark.parametrize("seed", [1, 2])
 def test_join_adds_its_temporary_keys_again(tmp_path: Path, seed: int) -> None:
     async def scenario() -> None:
@@ -109,8 +109,7 @@ def test_a_memory_stream_under_lowered_limits_is_carried_or_stops_the_join(tmp_p
     asyncio.run(scenario())
 
 
-@pytest.mark.drawn("version", "encrypted")
-@variants.with_each_series(variants.every_server_and_newest_in_ci)
+@variants.drawn_server
 def test_join_loses_nothing(tmp_path: Path, version: str, *, encrypted: bool) -> None:
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=1, server=server, encrypted=encrypted) as one:
@@ -122,8 +121,7 @@ def test_join_loses_nothing(tmp_path: Path, version: str, *, encrypted: bool) ->
     asyncio.run(scenario())
 
 
-@pytest.mark.drawn("version", "encrypted")
-@variants.with_each_series(variants.every_server)
+@variants.drawn_server
 def test_undo_of_a_complete_join_loses_nothing(tmp_path: Path, version: str, *, encrypted: bool) -> None:
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=1, server=server, encrypted=encrypted) as one:
@@ -137,6 +135,8 @@ def test_undo_of_a_complete_join_loses_nothing(tmp_path: Path, version: str, *, 
     asyncio.run(scenario())
 
 
+@pytest.mark.safety_case(moment=("stop", "node1"))
+@pytest.mark.drawn("moment")
 @pytest.mark.parametrize(
     "moment",
     [("stop", "node3"), ("stop", "node1"), ("start", "node1", '! grep -q ^cluster "$2/nats.config"')],
@@ -171,10 +171,11 @@ async def _finish(one: Site, disturbed: Callable[[], Awaitable[None]], sequel: s
     await (_assert_cluster(one, done) if sequel == "continued" else _assert_instance(one, done, config))
 
 
+@pytest.mark.safety_case(version=NEWEST, phase=Phase.PREPARED, number=signal.SIGKILL, sequel="continued")
+@pytest.mark.drawn("version", "phase", "number", count=2)
 @_SEQUELS
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT], ids=lambda each: each.name)
 @pytest.mark.parametrize("phase", _PHASES, ids=lambda each: each.name)
-@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [NEWEST, OLDEST])
 def test_a_join_that_is_stopped_loses_nothing(
     tmp_path: Path, version: str, phase: Phase, number: signal.Signals, sequel: str
@@ -192,8 +193,8 @@ def test_a_join_that_is_stopped_loses_nothing(
     asyncio.run(scenario())
 
 
+@pytest.mark.drawn("version", "node")
 @pytest.mark.parametrize("node", NODES)
-@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [NEWEST, OLDEST])
 def test_a_node_that_starts_late_loses_nothing(tmp_path: Path, version: str, node: str) -> None:
     """Every start of this node takes longer than the servers wait before they delete unknown streams."""
@@ -214,33 +215,20 @@ def test_a_node_that_starts_late_loses_nothing(tmp_path: Path, version: str, nod
     assert slow.with_suffix(".used").exists()
 
 
-def test_growing_to_five_nodes_loses_nothing(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        async with site.running(tmp_path / "lab", nodes=3) as one:
-            async with clients.busy(one):
-                await commands.run(commands.fix(one))
-                done = await run_join(one, nodes=(*NODES, "node4", "node5"))
-            assert await audit.after_change(one) == []
-            assert _is_joined(done)
-            assert len(one.lab.urls()) == 5
-
-    asyncio.run(scenario())
-
-
+@pytest.mark.drawn("version", "sequel")
 @_SEQUELS
-@pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [NEWEST, OLDEST])
 def test_growing_that_is_killed_loses_nothing(tmp_path: Path, version: str, sequel: str) -> None:
     """The join is killed when node4 is a peer. The undo is killed too, when it has stopped node4."""
     five = (*NODES, "node4", "node5")
 
     async def scenario() -> None:
-        async with site.running(tmp_path / "lab", nodes=3, server=server) as one:
+        async with site.running(tmp_path / "lab", nodes=3, single=data.UNFIT, server=server) as one:
             async with clients.busy(one):
-                await commands.run(commands.fix(one))
                 await _kill(one, killing_service(one.root, "start", "node5"), nodes=five)
                 if sequel == "continued":
                     assert _is_joined(await run_join(one, nodes=five))
+                    assert len(one.lab.urls()) == 5
                 else:
                     await _kill(one, killing_service(one.root, "stop", "node5"), "--undo", nodes=five)
                     assert (await run_join(one, "--undo", nodes=five)).status == 0
@@ -253,9 +241,20 @@ def test_growing_that_is_killed_loses_nothing(tmp_path: Path, version: str, sequ
     asyncio.run(scenario())
 
 
+async def _lose(one: Site, name: str) -> None:
+    """Kill a node, and remove its directory."""
+    lab = one.lab
+    await lab.stop_node(name, kill=True)
+    lab.state.nodes = [node for node in lab.state.nodes if node.address.name != name]
+    lab.save()
+    shutil.rmtree(one.root / name)
+
+
+@pytest.mark.safety_case(variant="killed")
+@pytest.mark.drawn("variant")
 @pytest.mark.parametrize("variant", ["plain", "encrypted", "killed"])
 def test_replacing_a_dead_node_loses_nothing(tmp_path: Path, variant: str) -> None:
-    """The dead node has no single copy: join puts them all on the first node."""
+    """The dead node has no single copy: these are all on the first node."""
     replace = ("--replace", "node3")
     nodes = ("node1", "node2", "node4")
 
@@ -266,20 +265,42 @@ def test_replacing_a_dead_node_loses_nothing(tmp_path: Path, variant: str) -> No
         assert (await run_join(one, *replace, nodes=nodes, stop_when=removed)).status == -signal.SIGKILL
 
     async def scenario() -> None:
-        async with site.running(tmp_path / "lab", nodes=1, encrypted=variant == "encrypted") as one:
+        async with site.running(
+            tmp_path / "lab", nodes=3, single=site.AS_JOINED, encrypted=variant == "encrypted"
+        ) as one:
             async with clients.busy(one):
-                assert _is_joined(await run_join(one))
+                await clients.until_acknowledged(one)
                 before = await audit.replica_counts(one)
-                lab = one.lab
-                await lab.stop_node("node3", kill=True)
-                lab.state.nodes = [each for each in lab.state.nodes if each.address.name != "node3"]
-                lab.save()
-                shutil.rmtree(one.root / "node3")
-                await sample_data.wait_settled(lab, ["node1", "node2"])
+                await _lose(one, "node3")
+                await sample_data.wait_settled(one.lab, ["node1", "node2"])
                 if variant == "killed":
                     await kill_twice(one)
                 done = await run_join(one, *replace, nodes=nodes)
             assert _is_joined(done)
+            assert await audit.after_change(one) == []
+            assert await audit.replica_counts(one) == before
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.safety
+def test_replacing_two_dead_nodes_loses_nothing_on_disk(tmp_path: Path) -> None:
+    """The join is killed when the first new node runs with its copy of the store."""
+    options = ("--replace=node2", "--replace=node3", "--yes-destructive=node2", "--yes-destructive=node3")
+    nodes = ("node1", "node4", "node5")
+
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=3, single=site.AS_JOINED) as one:
+            before = await audit.replica_counts(one)
+            await _lose(one, "node2")
+            await _lose(one, "node3")
+            await sample_data.wait_leaderless(one.lab, "node1")
+            async with clients.busy(one):
+                await _kill(one, killing_service(one.root, "start", "node5"), *options, nodes=nodes)
+                done = await run_join(one, *options, nodes=nodes)
+                await clients.until_acknowledged(one)
+            assert _is_joined(done)
+            repairing.expect_losses_of_all_memory(one)
             assert await audit.after_change(one) == []
             assert await audit.replica_counts(one) == before
 

@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 
 from tests.support.probing import halfway, probe
-from tests.support.servers import server_of
+from tests.support.servers import NEWEST, server_of
 from tests.untidy import audit, clients, site, variants
 
 pytestmark = pytest.mark.cluster
 
 
-@pytest.mark.drawn("version", "encrypted")
-@variants.every_server_and_newest_in_ci
+@pytest.mark.safety_case(version=NEWEST, encrypted=False)
+@variants.drawn_server
 def test_probe_touches_no_other_data(tmp_path: Path, version: str, *, encrypted: bool) -> None:
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=3, server=server, encrypted=encrypted) as one:

@@ -11,9 +11,8 @@ import pytest
 
 from symphony_doctor.lab import sample_data
 from tests.support.program import lab_service
-from tests.support.servers import server_of
+from tests.support.servers import NEWEST, server_of
 from tests.untidy import audit, clients, commands, site, variants
-from tests.untidy.joining import run_join
 from tests.untidy.site import Site
 
 pytestmark = pytest.mark.cluster
@@ -40,16 +39,18 @@ async def _rebuild_after_a_kill(one: Site) -> commands.Done:
     return await commands.run(command)
 
 
-@pytest.mark.drawn("version", "encrypted")
-@variants.every_server
+@pytest.mark.safety_case(version=NEWEST, encrypted=False, keeps_data=False)
+@variants.drawn_server
 @pytest.mark.parametrize("keeps_data", [True, False], ids=["files", "blank"])
 def test_a_rebuild_loses_nothing(tmp_path: Path, version: str, *, encrypted: bool, keeps_data: bool) -> None:
-    """The node has no single copy: join puts them all on the first node."""
+    """The node has no single copy: these are all on the first node."""
 
     async def scenario() -> None:
-        async with site.running(tmp_path / "lab", nodes=1, server=server, encrypted=encrypted) as one:
+        async with site.running(
+            tmp_path / "lab", nodes=3, single=site.AS_JOINED, server=server, encrypted=encrypted
+        ) as one:
             async with clients.busy(one):
-                await run_join(one)
+                await clients.until_acknowledged(one)
                 before = await audit.replica_counts(one)
                 await one.lab.stop_node("node3", kill=True)
                 _damage(one.root / "node3", keeps_data=keeps_data)

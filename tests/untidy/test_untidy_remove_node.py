@@ -36,18 +36,36 @@ async def _assert_three_nodes(one: Site) -> None:
     assert await audit.after_change(one) == []
 
 
-@pytest.mark.extended
+async def _kill_in(one: Site, name: str, phase: str, delay: float) -> None:
+    """Run the removal, and kill it some seconds after a phase has begun."""
+    journal = one.root / "journal" / "journal.jsonl"
+    known = len(journal.read_text()) if journal.exists() else 0
+
+    async def has_begun() -> None:
+        while not journal.exists() or phase not in journal.read_text()[known:]:  # noqa: ASYNC110 - a file
+            await asyncio.sleep(0.02)
+        await asyncio.sleep(delay)
+
+    assert (await commands.run(commands.remove_node(one, name), stop_when=has_begun)).status == -signal.SIGKILL
+
+
+@pytest.mark.safety
 def test_four_nodes_become_three_under_load(tmp_path: Path) -> None:
+    """The removal is killed while it moves streams, and again when it stops the node."""
+
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=4) as one:
-            await variants.place(one, "node4", ("basic", "NOTES"), ("tight", "KV_data"), ("alice", "TASKS"))
+            await site.place(one, "node4", ("basic", "NOTES"), ("tight", "KV_data"), ("alice", "TASKS"))
             async with clients.busy(one):
+                for phase in _PHASES[:2]:
+                    await _kill_in(one, "node4", phase, 1.0)
                 assert (await commands.run(commands.remove_node(one, "node4"))).status == 0
             await _assert_three_nodes(one)
 
     asyncio.run(scenario())
 
 
+@pytest.mark.drawn("nodes")
 @pytest.mark.parametrize("nodes", [4, 5], ids=["quorum lost", "quorum kept"])
 def test_a_removal_stops_when_a_second_node_fails_and_continues_later(tmp_path: Path, nodes: int) -> None:
     """node2 is killed at the moment at which the removed node stops."""
@@ -55,7 +73,7 @@ def test_a_removal_stops_when_a_second_node_fails_and_continues_later(tmp_path: 
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=nodes) as one:
             name = f"node{nodes}"
-            await variants.place(one, name, ("basic", "NOTES"), ("tight", "KV_data"), ("alice", "TASKS"))
+            await site.place(one, name, ("basic", "NOTES"), ("tight", "KV_data"), ("alice", "TASKS"))
             before = {node.name: node.pid for node in one.lab.nodes}
             command = commands.remove_node(one, name, "--service", crashing_service(one.root, "stop", before["node2"]))
             async with clients.busy(one):
@@ -80,7 +98,7 @@ def test_a_removal_stops_when_a_second_node_fails_and_continues_later(tmp_path: 
 def test_five_nodes_become_three_under_load(tmp_path: Path, version: str) -> None:
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=5, server=server) as one:
-            await variants.place(one, "node5", ("basic", "NOTES"), ("tight", "KV_data"), ("alice", "TASKS"))
+            await site.place(one, "node5", ("basic", "NOTES"), ("tight", "KV_data"), ("alice", "TASKS"))
             refused = await commands.run(commands.remove_node(one, "node1"))
             assert (refused.status, "PINNED" in refused.output) == (1, True)
             async with clients.busy(one):
@@ -95,25 +113,14 @@ def test_five_nodes_become_three_under_load(tmp_path: Path, version: str) -> Non
 @pytest.mark.drawn("version")
 @every_version
 def test_a_removal_that_is_killed_in_each_phase_continues(tmp_path: Path, version: str) -> None:
-    async def kill_in(one: Site, name: str, phase: str, delay: float) -> None:
-        journal = one.root / "journal" / "journal.jsonl"
-        known = len(journal.read_text()) if journal.exists() else 0
-
-        async def has_begun() -> None:
-            while not journal.exists() or phase not in journal.read_text()[known:]:  # noqa: ASYNC110 - a file
-                await asyncio.sleep(0.02)
-            await asyncio.sleep(delay)
-
-        assert (await commands.run(commands.remove_node(one, name), stop_when=has_begun)).status == -signal.SIGKILL
-
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=5, server=server) as one:
-            await variants.place(one, "node5", ("basic", "NOTES"), ("alice", "EVENTS"))
+            await site.place(one, "node5", ("basic", "NOTES"), ("alice", "EVENTS"))
             async with clients.busy(one):
                 for phase in _PHASES:
-                    await kill_in(one, "node5", phase, 0.0 if "config.set" in phase else 1.0)
+                    await _kill_in(one, "node5", phase, 0.0 if "config.set" in phase else 1.0)
                 assert (await commands.run(commands.remove_node(one, "node5"))).status == 0
-                await kill_in(one, "node4", _PHASES[3], 0.0)
+                await _kill_in(one, "node4", _PHASES[3], 0.0)
                 assert (await commands.run(commands.remove_node(one, "node4"))).status == 0
             await _assert_three_nodes(one)
 
@@ -127,7 +134,7 @@ def test_a_dead_node_costs_only_what_was_confirmed(tmp_path: Path, version: str)
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=4, server=server) as one:
             await commands.run(commands.fix(one))
-            await variants.place(one, "node4", ("basic", "NOTES"))
+            await site.place(one, "node4", ("basic", "NOTES"))
             held = await reading.replicas(one.lab)
             await one.lab.stop_node("node4")
             refused = await commands.run(commands.remove_node(one, "node4"))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import re
 import shlex
 import signal
@@ -18,14 +17,16 @@ import pytest
 
 from symphony_doctor.changes.unfinished_work import abandoned_work
 from symphony_doctor.formats.nats import jwt
-from symphony_doctor.lab import buckets
 from tests.support.program import PROGRAM, crashing_service, lab_service
 from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
-from tests.untidy import audit, clients, commands, data, reading, site
+from tests.untidy import audit, clients, commands, data, site
 from tests.untidy.data import Name
 from tests.untidy.site import Site
 
 pytestmark = pytest.mark.cluster
+
+_SINGLE = data.UNFIT | {("alice", "TASKS")}
+"""As `fix` leaves them: it asks for no replicas of a stream in memory."""
 
 _INSTALL = """
 import sys
@@ -48,32 +49,6 @@ def _restart(one: Site, *options: str) -> list[str]:
     return [str(PROGRAM), "restart", *nodes, *access, "--service", service, "--yes", "--allow-pause", *losses, *options]
 
 
-async def _replicate(one: Site) -> None:
-    """Give replicas to what can have them, and expect the loss of what stays in the memory of one node."""
-    await commands.run(commands.fix(one))
-    async with one.lab.client("alice") as client:
-        body = json.dumps({**one.records["alice", "KV_sessions"].config, "num_replicas": 3}).encode()
-        assert "error" not in json.loads((await client.request("$JS.API.STREAM.UPDATE.KV_sessions", body, 30)).data)
-    one.records["alice", "KV_sessions"].config["num_replicas"] = 3
-    assert await audit.audit(one) == []
-    await audit.expect_losses_in_memory(one)
-
-
-async def _free_a_node(one: Site) -> str:
-    """Return a node that the gate lets ``fix`` restart: the streams of which it had the only copy are deleted."""
-    async with one.lab.client("alice") as client:
-        volatile = await buckets.request(client, "CONSUMER.INFO.ORDERS.volatile")
-    node = min({"node2", "node3"} - {volatile["cluster"]["leader"]})
-    held = await reading.replicas(one.lab)
-    for name in (*data.UNFIT, ("alice", "TASKS")):
-        if node in held[name]:
-            async with one.lab.client(name[0]) as client:
-                await buckets.request(client, f"STREAM.DELETE.{name[1]}")
-            del one.records[name]
-    one.streams = tuple(each for each in one.streams if (each.account, each.name) in one.records)
-    return node
-
-
 async def _until(condition: Callable[[], bool]) -> None:
     while not condition():  # noqa: ASYNC110 - another process makes it true
         await asyncio.sleep(0.02)
@@ -90,28 +65,12 @@ def _pauses(one: Site, since: float) -> dict[Name, float]:
     }
 
 
-@pytest.mark.extended
-def test_a_restart_under_load_loses_nothing(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        async with site.running(tmp_path / "lab", nodes=3) as one:
-            await _replicate(one)
-            before = {node.name: node.pid for node in one.lab.nodes}
-            async with clients.busy(one):
-                assert (await commands.run(_restart(one, "--temporary-keys"))).status == 0
-            assert all(node.pid not in {None, before[node.name]} for node in one.lab.nodes)
-            # with interest retention, a restarted replica can miss an acknowledgement
-            one.records["alice", "EVENTS"].may_keep_more = True
-            assert await audit.audit(one, is_last=True) == []
-
-    asyncio.run(scenario())
-
-
 def test_a_restart_that_is_killed_while_it_adds_the_system_key_continues(tmp_path: Path) -> None:
     """It is killed after it has written the key, and again after the start, before the push."""
 
     async def scenario() -> None:
-        async with site.running(tmp_path / "lab", nodes=3) as one:
-            await _replicate(one)
+        async with site.running(tmp_path / "lab", nodes=3, single=_SINGLE) as one:
+            await audit.expect_losses_in_memory(one)
             command = _restart(one, "--temporary-keys", "--system-key")
             undo = commands.fix(one, "undo")
             for each in (command, undo):
@@ -140,8 +99,8 @@ def test_a_restart_stops_when_a_second_node_fails_and_continues_later(tmp_path: 
     """The last node of the plan is killed while the first one is down."""
 
     async def scenario() -> None:
-        async with site.running(tmp_path / "lab", nodes=3) as one:
-            await _replicate(one)
+        async with site.running(tmp_path / "lab", nodes=3, single=_SINGLE) as one:
+            await audit.expect_losses_in_memory(one)
             before = {node.name: node.pid for node in one.lab.nodes}
             first, second, last = re.findall(r"\d\. (node\d)", (await commands.run(_restart(one, "--dry-run"))).output)
             command = _restart(one, "--temporary-keys", "--service", crashing_service(one.root, "start", before[last]))
@@ -165,8 +124,8 @@ def test_a_restart_stops_when_a_second_node_fails_and_continues_later(tmp_path: 
 
 def test_an_upgrade_under_load_loses_nothing(tmp_path: Path) -> None:
     async def scenario() -> None:
-        async with site.running(tmp_path / "lab", nodes=3, server=old) as one:
-            await _replicate(one)
+        async with site.running(tmp_path / "lab", nodes=3, single=_SINGLE, server=old) as one:
+            await audit.expect_losses_in_memory(one)
             counts = await audit.replica_counts(one)
             install = f"{shlex.join((sys.executable, '-c', _INSTALL, str(one.root)))} {{node}} {new}"
             async with clients.busy(one):
@@ -187,6 +146,7 @@ def test_an_upgrade_under_load_loses_nothing(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.safety_case(version=NEWEST)
 @pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [NEWEST, MIDDLE, OLDEST])
 def test_a_restart_that_is_killed_in_each_phase_continues(tmp_path: Path, version: str) -> None:
@@ -198,8 +158,8 @@ def test_a_restart_that_is_killed_in_each_phase_continues(tmp_path: Path, versio
         return lambda: _until(lambda: path.read_text().count(entry) >= count)
 
     async def scenario() -> None:
-        async with site.running(tmp_path / "lab", nodes=3, server=server) as one:
-            await _replicate(one)
+        async with site.running(tmp_path / "lab", nodes=3, single=_SINGLE, server=server) as one:
+            await audit.expect_losses_in_memory(one)
             before = {node.name: node.pid for node in one.lab.nodes}
             credentials = ("--repair-creds", str(one.lab.credentials_of("alice")))
             command = _restart(one, *credentials, "--run", f"sleep 1; echo {{node}} >> {log}")
@@ -226,19 +186,20 @@ def test_a_restart_that_is_killed_in_each_phase_continues(tmp_path: Path, versio
             assert ran[:-3] in ([], ran[-3:-2])
             # with interest retention, a restarted replica can miss an acknowledgement
             one.records["alice", "EVENTS"].may_keep_more = True
-            assert await audit.audit(one, is_last=True) == []
+            assert await audit.after_change(one) == []
 
     server = server_of(version)
     asyncio.run(scenario())
 
 
+@pytest.mark.safety_case(version=NEWEST)
 @pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [NEWEST, MIDDLE, OLDEST])
 def test_a_fix_that_is_killed_in_its_restart_continues(tmp_path: Path, version: str) -> None:
     async def scenario() -> None:
-        async with site.running(tmp_path / "lab", nodes=3, server=server) as one:
-            await _replicate(one)
-            name = await _free_a_node(one)
+        async with site.running(tmp_path / "lab", nodes=3, single=_SINGLE, server=server) as one:
+            await audit.expect_losses_in_memory(one)
+            name = "node2"
             await one.lab.break_("config-drift", name)
             service = lab_service(one.root)
             command = [*commands.fix(one), "--restart", "--service", service]

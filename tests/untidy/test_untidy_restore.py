@@ -84,19 +84,12 @@ async def _accept_noted_starts(one: Site, output: str) -> None:
             expected["opt_start_seq"] = found["opt_start_seq"]
 
 
+@pytest.mark.safety_case(saved_by=NEWEST)
+@pytest.mark.drawn("saved_by", "restored_on")
 @pytest.mark.parametrize(
-    ("saved_by", "restored_on", "is_killed"),
-    [
-        pytest.param(NEWEST, NEWEST, False, id=NEWEST, marks=pytest.mark.extended),
-        *(
-            pytest.param(one, other, True, id=f"{one}-to-{other}-killed")
-            for one, other in ((NEWEST, NEWEST), (MIDDLE, MIDDLE), (OLDEST, OLDEST), (OLDEST, NEWEST))
-        ),
-    ],
+    ("saved_by", "restored_on"), [(NEWEST, NEWEST), (MIDDLE, MIDDLE), (OLDEST, OLDEST), (OLDEST, NEWEST)]
 )
-def test_new_nodes_get_all_that_was_acknowledged(
-    tmp_path: Path, saved_by: str, restored_on: str, *, is_killed: bool
-) -> None:
+def test_new_nodes_get_all_that_was_acknowledged(tmp_path: Path, saved_by: str, restored_on: str) -> None:
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=3, server=old_server) as one:
             async with clients.busy(one):
@@ -108,11 +101,10 @@ def test_new_nodes_get_all_that_was_acknowledged(
             await _replace_nodes(one, backups, key, new_server)
 
             restore = _backup(one, "restore", backups, *_access(one, "node1"))
-            if is_killed:
-                statuses = [await commands.kill_at(one, restore, *each) for each in _PHASES]
-                # a call can pass a later phase before the signal arrives
-                assert statuses[0] == -signal.SIGKILL
-                assert set(statuses) <= {-signal.SIGKILL, 0}
+            statuses = [await commands.kill_at(one, restore, *each) for each in _PHASES]
+            # a call can pass a later phase before the signal arrives
+            assert statuses[0] == -signal.SIGKILL
+            assert set(statuses) <= {-signal.SIGKILL, 0}
             done = await commands.run(restore)
             assert done.status == 0
 
@@ -126,7 +118,7 @@ def test_new_nodes_get_all_that_was_acknowledged(
             await asyncio.sleep(expiry - time.monotonic())
             again = await commands.run(restore)
             assert (again.status, again.output.splitlines()[-1]) == (0, "Nothing to restore.")
-            assert await (audit.after_change(one) if is_killed else audit.audit(one)) == []
+            assert await audit.after_change(one) == []
 
     backups = tmp_path / "backups"
     key = tmp_path / "age.key"

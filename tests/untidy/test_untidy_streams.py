@@ -15,7 +15,7 @@ from symphony_doctor.lab import buckets, layout
 from tests.support.diagnosing import Doctor
 from tests.support.program import PROGRAM, lab_service
 from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
-from tests.untidy import audit, clients, commands, site
+from tests.untidy import audit, clients, commands, data, site
 
 pytestmark = pytest.mark.cluster
 
@@ -23,19 +23,19 @@ LED = ("ORDERS", "JOBS", "KV_prices", "COPY")
 FOLLOWED = ("HOLES", "OBJ_files", "ARCHIVE")
 
 
+@pytest.mark.safety_case(end="killed")
+@pytest.mark.drawn("version")
 @pytest.mark.parametrize(
     ("version", "end"), [(NEWEST, "whole"), (NEWEST, "killed"), (MIDDLE, "whole"), (OLDEST, "whole")]
 )
 def test_missing_directories_come_back(tmp_path: Path, version: str, end: str) -> None:
+    name = "node2"
+
     async def scenario() -> None:
-        async with site.running(tmp_path / "lab", nodes=3, server=server) as one:
-            await commands.run(commands.fix(one))
+        async with site.running(tmp_path / "lab", nodes=3, single=data.UNFIT, server=server) as one:
             await audit.expect_losses_in_memory(one)
             async with one.lab.client("alice") as client:
                 account = JetStream(client)
-                # the only copy of a consumer would be deleted with the directory
-                single = await account.find_consumer("ORDERS", "single")
-                name = min({"node2", "node3"} - {single.cluster.leader})
                 for each in ("EVENTS", *LED, *FOLLOWED):
                     assert await move_leader(account, each, to="node1" if each in FOLLOWED else name, seconds=120)
             store = one.lab.node(name).directory / layout.STORAGE / "jetstream" / one.lab.keys.users[0].key / "streams"
@@ -72,6 +72,7 @@ def test_missing_directories_come_back(tmp_path: Path, version: str, end: str) -
     asyncio.run(scenario())
 
 
+@pytest.mark.safety_case(code="JS028")
 @pytest.mark.parametrize(
     ("code", "version", "change"), [("JS028", NEWEST, "UPDATE"), ("JS036", "2.11.11", "LEADER.STEPDOWN")]
 )

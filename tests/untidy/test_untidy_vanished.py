@@ -5,19 +5,16 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-import shlex
 import shutil
-import signal
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from symphony_doctor.lab import buckets
-from tests.support.program import PROGRAM, killing_service, lab_service
+from tests.support.program import lab_service
 from tests.support.servers import NEWEST, OLDEST, server_of
-from tests.untidy import audit, clients, commands, reading, site, variants
-from tests.untidy.joining import run_join
+from tests.untidy import audit, clients, commands, reading, repairing, site, variants
 from tests.untidy.site import Site
 
 pytestmark = pytest.mark.cluster
@@ -54,42 +51,10 @@ def _take_back_copies(one: Site, stage: str) -> None:
                 block.unlink()
 
 
-async def _diagnose(one: Site) -> dict[str, Any]:
-    nodes = [word for node in one.lab.nodes for word in ("--node", str(node.directory))]
-    access = ["--creds", str(one.lab.system_credentials), "--journal", str(one.root / "journal")]
-    process = await asyncio.create_subprocess_exec(
-        PROGRAM, "run", *nodes, *access, "--format", "json", stdout=asyncio.subprocess.PIPE
-    )
-    output, _ = await process.communicate()
-    report: dict[str, Any] = json.loads(output)
-    for finding in report["findings"]:
-        if finding["cause"] is None:
-            print(finding["code"], finding["title"], [remedy["title"] for remedy in finding["remedies"]])  # noqa: T201
-    print(report.get("unfinished"))  # noqa: T201
-    return report
-
-
-async def _confirmed(command: list[str], *options: str) -> commands.Done:
-    """Run a command. If it asks for a confirmation by name, run it again with that."""
-    command = [*command, *options]
-    done = await commands.run(command)
-    names = set(re.findall(r"--yes-destructive[ =]'?([\w.-]*\w)", done.output)) - {"NAME"}
-    if done.status <= 0 or not names:
-        return done
-    return await commands.run([*command, *(f"--yes-destructive={name}" for name in sorted(names))])
-
-
 def _plain_starts(report: dict[str, Any]) -> list[str]:
     """Return the remedies that start a node without a copy of the store."""
     titles = [remedy["title"] for finding in report["findings"] for remedy in finding["remedies"]]
     return [title for title in titles if re.match(r"(Start|Restart|Rebuild) .*node[23]", title) and "copy" not in title]
-
-
-def _expect_losses_in_memory(one: Site) -> None:
-    for record in one.records.values():
-        record.may_be_lost |= record.config["storage"] == "memory"
-        for consumer in record.consumers.values():
-            consumer.may_restart |= record.may_be_lost or bool(consumer.config.get("mem_storage"))
 
 
 def _expect_skipping_consumers(one: Site) -> None:
@@ -119,37 +84,33 @@ async def repair_after_a_kill(one: Site, stage: str) -> None:
     """The first node has all single copies, so the copy of its store also goes to nodes that are not their peers."""
     await _scale_to_two_replicas(one, "HOLES")
     before = await audit.replica_counts(one)
-    action, node = KILLS[stage]
-    service = killing_service(one.root, action, node, f"mkdir {one.root}/killed 2>/dev/null")
     async with clients.busy(one):
         await asyncio.sleep(2)
         for name in EMPTIED:
             _delete_store(one, name)
-        killed = await _confirmed(commands.fix(one, "--select", "DL008", "--restart", "--service", service))
-        assert killed.status == -signal.SIGKILL, killed.output
+        killed = await repairing.run_until_killed(repairing.fix_with_one_kill(one, "DL008", *KILLS[stage]))
         assert [name for name in IN_MEMORY if f"memory stream {name}" not in killed.output] == []
-        _expect_losses_in_memory(one)
+        repairing.expect_losses_of_all_memory(one)
         _take_back_copies(one, stage)
 
-        report = await _diagnose(one)
+        report = await repairing.diagnose(one)
         if stage != "one-started":
             assert _plain_starts(report) == []
-        (unfinished,) = report["unfinished"]
-        words = shlex.split(unfinished["command"])
-        done = await _confirmed([str(PROGRAM), *words[words.index("fix") :]], "--yes")
+        done = await repairing.confirmed(repairing.offered_command(report))
         _expect_skipping_consumers(one)
         assert done.status == 0, done.output
         assert all(node.pid is not None for node in one.lab.nodes)
-        await asyncio.sleep(5)
+        await clients.until_acknowledged(one)
     assert await audit.after_change(one) == []
     assert await audit.replica_counts(one) == before
 
 
+@pytest.mark.safety_case(version=NEWEST, stage="half-copied")
+@pytest.mark.drawn("version", "stage")
 @pytest.mark.parametrize(("version", "stage"), [*((NEWEST, stage) for stage in KILLS), (OLDEST, "one-stopped")])
 def test_a_killed_repair_of_vanished_stores_loses_nothing(tmp_path: Path, version: str, stage: str) -> None:
     async def scenario() -> None:
-        async with site.running(tmp_path / "lab", nodes=1, server=server) as one:
-            await run_join(one)
+        async with site.running(tmp_path / "lab", nodes=3, single=site.AS_JOINED, server=server) as one:
             await repair_after_a_kill(one, stage)
 
     server = server_of(version)
@@ -162,8 +123,10 @@ async def refuse_to_lose_single_copies(one: Site) -> None:
     async with clients.busy(one):
         for name in ("node1", "node2"):
             _delete_store(one, name)
-        report = await _diagnose(one)
-        done = await _confirmed(commands.fix(one, "--select", "DL008", "--restart", "--service", lab_service(one.root)))
+        report = await repairing.diagnose(one)
+        done = await repairing.confirmed(
+            commands.fix(one, "--select", "DL008", "--restart", "--service", lab_service(one.root))
+        )
     (finding,) = (finding for finding in report["findings"] if finding["code"] == "DL008")
     named = set(re.findall(r"messages of stream (\w+)", json.dumps(finding["evidence"])))
     assert {"NOTES", "PINNED"} <= single <= named
@@ -174,8 +137,7 @@ async def refuse_to_lose_single_copies(one: Site) -> None:
 
 def test_fix_stops_no_node_if_a_vanished_store_had_only_copies(tmp_path: Path) -> None:
     async def scenario() -> None:
-        async with site.running(tmp_path / "lab", nodes=1, server=server) as one:
-            await run_join(one)
+        async with site.running(tmp_path / "lab", nodes=3, single=site.AS_JOINED, server=server) as one:
             await refuse_to_lose_single_copies(one)
 
     server = server_of(NEWEST)

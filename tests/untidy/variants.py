@@ -2,29 +2,24 @@
 
 from __future__ import annotations
 
-import json
+from collections.abc import Callable
 
 import pytest
 
 from tests.support.servers import BETWEEN, MIDDLE, NEWEST, OLDEST
-from tests.untidy import audit, data, reading
+from tests.untidy import audit, data
 from tests.untidy.site import Site
 
-_OTHERS = [
-    pytest.param(MIDDLE, False, id=MIDDLE),
-    pytest.param(OLDEST, False, id=OLDEST),
+SERVERS = [
+    *(pytest.param(version, False, id=version) for version in (NEWEST, *BETWEEN, MIDDLE, OLDEST)),
     pytest.param(NEWEST, True, id="encrypted"),
 ]
-every_server = pytest.mark.parametrize(("version", "encrypted"), [pytest.param(NEWEST, False, id=NEWEST), *_OTHERS])
-every_server_and_newest_in_ci = pytest.mark.parametrize(
-    ("version", "encrypted"), [pytest.param(NEWEST, False, id=NEWEST, marks=pytest.mark.extended), *_OTHERS]
-)
 
 
-def with_each_series(mark: pytest.MarkDecorator) -> pytest.MarkDecorator:
-    """Add the remaining release series to the servers of a test."""
-    names, servers = mark.args
-    return pytest.mark.parametrize(names, [*servers, *(pytest.param(each, False, id=each) for each in BETWEEN)])
+def drawn_server(test: Callable[..., None]) -> Callable[..., None]:
+    """Run a test on a release series that the seed draws, or on an encrypted store."""
+    on_each_server = pytest.mark.parametrize(("version", "encrypted"), SERVERS)
+    return pytest.mark.drawn("version", "encrypted")(on_each_server(test))
 
 
 async def single_replicas(site: Site) -> set[data.Name]:
@@ -36,22 +31,6 @@ async def single_replicas(site: Site) -> set[data.Name]:
 def unnamed(names: set[data.Name], output: str) -> list[str]:
     """Return the streams that a command did not mention."""
     return sorted(stream for _, stream in names if stream not in output)
-
-
-async def place(one: Site, server: str, *names: data.Name) -> None:
-    """Move streams with one replica to a server. Each has its name as a tag."""
-    keys = {each.name: each.key for each in one.lab.keys.users}
-    async with one.lab.system_client() as system:
-
-        async def misplaced() -> list[str]:
-            held = await reading.replicas(one.lab)
-            left = [name for name in names if list(held[name]) != [server]]
-            for account, stream in (name for name in left if len(held[name]) == 1):
-                subject = f"$JS.API.ACCOUNT.STREAM.MOVE.{keys[account]}.{stream}"
-                await system.request(subject, json.dumps({"tags": [server]}).encode(), timeout=30)
-            return [stream for _, stream in left]
-
-        assert await reading.eventually(misplaced, audit.WITHIN, server) == []
 
 
 def expect_replicated_consumers(one: Site) -> None:

@@ -21,6 +21,7 @@ RUNS = 10
 SIZES = (1, 3, 5)
 
 
+@pytest.mark.safety_case(nodes=3)
 @pytest.mark.parametrize("nodes", SIZES)
 def test_ten_runs_in_a_row(nodes: int, start: Callable[..., Lab], recorder: Recorder) -> None:
     """Ten runs in each mode over a cluster that is left alone: the same all clear every time."""

@@ -180,6 +180,7 @@ def test_cf008_near_miss_secrets_without_a_common_seed(origin: Path, tmp_path: P
     assert done.returncode == 3
 
 
+@pytest.mark.safety
 def test_no_secret_is_in_a_bundle(start: Callable[..., Lab], tmp_path: Path) -> None:
     lab = start()
     node = lab.nodes[0]

@@ -55,19 +55,20 @@ def node_options(root: Path) -> list[str]:
     return [argument for name in NODES for argument in ("--node", str(root / name))]
 
 
-@pytest.mark.extended
+@pytest.mark.safety
 def test_status_0_healthy(origin: Path) -> None:
     done = offline(origin)
     assert (done.status, done.err) == (0, "")
 
 
-@pytest.mark.extended
+@pytest.mark.safety
 def test_status_1_findings(broken: Path) -> None:
     done = offline(broken)
     assert (done.status, done.err) == (1, "")
     assert "CF008" in done.out
 
 
+@pytest.mark.safety
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
@@ -105,7 +106,6 @@ def test_status_1_findings(broken: Path) -> None:
     ],
     ids=lambda value: " ".join(value).replace("{root}/", "") or "none" if isinstance(value, list) else "",
 )
-@pytest.mark.extended
 def test_status_2_command_line(arguments: list[str], words: str, origin: Path, tmp_path: Path) -> None:
     given = [each.replace("{root}", str(origin)) for each in arguments]
     if arguments and not {"--node", "--offline"} & set(arguments):
@@ -124,7 +124,7 @@ def test_status_2_is_found_before_anything_is_looked_at(tmp_path: Path) -> None:
     assert done.status == 2
 
 
-@pytest.mark.extended
+@pytest.mark.safety
 def test_status_3_evidence_missing() -> None:
     """Nothing is found, and an address that was asked for did not answer: health is not proven."""
     done = doctor("run", "--server", "127.0.0.1:1")
@@ -132,7 +132,7 @@ def test_status_3_evidence_missing() -> None:
     assert "127.0.0.1:1 refuses connections" in " ".join(done.out.split())
 
 
-@pytest.mark.extended
+@pytest.mark.safety
 def test_status_4_a_check_crashes(broken: Path, tmp_path: Path) -> None:
     """A check of --checks-dir that crashes is reported as crashed; the others run, and 4 wins over 1."""
     checks_dir = tmp_path / "rules"
@@ -414,6 +414,7 @@ def test_import_without_a_warning() -> None:
     assert (done.returncode, done.stderr) == (0, "")
 
 
+@pytest.mark.safety
 def test_an_interrupted_run_reports_what_was_read_and_concludes_nothing_from_the_rest(tmp_path: Path) -> None:
     """One of two nodes answers never: what its files tell is found, and that it is down is not."""
     for name, port in (("node1", 1), ("node2", 2)):

@@ -13,7 +13,7 @@ from symphony_doctor.changes.lock import locked
 from symphony_doctor.lab import buckets
 from tests.support.program import PROGRAM, doctor
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = [pytest.mark.cluster, pytest.mark.safety]
 
 SITUATIONS = ("journal locked", "node locked", "no terminal", "no", "node lost")
 STATUSES = {

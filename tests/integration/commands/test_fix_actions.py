@@ -91,6 +91,7 @@ def test_a_user_made_of_the_nodes_own_seed_repairs_and_leaves_no_trace(start: Ca
     assert (doctor.journal / "journal.jsonl").stat().st_mode & 0o777 == 0o600
 
 
+@pytest.mark.safety
 def test_a_made_user_can_do_nothing_but_what_its_step_needs(start: Callable[..., Lab]) -> None:
     lab = start()
     key = lab.keys.identity.symphony.key

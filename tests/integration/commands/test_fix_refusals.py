@@ -29,6 +29,7 @@ def replicas(lab: Lab) -> int:
     return count
 
 
+@pytest.mark.safety
 def test_nothing_touches_replicas_while_the_quorum_is_at_risk_or_lost(start: Callable[..., Lab]) -> None:
     lab = start()
     doctor = Repairer(lab)

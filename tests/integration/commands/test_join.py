@@ -301,6 +301,7 @@ def test_the_last_node_of_a_cluster_gets_new_nodes(documented: Documented, tmp_p
     asyncio.run(scenario())
 
 
+@pytest.mark.safety_case(reason="ignored the first state")
 @pytest.mark.parametrize(
     ("fault", "reason"),
     [

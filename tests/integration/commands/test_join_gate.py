@@ -56,6 +56,7 @@ def test_a_primary_that_could_not_come_back_keeps_running(start: Callable[..., L
     assert f"node1 {expected}" in refusal(lab, *new, options=options)
 
 
+@pytest.mark.safety
 def test_a_node_is_not_taken_from_a_cluster_that_needs_it(start: Callable[..., Lab]) -> None:
     lab = start(nodes=1)
     other = start(nodes=3)
@@ -68,6 +69,7 @@ def test_a_node_is_not_taken_from_a_cluster_that_needs_it(start: Callable[..., L
     assert other.node("node2").pid == taken.pid
 
 
+@pytest.mark.safety
 def test_an_undo_does_not_stop_a_new_node_that_the_quorum_needs(tmp_path: Path) -> None:
     async def scenario() -> None:
         one = Instance(await Lab.create(tmp_path / "lab", nodes=3, user_accounts=0, detached=True))

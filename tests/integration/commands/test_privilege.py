@@ -42,6 +42,7 @@ def everything(root: Path) -> dict[str, tuple[object, ...]]:
     return found
 
 
+@pytest.mark.safety
 @pytest.mark.parametrize("command", [["run"], ["run", "--format", "html"], ["streams"], ["diff"], ["self-test"]])
 def test_run_writes_nothing_in_a_nodes_directory(command: list[str], origin: Path, tmp_path: Path) -> None:
     tree = shutil.copytree(origin, tmp_path / "lab")
@@ -60,6 +61,7 @@ WRITING = {
 }
 
 
+@pytest.mark.safety
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 @pytest.mark.parametrize("kind", WRITING)
 def test_a_temporary_file_is_its_owners_alone_and_gone_on_every_way_out(
@@ -94,6 +96,7 @@ def test_a_temporary_file_is_its_owners_alone_and_gone_on_every_way_out(
     assert_clean(said)
 
 
+@pytest.mark.safety
 def test_an_error_leaves_no_temporary_file(origin: Path, tmp_path: Path) -> None:
     (tmp_path / "out").mkdir()
     (tmp_path / "sitecustomize.py").write_text(
@@ -106,6 +109,7 @@ def test_an_error_leaves_no_temporary_file(origin: Path, tmp_path: Path) -> None
     assert list(place.parent.iterdir()) == []
 
 
+@pytest.mark.safety
 def test_a_demo_that_is_terminated_leaves_no_server_and_no_file(tmp_path: Path) -> None:
     process = subprocess.Popen(
         [PROGRAM, "demo"],
@@ -132,6 +136,7 @@ def test_a_demo_that_is_terminated_leaves_no_server_and_no_file(tmp_path: Path) 
     assert session_members(process.pid) == []
 
 
+@pytest.mark.safety
 def test_no_secret_goes_to_a_child(origin: Path, tmp_path: Path) -> None:
     """Neither by its command line nor by its environment; ssh and docker write down what they are given."""
     for name in ("ssh", "docker"):
@@ -183,6 +188,7 @@ def hostile(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return path
 
 
+@pytest.mark.safety
 @pytest.mark.parametrize("command", COMMANDS, ids=" ".join)
 def test_no_escape_sequence_of_a_cluster_is_in_any_output(command: list[str], hostile: Path) -> None:
     done = doctor(*command, "--bundle", hostile)

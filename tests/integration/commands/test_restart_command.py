@@ -140,6 +140,7 @@ def test_leaders_have_moved_when_the_node_stops(root: Path) -> None:
     assert leader not in asyncio.run(leaders(root))
 
 
+@pytest.mark.safety
 def test_a_node_that_lost_its_only_copy_stops_the_restart(root: Path) -> None:
     holder = asyncio.run(create(root, "ONLY", "file"))
     command = "rm -r {directory}/storage/jetstream/*/streams/ONLY/msgs"
@@ -148,6 +149,7 @@ def test_a_node_that_lost_its_only_copy_stops_the_restart(root: Path) -> None:
     assert "stream ONLY had 1 messages" in done.out
 
 
+@pytest.mark.safety
 def test_a_failed_command_leaves_its_node_down_and_no_second_node_stops(root: Path) -> None:
     failed = restart(root, "node2", "--yes", "--run", "echo no such package; exit 100")
     assert failed.status == 1

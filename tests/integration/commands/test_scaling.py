@@ -250,6 +250,7 @@ def test_js022_fault_a_scaling_is_killed_after_each_request(version: str, start:
     assert [stream_config(lab, "alice", name)["num_replicas"] for name in ("ORDERS", "OTHER")] == [1, 1]
 
 
+@pytest.mark.safety
 def test_the_ledger_finds_replicas_that_dropped_messages_and_copies_them_again(start: Callable[..., Lab]) -> None:
     """An interest stream is scaled by a bare request, while a client publishes."""
     lab = start()

@@ -231,7 +231,7 @@ def test_directory_given_twice(tree: Path) -> None:
     assert str(tree / "node1") in done.err
 
 
-@pytest.mark.extended
+@pytest.mark.safety
 def test_secrets_in_broken_files(tree: Path) -> None:
     """A file that breaks off in a seed shows where, and nothing of what stands there."""
     for name in ("symphony.config", "nats.config"):

@@ -41,6 +41,7 @@ def test_qu004_fault_one_dead_host_of_five(mode: str, site: Site) -> None:
     assert done.check("QU002")["status"] == "passed"
 
 
+@pytest.mark.safety
 def test_four_dead_hosts_of_five_cost_one_deadline(site: Site, tmp_path: Path) -> None:
     """Every command that looks at the network ends before a second deadline could, and says that the quorum is lost."""
     both = site.arguments("both")

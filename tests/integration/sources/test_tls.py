@@ -47,6 +47,7 @@ def reasons(report: dict[str, Any], code: str) -> str:
     return next(str(check["reason"]) for check in report["checks"] if check["code"] == code)
 
 
+@pytest.mark.safety
 def test_without_the_authority_the_reason_names_the_option(start: Callable[..., Lab]) -> None:
     """Servers that cannot be verified are not asked; what needs no credentials is judged all the same."""
     lab = start(nodes=3, tls=True)
@@ -173,6 +174,7 @@ def test_sv003_near_miss_renewed_and_loaded(start_broken: StartBroken) -> None:
     assert (status, above_info(report)) == (0, [])
 
 
+@pytest.mark.safety
 def test_no_key_is_shown(start: Callable[..., Lab]) -> None:
     """A private key is compared with its certificate, and nothing of it is in a report."""
     lab = start(nodes=1, tls=True)

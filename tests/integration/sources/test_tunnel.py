@@ -19,7 +19,7 @@ from symphony_doctor.sources.remote.tunnel import Tunnel
 from tests.support import sshd
 from tests.support.program import free_port
 
-pytestmark = [pytest.mark.extended, pytest.mark.skipif(sshd.SSHD is None, reason=sshd.WHY)]
+pytestmark = [pytest.mark.safety, pytest.mark.skipif(sshd.SSHD is None, reason=sshd.WHY)]
 
 
 @contextlib.contextmanager

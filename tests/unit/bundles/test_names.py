@@ -84,6 +84,7 @@ def without_escapes(document: bytes) -> str:
     return json.dumps(json.loads(document), ensure_ascii=False)
 
 
+@pytest.mark.quick_cases(6)
 @pytest.mark.parametrize("choice", [0, 1], ids=["seen", "missing"])
 @pytest.mark.parametrize("spelling", SPELLINGS)
 def test_no_field_of_the_evidence_keeps_a_name(spelling: str, choice: int) -> None:

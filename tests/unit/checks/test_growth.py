@@ -116,6 +116,7 @@ FAULTS: dict[str, tuple[str, Callable[[Path], Cluster]]] = {
 }
 
 
+@pytest.mark.quick_cases(3)
 @pytest.mark.parametrize("copy", [multiplying.accounts, multiplying.streams], ids=["accounts", "streams"])
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_fault_of_all_accounts_or_streams_takes_no_more_work_for_each(

@@ -77,6 +77,7 @@ def test_a_tilde_is_the_home_directory(doctor: Doctor) -> None:
     assert "LG001" in doctor(*nodes, "--log", "node1=~/nats.log", "--baseline=~/before.json")[1]
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize("encoding", ENCODINGS)
 def test_files_of_the_doctor_are_read_in_each_encoding(doctor: Doctor, encoding: str) -> None:
     log = recent_log()
@@ -123,6 +124,7 @@ def test_a_file_that_the_user_may_not_read_is_not_a_fault(tree: Tree) -> None:
     assert "permission denied" in skipped("CF001", changed(tree.cluster(), "node2", nats_config=denied))
 
 
+@pytest.mark.quick_cases(2)
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
 @pytest.mark.parametrize("pack", [gzip.compress, bz2.compress, lzma.compress, zipped])
 def test_a_compressed_log_is_read(doctor: Doctor, pack: Callable[[bytes], bytes], encoding: str) -> None:

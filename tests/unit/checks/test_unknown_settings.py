@@ -51,6 +51,7 @@ def changes(text: str) -> dict[str, str]:
     return found
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("nodes", [("node2",), ("node1", "node2", "node3")], ids=["one", "all"])
 def test_no_check_takes_anything_unknown_for_a_fault(tmp_path: Path, nodes: tuple[str, ...]) -> None:
     tree = Tree(tmp_path)

@@ -74,6 +74,7 @@ def values(file, text):
     return found, routes
 
 
+@pytest.mark.quick_cases(8)
 @pytest.mark.parametrize("seed", range(int(os.environ.get("MISTAKE_SEEDS", "60"))))
 def test_a_generated_mistake_is_taken_back_and_no_other_node_is_rebuilt(seed, tmp_path):
     random = Random(seed)

@@ -221,6 +221,7 @@ def test_nothing_found_is_nothing_explained() -> None:
     assert explain(outcomes((ROOT, (), ()))) == ()
 
 
+@pytest.mark.extended
 def test_many_findings_under_many_are_matched_in_no_time() -> None:
     many = [Subject("stream", f"KV_{number}", "AXY") for number in range(5_000)]
     checks = outcomes(

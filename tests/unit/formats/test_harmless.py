@@ -235,6 +235,7 @@ def test_a_number_and_its_text_are_not_the_same() -> None:
     assert one == three != two
 
 
+@pytest.mark.extended
 def test_ten_thousand_settings_are_classified() -> None:
     values = {f"group{one}": {f"key{two}": f"value {one} of {two}" for two in range(100)} for one in range(50)}
     values |= {"naming": {f"k{at}": "x" * 300 for at in range(5000)}}

@@ -43,6 +43,7 @@ def test_the_checksums_belong_to_the_number_of_the_block() -> None:
     assert not read(PLAIN.read_bytes(), 2).sequences
 
 
+@pytest.mark.extended
 def test_every_flipped_bit_is_damage_or_another_digest_and_costs_one_message() -> None:
     content = PLAIN.read_bytes()
     whole = view(read(content))
@@ -106,6 +107,7 @@ def test_the_fast_path_accepts_headers_tombstones_and_payloads_that_look_like_re
     assert is_scanned(written.block("S", 1, [TOMBSTONE]))
 
 
+@pytest.mark.extended
 def test_the_fast_path_changes_no_result_for_any_flipped_bit_or_truncation() -> None:
     content = written.block("S", 1, [*written.messages([1]), TOMBSTONE, written.Record(2, b"s", b"body", HEADERS)])
     assert sum(is_scanned(content[:size]) for size in range(len(content) + 1)) == 3

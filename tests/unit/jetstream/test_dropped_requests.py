@@ -105,6 +105,7 @@ def assert_whole(stream, messages, settings):
     assert (settings_changed(READER, config), position) == ([], 2)
 
 
+@pytest.mark.quick_cases(2)
 @pytest.mark.parametrize("loss", LOSSES)
 @pytest.mark.parametrize(
     ("version", "settings"),
@@ -148,6 +149,7 @@ def replaced_messages(journal):
             yield from read_archive(file)[0]
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize("loss", LOSSES)
 @pytest.mark.parametrize("case", ["new", "replacing", pytest.param("a client declares it", marks=pytest.mark.thorough)])
 def test_a_restore(for_every_request, case, loss):

@@ -54,6 +54,7 @@ def repair(code: str, tree: Tree) -> list[bool]:
     return [each.is_choice for each in remedies]
 
 
+@pytest.mark.quick_cases(5)
 @pytest.mark.parametrize("saved", SAVED)
 @pytest.mark.parametrize(
     ("code", "old", "new", "is_choice"),

@@ -156,6 +156,7 @@ def test_a_join_that_cannot_be_undone_says_why(
     assert contents(tmp_path) == before
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize("mode", ["--config-only", "--undo"])
 @pytest.mark.parametrize("folder", ["journal", "node1", "node2"])
 def test_the_lock_of_another_command_stops_a_join(

@@ -94,6 +94,7 @@ def test_all_actions_are_loaded() -> None:
         assert action.undo is not None or action.why_no_undo
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("actions", [{}, ACTIONS.actions], ids=["causes", "steps"])
 def test_four_times_the_findings_take_four_times_the_work(actions: dict[str, Action]) -> None:
     def work(streams: int) -> tuple[int, Plan]:
