@@ -35,6 +35,7 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import gaps_in, held_by, is_absent, meta_leader, meta_view, node_of
 
+from ..common.unread import find_out
 from ..common.wording import listing, verb
 from .backups import back_up_streams, replicate_restored, require_backups, restore_stream
 from .commands import PREPARED_START, STOP, WAIT, edit_file
@@ -215,7 +216,8 @@ def share_identity(cluster: Cluster, kept: tuple[str, ...], others: Iterable[str
     spread to all nodes. ``storage/`` is moved aside unless it belongs to the meta group that is kept. Streams that only
     the others have are backed up before and restored.
 
-    If the streams of one of these nodes are unknown, the remedy only asks for access to its store.
+    If the streams of one of these nodes are unknown, the remedy only asks for access to its store. For former members,
+    it likewise asks for the files of the source first.
     """
     source = source_of(cluster, kept)
     targets = tuple(others)
@@ -224,6 +226,9 @@ def share_identity(cluster: Cluster, kept: tuple[str, ...], others: Iterable[str
         return _read_stores(cluster, unread_nodes)
     to_save = _streams_to_save(cluster, kept, targets)
     emptied = [name for name in targets if not keeps_store(cluster, source, node_of(cluster, name))]
+    if not emptied and not isinstance(node_of(cluster, source).nats_config, Seen):
+        # they were members of this cluster, so the files of the others may show that a smaller repair is enough
+        return find_out(cluster, [source], f"what {listing(targets)} must change")
     # a majority of empty stores would outvote the only copy of the data, so they get a copy before any of them starts
     must_copy_storage = len(emptied) >= cluster.majority and bool(held_by(cluster, *kept))
 

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.finding import Remedy, Severity
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.steps import CopyConfiguration, Doctor, Edit
@@ -41,13 +42,16 @@ def _needs_rebuild(cluster: Cluster, node: Node, findings: Sequence[ReportedFind
     if is_unusable(node.nats_config) or is_unusable(node.symphony_config) or has_damaged_identity(cluster, node):
         return True
     roots = [found for found in findings if found.cause is None]
-    return any(not _has_exact_repair(found) and not _is_culprit_unknown(found) for found in roots)
+    return any(not _has_exact_repair(found) and not _is_culprit_unknown(cluster, found) for found in roots)
 
 
-def _is_culprit_unknown(found: ReportedFinding) -> bool:
-    """Tell whether a finding names several suspects, and its remedy is to read more nodes."""
-    remedies = found.finding.remedies
-    return len(found.finding.nodes) > 1 and bool(remedies) and _has_step(remedies[0], Doctor)
+def _is_culprit_unknown(cluster: Cluster, found: ReportedFinding) -> bool:
+    """Tell whether a finding names several suspects and changes none, while the files of a further node are unread."""
+    steps = [step for remedy in found.finding.remedies for step in remedy.procedure]
+    if len(found.finding.nodes) == 1 or not all(isinstance(step, Doctor) for step in steps):
+        return False
+    files = [file for node in cluster.nodes for file in (node.nats_config, node.symphony_config)]
+    return any(isinstance(file, Missing) and not is_unusable(file) for file in files)
 
 
 def _has_exact_repair(found: ReportedFinding) -> bool:

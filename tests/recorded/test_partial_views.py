@@ -42,6 +42,8 @@ UNDECIDABLE = {
     ("lg004_fault_cluster_name", "offline"): {"LG004"},
     # only the server and its log show that it has not given up a file; one that has needs the restart
     ("js037_fault_on_a_running_and_on_a_stopped_node", ("offline", "as recorded, no logs")): {"JS037"},
+    # only the routes of the servers show that the host which the operator calls "third" is node3
+    ("dead-host-under-another-name", "seed"): {"JS003"},
     # a peer that is in the routes and does not respond is down, unless the other nodes no longer list it
     ("rt005_fault_route_to_a_removed_node", "seed, only 2"): {"QU002", "RT003", "JS003"},
 }
