@@ -45,6 +45,9 @@ def test_a_node_that_stalled_is_named(lab: HostLab) -> None:
 
 
 def test_names_that_do_not_resolve(lab: HostLab) -> None:
+    # a node that still resolves names would connect to the others, and give them each other's IP addresses
+    for name in NODES:
+        lab[name].sh("systemctl stop symphony")
     for name in NODES:
         lab[name].write("/run/no-hosts", "127.0.0.1 localhost\n")
         lab[name].write("/run/no-dns", "passwd: files\ngroup: files\nhosts: files\n")
