@@ -61,7 +61,7 @@ from symphony_doctor.repairs.actions._procedure_steps import (
 )
 from symphony_doctor.repairs.actions._shared import split_names
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
-from symphony_doctor.safety.prediction import Danger, Prediction
+from symphony_doctor.safety.prediction import Danger, Loss, Prediction
 from symphony_doctor.safety.refusal import danger_words
 from symphony_doctor.safety.server_files import ONLY_TESTED, untested, versions_in
 
@@ -238,8 +238,8 @@ def _endangered_by_start(names: Sequence[str], cluster: Cluster) -> list[str]:
     prediction = Prediction(cluster)
     endangered = []
     for name in names:
-        losses = prediction.forecast(Operation.RESTART, [name]).losses
-        if any(loss.danger in _DANGERS_OF_FILES for loss in losses):
+        risks = prediction.forecast(Operation.RESTART, [name]).risks
+        if any(not isinstance(risk, Loss) or risk.danger in _DANGERS_OF_FILES for risk in risks):
             endangered.append(name)
     return endangered
 
