@@ -10,6 +10,7 @@ from tests.support.program import call
 from tests.support.recordings import recording
 
 
+@pytest.mark.quick_cases(3)
 @pytest.mark.parametrize("view", ["meta-log-any-node", "symphony-seed-any-node", "system-account-ssh"])
 @pytest.mark.parametrize("fault", ["dead-node", "dead-host", "hung-node", "quorum-lost"])
 def test_the_last_line_names_a_dead_peer(fault: str, view: str) -> None:

@@ -73,6 +73,7 @@ def test_an_earlier_bundle_names_the_directories_that_it_has_read(tmp_path: Path
     assert command["fix_command"].endswith(" --sudo")
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize("schema", range(1, 7))
 def test_each_released_format_gives_a_command(schema: int) -> None:
     path = ROOT / "fixtures" / "bundles" / f"schema-{schema}.tar.gz"

@@ -41,7 +41,7 @@ def test_the_table_has_every_fault_and_the_best_access_finds_each() -> None:
     assert on_hosts.NEVER not in {cells[-1] for cells in table.values()}
 
 
-@pytest.mark.quick_cases(50)
+@pytest.mark.quick_cases(20)
 @pytest.mark.parametrize(
     ("fault", "view"), [(fault, view) for fault in on_hosts.documented() for view in on_hosts.views(fault)]
 )
@@ -50,7 +50,7 @@ def test_fault_on_hosts(fault: str, view: str) -> None:
     on_hosts.assert_as_documented(fault, recorded.record["size"], *on_hosts.views(fault)[view], recorded.diagnose(view))
 
 
-@pytest.mark.quick_cases(60)
+@pytest.mark.quick_cases(25)
 @pytest.mark.parametrize(("recorded", "name"), bundles("checks"), ids=str)
 def test_proof(recorded: Recording, name: str) -> None:
     assert verdict(recorded.diagnose(name), name.partition("-")[0]) == recorded.record["verdicts"][name]

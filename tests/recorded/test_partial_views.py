@@ -74,7 +74,7 @@ def assert_weaker(recorded: Recording, full: Snapshot, partial: Iterable[tuple[s
     assert not found, "\n".join(found)
 
 
-@pytest.mark.quick_cases(6)
+@pytest.mark.quick_cases(3)
 @pytest.mark.parametrize("recorded", [each for group in FULLEST for each in recordings(group)], ids=str)
 def test_real_and_usual_views(recorded: Recording) -> None:
     snapshots = {name: snapshot(recorded, name) for name in recorded.record["bundles"]}

@@ -106,6 +106,7 @@ def test_a_node_without_files_is_stopped_only_if_the_others_have_all_of_theirs()
         assert {(it.needs_system_account, it.procedure) for each in findings for it in each.remedies} == {(True, ())}
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize(
     ("own", "others", "nodes"),
     [

@@ -17,6 +17,7 @@ def why(fault, *words, view="both"):
     return json.loads(done.stdout) | {"status": done.returncode}
 
 
+@pytest.mark.quick_cases(3)
 @pytest.mark.parametrize(
     ("fault", "words", "code"),
     [

@@ -54,6 +54,7 @@ def test_a_healthy_cluster_passes(code: str) -> None:
     assert (outcome.result.status, outcome.result.reason) == (Status.PASSED, "")
 
 
+@pytest.mark.quick_cases(20)
 @pytest.mark.parametrize("nodes", [1, 5])
 @pytest.mark.parametrize("code", CODES)
 def test_other_sizes_pass(code: str, nodes: int) -> None:
@@ -72,11 +73,13 @@ def test_what_may_pass_by_itself_is_waited_for(code: str) -> None:
     assert installed_check(code).transient is (code in TRANSIENT)
 
 
+@pytest.mark.quick_cases(20)
 @pytest.mark.parametrize("code", CODES)
 def test_what_explains_a_check_is_a_check(code: str) -> None:
     assert {because.code for because in installed_check(code).explained_by} <= set(CODES)
 
 
+@pytest.mark.quick_cases(20)
 @pytest.mark.parametrize("nodes", [["node2"], None], ids=["one node", "all nodes"])
 @pytest.mark.parametrize("kind", Kind)
 def test_missing_evidence_never_looks_like_health(kind: Kind, nodes: list[str] | None) -> None:

@@ -95,6 +95,7 @@ def test_the_options_keep_incomplete_backups_too(tmp_path, directory, keep, left
     assert days_in(directory) == left
 
 
+@pytest.mark.quick_cases(2)
 @pytest.mark.parametrize("seed", range(8))
 def test_incomplete_backups_displace_no_complete_one_and_the_plan_names_each_removal(tmp_path, directory, seed):
     draw = random.Random(seed)  # noqa: S311

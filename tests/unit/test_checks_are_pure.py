@@ -45,17 +45,20 @@ def test_there_are_checks() -> None:
     assert len(CHECK_FILES) > 60
 
 
+@pytest.mark.quick_cases(20)
 @pytest.mark.parametrize("path", CHECK_FILES, ids=lambda path: path.stem)
 def test_imports(path: Path) -> None:
     assert imported(parts(path)) <= PURE | {"symphony_doctor.api", "symphony_doctor.internal_api"}
 
 
+@pytest.mark.quick_cases(20)
 @pytest.mark.parametrize("path", CHECK_FILES, ids=lambda path: path.stem)
 def test_calls(path: Path) -> None:
     calls = {node.func.id for node in parts(path) if isinstance(node, ast.Call) and isinstance(node.func, ast.Name)}
     assert not calls & IMPURE_CALLS
 
 
+@pytest.mark.quick_cases(20)
 @pytest.mark.parametrize("path", CHECK_FILES, ids=lambda path: path.stem)
 def test_no_clock(path: Path) -> None:
     """A time is written as a date; the present one is ``Cluster.observed_at``."""

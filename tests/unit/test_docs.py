@@ -58,6 +58,7 @@ def test_every_proof_says_what_it_shows_and_is_of_a_check() -> None:
     assert set(proofs()) <= set(checks())
 
 
+@pytest.mark.quick_cases(20)
 @pytest.mark.parametrize("code", CODES)
 def test_the_page_of_a_check_has_the_words_of_checks_explain(code: str) -> None:
     page = (ROOT / "docs" / "reference" / "checks.md").read_text(encoding="utf-8")

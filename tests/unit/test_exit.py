@@ -35,6 +35,7 @@ entry.main()
 """
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize(
     ("statement", "number", "status"),
     [
@@ -194,6 +195,7 @@ entry.main()
 """
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize(
     ("numbers", "status", "is_cleaned"),
     [([2], 130, True), ([15, 15], 143, True), ([1, 1], 129, True), ([2, 2], 130, False)],

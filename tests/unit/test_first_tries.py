@@ -83,6 +83,7 @@ def test_other_guesses_get_a_hint(typed: str, hint: str) -> None:
     assert (done.returncode, hint in done.stderr) == (2, True), done.stderr
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize("command", ["run", "why 10039"])
 @pytest.mark.parametrize(
     ("name", "hint"),

@@ -17,6 +17,7 @@ def test_every_command_has_a_test_or_a_reason() -> None:
     assert without_test == EXCUSED, "Update tests/support/how_to.py. Put output in a block of the language text"
 
 
+@pytest.mark.quick_cases(7)
 @pytest.mark.parametrize(("file", "name"), [(file, name) for file, tests in RUN_BY.items() for name in tests])
 def test_a_named_test_takes_commands_from_the_pages(file: str, name: str) -> None:
     assert re.search(rf"^def {name}\([^)]*\bdocumented\b", (ROOT / "tests" / file).read_text(), re.MULTILINE)

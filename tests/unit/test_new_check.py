@@ -36,6 +36,7 @@ def follow(proofs: Path, empty: Path) -> list[str]:
     return list(tests)
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize("name", [None, "old-server", "3-nodes", "class", "check", "known"])
 def test_the_three_proofs_of_a_new_check_pass(name: str | None, tmp_path: Path) -> None:
     checks_dir = tmp_path / "rules"

@@ -236,6 +236,7 @@ def test_a_wrong_period_is_refused(tmp_path: Path, period: tuple[str, ...], word
     assert (done.returncode, words in done.stderr) == (2, True)
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize(
     ("entries", "absent"),
     [

@@ -137,6 +137,7 @@ def period(*options: str) -> tuple[str, str]:
     return document["since"], document["until"]
 
 
+@pytest.mark.quick_cases(2)
 @pytest.mark.parametrize("format_", sorted(FORMATS.keys() - {"nagios"}))
 def test_the_time_of_a_report_means_the_same_instant(format_: str) -> None:
     report = report_of(BUNDLE)

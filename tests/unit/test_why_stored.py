@@ -44,6 +44,7 @@ def test_a_text_names_a_key_or_an_object(text, key, name):
     assert (complaint.key, complaint.object) == (key, name)
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize(
     ("words", "error"),
     [

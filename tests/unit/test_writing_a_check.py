@@ -50,12 +50,14 @@ def follow(documented: Documented, folder: Path, **environment: str) -> list[str
     return outputs
 
 
+@pytest.mark.extended
 def test_the_commands_for_a_first_check(documented: Documented, tmp_path: Path) -> None:
     _, tests, report = follow(documented, tmp_path)
     assert "3 passed" in tests
     assert "1 check passed" in report
 
 
+@pytest.mark.extended
 def test_the_commands_for_a_directory_of_checks(documented: Documented, tmp_path: Path) -> None:
     (tmp_path / "rules").mkdir()
     (tmp_path / "rules" / "acme_rules.py").write_text(block("acme_rules.py"))

@@ -122,6 +122,7 @@ SENTENCE_FIELDS = frozenset(
 )
 
 
+@pytest.mark.quick_cases(2)
 @pytest.mark.parametrize("sentence", SENTENCES)
 def test_no_sentence_keeps_a_name_that_nothing_else_names(sentence: str) -> None:
     names = Pseudonyms(KEY, ())
@@ -352,6 +353,7 @@ def test_a_name_of_common_words_is_replaced_where_a_certificate_names_it() -> No
     assert shown.startswith("Client of ")
 
 
+@pytest.mark.quick_cases(3)
 @pytest.mark.parametrize(
     "piece", ["A.", "A ", "-", "a_", "%41a", "1.1.1.", "ab:", "/a", "\\u0041", "{", '"a" ', "a=b", "Aa", "é-", "A& "]
 )
@@ -368,6 +370,7 @@ def test_numbers_that_are_no_addresses_stay(text: str) -> None:
     assert Pseudonyms(KEY, ()).text(text) == text
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize(
     "bundle", sorted((Path(__file__).parents[3] / "fixtures" / "bundles").iterdir()), ids=lambda path: path.name
 )

@@ -209,6 +209,7 @@ def flawed(tree: Tree, how: str) -> str:
     }[how]
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize(
     ("how", "said"),
     [

@@ -80,6 +80,7 @@ def down(cluster: Cluster, *names: str) -> Cluster:
     return cluster
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize("code", ["DL001", "DL002", "DL003", "DL004", "DL005", "JS013"])
 def test_a_stopped_cluster_is_at_no_risk(code: str, tree: Tree) -> None:
     assert judge(code, tree.cluster()).findings == ()
@@ -94,6 +95,7 @@ def store_renamed(tree: Tree) -> None:
     (tree.directory("node2") / "storage").rename(tree.directory("node2") / "storage.old")
 
 
+@pytest.mark.quick_cases(2)
 @pytest.mark.parametrize("fault", [wizard_on_two, two_disks_lost, store_renamed])
 @pytest.mark.parametrize("late", NODES)
 def test_no_remedy_moves_anything_outside_a_node(fault: Callable[[Tree], None], late: str, tree: Tree) -> None:

@@ -65,6 +65,7 @@ ONLY_BACK = [(True, "node1")]
 PLAIN = [(False, "node1")]
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize(
     ("code", "file", "old", "new"),
     [

@@ -181,6 +181,7 @@ def test_a_pod_that_terminates_needs_no_restart_for_a_changed_file() -> None:
     assert silent("CF011", changed(cluster, "node2", pod=Seen(replace(POD, is_terminating=True), "pod")))
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize("code", ["CF003", "CF005", "CF008", "CF009"])
 def test_a_pod_that_terminates_has_no_drift(code: str, tmp_path: Path) -> None:
     tree = Tree(tmp_path)

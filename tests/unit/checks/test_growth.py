@@ -35,6 +35,7 @@ def clusters() -> tuple[Cluster, Cluster]:
     return two_samples(FEW), two_samples(4 * FEW)
 
 
+@pytest.mark.quick_cases(20)
 @pytest.mark.parametrize("check", installed_checks(), ids=lambda check: check.code)
 def test_four_times_the_streams_take_four_times_the_work(check: Check, clusters: tuple[Cluster, Cluster]) -> None:
     few, many = clusters

@@ -36,6 +36,7 @@ def fixtures(directory: str) -> list[str]:
     return [str(path.relative_to(PROXIES)) for path in names]
 
 
+@pytest.mark.quick_cases(20)
 @pytest.mark.parametrize("name", fixtures("healthy"))
 @pytest.mark.parametrize("code", [*CODES, "LB008", "LB009"])
 def test_healthy_fixture(code: str, name: str) -> None:
@@ -44,6 +45,7 @@ def test_healthy_fixture(code: str, name: str) -> None:
     assert (result.status, result.unproven) == (expected, False), result.reason
 
 
+@pytest.mark.quick_cases(4)
 @pytest.mark.parametrize("broken", [code.lower() for code in CODES])
 @pytest.mark.parametrize("code", CODES)
 def test_broken_fixture(code: str, broken: str) -> None:

@@ -48,6 +48,7 @@ def assert_covers(cluster: Cluster, remedy: Remedy, keys: Iterable[StreamKey], *
         assert max(map(len, names_of_lines)) <= 50
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize("is_new", [True, False])
 def test_every_backup_is_required_and_restored(tree: Tree, keys: Keys, *, is_new: bool) -> None:
     cluster = tree.cluster()

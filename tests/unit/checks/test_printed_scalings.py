@@ -87,6 +87,7 @@ def copied_again(retention: str, version: str) -> Remedy:
     return Renderer(cluster).remedies(replace(finding, remedies=(remedy,)))[0]
 
 
+@pytest.mark.quick_cases(18)
 @every_version
 @every_retention
 @pytest.mark.parametrize(

@@ -110,6 +110,7 @@ def test_the_remedy_removes_a_byte_order_mark(tree: Tree, first: str) -> None:
     assert silent("CF001", tree.cluster())
 
 
+@pytest.mark.quick_cases(2)
 @pytest.mark.parametrize("file", ["nats.config", "symphony.config"])
 @pytest.mark.parametrize("encoding", ENCODINGS[1:])
 def test_a_configuration_in_utf_16_is_to_be_converted(tree: Tree, file: str, encoding: str) -> None:
@@ -142,6 +143,7 @@ def test_rotated_logs_are_found_in_each_compression(tmp_path: Path) -> None:
     assert [each.name for each in rotated(tmp_path / "nats.log")] == names
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize(
     ("content", "cause"),
     [

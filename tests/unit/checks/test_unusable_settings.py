@@ -17,6 +17,7 @@ def with_node2_down(tree):
     return changed(tree.cluster(), "node2", running=Seen(Running(up=False, how="refused"), ""))
 
 
+@pytest.mark.quick_cases(2)
 @pytest.mark.parametrize(
     ("file", "pattern", "replacement", "title"),
     [

@@ -131,6 +131,7 @@ def test_only_the_lacking_block_is_added(tmp_path):
     ]  # fmt: skip
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("file", FORMATS)
 def test_a_file_in_another_encoding_keeps_its_text(tmp_path, file, encoding):

@@ -43,6 +43,7 @@ def test_the_secret_is_masked_and_nothing_else(line: str) -> None:
     assert masked(masked(text)) == masked(text)
 
 
+@pytest.mark.quick_cases(20)
 @pytest.mark.parametrize("line", HARMLESS)
 def test_what_an_operator_needs_stays(line: str) -> None:
     assert masked(line) == line

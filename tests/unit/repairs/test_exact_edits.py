@@ -73,6 +73,7 @@ def test_nats_config(code: str, old: str, new: str, saved: str, tmp_path: Path, 
     assert repair(code, tree) == [is_choice]
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize("nodes", [("node2",), ("node1", "node3")])
 @pytest.mark.parametrize("value", ['"a"', '{"a": {"b": 1}, "c": 2}', '["a", "b"]'])
 def test_a_key_of_symphony_config_is_added_or_removed(nodes: tuple[str, ...], value: str, tmp_path: Path) -> None:
@@ -142,6 +143,7 @@ def running(tree: Tree) -> Cluster:
     return cluster
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize(
     ("nodes", "old", "new"),
     [

@@ -222,6 +222,7 @@ def test_a_change_during_the_prompt_outdates_the_plan(
     assert not (tmp_path / "node2").exists()
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize("folder", [".", "node1", "node3"])
 @pytest.mark.parametrize("phase", [Phase.COMPLETE, Phase.SAVED], ids=["new", "continued"])
 def test_a_join_locks_the_journal_and_each_node(

@@ -150,6 +150,7 @@ def test_a_node_that_is_only_copied_from_is_not_stopped_by_an_undo(copy: Command
     assert (step.where, step["nodes"], step["running"]) == ("node2", "node2", "node2")
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize("done", range(7))
 def test_a_procedure_that_is_killed_at_any_moment_is_put_back_exactly(
     done: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

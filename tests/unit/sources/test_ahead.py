@@ -74,6 +74,7 @@ def descriptors() -> int:
     return len(list(Path("/proc/self/fd").iterdir()))
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize("local", ["plain", "confined"])
 @pytest.mark.parametrize("again", [False, True], ids=["once", "twice"])
 def test_the_same_is_found_with_it_and_without(node: Path, local: str, again: bool) -> None:  # noqa: FBT001

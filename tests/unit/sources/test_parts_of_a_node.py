@@ -277,6 +277,7 @@ def test_configurations_differ_and_there_are_too_many_accounts(cluster: Path, ke
     assert judge("AC001", seen).result.status is Status.PASSED
 
 
+@pytest.mark.quick_cases(2)
 @pytest.mark.parametrize("code", ["AC002", "AC003", "AC004", "ID006", "JS001", "JS002", "JS005", "JS010", "JS011"])
 def test_what_was_read_in_part_proves_nothing_against_a_healthy_cluster(
     cluster: Path, keys: list[str], code: str
