@@ -26,6 +26,7 @@ from symphony_doctor.api import (
     quorum_of,
     replicas_wanted,
 )
+from symphony_doctor.internal_api import retention
 
 from ..common.wording import account_words, listing, verb
 from .commands import (
@@ -185,7 +186,8 @@ def rebuild(cluster: Cluster, copies: Copies, node: Node, votes: list[Vote]) -> 
     keep and the ``odd`` ones. A new replica gets its messages from the leader, so a kept copy must lead first. In order
     of preference:
 
-    1. The node fetches all these streams again, if no leader must be moved and no other stream is endangered.
+    1. The node fetches all these streams again, if no leader must be moved and no other stream is endangered. None
+       of them may have interest retention.
     2. Move the leaders whose copies are not kept.
     3. Scale each stream down and back.
 
@@ -194,7 +196,10 @@ def rebuild(cluster: Cluster, copies: Copies, node: Node, votes: list[Vote]) -> 
     wrongly_led = [vote for vote in votes if not vote.is_leader_kept]
     # if the node leads and only its copy differs, stopping it is enough to get a good leader
     needs_step_down = any(len(vote.odd) > 1 for vote in wrongly_led)
-    if not needs_step_down and _can_fetch(cluster, node) and _can_discard_raft_logs(cluster, copies, node, votes):
+    # a server that starts without an interest stream can drop its messages again, before it has the consumers
+    has_interest = any(retention.setting(vote.stream.config, "retention") == "interest" for vote in votes)
+    may_fetch = not needs_step_down and not has_interest
+    if may_fetch and _can_fetch(cluster, node) and _can_discard_raft_logs(cluster, copies, node, votes):
         return (fetch_again(cluster, node, [vote.stream for vote in votes]),)
     if wrongly_led:
         return tuple(_move_leaders(cluster, wrongly_led[:_MAX_REMEDIES]))

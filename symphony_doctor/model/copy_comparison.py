@@ -140,7 +140,7 @@ class Comparison(Struct, frozen=True):
     """The copies of one stream by node. With two samples, ``before`` has them as they were ``seconds`` earlier.
 
     ``now`` is the time of the sample by the fastest clock of a server. With ``is_quiet``, the only sample was taken
-    long after the last message.
+    long after the last message. ``outstanding`` is the most messages that one consumer has yet to acknowledge.
     """
 
     copies: Mapping[str, Copy]
@@ -149,6 +149,7 @@ class Comparison(Struct, frozen=True):
     now: float = 0.0
     seconds: float = 0.0
     is_quiet: bool = False
+    outstanding: int = 0
 
     def relation(self, one: Copy, other: Copy) -> Relation:
         """Return how ``one`` relates to the messages of ``other``."""
@@ -299,7 +300,13 @@ class Comparison(Struct, frozen=True):
         if self.removals.denies_delete and self.has_removed_more(one, other) and self.has_removed_more(mine, theirs):
             return not self.removals.is_consumed and is_constant
         # the replica of a consumer can lag for long, but not by the same number
-        return has_lasted and self.has_removed_more(mine, other) and (is_constant or not self.removals.is_consumed)
+        is_no_lag = is_constant or not self.removals.is_consumed or self._lacked_outstanding(mine)
+        return has_lasted and self.has_removed_more(mine, other) and is_no_lag
+
+    def _lacked_outstanding(self, earlier: Copy) -> bool:
+        """Tell whether a copy had removed more messages in the earlier sample than can be acknowledged by now."""
+        last = max(copy.last for copy in self.copies.values())
+        return earlier.removed > last - self.outstanding
 
     def _has_fewer_values(self, one: Copy, other: Copy) -> bool:
         """Tell whether a bucket's copy has fewer messages than the distance in the log explains.

@@ -13,7 +13,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.copy_comparison import Comparison, Copy, Removals, copy_of
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Replica, Stream, StreamState
-from symphony_doctor.model.lookup import is_healthy, reported_streams
+from symphony_doctor.model.lookup import is_healthy, reported_consumers, reported_streams
 from symphony_doctor.model.retention import led_state, removes_acknowledged
 
 _QUIET: Final = 2 * timing.LOST_QUORUM
@@ -46,7 +46,17 @@ class CopySamples:
         before = {name: copy_of(name, each) for name, each in self.earlier.reported(stream.account, stream.name)}
         seconds = self._cluster.observed_at - self._cluster.earlier.get().observed_at
         current = {each.node: replace(each, is_current=True) for each in self._keeping_up(stream, copies, before)}
-        return Comparison(copies | current, before, removals, self._now, seconds)
+        outstanding = self._outstanding.get((stream.account, stream.name), 0) if removals.is_consumed else 0
+        return Comparison(copies | current, before, removals, self._now, seconds, outstanding=outstanding)
+
+    @cached_property
+    def _outstanding(self) -> Mapping[tuple[str, str], int]:
+        """The most messages that one consumer has yet to acknowledge, by account and name of its stream."""
+        most: dict[tuple[str, str], int] = {}
+        for consumer in reported_consumers(*self._cluster.nodes):
+            key = (consumer.account, consumer.stream)
+            most[key] = max(most.get(key, 0), consumer.waiting + consumer.unacknowledged)
+        return most
 
     def of(self, stream: Stream) -> dict[str, Copy]:
         """Return the known copies of a stream, from the servers or else from the disks."""

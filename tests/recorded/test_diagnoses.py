@@ -81,3 +81,10 @@ def test_a_dead_host_under_another_name_explains_the_replicas_of_its_server() ->
 def test_a_newer_jwt_of_another_operator_is_not_the_account() -> None:
     """Only node2 has it. No server has its imports, and none should."""
     assert recording("kept/newer-foreign-jwt").diagnose("011").codes == {"AC003"}
+
+
+def test_a_replica_of_a_busy_interest_stream_that_started_empty_and_dropped_its_messages() -> None:
+    """It has fewer messages than a consumer has yet to acknowledge. A further start could drop them again."""
+    (finding,) = recording("kept/interest-replica-started-empty").diagnose("015").findings("JS016")
+    assert finding["title"] == "Stream EVENTS lacks messages on node3"
+    assert finding["remedies"][0]["title"].startswith("Scale EVENTS to 1 replica")

@@ -65,3 +65,13 @@ def expect_losses_of_all_memory(one: Site) -> None:
         record.may_be_lost |= record.config["storage"] == "memory"
         for consumer in record.consumers.values():
             consumer.may_restart |= record.may_be_lost or bool(consumer.config.get("mem_storage"))
+
+
+async def refill_interest_replicas(one: Site) -> None:
+    """Apply the offered repair if a node that started empty has dropped messages of the interest stream.
+
+    NATS 2.15 does so at times, before it has the consumers. The audit reports any such replica that is left.
+    """
+    for finding in (await diagnose(one, "--select", "JS016"))["findings"]:
+        assert "EVENTS" in finding["title"]
+        assert (await confirmed(commands.fix(one, "--select", finding["id"]))).status == 0

@@ -369,6 +369,25 @@ def test_js016_fault_only_the_leader_of_a_work_queue_has_removed_the_jobs(acknow
     assert {each.title.startswith("First decide") for each in remedies.values()} == {bool(acknowledged)}
 
 
+def busy_interest_stream(waiting: int) -> Cluster:
+    """Return two samples in which node3 has removed 550 messages, and the others 200 and then 250."""
+    before = ((700, 5, 900), (700, 5, 900), (350, 5, 900))
+    now = ((750, 5, 1000), (750, 5, 1000), (450, 5, 1000))
+    cluster = written(before, now, retention='"interest"')
+    worker = Consumer(SYMPHONY, FIRST, "worker", "node1", waiting, 2, 1000, 4, True, False, NOW)  # noqa: FBT003
+    reported = replace(cluster.nodes[0].jetstream.get(), consumers=(worker,))
+    return changed(cluster, "node1", jetstream=Seen(reported, "JSZ"))
+
+
+def test_js016_fault_a_busy_replica_has_fewer_messages_than_a_consumer_needs() -> None:
+    assert only("JS016", busy_interest_stream(waiting=748)).nodes == ("node3",)
+
+
+def test_js016_near_miss_two_busy_replicas_apply_acknowledgements_late() -> None:
+    """The copy on node3 has all that the consumer needs."""
+    assert silent("JS016", busy_interest_stream(waiting=448))
+
+
 def test_short_replicas_of_a_busy_stream_are_not_in_sync() -> None:
     cluster = written((WHOLE, SHORT, SHORT), ((230, 1, 230), (197, 1, 230), (197, 1, 230)))
     assert [each.stream.name for each in stopping(cluster, ["node1"]).unavailable] == [FIRST]
