@@ -41,7 +41,7 @@ def _name(nodes: tuple[Node, ...]) -> str:
 
 
 def _accounts(nodes: tuple[Node, ...]) -> tuple[Account, ...]:
-    """Return each account with its newest JWT. One that no operator has signed counts only if there is no other."""
+    """Return each account with its newest JWT. JWTs of a trusted operator come before all others."""
     trusted_keys = keys_trusted_by(nodes)
 
     def rank(account: Account) -> tuple[bool, int]:

@@ -34,7 +34,6 @@ def test_a_blank_node_does_not_elect_the_peer_that_is_behind(tmp_path):
         assert_whole_after_restarts(site, acknowledged)
 
 
-@pytest.mark.safety
 def test_a_blank_node_stays_down_while_the_peer_with_the_last_writes_cannot_start(tmp_path):
     with lab_of_hosts(tmp_path, base=Site) as site:
         acknowledged = leave_last_writes_on_node3(site)

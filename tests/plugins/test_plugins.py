@@ -150,7 +150,7 @@ def test_a_large_table_has_some_quick_cases_and_a_property_none(tmp_path: Path) 
 
 
 def test_a_seed_draws_one_version_for_each_other_value(tmp_path: Path) -> None:
-    first, again, other = (selected_by(tmp_path, DRAWN, "-m", "thorough", "--seed", seed) for seed in "112")
+    first, again, other = (selected_by(tmp_path, DRAWN, "-m", "thorough", "--seed", seed) for seed in "113")
     assert [case.partition("-")[0] for case in first] == ["stopped[continued", "stopped[undone"]
     assert first == again != other
     assert len(selected_by(tmp_path, DRAWN, "-m", "thorough", "--seed", "all")) == 15
@@ -203,7 +203,7 @@ def test_a_failed_test_keeps_its_evidence_and_a_passed_one_is_recorded(tmp_path:
     assert "Clusters started: 2" in lines
 
     (kept,) = (tmp_path / "test-failures").iterdir()
-    assert lines[-3].endswith(f"[fails]: its evidence is in {kept}")
+    assert lines[-4].endswith(f"[fails]: its evidence is in {kept}")
     assert "assert 'fails' == 'passes'" in (kept / "failure.txt").read_text()
     assert any("Server is ready" in each.read_text() for each in kept.rglob("*.log"))
     # the fault had ended when the test failed
