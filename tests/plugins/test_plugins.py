@@ -150,7 +150,7 @@ def test_a_large_table_has_some_quick_cases_and_a_property_none(tmp_path: Path) 
 
 
 def test_a_seed_draws_one_version_for_each_other_value(tmp_path: Path) -> None:
-    first, again, other = (selected_by(tmp_path, DRAWN, "-m", "thorough", "--seed", seed) for seed in "113")
+    first, again, other = (selected_by(tmp_path, DRAWN, "-m", "thorough", "--seed", seed) for seed in "114")
     assert [case.partition("-")[0] for case in first] == ["stopped[continued", "stopped[undone"]
     assert first == again != other
     assert len(selected_by(tmp_path, DRAWN, "-m", "thorough", "--seed", "all")) == 15

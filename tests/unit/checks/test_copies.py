@@ -380,6 +380,7 @@ def busy_interest_stream(waiting: int) -> Cluster:
 
 
 def test_js016_fault_a_busy_replica_has_fewer_messages_than_a_consumer_needs() -> None:
+    """The copy on node3 has 450 messages, and the consumer has yet to acknowledge 750."""
     assert only("JS016", busy_interest_stream(waiting=748)).nodes == ("node3",)
 
 
