@@ -48,7 +48,7 @@ install_programs() {
     test -n "${KUBERNETES_PROGRAMS:-}" || command -v kube-apiserver >/dev/null || from_conda_forge kubernetes kubernetes-server etcd
     if [ "$1" = thorough ]; then
         from_debian chromium
-        command -v promtool >/dev/null || from_conda_forge prometheus prometheus
+        command -v promtool >/dev/null || from_debian prometheus
         command -v nats >/dev/null || from_go go natscli/nats@v0.5.1
         command -v nsc >/dev/null || from_go go nsc/v2@v2.15.0
         test -n "${OLDEST_NATS_CLI:-}" || from_go go-oldest natscli/nats@v0.2.2
@@ -60,7 +60,6 @@ install_programs() {
 export_programs() {
     if [ -d "$work/kubernetes" ]; then export KUBERNETES_PROGRAMS="$work/kubernetes/bin"; fi
     if [ -d "$work/compose" ]; then export COMPOSE_PROGRAMS="$work/compose/bin"; fi
-    if [ -d "$work/prometheus" ]; then export PATH="$PATH:$work/prometheus/bin"; fi
     if [ -d "$work/go" ]; then export PATH="$work/go:$PATH"; fi
     if [ -x "$work/go-oldest/nats" ]; then export OLDEST_NATS_CLI="$work/go-oldest/nats"; fi
 }

@@ -39,11 +39,13 @@ def test_the_block_is_a_rule_file_about_metrics_that_exist() -> None:
     assert all(f'gauge("{name}"' in source for name in re.findall(r"symphony_doctor_(\w+)", RULES))
 
 
+@pytest.mark.thorough
 @needs_promtool
 def test_promtool_accepts_the_block(tmp_path: Path) -> None:
     promtool(tmp_path, "check", "rules", "rules.yml")
 
 
+@pytest.mark.thorough
 @needs_promtool
 @pytest.mark.parametrize(
     ("hosts", "firing"),
