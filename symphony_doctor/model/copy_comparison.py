@@ -228,7 +228,11 @@ class Comparison(Struct, frozen=True):
         if self.removals.has_ttl:
             return False
         if self.removals.is_consumed:
-            return self.has_removed_more(one, other)
+            # also if its server responded last, and so has received more
+            has_too_few = one.removed > other.removed and (one.messages or 0) < min(
+                self.outstanding, other.messages or 0
+            )
+            return has_too_few or self.has_removed_more(one, other)
         if self.removals.has_max_age and one.first != other.first:
             return self._has_more_gaps(one, other)
         # each later message may have replaced an earlier one
@@ -259,6 +263,8 @@ class Comparison(Struct, frozen=True):
             return True
         if one.is_empty or other.is_empty or one.messages is None or other.messages is None:
             return one.is_empty and not other.is_empty
+        if other.messages < self.outstanding <= one.messages:
+            return False  # its gaps are acknowledged messages, and the other copy has lost some that are not
         # each later message can have replaced an earlier one
         replaced = one.last - other.last if self.removals.overwrites or not self.removals.is_logged else 0
         begins_later = not replaced and 0 < other.first < one.first

@@ -38,15 +38,16 @@ class CopySamples:
         """Return the comparison of a stream's copies."""
         copies = self.of(stream)
         removals = Removals.of(stream.config)
+        outstanding = self._outstanding.get((stream.account, stream.name), 0) if removals.is_consumed else 0
         state = stream.state
         if self.earlier is None:
             started = (state.created_at, state.led_since) if state else ()
             changed_at = max((0.0, *started, *(each.last_at for each in copies.values())))
-            return Comparison(copies, None, removals, self._now, is_quiet=0 < changed_at < self.quiet_since)
+            is_quiet = 0 < changed_at < self.quiet_since
+            return Comparison(copies, None, removals, self._now, is_quiet=is_quiet, outstanding=outstanding)
         before = {name: copy_of(name, each) for name, each in self.earlier.reported(stream.account, stream.name)}
         seconds = self._cluster.observed_at - self._cluster.earlier.get().observed_at
         current = {each.node: replace(each, is_current=True) for each in self._keeping_up(stream, copies, before)}
-        outstanding = self._outstanding.get((stream.account, stream.name), 0) if removals.is_consumed else 0
         return Comparison(copies | current, before, removals, self._now, seconds, outstanding=outstanding)
 
     @cached_property

@@ -373,7 +373,11 @@ def busy_interest_stream(waiting: int) -> Cluster:
     """Return two samples in which node3 has removed 550 messages, and the others 200 and then 250."""
     before = ((700, 5, 900), (700, 5, 900), (350, 5, 900))
     now = ((750, 5, 1000), (750, 5, 1000), (450, 5, 1000))
-    cluster = written(before, now, retention='"interest"')
+    return with_worker(written(before, now, retention='"interest"'), waiting)
+
+
+def with_worker(cluster: Cluster, waiting: int) -> Cluster:
+    """Add a consumer that has two unacknowledged messages, and more that wait."""
     worker = Consumer(SYMPHONY, FIRST, "worker", "node1", waiting, 2, 1000, 4, True, False, NOW)  # noqa: FBT003
     reported = replace(cluster.nodes[0].jetstream.get(), consumers=(worker,))
     return changed(cluster, "node1", jetstream=Seen(reported, "JSZ"))
@@ -387,6 +391,20 @@ def test_js016_fault_a_busy_replica_has_fewer_messages_than_a_consumer_needs() -
 def test_js016_near_miss_two_busy_replicas_apply_acknowledgements_late() -> None:
     """The copy on node3 has all that the consumer needs."""
     assert silent("JS016", busy_interest_stream(waiting=448))
+
+
+def test_a_short_replica_that_responded_last_gets_a_second_sample() -> None:
+    copies = ((750, 5, 1000), (750, 5, 1000), (451, 551, 1001))
+    cluster = with_worker(with_numbers({FIRST: copies}, ago=0.1, retention='"interest"'), waiting=748)
+    assert [stream.name for stream in Copies(cluster).doubtful] == [FIRST]
+
+
+@pytest.mark.parametrize(("waiting", "is_contested"), [(748, False), (798, True)])
+def test_the_gaps_of_a_copy_with_all_that_a_consumer_needs_are_no_loss(waiting: int, *, is_contested: bool) -> None:
+    """node3 lacks the oldest messages. It has none of its own, unless the others have too few as well."""
+    copies = ((750, 5, 1000), (750, 5, 1000), (450, 551, 1000))
+    (vote,) = Copies(with_worker(written(copies, copies, retention='"interest"'), waiting)).votes
+    assert ([copy.node for copy in vote.odd], vote.is_contested) == (["node3"], is_contested)
 
 
 def test_short_replicas_of_a_busy_stream_are_not_in_sync() -> None:
