@@ -115,6 +115,8 @@ async def _recovered(site: Site) -> list[str]:
         # a new machine can have inherited the name of a lost server
         async with lab.system_client() as system:
             names = frozenset(await control.ping(system, "JSZ", expect=len(lab.urls())))
+            if len(names) < len(lab.urls()):
+                return [f"only {sorted(names)} respond"]
             if complaint := await sample_data._unsettled(system, names):
                 return [complaint]
     return await _states(site)
