@@ -111,7 +111,7 @@ async def wait_current(lab: LabServers, *names: str, within: float = 60.0, stuck
 async def wait_settled(lab: LabServers, names: Sequence[str], *, within: float = 60.0) -> None:
     """Wait until these nodes agree on a meta leader of theirs, and on one for each stream they hold."""
     async with lab.system_client(*names) as system:
-        await control.until(lambda: _unsettled(system, frozenset(names)), within=within, every=0.2)
+        await control.until(lambda: why_unsettled(system, frozenset(names)), within=within, every=0.2)
 
 
 async def wait_leaderless(lab: LabServers, name: str, *, within: float = 60.0) -> None:
@@ -128,7 +128,8 @@ async def wait_leaderless(lab: LabServers, name: str, *, within: float = 60.0) -
         await control.until(complaint, within=within, every=0.2)
 
 
-async def _unsettled(system: Client, names: frozenset[str]) -> str | None:
+async def why_unsettled(system: Client, names: frozenset[str]) -> str | None:
+    """Return the first leader that these servers lack or disagree on, or ``None``."""
     count = len(names)
     answers = await control.ping(system, "JSZ", expect=count)
     silent = names - answers.keys()

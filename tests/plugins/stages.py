@@ -27,8 +27,6 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     if stage not in STAGES or " or " in config.option.markexpr or not collection_path.match("test_*.py"):
         return None
     source = collection_path.read_text(encoding="utf-8")
-    if config.option.markexpr.endswith(" and cluster") and "mark.cluster" not in source:
-        return True
     is_quick = any(collection_path.is_relative_to(config.rootpath / each) for each in _QUICK_FOLDERS)
     is_possible = {
         "quick": is_quick,

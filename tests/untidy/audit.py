@@ -117,7 +117,7 @@ async def _recovered(site: Site) -> list[str]:
             names = frozenset(await control.ping(system, "JSZ", expect=len(lab.urls())))
             if len(names) < len(lab.urls()):
                 return [f"only {sorted(names)} respond"]
-            if complaint := await sample_data._unsettled(system, names):
+            if complaint := await sample_data.why_unsettled(system, names):
                 return [complaint]
     return await _states(site)
 

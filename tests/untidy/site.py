@@ -28,6 +28,7 @@ _PENDING = 2
 _WITHIN = 90.0
 _MOVED_WITHIN = 120.0
 _FIRST_NODE = "node1"
+_PLACEMENTS = 100
 
 AS_JOINED = data.UNFIT | {("alice", "TAGGED")}
 """The streams that keep a single replica after ``join``, whose new nodes have no tags."""
@@ -170,12 +171,16 @@ async def _create_consumer(client: Client, stream: Stream, name: str) -> None:
 async def _gather_single_consumers(client: Client, stream: Stream, _: StreamRecord) -> None:
     """Create each consumer with one replica again, until the servers happen to put it on the first node."""
     for name, settings in stream.consumers.items():
-        while settings.get("num_replicas") == 1:
+        if settings.get("num_replicas") != 1:
+            continue
+        for _attempt in range(_PLACEMENTS):
             state = await buckets.request(client, f"CONSUMER.INFO.{stream.name}.{name}", within=_WITHIN)
             if state["cluster"]["leader"] == _FIRST_NODE:
                 break
             await buckets.request(client, f"CONSUMER.DELETE.{stream.name}.{name}", attempt=_WITHIN)
             await _create_consumer(client, stream, name)
+        else:
+            raise LabError(f"the servers do not put the consumer {name} of {stream.name} on {_FIRST_NODE}")
 
 
 async def _publish(client: Client, stream: Stream, record: StreamRecord) -> None:
