@@ -67,6 +67,15 @@ def expect_losses_of_all_memory(one: Site) -> None:
             consumer.may_restart |= record.may_be_lost or bool(consumer.config.get("mem_storage"))
 
 
+def expect_missed_acknowledgements(one: Site) -> None:
+    """Note that a node was down while clients acknowledged.
+
+    On NATS 2.10, its replicas of queues then keep the acknowledged messages that come after a pending one.
+    """
+    for record in one.records.values():
+        record.may_keep_more |= one.minor_version == 10 and record.config["retention"] != "limits"
+
+
 async def refill_interest_replicas(one: Site) -> None:
     """Apply the offered repair if a node that started empty has dropped messages of the interest stream.
 

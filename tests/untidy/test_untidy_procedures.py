@@ -89,6 +89,7 @@ def test_a_killed_procedure_loses_nothing(tmp_path, code, kill, version):
                 await clients.until_acknowledged(one)
             if make_fault is foreign_identity:
                 await repairing.refill_interest_replicas(one)
+            repairing.expect_missed_acknowledgements(one)
             assert await audit.after_change(one) == []
             assert await audit.replica_counts(one) == before
             assert code not in {finding["code"] for finding in (await repairing.diagnose(one))["findings"]}
