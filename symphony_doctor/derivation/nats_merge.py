@@ -8,7 +8,7 @@ from typing import Final
 from symphony_doctor.derivation.nats_model import STORE_DIR, leads_to, settings_of
 from symphony_doctor.derivation.spelling import is_remnant, misspelt_keys
 from symphony_doctor.formats.nats import jwt
-from symphony_doctor.formats.nats.config import problems, start_problems
+from symphony_doctor.formats.nats.config import Problem, problems, start_problems
 from symphony_doctor.formats.nats.config.option_kinds import TOP
 from symphony_doctor.formats.nats.edit import (
     EditError,
@@ -24,6 +24,7 @@ from symphony_doctor.formats.nats.edit import (
 from symphony_doctor.formats.nats.salvage import parsed, readable_part
 from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.safety.file_damage import NATS, OF_ONE_MACHINE, is_set_otherwise
+from symphony_doctor.sources.node.startup import operators_of
 
 _DECIDED: Final = (("server_name",), ("system_account",), ("cluster", "name"))
 """Settings that have only one right value."""
@@ -158,8 +159,7 @@ class _Merger:
     def resolve_problems(self) -> None:
         """Replace or remove each setting that the server refuses. Raises ``EditError`` if one stays."""
         for _ in range(_MAX_PROBLEMS):
-            config = parsed(self.text, NATS)
-            refused = [problem for problem in (*problems(config), *start_problems(config, None)) if not problem.warning]
+            refused = [problem for problem in _problems_of(self.text) if not problem.warning]
             # the model runs, so its server's version accepts what the model has
             refused = [problem for problem in refused if problem.message not in self._accepted_problems()]
             if not refused:
@@ -172,8 +172,13 @@ class _Merger:
         raise EditError("the server refuses too many of its settings")
 
     def _accepted_problems(self) -> set[str]:
-        config = parsed(self._model, NATS)
-        return {problem.message for problem in (*problems(config), *start_problems(config, None)) if problem.since}
+        return {problem.message for problem in _problems_of(self._model) if problem.since}
+
+
+def _problems_of(text: str) -> tuple[Problem, ...]:
+    """Return what a server objects to in a file. An operator JWT in a further file is not judged."""
+    config = parsed(text, NATS)
+    return (*problems(config), *start_problems(config, operators_of(config, lambda _: None)))
 
 
 def _keys(text: str, block: Path) -> list[str]:

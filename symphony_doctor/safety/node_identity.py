@@ -34,24 +34,34 @@ class RoutePlan(Struct, frozen=True):
 
 def operators_of(node: Node) -> frozenset[str]:
     """Return the public keys of the operators whose valid JWTs are in the files of a node."""
+    return frozenset(token.subject for token in _operator_tokens(node))
+
+
+def _signed_system_accounts(node: Node) -> frozenset[str]:
+    """Return the system accounts that these JWTs name. A server does not start with another one."""
+    return frozenset(token.system_account for token in _operator_tokens(node) if token.system_account)
+
+
+def _operator_tokens(node: Node) -> list[Token]:
     tokens: list[object] = []
     if isinstance(node.nats_config, Seen):
         tokens.extend(operator.value for operator in node.nats_config.value.operators)
     if isinstance(node.symphony_config, Seen):
         tokens.extend(token.value for token in node.symphony_config.value.tokens)
     valid_tokens = [token for token in tokens if isinstance(token, Token) and token.signature_valid]
-    return frozenset(token.subject for token in valid_tokens if token.kind == "operator")
+    return [token for token in valid_tokens if token.kind == "operator"]
 
 
 def has_identity_conflict(cluster: Cluster, node: Node) -> bool:
-    """Tell whether the files of the nodes have different operators, or this node's store is from another cluster.
+    """Tell whether the files of the nodes have different identities, or this node's store is from another cluster.
 
-    A store is from another cluster if it has streams, but no directory for the system account of any other node.
+    An identity is the operator, with the system account that its JWT names. A store is from another cluster if it has
+    streams, but no directory for the system account of any other node.
     """
-    operators_by_node = [operators_of(member) for member in cluster.nodes]
-    identities = {operators for operators in operators_by_node if operators}
-    if len(identities) > 1:
-        return True
+    for keys_of in (operators_of, _signed_system_accounts):
+        known_keys = {keys for member in cluster.nodes if (keys := keys_of(member))}
+        if len(known_keys) > 1:
+            return True
     if not stream_directories(node) or not isinstance(node.store, Seen):
         return False
     # a member that has created all its streams again while it ran alone still belongs to the cluster

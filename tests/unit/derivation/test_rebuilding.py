@@ -11,10 +11,12 @@ from pathlib import Path
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from symphony_doctor.derivation.rebuilding import derive_files
 from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.lab.identity import create_identity
+from symphony_doctor.formats.nats.nkey import Kind, create_seed
+from symphony_doctor.lab.identity import create_identity, sign_all
 from symphony_doctor.lab.layout import nats_config
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.steps import DeriveConfiguration
@@ -191,6 +193,27 @@ def test_a_node_of_another_identity_is_not_rebuilt(tmp_path):
     tree = tree_of(tmp_path)
     tree.write("node2", NATS, nats_config(tree.addresses[1], tree.addresses[1:2], create_identity()))
     assert step_for(tree) is None
+
+
+def with_another_system_account(tree):
+    """Return a nats.config for node2 whose operator has the same key, but names another system account."""
+    system = replace(tree.identity.system, seed=create_seed(Kind.ACCOUNT))
+    return nats_config(tree.addresses[1], tree.addresses, sign_all(replace(tree.identity, system=system)))
+
+
+def test_a_node_whose_operator_names_another_system_account_is_not_rebuilt(tmp_path):
+    tree = tree_of(tmp_path)
+    tree.write("node2", NATS, with_another_system_account(tree))
+    assert step_for(tree) is None
+
+
+def test_a_result_that_contradicts_its_operator_is_refused_before_any_change(tmp_path):
+    tree = tree_of(tmp_path)
+    tree.write("node2", NATS, "")
+    step = step_for(tree)
+    tree.write("node2", NATS, with_another_system_account(tree))
+    with pytest.raises(RepairRefused, match="the JWT of the operator contains a different system account"):
+        asyncio.run(derive_files(step, lambda node: Directory(tree.directory(node))))
 
 
 def test_a_file_that_includes_others_is_not_rebuilt(tmp_path):
