@@ -86,6 +86,7 @@ def broken(
                     raise
                 tell_attempt(attempt, error)
                 continue
+            lab.lower_server_priority()
             yield lab, made
             return
 

@@ -72,7 +72,7 @@ stream {{
 
 _STREAM_MODULE = Path("/usr/lib/nginx/modules/ngx_stream_module.so")
 
-
+_LOW_PRIORITY = 10
 _SAVING = threading.Lock()
 
 
@@ -146,6 +146,16 @@ class HostLab(Lab):
         finally:
             ended.set()
             thread.join()
+
+    def lower_server_priority(self) -> None:
+        """Let the running servers have the processors only after the doctor and the other tests.
+
+        Servers that refuse each other's routes reconnect without a pause, which on real hosts costs only their own
+        processors. Linux shares the time among sessions, so it is the session that needs the lower priority.
+        """
+        for machine in self.machines.values():
+            with contextlib.suppress(OSError):  # the server is down, or the kernel does not group by sessions
+                Path(f"/proc/{self.server_of(machine).pid}/autogroup").write_text(str(_LOW_PRIORITY))
 
     def save_journals(self) -> None:
         """Copy the log of each server out of its host, for a test that fails."""

@@ -113,6 +113,7 @@ def follow_seed(
                     operator, first, has_single_copy=has_single_copy
                 )
             mistakes = _make(site, random, targets, losses, trial)
+            site.lower_server_priority()
             time.sleep(_NOTICED_AFTER)
             lost_before = judge.missing_keys(site, keys | acknowledged, within=0)
             _operate(site, operator, first, trial, transcript)
