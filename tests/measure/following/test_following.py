@@ -16,6 +16,9 @@ from .trial import INSTRUCTIONS, Trial, follow
 
 _EXTENDED = {"dead-node"}
 
+_NEEDS_CREDENTIALS = "replica-diverged"
+"""While clients write, only the system account shows it (see JS016). `credentials` and another `run` come first."""
+
 
 @pytest.mark.cluster
 @pytest.mark.parametrize(
@@ -23,7 +26,8 @@ _EXTENDED = {"dead-node"}
 )
 def test_following_the_screen(fault: str, tmp_path: Path) -> None:
     trial = follow(fault, tmp_path, tmp_path / "screens.log")
-    assert trial.failures == [], trial.transcript
+    took_detour = fault == _NEEDS_CREDENTIALS and any(each.command.startswith("credentials") for each in trial.screens)
+    assert trial.failures == (["5 commands"] if took_detour else []), trial.transcript
 
 
 def test_only_the_documented_faults_may_need_a_person() -> None:
