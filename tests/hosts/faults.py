@@ -86,6 +86,8 @@ def broken(
                     raise
                 tell_attempt(attempt, error)
                 continue
+            for node in lab.nodes:
+                lab.give_to_service(node.name)
             lab.lower_server_priority()
             yield lab, made
             return

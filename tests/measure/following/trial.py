@@ -101,8 +101,6 @@ def follow(fault: str, folder: Path, transcript: Path) -> Trial:
             raise LabError(f"cannot read {sorted(unread)}")
 
     with broken(fault, folder, monitoring=False, prepare=record) as (lab, made):
-        for node in lab.nodes:
-            lab.give_to_service(node.name)
         targets = [("alice", f"KV_{each}") for each in buckets.EXTENSION_BUCKETS]
         targets += [("alice", made.stream)] if fault == "r1-bucket" else []
         with in_use(lab, targets) as acknowledged:
