@@ -37,7 +37,7 @@ _LOG_PRECISION = 1.0
     name="route-unstable",
     severity=Severity.WARNING,
     needs=(Kind.LOG,),
-    explained_by=(*SLOW_SERVER, *anywhere("SV008", "RT004"), *on_same_node("RT011")),
+    explained_by=(*SLOW_SERVER, *anywhere("SV008", "RT004"), *on_same_node("RT008", "RT011")),
 )
 def route_unstable(
     cluster: Cluster, *, least_losses: float = 3, recent_seconds: float = 3600
@@ -54,7 +54,8 @@ def route_unstable(
     A health check of the route port causes the same line, with only an address. So an address counts only if a route
     to it was reconnected after the line (ROUTEZ), or else if it is in the routes of nats.config.
 
-    What else it could be: a machine that was suspended several times.
+    What else it could be: a machine that was suspended several times. A few of the attempts that a server refuses for
+    a wrong password also end so: see RT008.
 
     By hand: look for packet loss between the two machines, and for firewalls that close connections.
 

@@ -83,6 +83,13 @@ def test_a_newer_jwt_of_another_operator_is_not_the_account() -> None:
     assert recording("kept/newer-foreign-jwt").diagnose("011").codes == {"AC003"}
 
 
+def test_refused_attempts_that_end_in_a_write_error_are_no_unstable_route() -> None:
+    done = recording("kept/refused-routes-that-break").diagnose("016")
+    (refusal,) = done.findings("RT008")
+    (losses,) = done.findings("RT010")
+    assert losses["cause"] == refusal["id"]
+
+
 def test_a_replica_of_a_busy_interest_stream_that_started_empty_and_dropped_its_messages() -> None:
     """It has fewer messages than a consumer has yet to acknowledge. A further start could drop them again."""
     (finding,) = recording("kept/interest-replica-started-empty").diagnose("015").findings("JS016")
