@@ -48,7 +48,7 @@ SYMPTOMS = {
     "resolver-memory": {"JS003"},
     "route-password": {"LG004"},
     "route-tls-one-side": {"RT006", "LG004"},
-    "system-account-differs": {"ID007", "RT006", "LG004"},
+    "system-account-differs": {"ID007", "RT006", "LG004", "LG005"},
     "too-few-files": {"SV006"},
     "wizard-per-node": {"ID007", "LG001", "LG004"},
     "wizard-showing": {"QU002"},
