@@ -1,4 +1,7 @@
-"""Every fault of the lab on hosts. tests/recorded judges the same evidence without them."""
+"""The faults of the lab on hosts, with each kind of access.
+
+A seed draws a quarter of them. tests/recorded judges the evidence of all, and ``test_following_the_screen`` makes each.
+"""
 
 from __future__ import annotations
 
@@ -18,6 +21,7 @@ from .lab import lab_of_hosts, roots
 pytestmark = pytest.mark.cluster
 
 
+@pytest.mark.drawn("fault", count=len(FAULTS) // 4)
 @pytest.mark.parametrize("fault", FAULTS)
 def test_fault(fault: str, recorder: Recorder, tmp_path: Path) -> None:
     results = {}
