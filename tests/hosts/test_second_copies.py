@@ -82,5 +82,5 @@ def test_the_rename_keeps_what_the_second_copy_has_acknowledged(tmp_path, docume
         (copy,) = data.glob("second-copies.before-*/*/streams/KV_legacy")
         documented.run("^mkdir", tmp_path)
         documented.run("^cp", tmp_path, names={"second-copies.before-TIME/ACCOUNT/streams/STREAM": copy})
-        on_free_port = documented.take("^nats-server", {"14222": -1})
+        on_free_port = documented.take("^nats-server", {"14222": -1}).replace("nats-server", str(site.state.server), 1)
         assert asyncio.run(read_key(on_free_port, tmp_path, "only-on-node3")) == b"value"

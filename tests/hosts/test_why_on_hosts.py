@@ -32,7 +32,8 @@ def test_from_the_complaint_to_the_repair(tmp_path, documented: Documented):
         assert "No cause found" in (blind := typed(subject)).out
         assert follow(blind).status == 0
         assert "No client or stream subscribes to orders.new" in typed(subject).out
-        assert "✓ stream" in typed(bucket).out
+        assert "partly seen; KV_ext_jobs has 5 messages" in typed(bucket).out
+        assert "✓ stream" in typed(f"{bucket} --ssh --timeout 15s").out
         node1.write("/run/api-key.creds", lab.credentials_of("alice").read_text())
         assert "✓ advisories" in typed(listen.replace("api-key", "/run/api-key").replace("30s", "1s")).out
 

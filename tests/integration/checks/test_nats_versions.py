@@ -88,7 +88,8 @@ def pastes(cluster: Cluster, account: str, system: str, store: str) -> Iterator[
         key = StreamKey(account, name)
         saved = (backups.back_up_stream(cluster, key), *backups.require_backups([key]))
         again = (nats("stream", "rm", name=name, options=("-f",)), backups.restore_stream(cluster, key))
-        yield Paste((*saved, *again), {name: {"num_replicas": 3}})
+        # it has one replica, so a later step adds the others
+        yield Paste((*saved, *again))
     every = [StreamKey(account, name) for name in STREAMS]
     # without the streams that have newer settings, it is the form for all versions
     for known in (healthy(), cluster):
