@@ -28,7 +28,7 @@ from symphony_doctor.assemble.missing_reasons import better_reason, missing_from
 from symphony_doctor.assemble.node_data import NodeData, streams_of
 from symphony_doctor.assemble.node_draft import NodeDraft, logged_name
 from symphony_doctor.assemble.scope import Scope
-from symphony_doctor.assemble.server_state import server_state_of, still_loading, without_server_answers
+from symphony_doctor.assemble.server_state import fading_servers, server_state_of, still_loading, without_server_answers
 from symphony_doctor.model.accounts import Account
 from symphony_doctor.model.certificate import Certificate
 from symphony_doctor.model.cluster import ConfiguredRoute, Node
@@ -62,7 +62,7 @@ def merge_nodes(
     server_names = {member.node.name: member.server_name for member in everyone}
     targets = _targets(everyone, routes)
     routed = {route.remote_name for node in nodes if isinstance(node.routes, Seen) for route in node.routes.value}
-    heard = routed.difference(unreachable)
+    heard = routed.difference(unreachable, fading_servers(nodes))
     nobody_asked = not any(isinstance(node.routes, Seen) for node in nodes)
     answering_any = any(isinstance(each, Seen) for node in nodes for each in (node.greeting, node.server))
     answering_any |= any(isinstance(each, Seen) for each in probes.values())

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -16,6 +16,8 @@ from symphony_doctor.model.server import RouteGreeting, Running
 from symphony_doctor.sources.observation import SYSTEM_ANSWERS, NodeFiles, ServerAnswers
 
 _LOOPBACK: Final = re.compile(r"localhost:|127\.|\[::1\]")
+_SILENT_SECONDS: Final = 10.0
+"""A Raft peer responds to a heartbeat every second."""
 
 
 def without_server_answers(node: Node, running: Running) -> Node:
@@ -54,6 +56,23 @@ def unreachable_servers(files: Iterable[NodeFiles], answers: Iterable[ServerAnsw
     )
 
 
+def fading_servers(nodes: Sequence[Node]) -> frozenset[str]:
+    """Return the names of servers that the meta leader does not hear, and to which no route has all connections.
+
+    The connections to a host that drops all packets time out one by one. This shows it without the system account.
+    """
+    routes = [route for node in nodes if isinstance(node.routes, Seen) for route in node.routes.value]
+    full_size = max((route.connections for route in routes), default=0)
+    whole = {route.remote_name for route in routes if route.connections == full_size}
+    silent: set[str] = set()
+    for node in nodes:
+        view = node.jetstream.value.meta if isinstance(node.jetstream, Seen) else None
+        # a server lists only the others, and only the leader hears all of them
+        if view is not None and view.leader and all(peer.name != view.leader for peer in view.replicas):
+            silent.update(peer.name for peer in view.replicas if peer.active > _SILENT_SECONDS)
+    return frozenset(silent - whole)
+
+
 def server_state_of(
     node: Node,
     server_name: str | None,
@@ -69,7 +88,7 @@ def server_state_of(
 
     Up: it answered, or another server has a route to it. Servers list the route to a host that drops all packets
     for minutes: where its addresses are silent, it must be among those ``heard`` by way of their routes; see
-    ``unreachable_servers``.
+    ``unreachable_servers`` and ``fading_servers``.
     Down: its unit or container has no process; or neither its client address nor its route address responds, while
     some server of the cluster does; or no server has a route to it and its address is not known. A server that hangs
     is down. Where no server of the cluster responds, see ``_by_closed_ports``.

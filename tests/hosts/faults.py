@@ -98,8 +98,9 @@ async def _make(lab: HostLab, fault: str) -> MadeFault:
         return await lab.break_(fault, host=lab.network.address(OPERATOR))
     if fault == "dead-host":
         await lab.stop_node("node2", kill=True)
-        lab.network.cut_off("node2")
+        # cut off at once, the host's last packets would reach its peers only at times
         await sample_data.wait_settled(lab, ("node1", "node3"))
+        lab.network.cut_off("node2")
         return MadeFault("", ("node2",), fault=fault)
     if fault == "too-few-files":
         with _as_service_user():

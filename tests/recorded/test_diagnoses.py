@@ -78,6 +78,12 @@ def test_a_dead_host_under_another_name_explains_the_replicas_of_its_server() ->
     assert roots(done.report) == [("QU002", "error", ("third",), "quorum")]
 
 
+def test_a_dead_host_is_down_although_a_peer_still_lists_a_part_of_its_route() -> None:
+    """The doctor has the monitoring ports, and cannot ask node2 through that route."""
+    done = recording("kept/dead-host-with-a-stale-route").diagnose("015")
+    assert roots(done.report) == [("QU002", "error", ("node2",), "quorum")]
+
+
 def test_a_newer_jwt_of_another_operator_is_not_the_account() -> None:
     """Only node2 has it. No server has its imports, and none should."""
     assert recording("kept/newer-foreign-jwt").diagnose("011").codes == {"AC003"}
