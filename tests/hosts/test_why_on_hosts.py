@@ -35,7 +35,8 @@ def test_from_the_complaint_to_the_repair(tmp_path, documented: Documented):
         assert "partly seen; KV_ext_jobs has 5 messages" in typed(bucket).out
         assert "✓ stream" in typed(f"{bucket} --ssh --timeout 15s").out
         node1.write("/run/api-key.creds", lab.credentials_of("alice").read_text())
-        assert "✓ advisories" in typed(listen.replace("api-key", "/run/api-key").replace("30s", "1s")).out
+        listened = typed(listen.replace("api-key", "/run/api-key").replace("30s", "1s"))
+        assert "in 1 s: no API error was reported" in listened.out
 
         asyncio.run(lab.break_("missing-jwt", "node1"))
         done = typed(error)
