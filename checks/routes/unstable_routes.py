@@ -37,7 +37,7 @@ _LOG_PRECISION = 1.0
     name="route-unstable",
     severity=Severity.WARNING,
     needs=(Kind.LOG,),
-    explained_by=(*SLOW_SERVER, *anywhere("SV008", "RT004"), *on_same_node("RT008", "RT011")),
+    explained_by=(*SLOW_SERVER, *anywhere("SV008", "RT004"), *on_same_node("RT011")),
 )
 def route_unstable(
     cluster: Cluster, *, least_losses: float = 3, recent_seconds: float = 3600
@@ -55,7 +55,7 @@ def route_unstable(
     to it was reconnected after the line (ROUTEZ), or else if it is in the routes of nats.config.
 
     What else it could be: a machine that was suspended several times. A few of the attempts that a server refuses for
-    a wrong password also end so: see RT008.
+    a wrong password also end so. Losses in the midst of such refusals do not count: see RT008.
 
     By hand: look for packet loss between the two machines, and for firewalls that close connections.
 
@@ -74,7 +74,7 @@ def route_unstable(
         if peer is None or (other is not None and (other.name == name or other.is_down)):
             continue
         losses = _losses_after(event, _last_restart(node, peer, other))
-        if losses.count >= least_losses:
+        if losses.count >= least_losses and not _are_refused_attempts(cluster, node, peer, losses):
             pair = tuple(sorted({name, other.name if other else peer}))
             lost.setdefault(pair, []).append((name, losses))
     if lost:
@@ -100,6 +100,18 @@ def _configured_at(cluster: Cluster, node: Node, host: str) -> str | None:
     names = {name for route in routes if host_of(route.address) == host for name in route.targets} - {node.name}
     other = cluster.node(names.pop()) if len(names) == 1 else None
     return other.peer_name if other is not None else None
+
+
+def _are_refused_attempts(cluster: Cluster, node: Node, peer: str, losses: LogEvent) -> bool:
+    """Tell whether all losses fall into a time of many refusals of a route password, which can be the peer's."""
+    for refusals in events_of(items_of(node.log), LogKind.ROUTE):
+        if refusals.about != "authorization" or refusals.count <= losses.count:
+            continue
+        began_before = (refusals.first_at or 0.0) <= (losses.first_at or 0.0) + _LOG_PRECISION
+        ended_after = (losses.last_at or 0.0) <= (refusals.last_at or 0.0) + _LOG_PRECISION
+        if began_before and ended_after and _configured_at(cluster, node, refusals.peer.strip("[]")) in {None, peer}:
+            return True
+    return False
 
 
 def _last_restart(node: Node, peer: str, other: Node | None) -> float:

@@ -90,10 +90,10 @@ def test_a_newer_jwt_of_another_operator_is_not_the_account() -> None:
 
 
 def test_refused_attempts_that_end_in_a_write_error_are_no_unstable_route() -> None:
-    done = recording("kept/refused-routes-that-break").diagnose("016")
-    (refusal,) = done.findings("RT008")
-    (losses,) = done.findings("RT010")
-    assert losses["cause"] == refusal["id"]
+    """The log of node1 has five among 2,340 refusals of the route password."""
+    done = recording("kept/refused-routes-that-break").diagnose("004")
+    assert done.findings("LG004")
+    assert not done.findings("RT010")
 
 
 def test_a_replica_of_a_busy_interest_stream_that_started_empty_and_dropped_its_messages() -> None:
