@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from functools import cache
@@ -20,6 +21,7 @@ FILE = Path(__file__).parents[1] / "durations.json"
 _MIN_STORED_SECONDS = 1
 _UNKNOWN_LIVE_SECONDS = 20.0
 _UNKNOWN_SECONDS = 0.05
+_MAX_UNIT_SECONDS = 800
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -72,6 +74,12 @@ def _units(items: Sequence[pytest.Item]) -> list[list[pytest.Item]]:
     return sorted([*shared.values(), *units], key=seconds_of, reverse=True)
 
 
+def _pieces(unit: list[pytest.Item]) -> list[list[pytest.Item]]:
+    """Divide a unit that would keep one worker busy for longer than a part may take."""
+    count = min(len(unit), math.ceil(seconds_of(unit) / _MAX_UNIT_SECONDS))
+    return [unit[first::count] for first in range(count)] if count > 1 else [unit]
+
+
 def _deal(units: Sequence[list[pytest.Item]], count: int) -> list[list[pytest.Item]]:
     """Give each unit to the share that has the least to do."""
     shares: list[list[pytest.Item]] = [[] for _ in range(count)]
@@ -86,7 +94,8 @@ def _deal(units: Sequence[list[pytest.Item]], count: int) -> list[list[pytest.It
 def in_other_parts(items: Sequence[pytest.Item], part: str) -> set[pytest.Item]:
     """Return the tests that ``--part`` leaves out. With one seed, each test is in exactly one part."""
     number, count = _parse_part(part)
-    return set(items).difference(_deal(_units(items), count)[number - 1])
+    pieces = sorted((piece for unit in _units(items) for piece in _pieces(unit)), key=seconds_of, reverse=True)
+    return set(items).difference(_deal(pieces, count)[number - 1])
 
 
 def shared_out(items: Sequence[pytest.Item], workers: int) -> list[pytest.Item]:
