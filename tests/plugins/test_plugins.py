@@ -179,7 +179,7 @@ def test_stored_durations_divide_the_tests_into_parts(tmp_path: Path) -> None:
     seconds |= {"test_first": 500, "test_second": 500}
     file.write_text(json.dumps({"tests/integration/test_own.py": seconds}))
     parts = [selected_by(tmp_path, TIMED, "-m", "thorough", "--part", part) for part in ("1/2", "2/2")]
-    assert parts == [["first", "long"], ["second", "short"]]
+    assert parts == [["long", "first"], ["second", "short"]]
     assert "expected K/N" in " ".join(run_suite(tmp_path, TIMED, "--part", "3/2"))
 
 
