@@ -9,15 +9,15 @@ from typing import Final
 from msgspec.structs import replace
 
 from symphony_doctor.assemble.scope import Scope
+from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
+from symphony_doctor.model.lookup import meta_view
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.server import RouteGreeting, Running
 from symphony_doctor.sources.observation import SYSTEM_ANSWERS, NodeFiles, ServerAnswers
 
 _LOOPBACK: Final = re.compile(r"localhost:|127\.|\[::1\]")
-_SILENT_SECONDS: Final = 10.0
-"""A Raft peer responds to a heartbeat every second."""
 
 
 def without_server_answers(node: Node, running: Running) -> Node:
@@ -66,10 +66,10 @@ def fading_servers(nodes: Sequence[Node]) -> frozenset[str]:
     whole = {route.remote_name for route in routes if route.connections == full_size}
     silent: set[str] = set()
     for node in nodes:
-        view = node.jetstream.value.meta if isinstance(node.jetstream, Seen) else None
+        view = meta_view(node)
         # a server lists only the others, and only the leader hears all of them
         if view is not None and view.leader and all(peer.name != view.leader for peer in view.replicas):
-            silent.update(peer.name for peer in view.replicas if peer.active > _SILENT_SECONDS)
+            silent.update(peer.name for peer in view.replicas if peer.active > timing.LOST_QUORUM)
     return frozenset(silent - whole)
 
 
