@@ -103,9 +103,12 @@ def _configured_at(cluster: Cluster, node: Node, host: str) -> str | None:
 
 
 def _are_refused_attempts(cluster: Cluster, node: Node, peer: str, losses: LogEvent) -> bool:
-    """Tell whether all losses fall into a time of many refusals of a route password, which can be the peer's."""
+    """Tell whether all losses fall into a time of many refusals of a route password at the peer's address."""
     for refusals in events_of(items_of(node.log), LogKind.ROUTE):
         if refusals.about != "authorization" or refusals.count <= losses.count:
+            continue
+        # a refusal has only the address, and the line of a loss begins with it
+        if f" {refusals.peer}:" not in losses.text:
             continue
         began_before = (refusals.first_at or 0.0) <= (losses.first_at or 0.0) + _LOG_PRECISION
         ended_after = (losses.last_at or 0.0) <= (refusals.last_at or 0.0) + _LOG_PRECISION

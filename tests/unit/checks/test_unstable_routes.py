@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, Running, Seen
@@ -76,3 +77,28 @@ def test_rt010_near_miss_restarts_of_a_server_whose_start_is_unknown() -> None:
 def test_rt010_fault_from_the_start_on() -> None:
     """A loss soon after a start counts if further ones follow."""
     assert "broke 3 times" in only("RT010", losing(25, 18, 11, up_for=30)).title
+
+
+def refused_at(refusing: str, *lost_ago: float, losing_at: str) -> Cluster:
+    """Return a cluster whose node2 was refused at one address for two minutes, and lost node1 at another."""
+    refusal = f"[ERR] {refusing}:6222 - rid:7 - Route Error 'Authorization Violation'"
+    loss = f"[INF] {LOST.format('node1').replace('127.0.0.1', losing_at)}"
+    lines = [*((ago, refusal) for ago in range(120, 0, -1)), *((ago, loss) for ago in lost_ago)]
+    return with_log(losing(), *sorted(lines, reverse=True))
+
+
+@pytest.mark.parametrize("address", ["10.0.0.1", "[fd00::1]"])
+def test_rt010_near_miss_refused_attempts(address: str) -> None:
+    """The losses are among the refusals of the same server."""
+    assert silent("RT010", refused_at(address, 90, 60, 30, losing_at=address))
+
+
+@pytest.mark.parametrize(("refusing", "losing_at"), [("10.0.0.3", "10.0.0.1"), ("10.0.0.1", "110.0.0.1")])
+def test_rt010_fault_while_another_server_refuses_the_password(refusing: str, losing_at: str) -> None:
+    """The routes have host names, so only the addresses in the log tell the two servers apart."""
+    assert only("RT010", refused_at(refusing, 90, 60, 30, losing_at=losing_at)).nodes == ("node1", "node2")
+
+
+def test_rt010_fault_before_the_refusals_began() -> None:
+    """The route broke while the password was still right."""
+    assert "broke 3 times" in only("RT010", refused_at("10.0.0.1", 900, 600, 300, losing_at="10.0.0.1")).title
