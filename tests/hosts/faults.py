@@ -174,7 +174,9 @@ def views(fault: str) -> dict[str, tuple[str, str]]:
     runs |= {(each, ANY) for each in weak} | {(each, SSH) for each in strong}
     # "any node" includes the node with the fault, whose evidence differs most
     runs |= {(each, FAULTY) for each in weak if places[each] == ANY}
-    return {bundle_name(*each): each for each in sorted(runs)}
+    # The fullest view is last. A complaint in a log counts once it has lasted, so a later view could know more.
+    fullest = (ACCESS[-1], SSH)
+    return {bundle_name(*each): each for each in (*sorted(runs - {fullest}), fullest)}
 
 
 def assert_as_documented(fault: str, size: int, access: str, place: str, done: Done) -> None:
