@@ -68,7 +68,7 @@ class _Bounded(DoctorTransport):
         self.left = MAX_RECEIVED_BYTES
 
     async def read(self, buffer_size: int) -> bytes:
-        data = bytes(await super().read(buffer_size))
+        data = await super().read(buffer_size)
         self.left -= len(data)
         if self.left < 0:
             self.abort()  # not every version of the client closes it then

@@ -22,3 +22,11 @@ class DoctorTransport(TcpTransport):
             reader, writer = await open_connection(uri.hostname or "", uri.port or 0, limit=buffer_size)
         self._bare_io_reader = self._io_reader = reader
         self._bare_io_writer = self._io_writer = writer
+
+    async def read(self, buffer_size: int) -> bytes:
+        """Return the next bytes. A server that floods its connection must not use up the deadlines of the others."""
+        data = bytes(await super().read(buffer_size))
+        if len(data) == buffer_size:
+            # more is buffered, and asyncio would return it without letting other tasks run
+            await asyncio.sleep(0)
+        return data
