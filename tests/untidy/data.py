@@ -106,8 +106,8 @@ STREAMS = (
     Stream("alice", "ARCHIVE", {"mirror": "RECENT"}),
     Stream("alice", "AUDIT_COPY", {"mirror": "AUDIT"}),
     Stream("alice", "ALL", {"sources": ["ORDERS", "AUDIT"]}),
-    # 40 % of the account's limit
-    Stream("tight", "KV_data", _bucket("KV_data"), subject="$KV.data.k{}", size=40_000),
+    # 40 % of the account's limit. It grows slowly: above 50 %, it has no room to move to another node
+    Stream("tight", "KV_data", _bucket("KV_data"), subject="$KV.data.k{}", size=40_000, pause=1.0),
     Stream("tiered", "METRICS", {}, {"chart": {}}),
     Stream("basic", "NOTES"),
 )
