@@ -6,6 +6,7 @@ No server and no faulty cluster is needed for it: a remedy that nobody ever saw 
 from __future__ import annotations
 
 import ast
+import gc
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -76,6 +77,8 @@ class _Source:
     def __init__(self) -> None:
         self._references: dict[ast.AST, list[tuple[str, str, ast.AST]]] = {}
         self._built: dict[ast.AST, list[ast.AST]] = {}
+        # before Python 3.11.8, ast.parse fails if it is interrupted by a finalizer that prints a traceback
+        gc.collect()
         trees = {
             ".".join(path.relative_to(CHECKS).with_suffix("").parts): ast.parse(path.read_text())
             for path in sorted(CHECKS.rglob("*.py"))
