@@ -110,10 +110,6 @@ class Hosts:
             self.way(*way)
         self._changed.clear()
 
-    def is_retransmitting(self, name: str) -> bool:
-        """Tell whether a connection of a host has lost data, and waits for its next attempt to send it."""
-        return "backoff:" in _run("ss", "-N", self.namespace(name), "-tiH", "state", "established").stdout
-
 
 @contextlib.contextmanager
 def hosts(nodes: int, *, bridged: bool = False, jump_host: bool = False) -> Iterator[Hosts]:

@@ -8,9 +8,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from symphony_doctor.lab import control
 from symphony_doctor.lab.cluster import Lab
-from tests.support.namespaces import Hosts, hosts
+from tests.support.namespaces import Hosts
 from tests.support.program import Done, doctor
 
 
@@ -44,28 +43,16 @@ class Site:
                 if name != other:
                     self.hosts.reset(name, other)
 
-    def heal(self) -> None:
-        """Let everything through again, and wait until the servers have found each other."""
-
-        async def stalled() -> str | None:
-            names = [name for name in self.names if self.hosts.is_retransmitting(name)]
-            return f"connections of {names} still wait" if names else None
-
-        self.hosts.heal()
-        # the servers are healthy once the route of the system account works, but TCP can delay the others for longer
-        asyncio.run(control.until(stalled, within=120, every=0.5))
-        asyncio.run(self.lab.wait_healthy())
-
 
 @contextlib.contextmanager
-def site_of(nodes: int, root: Path) -> Iterator[Site]:
-    """Build hosts and a cluster on them; skips the test where there are no network namespaces."""
-    with hosts(nodes) as made:
-        lab = asyncio.run(Lab.create(root, addresses=made.nodes()))
-        try:
-            yield Site(lab, made)
-        finally:
-            asyncio.run(lab.stop())
+def site_on(network: Hosts, root: Path) -> Iterator[Site]:
+    """Run a cluster on hosts. Afterwards, their network lets everything through again."""
+    lab = asyncio.run(Lab.create(root, addresses=network.nodes()))
+    try:
+        yield Site(lab, network)
+    finally:
+        network.heal()
+        asyncio.run(lab.stop())
 
 
 def above_info(done: Done) -> list[tuple[str, str]]:

@@ -9,8 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.namespaces import hosts
 from tests.support.program import Done, doctor
-from tests.support.site import Site, roots, site_of
+from tests.support.site import Site, roots, site_on
 
 pytestmark = pytest.mark.cluster
 
@@ -21,7 +22,7 @@ DEAD = ("node2", "node3", "node4", "node5")
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     """Five nodes; the doctor stands on a sixth host. Each test says anew which hosts are dead."""
-    with site_of(5, tmp_path_factory.mktemp("hosts") / "lab") as made:
+    with hosts(5) as network, site_on(network, tmp_path_factory.mktemp("hosts") / "lab") as made:
         yield made
 
 

@@ -7,14 +7,15 @@ import contextlib
 import shutil
 import time
 from collections.abc import Iterator
+from pathlib import Path
 
 import nats.errors
 import pytest
 
 from symphony_doctor.lab import control
-from tests.support.namespaces import OPERATOR
+from tests.support.namespaces import OPERATOR, Hosts, hosts
 from tests.support.program import doctor
-from tests.support.site import Site, above_info, roots, site_of
+from tests.support.site import Site, above_info, roots, site_on
 
 pytestmark = pytest.mark.cluster
 
@@ -24,16 +25,17 @@ TIMEOUT = "2s"
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    """Three nodes; the doctor stands on a fourth host."""
-    with site_of(3, tmp_path_factory.mktemp("hosts") / "lab") as made:
+def network() -> Iterator[Hosts]:
+    """Three hosts for nodes; the doctor stands on a fourth."""
+    with hosts(3) as made:
         yield made
 
 
-@pytest.fixture(autouse=True)
-def _whole_again(site: Site) -> Iterator[None]:
-    yield
-    site.heal()
+@pytest.fixture
+def site(network: Hosts, tmp_path: Path) -> Iterator[Site]:
+    """A new cluster for each test: the doctor would find the outages of earlier tests in the logs."""
+    with site_on(network, tmp_path / "lab") as made:
+        yield made
 
 
 @pytest.mark.parametrize("mode", ["both", "nats"])
@@ -143,17 +145,13 @@ def test_rt003_fault_a_route_port_for_its_own_machine_alone(site: Site) -> None:
     before = config.read_text()
     config.write_text(before.replace("listen: 10.97.0.2:6222", "listen: 127.0.0.1:6222"))
     assert config.read_text() != before
-    try:
-        asyncio.run(site.lab.restart_node("node2"))
-        for mode in ("both", "nats"):
-            deadline = time.monotonic() + 60
-            while roots(done := site.run(mode)) != [("RT003", ["node2"])]:  # the cluster settles after the restart
-                assert time.monotonic() < deadline, roots(done)
-            (finding,) = done.findings("RT003")
-            assert finding["title"] == "node2 accepts routes only from its own machine: it listens on 127.0.0.1"
-    finally:
-        config.write_text(before)
-        asyncio.run(site.lab.restart_node("node2"))
+    asyncio.run(site.lab.restart_node("node2"))
+    for mode in ("both", "nats"):
+        deadline = time.monotonic() + 60
+        while roots(done := site.run(mode)) != [("RT003", ["node2"])]:  # the cluster settles after the restart
+            assert time.monotonic() < deadline, roots(done)
+        (finding,) = done.findings("RT003")
+        assert finding["title"] == "node2 accepts routes only from its own machine: it listens on 127.0.0.1"
 
 
 def test_js006_fault_large_packets_are_lost(site: Site) -> None:
