@@ -49,8 +49,10 @@ class _Alike(Struct):
     """Configurations whose JSON differs only in the stream's name, by that name.
 
     ``is_general`` means that the name recurs only in subjects, so a further configuration needs no parsing.
+    The threads of all nodes add to ``known``, so it must not be iterated.
     """
 
+    first: StreamConfig
     known: dict[bytes, StreamConfig]
     is_general: bool
 
@@ -97,12 +99,11 @@ class StreamConfigReader:
             config = parse()
             in_subjects = sum(value.count(OWN_NAME) for _, value in config.settings)
             if len(self._alike) < _MAX_CACHED:
-                self._alike[rest] = _Alike({name: config}, rest.count(b"\0") == in_subjects)
+                self._alike[rest] = _Alike(config, {name: config}, rest.count(b"\0") == in_subjects)
             return config
         found = alike.known.get(name)
         if found is None:
-            some = next(iter(alike.known.values()))
-            found = alike.known[name] = replace(some, name=name.decode()) if alike.is_general else parse()
+            found = alike.known[name] = replace(alike.first, name=name.decode()) if alike.is_general else parse()
         return found
 
     def _of_api(self, data: bytes, name: str) -> StreamConfig:

@@ -2,6 +2,8 @@ from __future__ import annotations
 
 import json
 import re
+import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from hypothesis import given
@@ -92,3 +94,19 @@ def test_an_error_names_the_file_that_it_is_of() -> None:
     for name in ("node1/meta.inf", "node2/meta.inf"):
         with pytest.raises(FormatError, match=name):
             read(b"{", name)
+
+
+def test_the_threads_of_several_nodes_share_one_reader() -> None:
+    read = reader()
+    by_node = [[f"S{node}_{number}" for number in range(5_000)] for node in range(4)]
+
+    def names_read(names: list[str]) -> list[str]:
+        return [read(meta(name), "meta.inf").name for name in names]
+
+    usual_interval = sys.getswitchinterval()
+    sys.setswitchinterval(1e-6)
+    try:
+        with ThreadPoolExecutor(len(by_node)) as threads:
+            assert list(threads.map(names_read, by_node)) == by_node
+    finally:
+        sys.setswitchinterval(usual_interval)
