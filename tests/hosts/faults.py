@@ -20,6 +20,7 @@ from symphony_doctor.lab.faults.routes import wait_until_cut
 from tests.support.expected import EXPECTED, LAB_FAULTS, Expected
 from tests.support.namespaces import OPERATOR
 from tests.support.program import Done
+from tests.support.recordings import fullest_last
 
 from .lab import HostLab, lab_of_hosts, roots
 from .machine import SERVICE_USER
@@ -174,9 +175,8 @@ def views(fault: str) -> dict[str, tuple[str, str]]:
     runs |= {(each, ANY) for each in weak} | {(each, SSH) for each in strong}
     # "any node" includes the node with the fault, whose evidence differs most
     runs |= {(each, FAULTY) for each in weak if places[each] == ANY}
-    # The fullest view is last. A complaint in a log counts once it has lasted, so a later view could know more.
-    fullest = (ACCESS[-1], SSH)
-    return {bundle_name(*each): each for each in (*sorted(runs - {fullest}), fullest)}
+    by_name = {bundle_name(*each): each for each in sorted(runs)}
+    return {name: by_name[name] for name in fullest_last("hosts", by_name)}
 
 
 def assert_as_documented(fault: str, size: int, access: str, place: str, done: Done) -> None:

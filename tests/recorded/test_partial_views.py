@@ -13,13 +13,10 @@ from msgspec.structs import replace
 
 from symphony_doctor.sources.bundle import read_bundle
 from symphony_doctor.sources.observation import Snapshot
-from tests.support.recordings import Recording, recording, recordings
+from tests.support.recordings import FULLEST, Recording, recording, recordings
 
 from .contradictions import Diagnosis, contradictions
 from .partial_views import views
-
-FULLEST = {"hosts": "system-account-ssh", "lab": "both"}
-"""The other bundles in these folders are real partial views of the same fault."""
 
 UNDECIDABLE = {
     # only the server shows that it does not run the replica, so the same copy is repaired in another way

@@ -7,7 +7,7 @@ import json
 import os
 import shutil
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
@@ -31,6 +31,14 @@ from tests.support.tools import ROOT
 
 FOLDER = Path(os.environ.get("SYMPHONY_DOCTOR_RECORDINGS") or ROOT / "fixtures" / "recordings")
 RECORD = "record.json"
+
+FULLEST = {"hosts": "system-account-ssh", "lab": "both"}
+"""By folder, the view with all evidence. The other bundles there are real partial views of the same fault."""
+
+
+def fullest_last(folder: str, views: Iterable[str]) -> list[str]:
+    """Return the order in which to record views. Some faults count once they have lasted: a later view knows more."""
+    return sorted(views, key=lambda name: name == FULLEST[folder])
 
 
 @dataclass(frozen=True)

@@ -10,6 +10,7 @@ from tests.plugins.recording import Recorder
 from tests.support.bundling import said_by_a_bundle
 from tests.support.diagnosing import MODES, Doctor, StartBroken
 from tests.support.expected import LAB_FAULTS, assert_diagnosed
+from tests.support.recordings import fullest_last
 
 pytestmark = pytest.mark.cluster
 
@@ -36,7 +37,7 @@ def test_fault(fault: str, start_broken: StartBroken, recorder: Recorder, tmp_pa
     # servers on a machine that is busy with other tests take longer
     options = ("--timeout", "10s", *expected.options)
     results = {}
-    for mode in MODES:
+    for mode in fullest_last("lab", MODES):
         if mode == "both":
             results[mode] = said_by_a_bundle(Doctor(lab), tmp_path / "bundle.tar.gz", *options)
         else:
