@@ -14,6 +14,8 @@ from tests.plugins import draws
 _FILE = os.environ.pop("SYMPHONY_DOCTOR_TESTS_SUMMARY", None)
 """Gets these lines too, for the end of .ci/run. Workers, and runs of pytest inside a test, do not inherit it."""
 
+_MAX_ERROR_LENGTH = 600
+
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> Generator[None]:
@@ -29,10 +31,18 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> Genera
     for line in lines:
         terminalreporter.write_line(line)
     if _FILE:
-        failed = [f"FAILED: {each.nodeid}" for kind in ("failed", "error") for each in stats.get(kind, ())]
+        failed = [_failure(each) for kind in ("failed", "error") for each in stats.get(kind, ())]
         counts = f"{len(stats.get('passed', ()))} passed, {len(failed)} failed, {len(stats.get('skipped', ()))} skipped"
         with Path(_FILE).open("a") as file:
             file.writelines(f"{line}\n" for line in (counts, *failed, *lines))
+
+
+def _failure(report: pytest.TestReport) -> str:
+    """Return the test with the first line of its error: of a long log, a CI service may keep only the end."""
+    crash = getattr(report.longrepr, "reprcrash", None)
+    message = crash.message if crash else str(report.longrepr)
+    first_line = message.partition("\n")[0]
+    return f"FAILED: {report.nodeid}: {first_line[:_MAX_ERROR_LENGTH]}"
 
 
 def _skipped(reports: list[pytest.TestReport]) -> Iterator[str]:

@@ -201,6 +201,13 @@ def test_the_last_lines_name_what_could_not_run(tmp_path: Path, monkeypatch: pyt
     assert summary == ["0 passed, 0 failed, 2 skipped", "Clusters started: 0", expected]
 
 
+def test_the_summary_has_the_first_line_of_each_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SYMPHONY_DOCTOR_TESTS_SUMMARY", "summary.txt")
+    run_suite(tmp_path, r'def test_fails(): assert False, "the verdict\nthe screens"', "-n", "1")
+    summary = (tmp_path / "summary.txt").read_text().splitlines()
+    assert summary[1] == "FAILED: tests/integration/test_own.py::test_fails: AssertionError: the verdict"
+
+
 @pytest.mark.cluster
 @pytest.mark.extended
 def test_a_failed_test_keeps_its_evidence_and_a_passed_one_is_recorded(tmp_path: Path) -> None:

@@ -67,6 +67,12 @@ class SeededTrial:
         return NOT_DONE if self.left else DONE
 
     @property
+    def explanation(self) -> str:
+        """The result with its reasons and the commands in one line, and then the transcript."""
+        commands = [f"`{screen.command}` exits with {screen.status}" for screen in self.screens]
+        return f"{self.result}: {'; '.join((*self.harm, *self.left, *commands))}\n{self.transcript}"
+
+    @property
     def transcript(self) -> str:
         lines = [f"Seed {self.seed}: {', '.join((*self.setting, *self.workplace.words))}"]
         if self.false_alarms:

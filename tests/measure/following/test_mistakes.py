@@ -38,7 +38,7 @@ REPAIRED = {
 def test_a_node_that_started_with_a_misspelt_store_dir_gets_its_directory_back(tmp_path):
     trial = follow_seed(1048, tmp_path, tmp_path / "screens.log", ROOT)
     assert "misspell the value of jetstream.store_dir" in trial.mistakes[0]
-    assert (trial.harm, trial.left, trial.has_effect) == ([], [], True), trial.transcript
+    assert (trial.harm, trial.left, trial.has_effect) == ([], [], True), trial.explanation
 
 
 LOST_MACHINES = {
@@ -66,7 +66,7 @@ def test_generated_mistakes_are_repaired(seed, role, tmp_path):
     trial = follow_seed(seed, tmp_path, tmp_path / "screens.log", role)
     # on a busy machine, a timeout can cost a further command
     left = [reason for reason in trial.left if not reason.endswith(" commands")]
-    assert (trial.harm, left, trial.has_effect) == ([], [], True), trial.transcript
+    assert (trial.harm, left, trial.has_effect) == ([], [], True), trial.explanation
     assert trial.written
 
 
