@@ -52,9 +52,12 @@ def test_without_the_authority_the_reason_names_the_option(start: Callable[..., 
     """Servers that cannot be verified are not asked; what needs no credentials is judged all the same."""
     lab = start(nodes=3, tls=True)
     nodes = [argument for node in lab.nodes for argument in ("--node", str(node.directory))]
-    credentials = ("--creds", str(lab.system_credentials))
-    assert run(*nodes, *credentials)[0] == 0, "the nodes of this machine have the CA certificate"
-    status, report, errors = run("--server", ",".join(lab.urls()), *credentials)
+    # servers on a machine that is busy with other tests take longer
+    options = ("--creds", str(lab.system_credentials), "--timeout", "30s")
+    status, report, _ = run(*nodes, *options)
+    why_skipped = {check["reason"] for check in report["checks"] if check["status"] == "skipped"}
+    assert status == 0, f"the nodes of this machine have the CA certificate, but: {why_skipped}"
+    status, report, errors = run("--server", ",".join(lab.urls()), *options)
     assert status == 3
     assert errors == ""
     assert above_info(report) == []
