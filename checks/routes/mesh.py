@@ -26,7 +26,7 @@ from symphony_doctor.internal_api import gaps_in, items_of, node_finding, requir
 
 from ..common.causes import DOWN, ISOLATED, on_same_node
 from ..common.ongoing_complaints import FEWEST, UNREACHABLE
-from ..common.route_targets import are_connected, host_of
+from ..common.route_targets import are_connected, host_of, is_connected
 from ..common.wording import listing
 from ..remedies.commands import restart
 from ..remedies.network import dial_failure, port_probes
@@ -89,6 +89,11 @@ def _missing(cluster: Cluster, node: Node, others: list[Node]) -> Finding:
     lines = [(way[0].name, line) for way in ways if (line := _failed_dial(cluster, *way))]
     causes = dict(dial_failure(name, line.peer, line.error) for name, line in reversed(lines))
     probes = tuple(step for source, target in ways[: len(others) + 1] for step in port_probes(cluster, target, source))
+    remedies = list(causes.values()) or [Remedy(f"Check that {both} can connect to each other's route port", probes)]
+    # If the other end has lost all its peers, the quorum needs this node.
+    may_be_cut_off = not isinstance(other.routes, Seen) and not is_connected(cluster, other)
+    if is_alone or not may_be_cut_off:
+        remedies.append(restart((node.name,), "do this if the network works and the route is still missing"))
     return node_finding(
         title=(f"{node.name} has no route to any other node" if is_alone else f"{both} have no route to each other")
         + (f": {', '.join(causes)}" if causes else ""),
@@ -102,10 +107,7 @@ def _missing(cluster: Cluster, node: Node, others: list[Node]) -> Finding:
             *_routes_of(node, others),
             *(entry for each in others for entry in _routes_of(each, (node,))),
         ),
-        remedies=(
-            *(causes.values() or (Remedy(f"Check that {both} can connect to each other's route port", probes),)),
-            restart((node.name,), "do this if the network works and the route is still missing"),
-        ),
+        remedies=remedies,
         former_subjects=tuple(_route(node, each) for each in others if is_alone),
     )
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from symphony_doctor.model.cluster import ConfiguredRoute
+from symphony_doctor.model.cluster import Cluster, ConfiguredRoute
 from symphony_doctor.model.evidence import Missing, Seen, State
 from symphony_doctor.model.finding import EvidenceEntry, Subject
 from symphony_doctor.model.report import Status
@@ -120,6 +120,18 @@ def test_rt006_fault_a_pair_is_one_finding_with_both_sides() -> None:
         "# on node3",
         "nc -vz node1 6222",
     )
+
+
+def test_rt006_advises_no_restart_of_a_node_whose_peer_may_have_lost_all_others() -> None:
+    """Only node1 reports its routes. If node2 has none, node1 and node3 are the quorum."""
+
+    def advises_restart(cluster: Cluster) -> bool:
+        return any("Restart Symphony on node1" in remedy.title for remedy in only("RT006", cluster).remedies)
+
+    unknown = Missing(State.NOT_ASKED, "no credentials")
+    node3_reports_node2 = changed(unlinked(healthy(), "node1", "node2"), "node2", routes=unknown)
+    assert advises_restart(node3_reports_node2)
+    assert not advises_restart(changed(node3_reports_node2, "node3", routes=unknown))
 
 
 def test_rt006_fault_a_node_that_lost_all_others_is_one_finding() -> None:
