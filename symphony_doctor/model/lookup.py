@@ -44,6 +44,12 @@ def meta_leader(node: Node) -> str:
     return view.leader if (view := meta_view(node)) else ""
 
 
+def is_last_peer(node: Node) -> bool:
+    """Tell whether the server of a node leads a meta group without other peers, as after a forced quorum."""
+    view = meta_view(node)
+    return view is not None and bool(view.leader) and view.size == 1
+
+
 def leader_views(cluster: Cluster) -> list[MetaView]:
     """Return the meta group as reported by each server that claims to lead it."""
     return [view for node in cluster.nodes if (view := meta_view(node)) and view.leader == node.peer_name]

@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation, repair_advice
+from symphony_doctor.model.lookup import is_last_peer
 from symphony_doctor.model.quorum import absent_members, quorum_of
 from symphony_doctor.model.words import cut_middle, first_few, plural
 from symphony_doctor.safety.only_copies import PlacedConsumer
@@ -182,7 +183,14 @@ class Gate:
         risks = Prediction(self.cluster).forecast(Operation.RESTART, nodes).risks
         harms = [objection for objection in objections(effects) if objection.ground in lasting_grounds]
         doubts = [Objection(Ground.UNKNOWN, danger_words(risk)) for risk in risks if not isinstance(risk, Loss)]
-        return (*harms, *doubts)
+        return (*self._objections_to_last_peer(nodes), *harms, *doubts)
+
+    def _objections_to_last_peer(self, nodes: tuple[str, ...]) -> Iterator[Objection]:
+        """Object to the stop of the last peer: after a start, a clustered server waits for a route."""
+        for node in self.cluster.nodes:
+            if node.name in nodes and is_last_peer(node):
+                text = f"{node.name} is the last node of its cluster, and would refuse writes after its next start"
+                yield Objection(Ground.QUORUM, text, advice="Add nodes with the `join` command first")
 
     def _objections_to_start(self, nodes: tuple[str, ...]) -> Iterator[Objection]:
         """Yield an objection for each certain or possible loss of data at the start of some nodes."""

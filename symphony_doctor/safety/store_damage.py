@@ -22,7 +22,7 @@ from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.jetstream import Assignment, StoreLayout, Stream, unlisted_accounts
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.log import FatalReason
-from symphony_doctor.model.lookup import items_of
+from symphony_doctor.model.lookup import is_last_peer, items_of
 from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.next_start import store_in_use
 from symphony_doctor.safety.node_store import (
@@ -160,8 +160,9 @@ class StoreDamages:
         with_messages = stream_directories(node) - self._without_blocks(node)
         for key, raft_group in self._expected_streams(node):
             has_messages = key in with_messages
-            # a stream with one replica has no Raft group. The layout is None if the store was not listed completely
-            needs_log = bool(raft_group)
+            # a stream has no Raft log if it has one replica, or if its other peers were removed
+            needs_log = bool(raft_group) and not is_last_peer(node)
+            # the layout is None if the store was not listed completely
             may_have_log = layout is None or raft_group in layout.raft_groups
             if _is_running(node):
                 is_torn = not has_messages or (needs_log and not may_have_log)

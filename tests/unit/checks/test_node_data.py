@@ -8,7 +8,7 @@ from symphony_doctor.checks.remedies.starting import bring_up
 
 from symphony_doctor.api import Cluster, Missing, Reason, Running, Seen
 from symphony_doctor.model.instance import DeniedData, Instance
-from symphony_doctor.model.jetstream import Position, StoreLayout, UnusedStore
+from symphony_doctor.model.jetstream import MetaView, Position, StoreLayout, UnusedStore
 from symphony_doctor.model.steps import ChangeOwner, CopyFiles, MakeDirectory, Move, MoveTorn, Pause, Start, Stop, Wait
 from symphony_doctor.safety.gate import Gate, Ground
 from symphony_doctor.safety.store_damage import META_GROUP, StoreDamages
@@ -84,6 +84,18 @@ def test_js038_near_miss_stopped_node_without_raft_logs():
     cluster = stopped(cluster, "node2")
     assert silent("JS038", cluster)
     assert kinds(bring_up(cluster, ["node2"])[0].commands) == [Start]
+
+
+def test_js038_near_miss_last_peer_after_a_forced_quorum():
+    """Its streams still ask for three replicas, but the server has deleted their Raft logs."""
+
+    def in_meta_group_of(size):
+        cluster = torn(with_groups(), "node1", groups=["S-R3F-KV_jobs"])
+        jetstream = replace(node_of(cluster, "node1").jetstream.get(), meta=MetaView("node1", size, ()))
+        return changed(cluster, "node1", jetstream=Seen(jetstream, "JSZ"))
+
+    assert silent("JS038", in_meta_group_of(1))
+    assert only("JS038", in_meta_group_of(2)).nodes == ("node1",)
 
 
 def test_the_log_of_a_torn_stream_is_moved_before_its_messages_and_other_streams_stay():

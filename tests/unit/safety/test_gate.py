@@ -22,6 +22,7 @@ from symphony_doctor.api import (
     check,
 )
 from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.model.jetstream import MetaView
 from symphony_doctor.reports.stopping import stopping_document, stopping_lines
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.stopping import stopping
@@ -139,3 +140,18 @@ def test_a_procedure_is_withheld_whole_unless_it_stops_the_cluster_on_purpose() 
     )
     assert every.title == "Do it"
     assert [each.lines for each in every.blocks] == [(f"sudo systemctl {each} symphony",) for each in ("stop", "start")]
+
+
+@pytest.mark.parametrize(
+    ("meta", "is_refused"),
+    [
+        pytest.param(MetaView("node1", 1, ()), True, id="after a forced quorum"),
+        pytest.param(MetaView("", 1, ()), False, id="it refuses writes already"),
+        pytest.param(None, False, id="a single instance"),
+    ],
+)
+def test_the_last_node_of_a_cluster_is_not_restarted(meta, is_refused) -> None:
+    jetstream = replace(healthy(1).node("node1").jetstream.get(), meta=meta)
+    remedy = printed(changed(healthy(1), "node1", jetstream=Seen(jetstream, "JSZ")), Restart(node="node1"))
+    assert ("node1 is the last node of its cluster" in remedy.title) == is_refused
+    assert (RESTART not in remedy.lines) == is_refused
