@@ -33,7 +33,10 @@ class Peer(Struct, frozen=True):
 
 
 class Group(Struct, frozen=True):
-    """A Raft group. ``desired`` is set while a server from 2.15 on changes its peers, or those of its consumers."""
+    """A Raft group. ``desired`` is set while a server from 2.15 on changes its peers, or those of its consumers.
+
+    ``rescue`` is true while META.RESCUE keeps the quorum of the meta group below a majority.
+    """
 
     name: str = ""
     leader: str = ""
@@ -41,6 +44,7 @@ class Group(Struct, frozen=True):
     desired: dict[str, Any] | None = None
     cluster_size: int = 0
     quorum_needed: int | None = None
+    rescue: bool = False
 
 
 class Replicated(Struct, frozen=True, kw_only=True):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
@@ -256,3 +257,12 @@ async def place(site: Site, server: str, *names: data.Name) -> None:
             return [stream for _, stream in left]
 
         assert await reading.eventually(misplaced, _MOVED_WITHIN, server) == []
+
+
+async def lose_node(site: Site, name: str) -> None:
+    """Kill a node, and remove its directory."""
+    lab = site.lab
+    await lab.stop_node(name, kill=True)
+    lab.state.nodes = [node for node in lab.state.nodes if node.address.name != name]
+    lab.save()
+    shutil.rmtree(site.root / name)

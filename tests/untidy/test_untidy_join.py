@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import shutil
 import signal
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -241,15 +240,6 @@ def test_growing_that_is_killed_loses_nothing(tmp_path: Path, version: str, sequ
     asyncio.run(scenario())
 
 
-async def _lose(one: Site, name: str) -> None:
-    """Kill a node, and remove its directory."""
-    lab = one.lab
-    await lab.stop_node(name, kill=True)
-    lab.state.nodes = [node for node in lab.state.nodes if node.address.name != name]
-    lab.save()
-    shutil.rmtree(one.root / name)
-
-
 @pytest.mark.safety_case(variant="killed")
 @pytest.mark.drawn("variant")
 @pytest.mark.parametrize("variant", ["plain", "encrypted", "killed"])
@@ -271,7 +261,7 @@ def test_replacing_a_dead_node_loses_nothing(tmp_path: Path, variant: str) -> No
             async with clients.busy(one):
                 await clients.until_acknowledged(one)
                 before = await audit.replica_counts(one)
-                await _lose(one, "node3")
+                await site.lose_node(one, "node3")
                 await sample_data.wait_settled(one.lab, ["node1", "node2"])
                 if variant == "killed":
                     await kill_twice(one)
@@ -292,8 +282,8 @@ def test_replacing_two_dead_nodes_loses_nothing_on_disk(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=3, single=site.AS_JOINED) as one:
             before = await audit.replica_counts(one)
-            await _lose(one, "node2")
-            await _lose(one, "node3")
+            await site.lose_node(one, "node2")
+            await site.lose_node(one, "node3")
             await sample_data.wait_leaderless(one.lab, "node1")
             async with clients.busy(one):
                 await _kill(one, killing_service(one.root, "start", "node5"), *options, nodes=nodes)

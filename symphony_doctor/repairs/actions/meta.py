@@ -155,10 +155,11 @@ def _plan_rescue(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
     if system is None:
         return Refusal(_NO_SYSTEM_ACCOUNT)
     views = meta_views(cluster)
-    if any(view.leader for view in views.values()):
+    running = running_nodes(cluster)
+    # after an interrupted rescue, a minority has a leader for five minutes, and the lost peers still count
+    if any(view.leader and len(running) > view.size // 2 for view in views.values()):
         return Refusal(f"the meta group has a leader, so a rescue is not needed. {DIAGNOSE_AGAIN}")
 
-    running = running_nodes(cluster)
     advice = with_doctor_commands(_REPLACE_ADVICE) if parameters.get("lost") else "Start a majority of the nodes"
     unread_nodes = [node.name for node in running if node.name not in views]
     if unread_nodes or not views:
@@ -174,6 +175,9 @@ def _plan_rescue(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
     running_servers = {_server_name(cluster, node.name) for node in running}
     absent = _absent_peers(cluster, views, running_servers)
     declared_lost = frozenset(split_names(parameters.get("lost", "")))
+    if any(view.leader for view in views.values()):
+        # the interrupted rescue may have removed some of them
+        declared_lost &= frozenset(absent)
     if refusal := _refuse_if_recoverable(cluster, absent, declared_lost, len(running), old_quorum):
         return refusal
     step = Step(
@@ -199,12 +203,16 @@ def _plan_rescue(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
 
 
 def _absent_peers(cluster: Cluster, views: Mapping[str, MetaView], running_servers: set[str | None]) -> list[str]:
-    """Return the sorted server names of the meta peers that do not run, and of the nodes that are not up."""
+    """Return the sorted server names of the meta peers that do not run.
+
+    A leader knows all peers. Without one, each node that is not up counts too.
+    """
     absent: set[str] = set()
     for view in views.values():
         absent.update(replica.name for replica in view.replicas if replica.name not in running_servers)
+    has_leader = any(view.leader for view in views.values())
     for node in cluster.nodes:
-        if not node.is_up:
+        if not has_leader and not node.is_up:
             absent.add(_server_name(cluster, node.name) or node.name)
     return sorted(name for name in absent if name)
 
@@ -259,7 +267,7 @@ def _has_readable_files(node: Node) -> bool:
 
 
 async def _apply_rescue(step: Step, action_io: ActionIO) -> str:
-    """Lower the quorum of the meta group, wait for a leader, and remove the lost peers."""
+    """Force a leader of the meta group, unless an interrupted rescue has done so, and remove the lost peers."""
     lost = step["lost"].split(",")
     surviving_servers = set(step["servers"].split(","))
     views = await _confirm_outage(action_io, lost, surviving_servers)
@@ -274,20 +282,25 @@ async def _apply_rescue(step: Step, action_io: ActionIO) -> str:
 
     old_quorums = {name: view.quorum_needed for name, view in views.items()}
     action_io.began({"peers": peer_id_by_name, "quorum_needed": old_quorums})
-    body = {"quorum_needed": int(step["quorum_needed"])}
-    confirmed, errors = await client_of(action_io).change_all(_RESCUE, body, len(surviving_servers))
-    if not confirmed:
-        raise RepairFailed(f"no server applied the rescue: {'; '.join(errors) or 'no response'}")
-    if not await until(lambda: _has_leader(action_io), SETTLE_SECONDS):
-        raise RepairFailed(f"no meta leader was elected within {SETTLE_SECONDS:g} s")
+    if not any(view.leader for view in views.values()):
+        await _force_leader(action_io, int(step["quorum_needed"]), len(surviving_servers))
     for name in lost:
         if name in peer_id_by_name:
             await _remove_peer(action_io, name, peer_id_by_name[name])
     return f"the meta group has a leader again, and {', '.join(lost)} {'is' if len(lost) == 1 else 'are'} removed"
 
 
+async def _force_leader(action_io: ActionIO, quorum: int, server_count: int) -> None:
+    """Lower the quorum of the meta group, and wait for its election. Raises ``RepairFailed``."""
+    confirmed, errors = await client_of(action_io).change_all(_RESCUE, {"quorum_needed": quorum}, server_count)
+    if not confirmed:
+        raise RepairFailed(f"no server applied the rescue: {'; '.join(errors) or 'no response'}")
+    if not await until(lambda: _has_leader(action_io), SETTLE_SECONDS):
+        raise RepairFailed(f"no meta leader was elected within {SETTLE_SECONDS:g} s")
+
+
 async def _confirm_outage(action_io: ActionIO, lost: list[str], servers: set[str]) -> dict[str, Group]:
-    """Check that exactly the planned ``servers`` respond, and have no leader. Return their views of the meta group.
+    """Check that exactly the planned ``servers`` respond, and have no leader but a forced one. Return their views.
 
     ``lost`` are the servers that the user has declared lost. Raises ``RepairRefused``.
     """
@@ -298,8 +311,9 @@ async def _confirm_outage(action_io: ActionIO, lost: list[str], servers: set[str
     if set(views) != servers:
         responders = ", ".join(sorted(views)) or "no server"
         raise RepairRefused(f"the cluster changed since the plan: responses from {responders}")
-    if any(view.leader for view in views.values()):
-        raise RepairRefused("the cluster changed since the plan: the meta group has a leader")
+    is_forced = any(view.rescue for view in views.values())
+    if not is_forced and any(view.leader for view in views.values()):
+        raise RepairRefused(f"the meta group has a leader. {DIAGNOSE_AGAIN}")
     return views
 
 
@@ -344,4 +358,5 @@ rescue = Action(
     apply=_apply_rescue,
     why_no_undo="a forced quorum cannot be undone",
     needs_quorum=False,
+    reveals_faults=True,
 )

@@ -102,5 +102,7 @@ def test_a_quorum_that_is_lost_for_good_is_forced_and_only_then(start_broken: St
 
     done = doctor.call("fix", *both, *sure)
     assert "the meta group has a leader again, and node2, node3 are removed" in done.stdout, done.stdout + done.stderr
+    assert " fixed: Force a quorum" in done.stdout
+    assert "systemctl restart" not in done.stdout
     found = meta(lab, "node1")
     assert (found["leader"], found["cluster_size"]) == ("node1", 1)

@@ -77,7 +77,7 @@ def executor_with(folder, cluster, report_after=NO_FINDINGS, **properties):
         ("pushes_jwt", {"account.push", "account.reissue", "account.remove-keys"}),
         ("edits_configuration", {"config.set", "config.copy-identity"}),
         ("uses_all_accounts", {"cluster.join"}),
-        ("reveals_faults", {"nodes.procedure"}),
+        ("reveals_faults", {"meta.rescue", "nodes.procedure"}),
         ("stops_are_gated", {"nodes.procedure"}),
         ("undo_stops_all_nodes", {"nodes.procedure"}),
     ],
