@@ -263,7 +263,8 @@ def log_route_errors(
         peers = sorted({each.event.peer for each in stating if each.event.peer})
         dialled = (each for each in found if reason == UNREACHABLE and each.event.peer)
         dials = dict(dial_failure(each.node, each.event.peer, each.event.error) for each in dialled)
-        known = None if cause or dials else exact_error(found[0].event.text)
+        exact_errors = filter(None, (exact_error(each.event.text) for each in found))
+        known = None if cause or dials else next(exact_errors, None)
         remote = "The log does not name the remote peer."
         if peers:
             remote = f"{verb(len(peers), 'The remote peer is', 'The remote peers are')} {listing(peers)}."

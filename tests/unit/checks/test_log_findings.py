@@ -7,8 +7,9 @@ import pytest
 from symphony_doctor.formats.logs.messages import read_message
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Subject
-from symphony_doctor.testing import USER, changed, judge, log
+from symphony_doctor.testing import USER, changed, healthy, judge, log
 
+from .judging import only, with_log
 from .log_events import event, logged
 
 
@@ -143,3 +144,24 @@ def test_one_finding_for_all_nodes_with_the_same_reason() -> None:
     (finding,) = judge("LG004", changed(cluster, "node1", log=other)).findings
     assert finding.nodes == ("node1", "node2")
     assert "10.0.0.2 and 10.0.0.3" in finding.detail
+
+
+@pytest.mark.parametrize(
+    ("refusing", "refused"),
+    [
+        (
+            "cluster name from remote server conflicts",
+            'Route Error \'Rejecting connection, cluster name "a" does not match "b"\'',
+        ),
+        ("authentication error", "Route Error 'Authorization Violation'"),
+    ],
+)
+def test_lg004_has_the_same_advice_for_both_ends_of_a_refused_route(refusing: str, refused: str) -> None:
+    """Each server dials the other, so its log has both lines, and either can be the last."""
+
+    def advice(message: str) -> str:
+        lines = [(ago, f"[ERR] 10.0.0.1:6222 - rid:7 - {message}") for ago in range(60, 0, -1)]
+        return only("LG004", with_log(healthy(), *lines)).remedies[0].title
+
+    assert advice(refusing) == advice(refused)
+    assert not advice(refused).startswith("List the routes")
