@@ -4,13 +4,36 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from symphony_doctor.api import Aside, ByHand, Cluster, MoveAside, Node, Remedy, Risk, Seen, SettingChange, StreamKey
+from symphony_doctor.api import (
+    Aside,
+    ByHand,
+    Cluster,
+    MoveAside,
+    Node,
+    Remedy,
+    Risk,
+    Seen,
+    SettingChange,
+    StreamKey,
+)
 
 from ..common.unread import find_out
 from ..common.wording import listing, verb
 from .commands import PREPARED_START, STOP, edit_file
 from .paths import beside_store
 from .procedures import step
+
+
+def find_second_copies(cluster: Cluster, node: Node, server_name: str) -> Remedy:
+    """Return the remedy that shows whether a node has second copies, if the stream assignments are unknown."""
+    if not isinstance(node.stream_directories, Seen):
+        return find_out(cluster, (node.name,), f"whether setting server_name to {server_name} would delete messages")
+    return Remedy(
+        f"Before you set server_name to {server_name} on {node.name}, find out whether both servers have a copy of a "
+        f"stream with one replica. The rename deletes the copy on {node.name}. The doctor can tell with credentials "
+        "of the system account (--creds), if all servers respond",
+        (),
+    )
 
 
 def rename_keeping_copies(cluster: Cluster, node: Node, server_name: str, streams: Sequence[StreamKey]) -> Remedy:

@@ -10,6 +10,7 @@ from symphony_doctor.api import (
     Gap,
     Iterator,
     Kind,
+    Missing,
     Node,
     Prediction,
     ReadLog,
@@ -27,7 +28,7 @@ from ..common.former_names import former_name, renamed_nodes
 from ..common.unread import read_first
 from ..common.wording import listing
 from ..remedies.commands import edit, restart, set_key
-from ..remedies.second_copies import rename_keeping_copies
+from ..remedies.second_copies import find_second_copies, rename_keeping_copies
 
 
 @check("RT004", name="server-name", severity=Severity.ERROR, needs=(Kind.SERVER_NAME,), repairs_start=True)
@@ -126,7 +127,10 @@ def _name_server(cluster: Cluster, node: str) -> Remedy:
         if node in taken or not node.isprintable() or any(character in node for character in " /"):
             return edit("nats.config", (node,), change)
         return set_key((node,), "server_name", node, f"{change}, such as {node}")
-    if streams := second_copies(cluster, node_of(cluster, node), Prediction(cluster).assignments):
+    streams = second_copies(cluster, node_of(cluster, node), Prediction(cluster).assignments)
+    if isinstance(streams, Missing):
+        return find_second_copies(cluster, node_of(cluster, node), former)
+    if streams:
         return rename_keeping_copies(cluster, node_of(cluster, node), former, streams)
     named = (
         restart((node,), f"nats.config has its former name {former}, but the server still runs under another")

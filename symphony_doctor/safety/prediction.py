@@ -137,6 +137,9 @@ class Prediction(WholeCopies):
         if operation in {Operation.START, Operation.RESTART}:
             for name in names:
                 losses.extend(self._start_losses(name))
+                second_copies = self._second_copies(name)
+                if isinstance(second_copies, Missing):
+                    unknown.append((name, second_copies))
         if operation is Operation.START and not self._has_meta_leader:
             for name in names:
                 if name in self.empty_majority:
@@ -215,6 +218,11 @@ class Prediction(WholeCopies):
             return self.unavailable_without(names)
         return self.last_copies(names)
 
+    def _second_copies(self, name: str) -> tuple[StreamKey, ...] | Missing:
+        """Return the copies that the named node has made under another node's name, and deletes at its next start."""
+        node = self._cluster.node(name)
+        return () if node is None else deleted_at_next_start(self._cluster, node, self.assignments)
+
     def _start_losses(self, name: str) -> Iterator[Loss]:
         """Yield a loss for each danger of the next start of the named node. ``Danger`` explains each kind.
 
@@ -229,9 +237,10 @@ class Prediction(WholeCopies):
         # the node has lost a disk with only copies. If empty nodes are a majority, _forecast reports that instead
         if name in self.emptied and name not in self.empty_majority:
             yield Loss(name, Danger.LAST_COPY, self.emptied[name])
-        node = self._cluster.node(name)
-        if node is not None and (second_copies := deleted_at_next_start(self._cluster, node, self.assignments)):
+        second_copies = self._second_copies(name)
+        if not isinstance(second_copies, Missing) and second_copies:
             yield Loss(name, Danger.SECOND_COPY, second_copies)
+        node = self._cluster.node(name)
         has_vanished = node is not None and has_vanished_store(node)
         if has_vanished or name in stopped_beside_vanished(self._cluster):
             yield Loss(name, Danger.STORE_GONE, ())

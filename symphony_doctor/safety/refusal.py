@@ -12,6 +12,7 @@ from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.model.steps import AnyStep
 from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.prediction import Danger, Forecast, Loss, PossibleLoss
+from symphony_doctor.safety.second_copies import UNKNOWN_SECOND_COPIES
 
 _MAX_NAMED_STREAMS: Final = 3
 """Streams whose numbers a title shows."""
@@ -78,7 +79,22 @@ def danger_words(loss: Loss | PossibleLoss) -> str:
 
 def condition(operation: Operation, forecast: Forecast) -> str:
     """Return the instruction to verify that a step with an unknown effect loses no data."""
-    names = ", ".join(dict.fromkeys(risk.node for risk in forecast.risks))
+    renamed = [node for node, missing in forecast.unknown if missing == UNKNOWN_SECOND_COPIES]
+    other_nodes = [node for node, missing in forecast.unknown if missing != UNKNOWN_SECOND_COPIES]
+    sentences = []
+    if renamed:
+        sentences.append(
+            f"First make sure that no stream with one replica has a second copy on {join_names(renamed)}, made under "
+            "another node's name. The start deletes it."
+        )
+    if other_nodes:
+        sentences.append(_store_condition(operation, other_nodes))
+    return " ".join(sentences)
+
+
+def _store_condition(operation: Operation, nodes: Iterable[str]) -> str:
+    """Return the instruction to look at the stores of some nodes before they start or are removed."""
+    names = ", ".join(dict.fromkeys(nodes))
     if operation is Operation.START:
         return (
             f"First make sure that storage/jetstream on {names} is not empty. If its disks are new, copy the storage "

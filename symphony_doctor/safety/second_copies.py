@@ -7,27 +7,38 @@ has all messages. When the server starts under its own name again, it deletes it
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Final
 
 from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.jetstream import Assignment
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.raft import peer_id
+from symphony_doctor.model.reason import Reason
 from symphony_doctor.safety.node_store import StreamKey, are_stored_streams_known, held_streams, is_renamed
 
 _Assignments = Mapping[StreamKey, Assignment] | None
 
+UNKNOWN_SECOND_COPIES: Final = Missing.of(
+    Reason.UNKNOWN, detail="whether the server has accepted writes under another node's name"
+)
 
-def second_copies(cluster: Cluster, node: Node, assignments: _Assignments) -> tuple[StreamKey, ...]:
+
+def second_copies(cluster: Cluster, node: Node, assignments: _Assignments) -> tuple[StreamKey, ...] | Missing:
     """Return the unreplicated streams that a node has, or may have, under a server name that another node has too.
 
-    Mirrors do not count, because they accept no writes.
+    Mirrors do not count, because they accept no writes. Without the assignments, the result is ``Missing``, unless the
+    streams of the nodes exclude a second copy.
     """
     name = _last_server_name(node)
-    has_namesake = any(other.peer_name == name for other in cluster.nodes if other.name != node.name)
-    if not has_namesake:
+    namesakes = [other for other in cluster.nodes if other.name != node.name and other.peer_name == name]
+    if not namesakes:
         return ()
+    if assignments is None:
+        is_possible = _may_have_unreplicated_stream(node) and any(map(_may_have_unreplicated_stream, namesakes))
+        return UNKNOWN_SECOND_COPIES if is_possible else ()
     streams = set()
-    for key, assignment in (assignments or {}).items():
+    for key, assignment in assignments.items():
         stores_writes = assignment.storage == "file" and not assignment.is_mirror
         if stores_writes and assignment.peers == (peer_id(name),):
             streams.add(key)
@@ -36,10 +47,18 @@ def second_copies(cluster: Cluster, node: Node, assignments: _Assignments) -> tu
     return tuple(sorted(streams))
 
 
-def deleted_at_next_start(cluster: Cluster, node: Node, assignments: _Assignments) -> tuple[StreamKey, ...]:
+def deleted_at_next_start(cluster: Cluster, node: Node, assignments: _Assignments) -> tuple[StreamKey, ...] | Missing:
     """Return the second copies of a node whose nats.config no longer has the name under which it made them."""
     gets_other_name = is_renamed(node) or _last_server_name(node) != node.peer_name
     return second_copies(cluster, node, assignments) if gets_other_name else ()
+
+
+def _may_have_unreplicated_stream(node: Node) -> bool:
+    """Tell whether a node may store a stream that has one replica and accepts writes."""
+    if isinstance(node.streams, Seen) and node.streams.lacking is None:
+        configs = (stream.config for stream in node.streams.value)
+        return any(config.is_file and config.mirror is None and config.num_replicas == 1 for config in configs)
+    return not are_stored_streams_known(node) or bool(held_streams(node))
 
 
 def _last_server_name(node: Node) -> str:

@@ -6,6 +6,7 @@ from typing import Final
 
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
+from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.rebuild import Part
 from symphony_doctor.model.steps import AnyStep, DeriveConfiguration, Start, Stop, Wait
@@ -68,7 +69,8 @@ def _start_loses_data(cluster: Cluster, node: Node, files: Part, data: Part) -> 
     prediction = Prediction(cluster)
     new_names = {step.server_name for step in files.steps if isinstance(step, DeriveConfiguration)}
     is_renamed = bool(new_names - {node.peer_name})
-    if is_renamed and second_copies(cluster, node, prediction.assignments):
+    copies = second_copies(cluster, node, prediction.assignments)
+    if is_renamed and (isinstance(copies, Missing) or copies):
         return True
     removed = _FROM_FILES if files.steps else frozenset()
     removed |= {Danger.FILES_GONE, Danger.STORE_CHANGE, Danger.STORE_GONE} if data.refills else set()

@@ -27,6 +27,15 @@ async def put(site, node, key):
         await buckets.put(client, f"$KV.legacy.{key}", b"value", within=60)
 
 
+def make_second_copy(site):
+    asyncio.run(add_single_copy(site, avoided=["node2", "node3"]))
+    set_name(site, "node1")
+    site.systemctl("node3", "restart")
+    data = site.data_of("node3")
+    wait(lambda: list(data.glob("storage/jetstream/*/streams/KV_legacy")), "the second copy")
+    asyncio.run(put(site, "node3", "only-on-node3"))
+
+
 async def read_key(server_command, folder, key):
     """Start a plain server in a folder, and return the value that a key of the bucket has there."""
     server = await asyncio.create_subprocess_exec(*server_command.split(), cwd=folder, stderr=subprocess.PIPE)
@@ -43,12 +52,8 @@ async def read_key(server_command, folder, key):
 def test_the_rename_keeps_what_the_second_copy_has_acknowledged(tmp_path, documented):
     with lab_of_hosts(tmp_path, base=Site) as site:
         here = site["node1"]
-        asyncio.run(add_single_copy(site, avoided=["node2", "node3"]))
-        set_name(site, "node1")
-        site.systemctl("node3", "restart")
+        make_second_copy(site)
         data = site.data_of("node3")
-        wait(lambda: list(data.glob("storage/jetstream/*/streams/KV_legacy")), "the second copy")
-        asyncio.run(put(site, "node3", "only-on-node3"))
 
         assert "systemctl restart" not in here.doctor("run --select RT004").out
         repair = "fix --ssh --restart --system-key --temporary-keys --yes --yes-destructive node3 --timeout 30s"
@@ -84,3 +89,16 @@ def test_the_rename_keeps_what_the_second_copy_has_acknowledged(tmp_path, docume
         documented.run("^cp", tmp_path, names={"second-copies.before-TIME/ACCOUNT/streams/STREAM": copy})
         on_free_port = documented.take("^nats-server", {"14222": -1}).replace("nats-server", str(site.state.server), 1)
         assert asyncio.run(read_key(on_free_port, tmp_path, "only-on-node3")) == b"value"
+
+
+@pytest.mark.extended
+def test_an_encrypted_meta_log_is_not_taken_for_one_without_second_copies(tmp_path):
+    with lab_of_hosts(tmp_path, base=Site) as site:
+        for name in site.machines:
+            site[name].sh(r"sed -i 's/^jetstream {/&\n  key: example/' /opt/symphony/nats.config")
+        restart_all(site)
+        make_second_copy(site)
+
+        first_screen = site["node1"].doctor("run --timeout 30s").out
+        assert "would delete messages" in " ".join(first_screen.split())
+        assert "systemctl restart" not in first_screen

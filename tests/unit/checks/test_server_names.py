@@ -14,6 +14,7 @@ from symphony_doctor.model.jetstream import Assignment, MetaStore
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.steps import MoveAside, Start, Stop
 from symphony_doctor.safety.prediction import Danger, Prediction
+from symphony_doctor.safety.refusal import objection
 from symphony_doctor.testing import changed, healthy, replace, without
 from symphony_doctor.testing.parts import log
 
@@ -242,3 +243,43 @@ def test_a_stopped_server_keeps_the_copy_that_it_made_under_another_name(last_na
 
     losses = Prediction(cluster).forecast(Operation.START, ["node3"]).losses
     assert (Danger.SECOND_COPY in {loss.danger for loss in losses}) is is_refused
+
+
+_ENCRYPTED = Missing(State.NOT_ASKED, "the store is encrypted")
+_ENCRYPTED_META = MetaStore("SYS", 3, tuple(map(peer_id, ("node1", "node2", "node3"))), 9, None, is_encrypted=True)
+
+
+def _without_assignments(cluster: Cluster, *, replicas: int | None) -> Cluster:
+    """No server reports, and no meta log is readable. The streams have so many replicas; ``None`` if unknown."""
+    for node in cluster.nodes:
+        held = (replace(each, config=replace(each.config, num_replicas=replicas)) for each in node.streams.get())
+        cluster = changed(
+            cluster,
+            node.name,
+            jetstream=Missing(State.NOT_ASKED, "no credentials"),
+            store=Seen(replace(node.store.get(), meta=Seen(_ENCRYPTED_META, "_meta_")), "storage"),
+            streams=Seen(tuple(held), "storage") if replicas else Seen((), "storage", lacking=_ENCRYPTED),
+        )
+    return cluster
+
+
+@pytest.mark.parametrize("replicas", [None, 1])
+def test_rt004_advises_no_rename_while_a_second_copy_cannot_be_excluded(replicas) -> None:
+    (remedy,) = only("RT004", _without_assignments(_with_twins(a="node2"), replicas=replicas)).remedies
+
+    assert remedy.title.startswith("Before you set server_name to node2 on a, find out")
+    assert (remedy.action, remedy.commands) == (None, ())
+
+
+def test_rt004_needs_no_assignments_if_every_stream_is_replicated() -> None:
+    assert _renamed_by_fix(_without_assignments(_with_twins(a="node2"), replicas=3)) == "a"
+
+
+@pytest.mark.parametrize(("last_name", "is_doubted"), [("node1", True), ("node3", False)])
+def test_the_start_under_another_name_is_not_safe_without_the_assignments(last_name, is_doubted) -> None:
+    cluster = _without_assignments(healthy(), replicas=None)
+    stopped = replace(node_of(cluster, "node3").running.get(), up=False)
+    cluster = changed(cluster, "node3", running=Seen(stopped, "systemd"), log=Seen((log(last_name),), "journal"))
+
+    forecast = Prediction(cluster).forecast(Operation.START, ["node3"])
+    assert ("second copy on node3" in objection(Operation.START, forecast)) is is_doubted
