@@ -127,7 +127,7 @@ def _conditions(found: Kubernetes) -> str:
 
 
 def _control_plane(root: Path, stack: contextlib.ExitStack) -> Kubernetes:
-    client, peer, port, manager, scheduler = (free_port() for _ in range(5))
+    client, peer, port = (free_port() for _ in range(3))
     etcd = f"http://127.0.0.1:{client}"
     _start(
         stack, root, "etcd", f"--data-dir={root}/etcd", f"--listen-client-urls={etcd}",
@@ -159,14 +159,16 @@ def _control_plane(root: Path, stack: contextlib.ExitStack) -> Kubernetes:
         lambda: found.kubectl("get", "--raw", "/readyz", check=False) == "ok",
         f"the API server ({root}/kube-apiserver.log)",
     )
-    _start(
-        stack, root, "kube-controller-manager", f"--kubeconfig={config}", "--bind-address=127.0.0.1",
-        f"--secure-port={manager}", f"--cert-dir={root}/certificates", "--leader-elect=false",
-    )  # fmt: skip
-    _start(
-        stack, root, "kube-scheduler", f"--kubeconfig={config}", "--bind-address=127.0.0.1",
-        f"--secure-port={scheduler}", f"--cert-dir={root}/certificates", "--leader-elect=false",
-    )  # fmt: skip
+    # they need no port, and exit if another connection has taken theirs
+    options = (f"--kubeconfig={config}", "--secure-port=0", "--leader-elect=false")
+    manager = _start(stack, root, "kube-controller-manager", *options)
+    _start(stack, root, "kube-scheduler", *options)
+
+    def do_controllers_work() -> bool:
+        assert manager.poll() is None, (root / "kube-controller-manager.log").read_text()[-2000:]
+        return bool(found.kubectl("get", "serviceaccount", "default", check=False))
+
+    wait(do_controllers_work, "the service account that the controller manager creates")
     return found
 
 
@@ -252,7 +254,9 @@ def _kubelet(root: Path, stack: contextlib.ExitStack, inside: tuple[str, ...], g
     )  # fmt: skip
 
 
-def _start(stack: contextlib.ExitStack, root: Path, name: str, *arguments: str, inside: tuple[str, ...] = ()) -> None:
+def _start(
+    stack: contextlib.ExitStack, root: Path, name: str, *arguments: str, inside: tuple[str, ...] = ()
+) -> subprocess.Popen[bytes]:
     with (root / f"{name}.log").open("wb") as log:
         process = subprocess.Popen(
             [*inside, str(shutil.which(name, path=_PATH)), *arguments],
@@ -263,6 +267,7 @@ def _start(stack: contextlib.ExitStack, root: Path, name: str, *arguments: str, 
             start_new_session=True,
         )
     stack.callback(_end, process)
+    return process
 
 
 def _end(process: subprocess.Popen[bytes]) -> None:
