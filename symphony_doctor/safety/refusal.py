@@ -93,7 +93,7 @@ def condition(operation: Operation, forecast: Forecast) -> str:
 
 
 def _store_condition(operation: Operation, nodes: Iterable[str]) -> str:
-    """Return the instruction to look at the stores of some nodes before they start or are removed."""
+    """Return the instruction to check the stores of some nodes before they start or are removed."""
     names = ", ".join(dict.fromkeys(nodes))
     if operation is Operation.START:
         return (
