@@ -56,11 +56,20 @@ def _keep(item: pytest.Function, report: pytest.TestReport, folder: Path) -> Non
         folder.mkdir(mode=0o700, parents=True)
         (folder / "failure.txt").write_text(f"{report.longreprtext}\n{report.capstdout}", errors="backslashreplace")
 
-    for part in (output, _samples, _logs, _bundles):
+    for part in (output, _root_causes, _samples, _logs, _bundles):
         try:
             part(item, folder)
         except Exception as error:  # noqa: BLE001 - it must cost neither the other parts nor the test's own failure
             note(item, f"cannot keep its {part.__name__.strip('_')}: {error!r:.300}")
+
+
+def _root_causes(item: pytest.Function, _folder: Path) -> None:
+    """Name the root causes of the last report in the summary: a CI service may keep the log, but not the folder."""
+    reports = [each.findings for each in item.config.stash[EVIDENCE].diagnoses() if each.findings is not None]
+    if not reports:
+        return
+    causes = [f"{code} ({', '.join(nodes)})" for code, _severity, nodes, _id, cause in reports[-1] if cause is None]
+    note(item, f"root causes of its last report: {', '.join(dict.fromkeys(causes)) or 'none'}")
 
 
 def _samples(item: pytest.Function, folder: Path) -> None:

@@ -95,9 +95,10 @@ def test_cf001_fault(start, ending):
     lab = start(nodes=1)
     file = lab.nodes[0].directory / "symphony.config"
     sound = file.read_text()
-    for text in ("{", sound):
+    for text in ("{", sound, "{"):
         file.write_text(text)
         doctor("run", *Doctor(lab).arguments("files"), is_new=True)
+    file.write_text(sound)
     assert ending == "passes"
 """
 
@@ -216,6 +217,7 @@ def test_a_failed_test_keeps_its_evidence_and_a_passed_one_is_recorded(tmp_path:
 
     (kept,) = (tmp_path / "test-failures").iterdir()
     assert lines[-4].endswith(f"[fails]: its evidence is in {kept}")
+    assert lines[-5].endswith("[fails]: root causes of its last report: CF001 (node1)")
     assert "assert 'fails' == 'passes'" in (kept / "failure.txt").read_text()
     assert any("Server is ready" in each.read_text() for each in kept.rglob("*.log"))
     # the fault had ended when the test failed
