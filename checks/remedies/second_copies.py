@@ -4,18 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from symphony_doctor.api import (
-    Aside,
-    ByHand,
-    Cluster,
-    MoveAside,
-    Node,
-    Remedy,
-    Risk,
-    Seen,
-    SettingChange,
-    StreamKey,
-)
+from symphony_doctor.api import Aside, ByHand, Cluster, MoveAside, Node, Remedy, Risk, Seen, SettingChange, StreamKey
 
 from ..common.unread import find_out
 from ..common.wording import listing, verb

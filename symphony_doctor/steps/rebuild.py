@@ -69,9 +69,10 @@ def _start_loses_data(cluster: Cluster, node: Node, files: Part, data: Part) -> 
     prediction = Prediction(cluster)
     new_names = {step.server_name for step in files.steps if isinstance(step, DeriveConfiguration)}
     is_renamed = bool(new_names - {node.peer_name})
-    copies = second_copies(cluster, node, prediction.assignments)
-    if is_renamed and (isinstance(copies, Missing) or copies):
-        return True
+    if is_renamed:
+        copies = second_copies(cluster, node, prediction.assignments)
+        if isinstance(copies, Missing) or copies:
+            return True
     removed = _FROM_FILES if files.steps else frozenset()
     removed |= {Danger.FILES_GONE, Danger.STORE_CHANGE, Danger.STORE_GONE} if data.refills else set()
     risks = prediction.forecast(Operation.START, (node.name,)).risks

@@ -12,9 +12,11 @@ from symphony_doctor.model.evidence import Evidence, Missing, Seen, State
 from symphony_doctor.model.finding import EvidenceEntry, Subject
 from symphony_doctor.model.jetstream import Assignment, MetaStore
 from symphony_doctor.model.raft import peer_id
-from symphony_doctor.model.steps import MoveAside, Start, Stop
+from symphony_doctor.model.rebuild import Part
+from symphony_doctor.model.steps import DeriveConfiguration, MoveAside, Start, Stop
 from symphony_doctor.safety.prediction import Danger, Prediction
 from symphony_doctor.safety.refusal import objection
+from symphony_doctor.steps import rebuild
 from symphony_doctor.testing import changed, healthy, replace, without
 from symphony_doctor.testing.parts import log
 
@@ -283,3 +285,12 @@ def test_the_start_under_another_name_is_not_safe_without_the_assignments(last_n
 
     forecast = Prediction(cluster).forecast(Operation.START, ["node3"])
     assert ("second copy on node3" in objection(Operation.START, forecast)) is is_doubted
+
+
+@pytest.mark.parametrize(("replicas", "is_offered"), [(None, False), (1, False), (3, True)])
+def test_no_rebuild_renames_a_server_that_may_have_a_second_copy(monkeypatch, replicas, is_offered) -> None:
+    cluster = _without_assignments(_with_twins(a="node2"), replicas=replicas)
+    rename = DeriveConfiguration((), "node2", "a:6222", (), "", node="a")
+    monkeypatch.setattr(rebuild, "file_repair", lambda *_: Part(("nats.config",), (rename,)))
+
+    assert (rebuild.rebuild(cluster, node_of(cluster, "a")) is not None) is is_offered
