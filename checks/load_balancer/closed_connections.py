@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 
 from symphony_doctor.api import (
@@ -160,6 +161,8 @@ def lb_connections_fail(
     health checks. They are only a note if they send data that the server rejects, and otherwise not reported.
     The addresses of the nodes are not judged: the doctor itself ends handshakes there when it reads certificates.
     A node without routes can have any address, so no address is judged while there is one.
+    A test of the port also fails the TLS handshake, and only a login from that address shows that it is harmless.
+    So failed handshakes count only if the connections of all nodes are known, and since the last start of a server.
 
     What else it could be: a port scan. A client on that host has wrong TLS settings.
 
@@ -172,10 +175,11 @@ def lb_connections_fail(
     # a doctor on a node logs in on loopback, so its other connections look like those of a stranger
     own = _hosts_of_nodes(cluster)
     origins = [each for each in origins if each.host not in own]
+    logins_known_since = _logins_known_since(servers, gaps)
     for ending in (Ending.TLS, Ending.NOT_NATS):
         found = {True: list[tuple[ClientAddress, list[ClientConnection]]](), False: []}
         for origin in origins:
-            failed = _failures(origin, ending)
+            failed = _failures(origin, ending, logins_known_since)
             if len(failed) >= least_attempts and cluster.observed_at - failed[-1].ended_at <= recent_seconds:
                 found[is_health_check(origin, failed)].append((origin, failed))
         if found[False] and (isolated := _without_routes(cluster)):
@@ -184,6 +188,13 @@ def lb_connections_fail(
             yield _failing(ending, found[False], servers, Severity.WARNING)
         elif found[True] and ending is Ending.NOT_NATS:
             yield _failing(ending, found[True], servers, Severity.INFO)
+
+
+def _logins_known_since(servers: dict[str, Server], gaps: list[Gap]) -> float:
+    """Return the time since which all servers remember their clients; infinity if those of one are unknown."""
+    if gaps or not servers:
+        return math.inf
+    return max(each.started_at for each in servers.values())
 
 
 def _hosts_of_nodes(cluster: Cluster) -> set[str]:
@@ -204,7 +215,7 @@ def _without_routes(cluster: Cluster) -> list[str]:
     return [node.name for node in asked if not any(are_connected(node, other) for other in cluster.nodes)]
 
 
-def _failures(origin: ClientAddress, ending: Ending) -> list[ClientConnection]:
+def _failures(origin: ClientAddress, ending: Ending, logins_known_since: float) -> list[ClientConnection]:
     """Return the failed connections of an address that no working client contradicts, oldest first."""
     # the doctor fails some handshakes itself when it reads certificates, or tries TLS on a slow port
     if any(each.is_doctor for each in origin.nodes):
@@ -214,7 +225,9 @@ def _failures(origin: ClientAddress, ending: Ending) -> list[ClientConnection]:
     if ending is Ending.TLS and failed:
         # a TCP health check fails the handshake too, while the clients of its load balancer work
         is_working = any(each.program and each.ended_at > failed[0].started_at + _LINGERING for each in origin.nodes)
-        return [] if is_working else failed
+        if is_working:
+            return []
+        return [each for each in failed if each.started_at >= logins_known_since]
     return [
         each for each in failed if (last := logins.get(origin.nodes[each])) is None or last.started_at < each.started_at
     ]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+import ssl
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 
@@ -46,11 +47,17 @@ async def balancer(lab: Lab, source: str, *, idle: float | None = None, age: flo
         yield f"nats://127.0.0.1:{server.sockets[0].getsockname()[1]}"
 
 
-async def connect(lab: Lab, url: str, name: str = "application") -> Client:
+async def connect(lab: Lab, url: str, name: str = "application", **options: Any) -> Client:
     client = Client()
     credentials = str(lab.credentials_of("alice"))
     await client.connect(
-        url, user_credentials=credentials, name=name, allow_reconnect=False, error_cb=ignore, connect_timeout=WITHIN
+        url,
+        user_credentials=credentials,
+        name=name,
+        allow_reconnect=False,
+        error_cb=ignore,
+        connect_timeout=WITHIN,
+        **options,
     )
     return client
 
@@ -157,6 +164,31 @@ def test_lb013_fault_other_bytes_first(start: Callable[..., Lab], *, tls: bool, 
     if not tls:
         asyncio.run(log_in())
         assert findings(lab) == []
+
+
+def test_a_login_that_a_stopped_node_has_lost_is_no_alarm(start: Callable[..., Lab]) -> None:
+    """A script tests the port of each node, and then uses node1. Only that server remembers the login."""
+    lab = start(nodes=3, tls=True)
+    source = "127.0.0.10"
+    for node in lab.nodes:
+        for _ in range(12):
+            with socket.create_connection(("127.0.0.1", node.client_port), WITHIN, (source, 0)) as connection:
+                connection.recv(4096)
+    assert [each["code"] for each in findings(lab)] == ["LB013"]
+
+    async def use_node1() -> None:
+        async with balancer(lab, source) as url:
+            client = await connect(lab, url, tls=ssl.create_default_context(cafile=lab.authority))
+            await asyncio.sleep(1)  # a login counts if it outlasts the first failure by a second
+            await client.close()
+
+    asyncio.run(use_node1())
+    assert findings(lab) == []
+    asyncio.run(lab.stop_node("node1"))
+    assert findings(lab) == []
+    asyncio.run(lab.start_node("node1"))
+    asyncio.run(lab.wait_healthy())
+    assert [each for each in findings(lab) if source in each["title"]] == []
 
 
 def test_sv017_fault_slow_logins(start: Callable[..., Lab]) -> None:
