@@ -58,6 +58,12 @@ def with_log(cluster: Cluster, *lines: tuple[float, str], node: str = "node2") -
     return changed(cluster, node, log=Seen(reading.result(truncated=False), f"/{node}/nats.log"))
 
 
+def with_server(cluster: Cluster, node: str, **changes: object) -> Cluster:
+    """Change what a node's server reports about itself."""
+    server = replace(cluster.node(node).server.get(), **changes)
+    return changed(cluster, node, server=Seen(server, "VARZ"))
+
+
 def value_of(evidence: Evidence[object]) -> object:
     """Return what was seen."""
     assert isinstance(evidence, Seen)

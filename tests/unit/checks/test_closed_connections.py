@@ -17,7 +17,7 @@ from symphony_doctor.sources.nats import closed
 from symphony_doctor.sources.nats.monitoring import Connz
 from symphony_doctor.testing import NOW, changed, healthy
 
-from .judging import found, only, silent, skipped
+from .judging import found, only, silent, skipped, with_server
 
 PROXY = "10.0.0.9"
 
@@ -177,29 +177,24 @@ def test_lb013_near_miss_a_node_without_routes(own: tuple[Route, ...]) -> None:
     assert "address of a node without routes" in skipped("LB013", cluster)
 
 
-def with_server_of_node3(cluster: Cluster, **changes: object) -> Cluster:
-    server = replace(cluster.nodes[2].server.get(), **changes)
-    return changed(cluster, "node3", server=Seen(server, "VARZ"))
-
-
 def test_lb013_near_miss_the_logins_of_a_node_are_unknown() -> None:
     """The clients of that address may have used only that node."""
     cluster = having(attempts(IRREGULAR), nodes=1)
-    assert "closed connections" in skipped("LB013", with_server_of_node3(cluster, recent_connections=None))
+    assert "closed connections" in skipped("LB013", with_server(cluster, "node3", recent_connections=None))
     unanswered = Missing.of(Reason.REQUEST_TIMED_OUT, "VARZ")
     assert "VARZ" in skipped("LB013", changed(cluster, "node3", server=unanswered))
 
 
 def test_only_handshakes_since_the_last_start_of_a_server_count() -> None:
     cluster = having(attempts(IRREGULAR), nodes=1)
-    assert silent("LB013", with_server_of_node3(cluster, started_at=NOW - 20))
-    finding = only("LB013", with_server_of_node3(cluster, started_at=NOW - 100))
+    assert silent("LB013", with_server(cluster, "node3", started_at=NOW - 20))
+    finding = only("LB013", with_server(cluster, "node3", started_at=NOW - 100))
     assert [each.actual for each in finding.evidence] == ["9 attempts without a login"]
 
 
 def test_data_that_is_not_nats_is_found_without_the_logins_of_other_nodes() -> None:
     cluster = having(attempts(IRREGULAR, Ending.NOT_NATS), nodes=1)
-    assert only("LB013", with_server_of_node3(cluster, recent_connections=None)).nodes == ("node1",)
+    assert only("LB013", with_server(cluster, "node3", recent_connections=None)).nodes == ("node1",)
 
 
 def test_a_health_check_that_sends_http_is_a_note() -> None:

@@ -3,19 +3,13 @@
 from __future__ import annotations
 
 import pytest
-from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, EvidenceEntry, Seen, Severity, Subject
 from symphony_doctor.testing import NOW, changed, healthy, judge
 
+from .judging import with_server
+
 HOUR = 3600.0
-
-
-def with_server(cluster: Cluster, name: str, **changes: float) -> Cluster:
-    node = cluster.node(name)
-    assert node is not None
-    assert isinstance(node.server, Seen)
-    return changed(cluster, name, server=Seen(replace(node.server.value, **changes), "VARZ"))
 
 
 def clocks(*offsets: float, round_trip: float = 0.01) -> Cluster:
