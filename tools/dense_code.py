@@ -21,6 +21,7 @@ STRICT_PATHS = (
     "symphony_doctor/assemble/aliases.py",
     "symphony_doctor/backup/",
     "symphony_doctor/changes/",
+    "symphony_doctor/operations/",
     "symphony_doctor/repairs/",
     "symphony_doctor/safety/",
     "symphony_doctor/why/",

@@ -11,13 +11,13 @@ from typing import Final, Literal, NamedTuple
 from msgspec import Struct
 
 from symphony_doctor.backup.stream_copy import write_file
-from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.formats.backup_manifest import JETSTREAM_LIMITS, NodeFile, SavedNode, safe_name
 from symphony_doctor.formats.nats.config import Map, Scalar, parse
 from symphony_doctor.formats.nats.config.option_kinds import duration
 from symphony_doctor.formats.position import FormatError
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Seen
+from symphony_doctor.operations.shell import NodeFailed, NodeShell
 
 Role = Literal["nats.config", "symphony.config", "include", "tls"]
 

@@ -12,7 +12,6 @@ from pathlib import Path
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.formats.nats.permissions import Subjects
 from symphony_doctor.formats.nats.seeds import make_user, new_inbox, signer_in
 from symphony_doctor.jetstream.login import Endpoint
@@ -30,6 +29,7 @@ from symphony_doctor.model.keys import (
     system_account,
     trusted_signers,
 )
+from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.sources.files.confined_files import local_files
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
 from symphony_doctor.sources.remote.container_host import ContainerHost

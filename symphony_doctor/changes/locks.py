@@ -9,9 +9,9 @@ from pathlib import Path
 
 from symphony_doctor.changes.journal import Journal
 from symphony_doctor.changes.lock import locked
-from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.remote_lock import locked_remotely
 from symphony_doctor.errors import LockedError, UsageError
+from symphony_doctor.operations.shell import NodeShell
 
 
 class Locks:

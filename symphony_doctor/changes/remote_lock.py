@@ -15,9 +15,9 @@ from collections.abc import AsyncIterator, Iterable
 from typing import Final
 
 from symphony_doctor.changes.lock import NAME, RENEWAL_SECONDS, holder, locked_message
-from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.errors import LockedError, UsageError
 from symphony_doctor.formats.printable import printable
+from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.sources.remote.container_host import is_container
 
 _CONNECT_SECONDS: Final = 30.0

@@ -11,12 +11,12 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.access import RepairAccess, log_in
 from symphony_doctor.changes.node_services import likely_service, services_in
-from symphony_doctor.changes.node_shell import NodeShell, shell_of
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.model.action import Access
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import system_account
+from symphony_doctor.operations.shell import NodeShell, shell_of
 from symphony_doctor.sources.nats.credentials import Credentials, Tls, by_account
 from symphony_doctor.sources.nats.own_users import REPAIR_SUBJECTS
 from symphony_doctor.sources.node.directory import NodeDirectory

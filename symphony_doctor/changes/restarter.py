@@ -12,7 +12,6 @@ from msgspec.structs import replace
 from symphony_doctor import polling
 from symphony_doctor.changes import restart_record
 from symphony_doctor.changes.leaders import GroupKey, Moved, leads_of, meta_leader, move_leaders, stalled_leads
-from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.changes.session import Change, Diagnosis, GateRefused
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.model import timing
@@ -25,6 +24,7 @@ from symphony_doctor.model.lookup import node_of
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.steps import Goal
 from symphony_doctor.model.words import first_few, plural
+from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.safety.blind_restart import is_blind, is_cut_off
 from symphony_doctor.safety.gate import Consent, Gate
 from symphony_doctor.safety.recovery import StreamName, is_reporting, lagging, losses, server_id, still_runs

@@ -15,12 +15,10 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
-from symphony_doctor.changes import services
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.dialogue import APPLY, Dialogue
 from symphony_doctor.changes.journal import default_directory, open_journal
 from symphony_doctor.changes.locks import Locks
-from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.repair_access import repair_access_of, shells_of
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.changes.temporary_keys import TemporaryKeys
@@ -33,6 +31,8 @@ from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.words import join_names
+from symphony_doctor.operations import services
+from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.polling import poll
 from symphony_doctor.safety.gate import Consent, Gate, Objection
 from symphony_doctor.safety.passing import seconds_to_wait

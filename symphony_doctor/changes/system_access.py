@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes import system_key
 from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.changes.restarter import Restarter, operation_for
 from symphony_doctor.changes.session import Change, ChangeSession, Outdated
 from symphony_doctor.errors import NotDoneError
@@ -27,6 +26,7 @@ from symphony_doctor.model.identity import Token
 from symphony_doctor.model.keys import newest_token, system_account, trusted_signers
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.words import first_few, join_names, plural
+from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.polling import poll
 from symphony_doctor.safety.blind_restart import (
     consent_to_restart,

@@ -170,7 +170,7 @@ def restore_node(
       symphony-doctor backup restore-node /mnt/backups node1 /opt/symphony
       symphony-doctor backup restore-node /mnt/backups node2 ssh://node2/opt/symphony --key age.key
     """  # noqa: D301 - \b keeps click from joining lines
-    from symphony_doctor.changes.node_shell import shell_of
+    from symphony_doctor.operations.shell import shell_of
     from symphony_doctor.sources.backups import open_backup
     from symphony_doctor.sources.node.directory import NodeDirectory
     from symphony_doctor.sources.remote.host import is_remote, parse

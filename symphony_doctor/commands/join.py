@@ -39,7 +39,7 @@ from symphony_doctor.sources.request import Request
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from symphony_doctor.changes.node_shell import NodeShell
+    from symphony_doctor.operations.shell import NodeShell
 
 
 @click.command("join", cls=GroupedCommand)
@@ -169,7 +169,7 @@ def _shells(
     replaced: tuple[str, ...],
 ) -> list[NodeShell]:
     """Return the primary, the peers that ``--ssh`` finds, and the other nodes of the command line."""
-    from symphony_doctor.changes.node_shell import NodeShell
+    from symphony_doctor.operations.shell import NodeShell
     from symphony_doctor.workflows.join.survey import unnamed_peers
 
     def shell(place: NodeDirectory, own: str | None = None) -> NodeShell:

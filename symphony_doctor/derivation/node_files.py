@@ -14,7 +14,6 @@ from urllib.parse import quote
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.derivation.nats_config import NodeNetwork, clustered_config, joining_config, with_host
 from symphony_doctor.derivation.route_hosts import route_hosts
 from symphony_doctor.errors import InputError, UsageError
@@ -27,6 +26,7 @@ from symphony_doctor.formats.nats.settings import nats_settings
 from symphony_doctor.formats.position import NOT_JSON, FormatError
 from symphony_doctor.model.configuration import NatsConfig, RouteAddress
 from symphony_doctor.model.identity import Flaw
+from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.safety.room import is_about_room
 from symphony_doctor.sources.task_group import TaskGroup
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from symphony_doctor.changes.node_shell import NodeShell
+from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.sources.remote.host import is_host_name
 
 _DESCRIBE: Final = 'echo "$(hostname)"; echo "$(hostname -f)"; echo "$(hostname -I)"'

@@ -10,7 +10,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from symphony_doctor.changes.account_logins import AccountLogins
-from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.repair_access import system_user
 from symphony_doctor.changes.restarter import Restarter
 from symphony_doctor.changes.session import Change, ChangeSession, GateRefused, Outdated
@@ -34,6 +33,7 @@ from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.server import Greeting
+from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.polling import poll
 from symphony_doctor.safety.gate import OUTAGE, Consent, Ground, Objection
 from symphony_doctor.safety.room import Room

@@ -12,7 +12,6 @@ from typing import Final
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.session import ChangeSession
 from symphony_doctor.changes.system_key import seed_holder
 from symphony_doctor.derivation.node_files import NodeFiles, PlannedNode, plan_nodes, read_nodes
@@ -39,6 +38,7 @@ from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.model.server import Greeting
 from symphony_doctor.model.sizes import size_words
+from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.safety.room import NodeRoom, Room, StreamUse
 from symphony_doctor.sources.nats.credentials import Credentials

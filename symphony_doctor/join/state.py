@@ -16,11 +16,11 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.formats.nats.first_meta_state import GROUP, Asset, StreamAssets
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.jetstream.server_reports import ConsumerRecord, StreamRecord
 from symphony_doctor.join.memory import placeholder
+from symphony_doctor.operations.shell import NodeShell
 
 _SECONDS: Final = 600.0
 _NOT_CONFIG: Final = frozenset({"Created", "Name"})

@@ -11,7 +11,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.model.client_path import Endpoint, PathSource, Protocol, Stage
 from symphony_doctor.model.cluster import Cluster, Node
@@ -19,6 +18,7 @@ from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.model.names import format_address
 from symphony_doctor.model.probe import ProbeClient, ProbeStep
 from symphony_doctor.model.server import Greeting
+from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.probe.client import Client, StepError, is_limit_of_user
 from symphony_doctor.sources.channel import Channel, PathError
 from symphony_doctor.sources.client_paths import is_valid_everywhere, public_context

@@ -17,7 +17,6 @@ from msgspec.structs import replace
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.access import USER_LIFETIME_SECONDS, RepairAccess
 from symphony_doctor.changes.journal import JournalEntry, StepRecord
-from symphony_doctor.changes.node_shell import NodeFailed
 from symphony_doctor.changes.session import Change, ChangeSession
 from symphony_doctor.errors import DoctorError, JournalError
 from symphony_doctor.jetstream import ledger
@@ -39,6 +38,7 @@ from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, PlannedStep, Verdict
 from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.operations.shell import NodeFailed
 from symphony_doctor.repairs.batching import (
     batches,
     merge_access,

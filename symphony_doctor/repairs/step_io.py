@@ -17,12 +17,12 @@ from symphony_doctor import atomic_files as files
 from symphony_doctor import polling
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.journal import StepRecord
-from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.changes.session import Change
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.model import timing
 from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.report import Report
+from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.repairs.action_requests import ActionRequests
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.sources.remote.host import SshHost, is_remote, split_location

@@ -13,7 +13,6 @@ from typing import Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from symphony_doctor.changes.node_shell import NodeFailed
 from symphony_doctor.changes.repair_access import repair_access_of
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.formats.nats.jwt_change import claims_of, issued_at, trusted_jwts
@@ -27,6 +26,7 @@ from symphony_doctor.model.lookup import items_of, meta_view, node_of, reported_
 from symphony_doctor.model.names import is_account_key
 from symphony_doctor.model.probe import NOT_TRIED, ProbeStep
 from symphony_doctor.model.subjects import covers, overlap
+from symphony_doctor.operations.shell import NodeFailed
 from symphony_doctor.probe.client import Client, StepError
 from symphony_doctor.probe.login import Logins
 from symphony_doctor.sources.nats.closed import FIRST_PAGE

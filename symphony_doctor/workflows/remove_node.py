@@ -16,7 +16,6 @@ from msgspec.structs import replace
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.access import missing_credentials
 from symphony_doctor.changes.dialogue import APPLY
-from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.changes.removal_journal import RemovalJournal
 from symphony_doctor.changes.restarter import Phase, Restarter
 from symphony_doctor.changes.session import Change, ChangeSession, Declined, Outdated
@@ -29,6 +28,7 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation, confirmation, doctor_command
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.words import first_few, join_names, plural
+from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.polling import poll
 from symphony_doctor.repairs.actions import config, meta
 from symphony_doctor.repairs.step_io import StepIO

@@ -12,7 +12,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.changes.leaders import meta_leader
-from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.restart_record import RestartRecord, open_record
 from symphony_doctor.changes.restarter import Phase, Restarter, RestartFailed, in_order, operation_for
 from symphony_doctor.changes.session import Change, ChangeSession, Declined, GateRefused, Outdated
@@ -29,6 +28,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import trusted_signers
 from symphony_doctor.model.lookup import node_of
 from symphony_doctor.model.words import first_few, plural
+from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.reports._words import listing
 from symphony_doctor.safety.blind_restart import is_blind, is_cut_off, lacking_files
 from symphony_doctor.safety.gate import Consent, Gate, Ground, Objection

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.errors import UsageError
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.operations.shell import NodeShell
 
 HOW_TO_REACH: Final = "Use --ssh or --node, or run this command on each host in turn"
 

@@ -23,7 +23,7 @@ PATIENCE = "--timeout 30s"
 
 COPY = """
 import asyncio, os, pathlib
-from symphony_doctor.changes.node_shell import NodeShell
+from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.host import SshHost
 

@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.repair_access import repair_access_of
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.model.action import Action, Step
@@ -20,6 +19,7 @@ from symphony_doctor.model.kubernetes import Pod, PodMount, is_persistent
 from symphony_doctor.model.plan import Permit, PlannedRestart
 from symphony_doctor.model.quorum import absent_members
 from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.sources.node.directory import NodeDirectory

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.journal import Journal
 from symphony_doctor.changes.leaders import Lead, Moved, leads_of, meta_leader
-from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.changes.restart_record import RESUMABLE_SECONDS, RestartRecord, open_record
 from symphony_doctor.changes.restarter import Restarter, in_order
 from symphony_doctor.changes.session import Change
@@ -22,6 +21,7 @@ from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.finding import Finding, Severity, Subject
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.server import Health
+from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.safety.gate import Consent, Gate, Ground
 from symphony_doctor.safety.recovery import is_reporting, lagging, losses
 from symphony_doctor.sources.node.directory import NodeDirectory

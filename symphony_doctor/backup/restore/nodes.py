@@ -10,12 +10,12 @@ from typing import Final
 
 from msgspec import Struct
 
-from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats.backup_manifest import BadBackupError, SavedNode
 from symphony_doctor.formats.nats.jwt import JwtError, decode
 from symphony_doctor.formats.nats.jwt_change import issued_at
 from symphony_doctor.model.command import doctor_command
+from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.sources.backups import Backup
 from symphony_doctor.sources.remote.host import split_location
 

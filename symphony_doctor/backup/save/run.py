@@ -19,7 +19,6 @@ from symphony_doctor.backup.live_stream import ELECTION_SECONDS, LiveStream, rea
 from symphony_doctor.backup.save.plan import PlannedStream, SavePlan, is_memory_mirror
 from symphony_doctor.backup.stream_copy import manifest_entry_of, save_stream, write_file
 from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.node_shell import NodeFailed
 from symphony_doctor.changes.temporary_keys import AccountClients, Login
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.formats.backup_manifest import Omission, SavedAccount, SavedStream, safe_name
@@ -35,6 +34,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import newest_token, operator_keys
 from symphony_doctor.model.mirroring import is_system_view
 from symphony_doctor.model.words import first_few
+from symphony_doctor.operations.shell import NodeFailed
 from symphony_doctor.polling import poll
 from symphony_doctor.reports.stream_progress import Progress
 

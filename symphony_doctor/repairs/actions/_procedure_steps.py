@@ -35,8 +35,8 @@ from symphony_doctor.model.steps import (
     Stop,
     Wait,
 )
+from symphony_doctor.operations.owners import change_owner
 from symphony_doctor.repairs.actions._config_edits import edited
-from symphony_doctor.repairs.actions._owners import change_owner
 from symphony_doctor.steps.render import MOVE_EXISTING, tar_members
 
 Executable: TypeAlias = (

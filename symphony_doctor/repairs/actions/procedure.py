@@ -48,7 +48,7 @@ from symphony_doctor.model.steps import (
     Wait,
 )
 from symphony_doctor.model.words import join_names, plural
-from symphony_doctor.repairs.actions._owners import former_owners, restore_owners
+from symphony_doctor.operations.owners import former_owners, restore_owners
 from symphony_doctor.repairs.actions._procedure_steps import (
     Executable,
     Replaced,

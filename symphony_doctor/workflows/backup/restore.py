@@ -38,7 +38,6 @@ from symphony_doctor.backup.restore.text import document, plan_lines, result_lin
 from symphony_doctor.backup.saved_gaps import find_gaps
 from symphony_doctor.changes.access import endpoints_of
 from symphony_doctor.changes.dialogue import Dialogue
-from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.repair_access import system_user
 from symphony_doctor.changes.session import ChangeSession, Declined, Outdated
 from symphony_doctor.console.output import write_json
@@ -57,6 +56,7 @@ from symphony_doctor.model.command import confirmation, doctor_command, shell_li
 from symphony_doctor.model.keys import has_seed, trusted_signers
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import plural
+from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.polling import poll
 from symphony_doctor.reports.stream_progress import Progress
 from symphony_doctor.safety.stopping import deleted_accounts

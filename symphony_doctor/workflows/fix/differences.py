@@ -7,11 +7,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.derivation.rebuilding import DerivedFile, derive_files
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.plan import PlannedStep
 from symphony_doctor.model.steps import DeriveConfiguration
+from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.repairs.actions.procedure import steps_in
 from symphony_doctor.repairs.plan import decline_step
 from symphony_doctor.workflows.fix.planner import WholePlan

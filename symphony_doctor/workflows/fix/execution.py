@@ -9,13 +9,13 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.session import Change, ChangeSession
 from symphony_doctor.derivation.node_files import compose_files
 from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import BUILT_IN_ACTIONS, Provider
 from symphony_doctor.model.action import Action
 from symphony_doctor.model.plan import Outcome, Permit, Plan
+from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.repairs.executor import Executor
 from symphony_doctor.reports.plan import (
     outcome_text,

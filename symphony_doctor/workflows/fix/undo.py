@@ -14,11 +14,11 @@ from symphony_doctor.changes import lasting_keys, system_key
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.dialogue import Dialogue
 from symphony_doctor.changes.journal import JournalEntry
-from symphony_doctor.changes.node_shell import shell_of
 from symphony_doctor.changes.session import ChangeSession
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.model.action import Action, RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.command import doctor_command
+from symphony_doctor.operations.shell import shell_of
 from symphony_doctor.repairs.executor import Undone
 from symphony_doctor.repairs.history import (
     PastStep,

@@ -14,7 +14,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.changes.dialogue import APPLY
-from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.repair_access import system_user
 from symphony_doctor.changes.session import Change, ChangeSession, Declined, Outdated
 from symphony_doctor.changes.system_access import lacks_system_account
@@ -32,6 +31,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.words import first_few
+from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.safety.gate import OUTAGE, Gate
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.workflows.access_step import (

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes import system_key
 from symphony_doctor.changes.node_services import likely_service
-from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.repair_access import system_user, with_working_directory
 from symphony_doctor.changes.session import ChangeSession
 from symphony_doctor.changes.system_access import KeyPlan, adding_key, lacks_system_account, plan_key
@@ -20,6 +19,7 @@ from symphony_doctor.errors import UsageError
 from symphony_doctor.model.action import Refusal, RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.keys import system_account
+from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.safety.node_store import stream_directories
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
 from symphony_doctor.workflows.access_step import (

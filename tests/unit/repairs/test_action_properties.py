@@ -8,7 +8,6 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import BUILT_IN_ACTIONS
@@ -16,6 +15,7 @@ from symphony_doctor.model.action import Action, Step
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.plan import Outcome, Permit, Plan, PlannedStep, Verdict
 from symphony_doctor.model.report import ReportedFinding
+from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.repairs.batching import batches
 from symphony_doctor.repairs.executor import Executor
 from symphony_doctor.repairs.history import history

@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.errors import InputError
 from symphony_doctor.jetstream.server_reports import ConsumerRecord, ServerState, StreamRecord
 from symphony_doctor.join.memory import restart_losses
 from symphony_doctor.join.record import Phase, RecordFile
 from symphony_doctor.join.state import ChangedMeanwhile, as_stopped, assets, digests, write_state
+from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.sources.node.directory import NodeDirectory
 
 _CREATED = "2026-01-02T03:04:05.123456789Z"

@@ -8,11 +8,11 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.model.action import Action, Step
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.plan import Plan, PlannedStep, Verdict
 from symphony_doctor.model.report import ReportedFinding
+from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.repairs.executor import Executor
 from symphony_doctor.repairs.history import history
 from symphony_doctor.repairs.step_io import StepIO

@@ -12,7 +12,6 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.changes.session import Change
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.action import ActionIO, Refusal, RepairFailed, Step
@@ -24,6 +23,7 @@ from symphony_doctor.model.identity import Located
 from symphony_doctor.model.plan import Plan, PlannedStep
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.steps import Aside, ByHand, CopyFiles, MakeDirectory, MoveAside, MoveTorn, OkToStop
+from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.repairs.actions import procedure as actions
 from symphony_doctor.repairs.actions.procedure import is_procedure, is_repeatable, parameters_of, procedure
 from symphony_doctor.repairs.step_io import StepIO

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from symphony_doctor.changes.node_shell import CONTROL_SECONDS, NodeFailed, NodeShell
 from symphony_doctor.formats.printable import printable
+from symphony_doctor.operations.shell import CONTROL_SECONDS, NodeFailed, NodeShell
 
 
 async def control(shell: NodeShell, action: str) -> None:
