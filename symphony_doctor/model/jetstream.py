@@ -8,6 +8,7 @@ from msgspec import Struct
 
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing
 from symphony_doctor.model.identity import Token
+from symphony_doctor.model.restore_points import RestorePoint
 
 OWN_NAME: Final = "\0"
 """Stands for a stream's own name in its settings; no subject can hold this character."""
@@ -224,6 +225,9 @@ class Store(Struct, frozen=True):
     """``None`` if the store was not listed completely"""
     is_absent: bool = False
     """the directory is known not to exist, as opposed to empty"""
+    awaits_copy: bool = False
+    """a copy of another store to this one has begun, and is not complete"""
+    restore_points: tuple[RestorePoint, ...] = ()
 
 
 class Replica(Struct, frozen=True, gc=False):

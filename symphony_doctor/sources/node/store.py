@@ -19,9 +19,12 @@ from symphony_doctor.formats.nats.stream_meta import EncryptedMetaError
 from symphony_doctor.formats.position import FormatError
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
 from symphony_doctor.model.jetstream import Disk, Position, Store, StreamDirectory, UnusedStore
+from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.names import is_account_key
+from symphony_doctor.model.restore_points import UNFINISHED_COPY, RestorePoint
 from symphony_doctor.sources.files.file_system import MAX_ENTRIES, AccountStreams, FileSystem
 from symphony_doctor.sources.files.partial_read import PartialRead, Reading, partly
+from symphony_doctor.sources.node.restore_points import read_restore_points
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 
 AGAIN: Final = 0.05
@@ -123,6 +126,8 @@ class StoreDirectory(PartialRead):
         self._disk: Disk | None = None
         self._unmounted = self._not_at_boot = ""
         self._is_disk_silent = False
+        self._awaits_copy = False
+        self._restore_points: tuple[RestorePoint, ...] = ()
         self._found: dict[str, tuple[StreamDirectory, ...]] = {}
         self._begun: tuple[str, list[StreamDirectory]] = ("", [])
         self._silent: Counter[str] = Counter()
@@ -141,6 +146,8 @@ class StoreDirectory(PartialRead):
                 unmounted=self._unmounted,
                 not_at_boot=self._not_at_boot,
                 is_absent=self._place != self.path,
+                awaits_copy=self._awaits_copy,
+                restore_points=self._restore_points,
             )
             return Seen(found, str(self.path))
         return self._unlisted(over)
@@ -188,6 +195,9 @@ class StoreDirectory(PartialRead):
             self._accounts = self._list()
             real = str(self.files.resolve(self.path))
             self._real_path = real if real != str(self.path) else ""
+        neighbours = items_of(self.files.list_directory(self.path.parent, MAX_ENTRIES))
+        self._awaits_copy = UNFINISHED_COPY in neighbours
+        self._restore_points = tuple(read_restore_points(self.path, neighbours, self.files))
         if isinstance(self._accounts, Missing):
             return
         if not self._is_disk_silent:
