@@ -252,6 +252,11 @@ def _is_stopped_without_store(node: Node) -> bool:
     return is_store_empty(node) and store_change(node) is None
 
 
+def awaits_copy(node: Node) -> bool:
+    """Tell whether the copy of another store to a node has begun, and is not complete."""
+    return isinstance(node.store, Seen) and node.store.value.awaits_copy
+
+
 def is_store_empty(node: Node) -> bool:
     """Tell whether the store of a node is known to be missing or empty."""
     if isinstance(node.store, Seen):

@@ -30,6 +30,7 @@ from symphony_doctor.safety.next_start import separating_settings
 from symphony_doctor.safety.node_store import (
     NEW_STREAM_SECONDS,
     StreamKey,
+    awaits_copy,
     has_vanished_store,
     held_by,
     held_streams,
@@ -70,6 +71,8 @@ class Danger(StrEnum):
     """the server starts with settings that separate it from the cluster; that alone loses no stream"""
     SECOND_COPY = "second copy"
     """the server has accepted writes under the name of another, and deletes them when it starts under its own"""
+    UNFINISHED_COPY = "unfinished copy"
+    """the node waits for its copy of a store; with an empty or older one, it can outvote the data or drop messages"""
 
 
 class Loss(Struct, frozen=True):
@@ -136,8 +139,8 @@ class Prediction(WholeCopies):
         unknown: list[tuple[str, Missing]] = []
         if operation in {Operation.START, Operation.RESTART}:
             for name in names:
-                losses.extend(self._start_losses(name))
                 second_copies = self._second_copies(name)
+                losses.extend(self._start_losses(name, second_copies))
                 if isinstance(second_copies, Missing):
                     unknown.append((name, second_copies))
         if operation is Operation.START and not self._has_meta_leader:
@@ -223,11 +226,14 @@ class Prediction(WholeCopies):
         node = self._cluster.node(name)
         return () if node is None else deleted_at_next_start(self._cluster, node, self.assignments)
 
-    def _start_losses(self, name: str) -> Iterator[Loss]:
+    def _start_losses(self, name: str, second_copies: tuple[StreamKey, ...] | Missing) -> Iterator[Loss]:
         """Yield a loss for each danger of the next start of the named node. ``Danger`` explains each kind.
 
         A loss that concerns the whole node lists no streams. A vanished store takes the place of missing stream files.
         """
+        node = self._cluster.node(name)
+        if node is not None and awaits_copy(node):
+            yield Loss(name, Danger.UNFINISHED_COPY, ())
         if name in self.unassigned:
             yield Loss(name, Danger.UNASSIGNED, self.unassigned[name])
         if name in self.store_changes:
@@ -237,10 +243,8 @@ class Prediction(WholeCopies):
         # the node has lost a disk with only copies. If empty nodes are a majority, _forecast reports that instead
         if name in self.emptied and name not in self.empty_majority:
             yield Loss(name, Danger.LAST_COPY, self.emptied[name])
-        second_copies = self._second_copies(name)
         if not isinstance(second_copies, Missing) and second_copies:
             yield Loss(name, Danger.SECOND_COPY, second_copies)
-        node = self._cluster.node(name)
         has_vanished = node is not None and has_vanished_store(node)
         if has_vanished or name in stopped_beside_vanished(self._cluster):
             yield Loss(name, Danger.STORE_GONE, ())

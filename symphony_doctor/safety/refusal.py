@@ -74,6 +74,7 @@ def danger_words(loss: Loss | PossibleLoss) -> str:
         Danger.SEPARATION: "it would leave the cluster, because its nats.config was changed",
         Danger.SECOND_COPY: f"the server would delete its second copy of {streams}, made under another node's name. "
         "While it is stopped, move that copy out of its store",
+        Danger.UNFINISHED_COPY: "the copy of a store to it is not complete",
     }[loss.danger]
 
 
