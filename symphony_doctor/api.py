@@ -119,6 +119,7 @@ from symphony_doctor.model.policy import SYSTEM_BUCKETS, replicas_wanted
 from symphony_doctor.model.probe import OidcProvider, ProbeBucket, ProbeClient, ProbeResults, ProbeStep
 from symphony_doctor.model.quorum import Quorum, has_gateways, quorum_of
 from symphony_doctor.model.raft import name_of_peer, peer_id
+from symphony_doctor.model.restore_points import KeptStream, RestorePoint
 from symphony_doctor.model.scaling_mark import Mark, mark_in
 from symphony_doctor.model.server import (
     ForeignServer,
@@ -350,6 +351,7 @@ __all__ = [
     "Iterable",
     "Iterator",
     "JetStream",
+    "KeptStream",
     "Kind",
     "Layer",
     "Listener",
@@ -417,6 +419,7 @@ __all__ = [
     "Replica",
     "Responder",
     "Restart",
+    "RestorePoint",
     "Risk",
     "Route",
     "RouteAddress",

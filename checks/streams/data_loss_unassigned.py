@@ -49,6 +49,7 @@ from ..remedies.identities import choice_of_data, join_arguments, keep_one, kept
 from ..remedies.procedures import stored_replicated_streams
 from ..remedies.restoring import is_saved, restore_from_backup
 from ..remedies.settings import keep_system_account, rejoin
+from .data_loss_kept import lost_streams
 from .data_loss_wording import MAX_EVIDENCE, distinct_streams, stream_evidence, stream_names
 
 _MAX_ACCOUNTS = 5
@@ -255,6 +256,8 @@ def streams_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     logs = yield from require(cluster, lambda node: node.log)
     existing = {StreamKey(stream.account, stream.name) for stream in cluster.streams}
+    # DL009 reports the streams of which the doctor has a copy
+    existing.update(distinct_streams(lost_streams(cluster).values()))
     node_events: list[tuple[str, LogEvent]] = []
     for name, node_logs in sorted(logs.items()):
         for log in node_logs.value:

@@ -58,7 +58,7 @@ TERMS: Final = _listed(
     unknown at this time peerid unreachable refused authorization name pool size groups group roles role viewer issued
     id of port ports host hosts go websocket ui leafnode gateway mqtt aes gcm sha256 sha384 chacha20 poly1305 rsa ecdsa
     ecdhe with github golang java javax util runtime main com net org io internal svc st health ready symphonyinfo
-    v1 the context
+    v1 the context compared
     """
 )
 """Words that stay in names: they mean something where they stand, and name nobody."""

@@ -228,6 +228,8 @@ class Store(Struct, frozen=True):
     awaits_copy: bool = False
     """a copy of another store to this one has begun, and is not complete"""
     restore_points: tuple[RestorePoint, ...] = ()
+    second_copies: tuple[RestorePoint, ...] = ()
+    """the copies of streams that were moved aside, because they have other messages than the cluster"""
 
 
 class Replica(Struct, frozen=True, gc=False):

@@ -21,6 +21,9 @@ PARTIAL_SUFFIX: Final = ".part"
 COMPARED_SUFFIX: Final = ".compared"
 """The end of the name of a restore point that has only the streams of which the server has deleted data."""
 
+SECOND_COPIES: Final = "second-copies"
+"""The start of the name of a directory with streams that only their owners can merge. It has the layout of a store."""
+
 
 class KeptStream(Struct, frozen=True):
     """A stream in a restore point. With ``is_lost``, the server has deleted the stream, messages or a consumer."""

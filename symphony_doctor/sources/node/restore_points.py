@@ -10,6 +10,7 @@ from symphony_doctor.model.restore_points import (
     COMPARED_SUFFIX,
     PARTIAL_SUFFIX,
     POINT_PREFIX,
+    SECOND_COPIES,
     KeptStream,
     RestorePoint,
     witness_of,
@@ -23,6 +24,14 @@ def read_restore_points(store: Path, neighbours: Iterable[str], files: FileSyste
         if name.startswith(POINT_PREFIX) and not name.endswith(PARTIAL_SUFFIX):
             point = str(store.parent / name)
             yield RestorePoint(point, _kept_streams(point, store, files))
+
+
+def read_second_copies(store: Path, neighbours: Iterable[str], files: FileSystem) -> Iterator[RestorePoint]:
+    """Yield the directories with second copies among the ``neighbours``, which are the names beside a store."""
+    for name in neighbours:
+        if name.startswith(SECOND_COPIES):
+            directory = str(store.parent / name)
+            yield RestorePoint(directory, _kept_streams(directory, store, files))
 
 
 def _kept_streams(point: str, store: Path, files: FileSystem) -> tuple[KeptStream, ...] | None:

@@ -24,7 +24,7 @@ from symphony_doctor.model.names import is_account_key
 from symphony_doctor.model.restore_points import UNFINISHED_COPY, RestorePoint
 from symphony_doctor.sources.files.file_system import MAX_ENTRIES, AccountStreams, FileSystem
 from symphony_doctor.sources.files.partial_read import PartialRead, Reading, partly
-from symphony_doctor.sources.node.restore_points import read_restore_points
+from symphony_doctor.sources.node.restore_points import read_restore_points, read_second_copies
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 
 AGAIN: Final = 0.05
@@ -128,6 +128,7 @@ class StoreDirectory(PartialRead):
         self._is_disk_silent = False
         self._awaits_copy = False
         self._restore_points: tuple[RestorePoint, ...] = ()
+        self._second_copies: tuple[RestorePoint, ...] = ()
         self._found: dict[str, tuple[StreamDirectory, ...]] = {}
         self._begun: tuple[str, list[StreamDirectory]] = ("", [])
         self._silent: Counter[str] = Counter()
@@ -148,6 +149,7 @@ class StoreDirectory(PartialRead):
                 is_absent=self._place != self.path,
                 awaits_copy=self._awaits_copy,
                 restore_points=self._restore_points,
+                second_copies=self._second_copies,
             )
             return Seen(found, str(self.path))
         return self._unlisted(over)
@@ -198,6 +200,7 @@ class StoreDirectory(PartialRead):
         neighbours = items_of(self.files.list_directory(self.path.parent, MAX_ENTRIES))
         self._awaits_copy = UNFINISHED_COPY in neighbours
         self._restore_points = tuple(read_restore_points(self.path, neighbours, self.files))
+        self._second_copies = tuple(read_second_copies(self.path, neighbours, self.files))
         if isinstance(self._accounts, Missing):
             return
         if not self._is_disk_silent:

@@ -1,0 +1,159 @@
+"""Streams that the doctor has kept beside a store: in restore points, and as second copies (DL009)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from symphony_doctor.api import (
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Missing,
+    Reason,
+    Remedy,
+    RestorePoint,
+    Risk,
+    Seen,
+    Severity,
+    StreamKey,
+    Subject,
+    check,
+    plural,
+)
+from symphony_doctor.internal_api import gaps_of, node_finding
+
+from ..common.wording import listing, verb
+from .data_loss_wording import MAX_EVIDENCE, distinct_streams, stream_evidence, stream_names
+
+_StreamsByPlace = Mapping[tuple[str, str], tuple[StreamKey, ...]]
+"""Kept streams, by the name of their node and the path of their directory."""
+
+
+@check("DL009", name="streams-kept", severity=Severity.CRITICAL, needs=(Kind.STORE,), protects_data=True)
+def streams_kept(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The doctor has kept a copy of streams beside a store, and the cluster may lack their data.
+
+    What it means: before a risky start, the doctor copies the streams at risk to a restore point. If the server has
+    then deleted a stream, messages or a consumer, that copy can be the only one. A restore point without such a loss
+    only takes up space. A second copy has other messages than the stream in the cluster, and is a warning.
+
+    How it is seen: store_dir has a directory restore-point-* or second-copies.before-*, beside jetstream/.
+
+    What else it could be: a command of the doctor is still running. Or the stream was deleted on purpose, after an
+    interrupted command.
+
+    By hand: `symphony-doctor fix` restores the streams with their consumers. It replaces a stream that has other
+    messages only if you confirm its name, and saves it first. Only the owner of a stream can merge two copies. To give
+    up a copy, delete its directory ACCOUNT/streams/NAME in the restore point.
+
+    Verify: `nats stream ls -a` lists the streams, and the directory is gone.
+    """
+    yield from gaps_of(cluster, Kind.STORE)
+    uncompared = []
+    for node in cluster.nodes:
+        if not isinstance(node.store, Seen):
+            continue
+        store = node.store.value
+        for point in (*store.restore_points, *store.second_copies):
+            if point.streams is None:
+                yield Gap(node.name, Missing.of(Reason.UNKNOWN, point.path, detail="the streams that the doctor kept"))
+        paths = [point.path for point in store.restore_points if point.streams and not _lost_in(point)]
+        uncompared += [EvidenceEntry(node.name, path, "removed after a comparison", "not compared") for path in paths]
+        second_copies = {(node.name, copy.path): _lost_in(copy) for copy in store.second_copies if copy.streams}
+        if second_copies:
+            yield _second_copies(node.name, second_copies)
+
+    # the restore compares all other restore points too
+    if lost := lost_streams(cluster):
+        yield _lost(cluster, lost)
+    elif uncompared:
+        yield _uncompared(uncompared)
+
+
+def lost_streams(cluster: Cluster) -> _StreamsByPlace:
+    """Return the streams in restore points of which a server has deleted data."""
+    lost = {}
+    for node in cluster.nodes:
+        points = node.store.value.restore_points if isinstance(node.store, Seen) else ()
+        for point in points:
+            if streams := _lost_in(point):
+                lost[node.name, point.path] = streams
+    return lost
+
+
+def _lost_in(point: RestorePoint) -> tuple[StreamKey, ...]:
+    return tuple(StreamKey(stream.account, stream.name) for stream in point.streams or () if stream.is_lost)
+
+
+def _evidence(kept: _StreamsByPlace) -> list[EvidenceEntry]:
+    entries: list[EvidenceEntry] = []
+    for (node, path), streams in kept.items():
+        entries += stream_evidence(node, path, "in the cluster", streams)
+    return entries[:MAX_EVIDENCE]
+
+
+def _lost(cluster: Cluster, lost: _StreamsByPlace) -> Finding:
+    streams = distinct_streams(lost.values())
+    nodes = tuple(dict.fromkeys(node for node, _ in lost))
+    remedies = [
+        Remedy(
+            f"Restore {plural(len(streams), 'stream')} with {verb(len(streams), 'its', 'their')} consumers",
+            (),
+            Risk.DISRUPTIVE,
+            action="restore-point.restore",
+        )
+    ]
+    if in_use := [key for key in streams if _has_messages(cluster, key)]:
+        title = (
+            f"If the cluster has other messages in {stream_names(in_use)}, choose one copy. To save and replace that "
+            "of the cluster, add --yes-destructive STREAM. To keep it, merge the kept copy as the manual describes for "
+            "second copies, and then delete its directory"
+        )
+        remedies.append(Remedy(title, ()))
+    return node_finding(
+        title=f"{listing(nodes)} deleted data of {plural(len(streams), 'stream')}; the doctor has kept a copy",
+        detail=f"A restore point may have the only complete copy of {stream_names(streams)}. Do not delete it.",
+        subject=Subject("cluster", "kept streams"),
+        nodes=nodes,
+        evidence=_evidence(lost),
+        remedies=remedies,
+    )
+
+
+def _has_messages(cluster: Cluster, key: StreamKey) -> bool:
+    stream = cluster.stream(key.account, key.name)
+    return stream is not None and stream.state is not None and stream.state.last_sequence > 0
+
+
+def _uncompared(points: Sequence[EvidenceEntry]) -> Finding:
+    nodes = tuple(dict.fromkeys(point.source for point in points))
+    return node_finding(
+        title=f"{listing(nodes)} {verb(len(nodes), 'has', 'have')} a restore point that is not compared yet",
+        detail="A command of the doctor is still running, or was interrupted. No kept stream is missing so far.",
+        subject=Subject("cluster", "restore points"),
+        evidence=points,
+        remedies=Remedy(
+            "Compare the restore point with the store, and remove it if nothing is missing",
+            (),
+            action="restore-point.compare",
+        ),
+        severity=Severity.INFO,
+    )
+
+
+def _second_copies(node: str, copies: _StreamsByPlace) -> Finding:
+    streams = distinct_streams(copies.values())
+    return node_finding(
+        title=f"{node} keeps a second copy of {stream_names(streams)}",
+        detail="It can have acknowledged messages that the cluster lacks. Only the owner of a stream can merge them.",
+        evidence=_evidence(copies),
+        remedies=Remedy(
+            "Publish the missing messages again, as the manual describes for second copies. After that, or to give "
+            f"them up, delete {listing(path for _, path in copies)} on {node}",
+            (),
+        ),
+        severity=Severity.WARNING,
+    )
