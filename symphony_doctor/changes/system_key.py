@@ -41,6 +41,7 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import doctor_command, repair_advice
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import operator_keys, system_account, trusted_signers
+from symphony_doctor.operations import files as node_files
 from symphony_doctor.polling import poll
 from symphony_doctor.sources.nats.credentials import Credentials
 
@@ -131,7 +132,7 @@ class SystemKey(Struct, frozen=True):
         """Write the JWT to the node's resolver file, without a backup. Raises ``RepairRefused`` or ``NodeFailed``."""
         content = self.jwt.text.encode()
         if self.node.name in self.repair_access.remote:
-            await self.repair_access.remote[self.node.name].write(self.path, content, "")
+            await node_files.write(self.repair_access.remote[self.node.name], self.path, content, "")
         else:
             path = Path(self.path)
             current = files.read(path)

@@ -7,9 +7,7 @@ whether a stream or a consumer changed since the server last reported it.
 from __future__ import annotations
 
 import hashlib
-import io
 import json
-import tarfile
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import UTC, datetime
 from typing import Any, Final
@@ -20,9 +18,10 @@ from symphony_doctor.formats.nats.first_meta_state import GROUP, Asset, StreamAs
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.jetstream.server_reports import ConsumerRecord, StreamRecord
 from symphony_doctor.join.memory import placeholder
+from symphony_doctor.operations import files as node_files
 from symphony_doctor.operations.shell import NodeShell
 
-_SECONDS: Final = 600.0
+_MAX_DIRECTORIES_PER_COPY: Final = 100
 _NOT_CONFIG: Final = frozenset({"Created", "Name"})
 """The fields of meta.inf that are not configuration. Newer servers do not run a stream with unknown fields."""
 
@@ -38,17 +37,11 @@ async def read_metafiles(shell: NodeShell, store: str, *, is_running: bool) -> d
     """Return the meta.inf of each stream and consumer by its directory, such as ``ACCOUNT/streams/NAME``."""
     script = (
         'cd -- "$1/jetstream" 2>/dev/null || exit 0; for f in */streams/*/meta.inf */streams/*/obs/*/meta.inf; do '
-        '[ ! -f "$f" ] || printf "./%s\\n" "$f"; done | tar -chf - -T - || [ -n "$2" ]'
+        '[ ! -f "$f" ] || printf "./%s\\0" "$f"; done | xargs -0 -r tar -chf - || [ -n "$2" ]'
     )
     # a running server removes consumers meanwhile
-    packed = await shell.run(script, store, "running" if is_running else "", what=f"read {store}", seconds=_SECONDS)
-    found: dict[str, bytes] = {}
-    if packed:
-        with tarfile.open(fileobj=io.BytesIO(packed)) as archive:
-            for member in archive:
-                if (file := archive.extractfile(member)) is not None:
-                    found[member.name.removeprefix("./").removesuffix("/meta.inf")] = file.read()
-    return found
+    contents = await shell.read_archives(script, store, "running" if is_running else "", what=f"read {store}")
+    return {path.removesuffix("/meta.inf"): content for path, content in contents.items()}
 
 
 def digests(metafiles: Mapping[str, bytes]) -> dict[str, str]:
@@ -135,39 +128,23 @@ def _stored(config: Mapping[str, Any]) -> dict[str, Any]:
 
 
 async def write_state(shell: NodeShell, folder: str, files: Mapping[str, bytes], kept: str) -> None:
-    """Replace ``folder``, the ``_js_`` of a store, with a meta group's state. The old one moves to ``kept``.
-
-    New directories get the owner of the nearest existing one, because the server does not run as root. If root owns
-    that one and its group may write, the new ones are group-writable too.
-    """
-    packed = io.BytesIO()
-    with tarfile.open(fileobj=packed, mode="w") as archive:
-        for path, content in files.items():
-            member = tarfile.TarInfo(f"{GROUP}/{path}")
-            member.size = len(content)
-            member.mode = 0o600
-            archive.addfile(member, io.BytesIO(content))
-    script = (
-        'set -e; umask 077; p="$1.part"; rm -rf -- "$p"; t=$p; while [ ! -e "${t%/*}/" ]; do t=${t%/*}; done; '
-        'mkdir -p -- "$p"; tar -C "$p" -xmf -; [ -f "$p/$3" ]; '
-        'chown -R "$(stat -L -c %u:%g -- "${t%/*}/")" "$t" || :; '
-        '[ -z "$(find -L "${t%/*}/" -prune -user 0 -perm -020)" ] || chmod -R g+rwX "$t"; '
-        'sync -f -- "$p" 2>/dev/null || :; if [ -e "$1" ]; then k=$2; while [ -e "$k" ]; do k="$k-again"; done; '
-        'mkdir -p -- "${k%/*}"; mv -- "$1" "$k"; fi; mv -- "$p" "$1"'
-    )
-    # if the last file is missing, the input ended early
-    last = f"{GROUP}/{[*files][-1]}"
-    await shell.run(script, folder, kept, last, what=f"write {folder}", data=packed.getvalue(), seconds=_SECONDS)
+    """Replace ``folder``, the ``_js_`` of a store, with a meta group's state. The old one moves to ``kept``."""
+    contents = {f"{GROUP}/{path}": content for path, content in files.items()}
+    await node_files.write_directory(shell, folder, contents, kept)
 
 
 async def restore_missing(shell: NodeShell, saved: str, store: str) -> tuple[str, ...]:
     """Copy the streams and consumers that a stopped node lacks from its ``saved`` storage; return their directories."""
-    script = (
-        'set -e; cd -- "$1/jetstream" 2>/dev/null || exit 0; for d in */streams/*/ */streams/*/obs/*/; do d=${d%/}; '
-        't="$2/jetstream/$d"; [ -f "$d/meta.inf" ] && [ ! -f "$t/meta.inf" ] || continue; p="$1/restored.part"; '
-        'rm -rf -- "$p"; cp -pR -- "$d" "$p"; for a in "${d%%/*}" "${d%/*}"; do [ -d "$2/jetstream/$a" ] || '
-        '{ mkdir -p -- "$2/jetstream/$a"; chown "$(stat -c %u:%g -- "$a")" "$2/jetstream/$a" || :; }; done; '
-        '[ ! -e "$t" ] || mv -- "$t" "$(mktemp -d "$1/incomplete.XXXXXX")"; mv -- "$p" "$t"; printf "%s\\n" "$d"; done'
-    )
-    output = await shell.run(script, saved, store, what=f"restore streams from {saved}", seconds=24 * 3600.0)
-    return tuple(output.decode("utf-8", "replace").splitlines())
+    in_backup = await read_metafiles(shell, saved, is_running=False)
+    in_store = await read_metafiles(shell, store, is_running=False)
+    missing = in_backup.keys() - in_store.keys()
+    directories = []
+    for path in sorted(missing):
+        stream_directory = "/".join(path.split("/")[:3])
+        # the copy of a stream includes its consumers
+        if path == stream_directory or stream_directory not in missing:
+            directories.append(path)
+    for first in range(0, len(directories), _MAX_DIRECTORIES_PER_COPY):
+        members = [f"jetstream/{path}" for path in directories[first : first + _MAX_DIRECTORIES_PER_COPY]]
+        await node_files.copy(shell, saved, shell, store, members=members, kept=f"{saved}/incomplete")
+    return tuple(directories)

@@ -34,6 +34,7 @@ from symphony_doctor.join.state import (
     write_state,
 )
 from symphony_doctor.join.stops import consent_of_join
+from symphony_doctor.operations import files
 
 _STOP_ATTEMPTS: Final = 3
 """Attempts to stop an encrypted instance before a client changes a stream or a consumer."""
@@ -130,8 +131,7 @@ class Join:
         """Move aside the streams that clients created on a node since an earlier attempt. The new state lacks them."""
         if await read_metafiles(node.shell, node.after.store, is_running=False):
             kept = f"{await _unused(node, self.context.kept_storage(node.after))}/jetstream"
-            await node.shell.move_aside(f"{node.after.store}/jetstream", kept)
-            self.context.tell(f"{node.name}: its streams are kept in {kept}")
+            await self._put_aside(node, f"{node.after.store}/jetstream", kept)
 
     async def _take_back_earlier_release(self) -> None:
         """Restore the primary's streams for a record of version 1, whose join may have let a server delete them."""
@@ -140,7 +140,7 @@ class Join:
         if sealed or self.record.phase is Phase.ALONE:
             await context.stop((context.primary,))
             for each in sealed:
-                await context.primary.shell.put_back(each.path, each.kept, is_new=False)
+                await files.put_back(context.primary.shell, each.path, each.kept, is_new=False)
                 self.record.kept.remove(each)
             if self.record.saved:
                 await restore_missing(context.primary.shell, self.record.saved, context.primary.before.store)
@@ -198,7 +198,8 @@ class Join:
         saved = await _unused(primary, context.kept_storage(primary.before))
         if await primary.shell.exists(store):
             context.tell(f"Copying the storage of {primary.name} to {saved}")
-            await primary.shell.copy(store, f"{saved}/jetstream")
+            await files.make_directories(primary.shell, saved)
+            await files.copy(primary.shell, store, primary.shell, f"{saved}/jetstream")
             self.record.saved = saved
         context.complete(Phase.SAVED)
 
@@ -249,7 +250,7 @@ class Join:
                 path = node.shell.path(NATS)
                 text = (await node.shell.read(path) or b"").decode()
                 if (cleaned := without_tag(text, path)) != text:
-                    await node.shell.write(path, cleaned.encode(), context.kept(path))
+                    await files.write(node.shell, path, cleaned.encode(), context.kept(path))
                     await context.stop((node,), consent_of_join(returns=True, keeps_quorum=True))
                     await context.start((node,))
                     await context.members(system)
@@ -310,22 +311,14 @@ class Join:
     async def _copy_storage(self) -> None:
         # omit streams with one replica: a server would delete its copy, possibly just when it is assigned one
         single = [each for each in self.record.streams if each.is_file and each.config.get("num_replicas") == 1]
-        paths = "".join(f"{each.account}/streams/{each.name}\0" for each in single).encode()
+        omitted = [f"{stream.account}/streams/{stream.name}" for stream in single]
         source = f"{self.context.primary.before.store}/jetstream"
         for node in self.context.others:
             path = f"{node.after.store}/jetstream"
             if await node.shell.exists(path):
                 continue  # only a complete copy gets this name
             self.context.tell(f"Copying the storage of {self.context.primary.name} to {node.name}")
-            part = f"{path}.part"
-            await node.shell.run('rm -rf -- "$1" && mkdir -p -- "$1"', part, what=f"write {part}")
-            reading = ("tar", "-C", part, "-xpf", "-")
-            await self.context.primary.shell.send(("tar", "-C", source, "-cf", "-", "."), node.shell, reading)
-            script = (
-                'set -e; cd -- "$1"; xargs -0 rm -rf --; chown -R "$(stat -c %u:%g ../..)" .. || :; '
-                'sync -f . 2>/dev/null || :; mv -- "$1" "$2"'
-            )
-            await node.shell.run(script, part, path, what=f"write {path}", data=paths)
+            await files.copy_for_new_node(self.context.primary.shell, source, node.shell, path, without=omitted)
 
     # --- files -------------------------------------------------------------------------------------------------------
 
@@ -346,7 +339,7 @@ class Join:
         for path, content in node.changes():
             kept = self.context.kept(path)
             await self.context.note(at, path, kept)
-            await node.shell.write(path, content, kept)
+            await files.write(node.shell, path, content, kept)
             self.context.tell(f"{node.name}: wrote {path}")
 
     async def _take_over_accounts(self, at: int, node: PlannedNode) -> None:
@@ -358,14 +351,24 @@ class Join:
         }
         for path, kept in found.items():
             await self.context.note(at, path, kept)
-            if await node.shell.move_aside(path, kept):
-                self.context.tell(f"{node.name}: {path} is kept as {kept}")
-        source = self.context.primary.before.accounts
-        if await self.context.primary.shell.exists(source):
-            script = 'cd -- "$1" && find . -name "*.jwt" -type f | tar -cf - -T -'
-            packed = await self.context.primary.shell.run(script, source, what=f"read {source}")
-            script = 'set -e; umask 077; mkdir -p -- "$1"; cd -- "$1"; tar -xf -; chown -R "$(stat -c %u:%g ..)" . || :'
-            await node.shell.run(script, node.after.accounts, what=f"write {node.after.accounts}", data=packed)
+            await self._put_aside(node, path, kept)
+        primary = self.context.primary
+        if await primary.shell.exists(primary.before.accounts):
+            target = node.after.accounts
+            await files.write_directory(node.shell, target, await _read_jwts(primary), self.context.kept(target))
+
+    async def _put_aside(self, node: PlannedNode, path: str, kept: str) -> None:
+        if result := await files.put_aside(node.shell, path, kept):
+            self.context.tell(f"{node.name}: {result}")
+
+
+async def _read_jwts(node: PlannedNode) -> dict[str, bytes]:
+    """Return the account JWTs of a node by file name. A running server empties a file before it writes a new JWT."""
+    first_reading = await node.shell.read_tree(node.before.accounts, "*.jwt")
+    if all(first_reading.values()):
+        return first_reading
+    second_reading = await node.shell.read_tree(node.before.accounts, "*.jwt")
+    return {name: content or first_reading.get(name, b"") for name, content in second_reading.items()}
 
 
 async def _unused(node: PlannedNode, storage: str) -> str:

@@ -1,15 +1,17 @@
-"""Files and services of a node, on this machine or behind SSH: the same POSIX commands in both places.
+"""Runs scripts on a node and reads its files: on this machine, behind SSH or in a container.
 
-Every change keeps a backup next to the file. After an interruption, either the old file or the new one is complete.
+The scripts that change something are in the other modules of this package.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import io
 import os
 import re
 import shlex
+import tarfile
 from asyncio.subprocess import DEVNULL, PIPE, Process
 from collections.abc import AsyncIterator, Mapping, Sequence
 from pathlib import Path, PurePosixPath
@@ -41,8 +43,9 @@ from symphony_doctor.steps.containers import (
 
 _ABSENT_STATUS: Final = 44
 _DEFAULT_SECONDS: Final = 60.0
+_ARCHIVE_SECONDS: Final = 600.0
 CONTROL_SECONDS: Final = 300.0
-_COPY_SECONDS: Final = 24 * 3600.0
+COPY_SECONDS: Final = 24 * 3600.0
 _IN_DIRECTORY: Final = 'cd -- "$1" && shift && exec "$@"'
 """Runs a program in a directory."""
 
@@ -244,81 +247,31 @@ class NodeShell(Struct, frozen=True):
         if status == _ABSENT_STATUS:
             return None
         if status:
-            raise self._failure(f"cannot read {path}", errors)
+            raise self.failure(f"cannot read {path}", errors)
         return output
 
-    async def write(self, path: str, content: bytes, kept: str) -> None:
-        """Replace a file atomically. The old one is copied to ``kept``, unless that is empty or already exists."""
-        # $1: path, $2: kept, $3: the server's working directory, $4: the size of the content
-        script = (
-            "set -e; "
-            # f: the file behind any symbolic link, t: its temporary replacement, d: its directory
-            'f=$(readlink -f -- "$1" || printf %s "$1"); t="$f.symphony-doctor"; d=$(dirname -- "$f"); '
-            'umask 077; mkdir -p -- "$d" "$(dirname -- "${2:-$f}")"; '
-            # an existing file is backed up, and passes its owner and mode on
-            'if [ -e "$f" ]; then '
-            '[ -z "$2" ] || [ -e "$2" ] || { cp -p -- "$f" "$2.part"; mv -- "$2.part" "$2"; }; '
-            'cp -p -- "$f" "$t"; cat > "$t"; '
-            # a new file gets the owner of its directory; if that is root, as in /etc, that of the working directory
-            'else cat > "$t"; '
-            '[ -z "$3" ] || [ "$(stat -c %u -- "$d")" != 0 ] || d=$3; '
-            'chown "$(stat -c %u:%g -- "$d")" "$t" || :; fi; '
-            # the input ends early if the doctor is killed or its connection is lost
-            '[ "$(wc -c < "$t")" -eq "$4" ] || { rm -f -- "$t"; exit 1; }; '
-            'sync -- "$t" 2>/dev/null || :; mv -f -- "$t" "$f"'
-        )
-        working_directory = str(self.place.working_directory or "")
-        await self.run(script, path, kept, working_directory, str(len(content)), what=f"write {path}", data=content)
+    async def read_tree(self, directory: str, pattern: str = "*") -> dict[str, bytes]:
+        """Return the files below a directory whose names match a pattern, by their relative paths."""
+        script = 'cd -- "$1" && find . -name lost+found -prune -o -name "$2" -type f -exec tar -cf - {} +'
+        with contextlib.suppress(NodeFailed):
+            # tar fails if a running server writes a file at that moment
+            return await self.read_archives(script, directory, pattern, what=f"read {directory}")
+        return await self.read_archives(script, directory, pattern, what=f"read {directory}")
 
-    @staticmethod
-    def unfinished(path: str) -> str:
-        """Return the name that the new content of a file has until ``write`` is complete."""
-        return f"{path}.symphony-doctor"
-
-    async def remove(self, path: str) -> None:
-        """Remove a file, if it exists."""
-        await self.run('rm -f -- "$1"', path, what=f"remove {path}")
-
-    async def put_back(self, path: str, kept: str, *, is_new: bool) -> None:
-        """Restore the backup ``kept`` to ``path``. The current file or directory is kept as ``KEPT.undone``.
-
-        With ``is_new``, ``path`` did not exist before the change. A repeated call changes nothing.
-        """
-        # $1: path, $2: kept, $3: "new" or empty
-        script = (
-            "set -e; "
-            # continue only with a backup, or for a new path that is not undone yet
-            '[ -e "$2" ] || { [ "$3" = new ] && [ ! -e "$2.undone" ]; } || exit 0; '
-            # move the current content to the first free name: KEPT.undone, KEPT.undone-2, ...
-            'if [ -e "$1" ]; then u="$2.undone"; n=1; '
-            'while [ -e "$u" ]; do n=$((n+1)); u="$2.undone-$n"; done; '
-            'mkdir -p -- "$(dirname -- "$2")"; mv -- "$1" "$u"; fi; '
-            # for a new path, an empty directory does not count as a backup
-            '[ "$3" != new ] || rmdir -- "$2" 2>/dev/null || :; '
-            '[ ! -e "$2" ] || mv -- "$2" "$1"'
-        )
-        await self.run(script, path, kept, "new" if is_new else "", what=f"restore {path}")
-
-    async def move_aside(self, path: str, kept: str) -> bool:
-        """Rename a directory to ``kept``, unless that exists. Return true if ``kept`` has any entries."""
-        script = (
-            'set -e; if [ ! -e "$2" ] && [ -d "$1" ]; then umask 077; '
-            'mkdir -p -- "$(dirname -- "$2")"; mv -- "$1" "$2"; fi; '
-            '[ -d "$2" ] && ls -A -- "$2" || :'
-        )
-        listing = await self.run(script, path, kept, what=f"rename {path}")
-        return bool(listing)
-
-    async def copy(self, path: str, kept: str) -> None:
-        """Copy a directory recursively to ``kept``, unless that exists. Only a complete copy gets this name."""
-        script = (
-            'set -e; [ ! -e "$2" ] || exit 0; umask 077; mkdir -p -- "$(dirname -- "$2")"; rm -rf -- "$2.part"; '
-            # not every cp supports --reflink
-            'cp -a --reflink=auto -- "$1" "$2.part" 2>/dev/null || { rm -rf -- "$2.part"; cp -pR -- "$1" "$2.part"; }; '
-            # check again: after a killed run, the former directory may have been restored meanwhile
-            'sync -f -- "$2.part" 2>/dev/null || :; [ -e "$2" ] || mv -- "$2.part" "$2"'
-        )
-        await self.run(script, path, kept, what=f"copy {path}", seconds=_COPY_SECONDS)
+    async def read_archives(self, script: str, *arguments: str, what: str) -> dict[str, bytes]:
+        """Run a script that prints any number of tar archives, and return their files by path."""
+        packed = await self.run(script, *arguments, what=what, seconds=_ARCHIVE_SECONDS)
+        contents: dict[str, bytes] = {}
+        if not packed:
+            return contents
+        try:
+            with tarfile.open(fileobj=io.BytesIO(packed), mode="r:", ignore_zeros=True) as archive:
+                for member in archive:
+                    if (file := archive.extractfile(member)) is not None:
+                        contents[member.name.removeprefix("./")] = file.read()
+        except tarfile.TarError:
+            raise self.failure(f"cannot {what}: the output of tar is incomplete") from None
+        return contents
 
     async def names(self, path: str) -> tuple[str, ...]:
         """Return the names in a directory; empty if it does not exist."""
@@ -336,7 +289,7 @@ class NodeShell(Struct, frozen=True):
             # d: the path, or its nearest parent that exists
             'd=$1; while [ ! -e "$d" ]; do d=$(dirname -- "$d"); done; '
             # u: the size of the path, 0 if it does not exist
-            'u=0; [ ! -e "$1" ] || u=$(du -sk -- "$1" | cut -f1); '
+            'u=0; [ ! -e "$1" ] || u=$(du -skL -- "$1" | cut -f1); '
             'df -Pk -- "$d" | awk -v u="$u" \'END {print u, $4}\''
         )
         output = await self.run(script, path, what=f"measure {path}")
@@ -346,11 +299,11 @@ class NodeShell(Struct, frozen=True):
     async def execute(self, arguments: Sequence[str]) -> None:
         """Run a program in the node's working directory."""
         await self.run(
-            _IN_DIRECTORY, self.working_directory, *arguments, what=f"run {arguments[0]}", seconds=_COPY_SECONDS
+            _IN_DIRECTORY, self.working_directory, *arguments, what=f"run {arguments[0]}", seconds=COPY_SECONDS
         )
 
     async def send(
-        self, arguments: Sequence[str], other: NodeShell, reading: Sequence[str], seconds: float = _COPY_SECONDS
+        self, arguments: Sequence[str], other: NodeShell, reading: Sequence[str], seconds: float = COPY_SECONDS
     ) -> None:
         """Run ``arguments`` on this node, and pipe the output to the command ``reading`` on the node ``other``.
 
@@ -381,9 +334,9 @@ class NodeShell(Struct, frozen=True):
                     sender_status = await sender.wait()
                     receiver_status = await receiver.wait()
             except TimeoutError:
-                raise self._failure(f"the copy to {other.name} did not end within {seconds:g} s", b"") from None
+                raise self.failure(f"the copy to {other.name} did not end within {seconds:g} s") from None
         if sender_status or receiver_status:
-            raise self._failure(f"cannot copy to {other.name}", b"")
+            raise self.failure(f"cannot copy to {other.name}")
 
     async def run(
         self, script: str, *arguments: str, what: str, data: bytes = b"", seconds: float = _DEFAULT_SECONDS
@@ -394,7 +347,7 @@ class NodeShell(Struct, frozen=True):
         """
         status, output, errors = await self._run_unchecked(script, *arguments, data=data, seconds=seconds)
         if status:
-            raise self._failure(f"cannot {what}", errors or output)
+            raise self.failure(f"cannot {what}", errors or output)
         return output
 
     async def _run_unchecked(
@@ -405,7 +358,7 @@ class NodeShell(Struct, frozen=True):
             async with self.started(script, *arguments, errors=PIPE) as process, asyncio.timeout(seconds):
                 output, errors = await process.communicate(data)
         except TimeoutError:
-            raise self._failure(f"no result within {seconds:g} s", b"") from None
+            raise self.failure(f"no result within {seconds:g} s") from None
         return process.returncode or 0, output, errors
 
     @contextlib.asynccontextmanager
@@ -421,7 +374,7 @@ class NodeShell(Struct, frozen=True):
             try:
                 process = await stack.enter_async_context(shell)
             except OSError as error:
-                raise self._failure(f"cannot run a shell: {error.strerror}", b"") from None
+                raise self.failure(f"cannot run a shell: {error.strerror}") from None
             if password and process.stdin is not None:
                 process.stdin.write(password)
             yield process
@@ -473,7 +426,7 @@ class NodeShell(Struct, frozen=True):
                 return outside + path.removeprefix(inside)
         return path
 
-    def _failure(self, summary: str, output: bytes) -> NodeFailed:
+    def failure(self, summary: str, output: bytes = b"") -> NodeFailed:
         """Return the error for a failed command, with one line from its output, or with advice on sudo's password."""
         detail = harmless_line(output.decode("utf-8", "replace"))
         host = self.place.host

@@ -22,6 +22,7 @@ from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.model import timing
 from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.report import Report
+from symphony_doctor.operations import files as node_files
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.repairs.action_requests import ActionRequests
 from symphony_doctor.safety.gate import Gate
@@ -44,6 +45,19 @@ class _Node(NodeShell, frozen=True, kw_only=True):
     async def control(self, action: str) -> None:
         """Start, stop or restart this node."""
         await self.controller(self.name, action)
+
+    async def write(self, path: str, content: bytes, kept: str) -> None:
+        """Replace a file atomically. The old one is kept as ``kept``."""
+        await node_files.write(self, path, content, kept)
+
+    async def copy(self, path: str, kept: str) -> None:
+        """Copy a directory to ``kept``, unless that exists."""
+        if not await self.exists(kept):
+            await node_files.copy(self, path, self, kept)
+
+    async def put_back(self, path: str, kept: str, *, is_new: bool) -> None:
+        """Restore the backup ``kept`` to ``path``."""
+        await node_files.put_back(self, path, kept, is_new=is_new)
 
 
 class StepIO(ActionRequests):
@@ -225,11 +239,11 @@ class StepIO(ActionRequests):
         _, remote_backup = split_location(self.kept_name(path))
         try:
             if content is None:
-                if keep and expected is not None:
-                    await shell.copy(remote_path, remote_backup)
-                await shell.remove(remote_path)
+                if keep and expected is not None and not await shell.exists(remote_backup):
+                    await node_files.copy(shell, remote_path, shell, remote_backup)
+                await node_files.remove(shell, remote_path)
             else:
-                await shell.write(remote_path, content, remote_backup if keep else "")
+                await node_files.write(shell, remote_path, content, remote_backup if keep else "")
         except NodeFailed as error:
             raise RepairUncertain(str(error)) from None
 
@@ -249,12 +263,12 @@ class StepIO(ActionRequests):
 
         shell = self._remote_shell(kept)
         _, remote_path = split_location(path)
-        temporary_file = shell.unfinished(remote_path)
+        temporary_file = node_files.unfinished(remote_path)
         leftovers = [file for file in (temporary_file, backup) if await shell.exists(file)]
         if backup in leftovers and files.digest(await shell.read(backup)) != expected:
             leftovers.remove(backup)
         for file in leftovers:
-            await shell.remove(file)
+            await node_files.remove(shell, file)
         return bool(leftovers)
 
     def _remote_shell(self, location: str) -> NodeShell:

@@ -23,6 +23,7 @@ PATIENCE = "--timeout 30s"
 
 COPY = """
 import asyncio, os, pathlib
+from symphony_doctor.operations.files import write
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.host import SshHost
@@ -30,7 +31,7 @@ from symphony_doctor.sources.remote.host import SshHost
 async def copy():
     places = [NodeDirectory(pathlib.Path("/run"), host=SshHost(name, sudo=True)) for name in ("node2", "node3")]
     source, target = (NodeShell("node", place, os.environ, "") for place in places)
-    await source.write("/run/first", b"one\\ntwo", "")
+    await write(source, "/run/first", b"one\\ntwo", "")
     await source.send(("cat", "first"), target, ("dd", "of=second", "status=none"))
     await target.run("echo 'op ALL=(ALL) NOPASSWD: ALL' >> /etc/sudoers", what="stop asking")
     await source.send(("cat", "first"), target, ("dd", "of=third", "status=none"))

@@ -15,18 +15,13 @@ from symphony_doctor.formats.backup_manifest import BadBackupError, SavedNode
 from symphony_doctor.formats.nats.jwt import JwtError, decode
 from symphony_doctor.formats.nats.jwt_change import issued_at
 from symphony_doctor.model.command import doctor_command
+from symphony_doctor.operations import files as node_files
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.sources.backups import Backup
 from symphony_doctor.sources.remote.host import split_location
 
 OUTSIDE: Final = "restored-outside"
 """The folder for files that were not in the node's directory. The backup never chooses a path outside the target."""
-
-_MAKE_DIRECTORIES: Final = (
-    'set -e; umask 077; mkdir -p -- "$1"; cd -- "$1"; shift; o=$(stat -c %u:%g .); '
-    'for d; do [ -e "./$d" ] || { mkdir -- "./$d"; chown "$o" "./$d" || :; }; done'
-)
-"""Creates directories for the owner of the node's directory, which is the user of the service."""
 
 
 class State(StrEnum):
@@ -145,11 +140,8 @@ def _is_newer_jwt(existing: bytes, saved: bytes) -> bool:
 async def write_files(steps: Sequence[FileStep], shell: NodeShell, suffix: str) -> None:
     """Write the files that are absent or different. A replaced file is kept with the suffix. Raises ``NodeFailed``."""
     to_write = [step for step in steps if step.changes]
-    folders: set[str] = set()
-    for step in to_write:
-        folders.update(str(parent) for parent in PurePosixPath(step.path).parents)
-    folders.discard(".")
-    await shell.run(_MAKE_DIRECTORIES, shell.directory, *sorted(folders), what=f"create {shell.directory}")
+    folders = {shell.path(posixpath.dirname(step.path)) for step in to_write}
+    await node_files.make_directories(shell, *sorted({shell.directory, *folders}))
     for step in to_write:
         path = shell.path(step.path)
-        await shell.write(path, step.content, path + suffix)
+        await node_files.write(shell, path, step.content, path + suffix)

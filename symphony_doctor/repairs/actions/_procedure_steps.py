@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import posixpath
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Final, TypeAlias, assert_never
+from pathlib import PurePosixPath
+from typing import TypeAlias, assert_never, cast
 
 from msgspec import Struct
 
@@ -35,16 +35,16 @@ from symphony_doctor.model.steps import (
     Stop,
     Wait,
 )
+from symphony_doctor.operations import files as node_files
 from symphony_doctor.operations.owners import change_owner
+from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.repairs.actions._config_edits import edited
-from symphony_doctor.steps.render import MOVE_EXISTING, tar_members
+from symphony_doctor.steps.file_commands import EVERY_ENTRY, kept_by_copy, may_replace
 
 Executable: TypeAlias = (
     Stop | Start | Restart | Move | MoveAside | MakeDirectory | CopyFiles | CopyConfiguration | Edit | Wait | Pause
     | DeriveConfiguration | MoveTorn | ChangeOwner
 )  # fmt: skip
-
-_PARTS_AT_ONCE: Final = 200
 
 
 class Replaced(Struct, frozen=True):
@@ -89,6 +89,8 @@ async def compose_contents(steps: Sequence[Executable], action_io: ActionIO) -> 
             if old_content is None:
                 raise RepairRefused(f"{path} no longer exists")
             files = {path: edited(old_content, path, step.change)}
+            if files[path] == old_content:
+                raise RepairRefused(f"the edit of {step.change.key} would not change {path} on {step.node}")
         files_of_steps.append(files)
         for path, content in files.items():
             latest_contents[step.node, path] = content
@@ -118,15 +120,32 @@ async def paths_to_replace(
             target = node.path(marked_path(step.target, step_id))
             replaced.setdefault((node.host, path), Replaced(name, path, kept=target, is_new=is_new))
         elif isinstance(step, CopyFiles):
-            target = action_io.node(name).path(marked_path(step.target, step_id))
-            backup_by_path[target] = f"{target}.copy-{step_id}"
+            backup_by_path = _replaced_by_copy(step, action_io)
 
         for path, backup in backup_by_path.items():
             node = action_io.node(name)
-            if (node.host, path) not in replaced:
+            # the undo of a directory includes the members that were copied into it
+            has_members = isinstance(step, CopyFiles) and bool(step.members)
+            parents = PurePosixPath(path).parents if has_members else ()
+            if not any((node.host, str(covering)) in replaced for covering in (path, *parents)):
                 is_new = not await node.exists(path)
                 replaced[node.host, path] = Replaced(name, path, kept=backup, is_new=is_new)
     return tuple(replaced.values())
+
+
+def _replaced_by_copy(step: CopyFiles, action_io: ActionIO) -> dict[str, str]:
+    """Return the backup of each path that a copy replaces."""
+    node = action_io.node(step.to)
+    target = node.path(marked_path(step.target, action_io.mark))
+    if step.members in {(), EVERY_ENTRY}:
+        return {target: kept_by_copy(target, (), action_io.mark)}
+    kept = kept_by_copy(target, step.members, action_io.mark)
+    return {node.path(f"{target}/{member}"): node.path(f"{kept}/{member}") for member in step.members}
+
+
+def shell_of_node(action_io: ActionIO, name: str | None) -> NodeShell:
+    """Return the shell of a node, for the operations that the public ``NodeControl`` does not have."""
+    return cast("NodeShell", action_io.node(name or ""))
 
 
 async def execute_step(  # noqa: C901 - one case for each type
@@ -140,19 +159,20 @@ async def execute_step(  # noqa: C901 - one case for each type
         await asyncio.sleep(step.seconds)
         return
     node = action_io.node(step.node or "")
+    shell = shell_of_node(action_io, step.node)
     match step:
         case Stop() | Start() | Restart():
             await _control_service(node, step)
         case Move():
             target = node.path(marked_path(step.target, action_io.mark))
-            await node.execute(("mkdir", "-p", posixpath.dirname(target)))
-            await node.execute(("mv", "-T", node.path(step.path), target))
+            await node_files.move(shell, node.path(step.path), target, is_aside=isinstance(step.target, Aside))
         case MoveTorn():
-            await _move_torn(step, action_io)
+            target = node.path(step.target.marked(action_io.mark))
+            await node_files.move_existing(shell, node.path(step.store), target, step.parts)
         case ChangeOwner():
             await change_owner(node, step)
         case MakeDirectory():
-            await node.execute(("mkdir", "-p", node.path(step.path)))
+            await node_files.make_plain_directory(shell, node.path(step.path))
         case CopyFiles():
             await _copy(step, action_io)
         case CopyConfiguration() | DeriveConfiguration() | Edit():
@@ -170,39 +190,14 @@ async def _control_service(node: NodeControl, step: Stop | Start | Restart) -> N
         await node.control("start")
 
 
-async def _move_torn(step: MoveTorn, action_io: ActionIO) -> None:
-    """Move aside those damaged files and directories of a store that still exist, in chunks of limited size."""
-    node = action_io.node(step.node or "")
-    store = node.path(step.store)
-    target = node.path(step.target.marked(action_io.mark))
-    for first in range(0, len(step.parts), _PARTS_AT_ONCE):
-        parts = step.parts[first : first + _PARTS_AT_ONCE]
-        await node.run(MOVE_EXISTING, store, target, *parts, what=f"move the torn parts of {store}")
-
-
 async def _copy(step: CopyFiles, action_io: ActionIO) -> None:
-    """Copy a directory, or only some ``members`` of it, to a node. Except for a whole one on one host, use tar."""
-    source_node = action_io.node(step.node or "")
-    target_node = action_io.node(step.to)
-    source = source_node.path(marked_path(step.path, action_io.mark))
-    target = target_node.path(marked_path(step.target, action_io.mark))
-    is_whole_directory = not step.members
-    if is_whole_directory and source_node.host == target_node.host:
-        await source_node.copy(source, target)
-        return
-
-    unpack_into = target
-    if is_whole_directory:
-        if not await target_node.exists(target):
-            # only a complete copy gets the name: a server would start with half of a store
-            unpack_into = f"{target}.part"
-            await target_node.execute(("rm", "-rf", "--", unpack_into))
-        await target_node.execute(("mkdir", "-p", unpack_into))
-    pack = ("tar", "-C", source, "-c", *tar_members(step.members))
-    unpack = ("tar", "-C", unpack_into, "-xp")
-    await action_io.send(step.node or "", pack, step.to, unpack)
-    if unpack_into != target:
-        await target_node.execute(("mv", "-T", unpack_into, target))
+    """Copy a directory, or only some ``members`` of it, to a node."""
+    source = shell_of_node(action_io, step.node)
+    receiver = shell_of_node(action_io, step.to)
+    path = source.path(marked_path(step.path, action_io.mark))
+    target = receiver.path(marked_path(step.target, action_io.mark))
+    kept = kept_by_copy(target, step.members, action_io.mark) if may_replace(step) else ""
+    await node_files.copy(source, path, receiver, target, members=step.members, kept=kept)
 
 
 async def restore_paths(

@@ -20,6 +20,7 @@ from symphony_doctor.join.undo import (
     withdraw,
 )
 from symphony_doctor.model.command import with_doctor_commands
+from symphony_doctor.operations.files import put_back
 from symphony_doctor.workflows.join.dialogue import (
     MAX_LOSSES_SHOWN,
     confirm_losses,
@@ -224,7 +225,7 @@ async def _restore_files(context: JoinContext, *, restarts: bool) -> None:
         context.complete(Phase.WITHDRAWN)
     for backup in reversed(record.kept):
         shell = context.nodes[backup.node].shell
-        await shell.put_back(backup.path, backup.kept, is_new=backup.is_new)
+        await put_back(shell, backup.path, backup.kept, is_new=backup.is_new)
         context.tell(f"{shell.name}: {backup.path}")
     (restored_files,) = await read_nodes((primary,), {})
     if restarts:

@@ -16,6 +16,7 @@ from symphony_doctor.jetstream.server_reports import ConsumerRecord, ServerState
 from symphony_doctor.join.memory import restart_losses
 from symphony_doctor.join.record import Phase, RecordFile
 from symphony_doctor.join.state import ChangedMeanwhile, as_stopped, assets, digests, write_state
+from symphony_doctor.operations.files import write
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.sources.node.directory import NodeDirectory
 
@@ -131,13 +132,13 @@ def test_input_that_ends_early_replaces_no_file(tmp_path: Path, monkeypatch: pyt
     run = NodeShell.run
 
     async def cut_off(shell: NodeShell, script: str, *arguments: str, **options: Any) -> bytes:
-        return await run(shell, script, *arguments, **{**options, "data": options["data"][:1024]})
+        return await run(shell, script, *arguments, **{**options, "data": options.get("data", b"")[:1024]})
 
     monkeypatch.setattr(NodeShell, "run", cut_off)
     shell = NodeShell("node1", NodeDirectory(tmp_path), dict(os.environ), "true")
     (tmp_path / "nats.config").write_text("old")
     with pytest.raises(NodeFailed):
-        asyncio.run(shell.write(str(tmp_path / "nats.config"), bytes(2000), ""))
+        asyncio.run(write(shell, str(tmp_path / "nats.config"), bytes(2000), ""))
     with pytest.raises(NodeFailed):
         asyncio.run(write_state(shell, str(tmp_path / "_js_"), {"a": b"1", "b": b"2"}, str(tmp_path / "kept")))
     assert (tmp_path / "nats.config").read_text() == "old"
