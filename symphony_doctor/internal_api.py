@@ -39,6 +39,7 @@ from symphony_doctor.model.lookup import (
 )
 from symphony_doctor.model.names import format_address
 from symphony_doctor.model.oidc import plain_issuer
+from symphony_doctor.model.restore_points import UNFINISHED_COPY
 from symphony_doctor.model.server import ClientLoad
 from symphony_doctor.model.steps import ChangeOwner, MoveTorn, ScaleStream
 from symphony_doctor.model.subjects import covers, overlap, own_subjects, selects_all, stored_subjects, texts
@@ -54,7 +55,15 @@ from symphony_doctor.safety.file_damage import (
 from symphony_doctor.safety.lost_machines import has_moved, is_host_unreachable, name_of, stored_peers, voters
 from symphony_doctor.safety.next_start import store_in_use
 from symphony_doctor.safety.node_identity import meta_peers
-from symphony_doctor.safety.node_store import assignments_in, denied_data, has_vanished_store, held_by, meta_logs
+from symphony_doctor.safety.node_store import (
+    aside_base,
+    assignments_in,
+    awaits_copy,
+    denied_data,
+    has_vanished_store,
+    held_by,
+    meta_logs,
+)
 from symphony_doctor.safety.only_copies import OnlyCopy
 from symphony_doctor.safety.scaling import is_single_by_rule
 from symphony_doctor.safety.second_copies import second_copies
@@ -133,6 +142,7 @@ __all__ = [
     "QUOTA",
     "ROUTE_ENDED",
     "SLOW_CLIENT",
+    "UNFINISHED_COPY",
     "ChangeOwner",
     "ClientLoad",
     "CopySamples",
@@ -148,7 +158,9 @@ __all__ = [
     "StoreDamages",
     "VanishedStores",
     "action_of_edits",
+    "aside_base",
     "assignments_in",
+    "awaits_copy",
     "by_key",
     "cluster_finding",
     "covers",

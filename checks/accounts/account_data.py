@@ -7,7 +7,6 @@ from collections import Counter
 from msgspec import Struct
 from msgspec.structs import replace
 from symphony_doctor.api import (
-    Aside,
     Cluster,
     EvidenceEntry,
     Finding,
@@ -44,6 +43,7 @@ from ..common.causes import AT_RISK, DIVIDED, of_same_account, on_same_node
 from ..common.trust import account_flaw, validity
 from ..common.wording import account_words, listing, short_key, token_words, verb
 from ..remedies.commands import WAIT_UP, push_commands, restart, restart_commands
+from ..remedies.paths import part_aside
 
 
 @check(
@@ -137,7 +137,7 @@ def _orphan(
             EvidenceEntry(node, seen.where, "directories of known accounts", f"{account}/")
             for node, seen in sorted(holders.items())
         ),
-        remedies=_remedies(streams, account, paths, nodes, kept),
+        remedies=_remedies(cluster, streams, account, paths, nodes, kept),
         severity=Severity.ERROR if is_unhealthy else None,
         decision="Decide whether the account is still needed. The report has the steps for both cases",
     )
@@ -166,14 +166,19 @@ def _streams_of(cluster: Cluster) -> _Streams:
 
 
 def _remedies(
-    streams: _Streams, account: str, paths: Mapping[str, str], nodes: Iterable[str], kept: tuple[str, Token] | None
+    cluster: Cluster,
+    streams: _Streams,
+    account: str,
+    paths: Mapping[str, str],
+    nodes: Iterable[str],
+    kept: tuple[str, Token] | None,
 ) -> tuple[Remedy, ...]:
     """Judge both remedies by the prediction: a server that loads streams which no meta group knows deletes them."""
     held = streams.held.get(account, frozenset())
     assigned = held & streams.assigned
     return (
         _renewal(account, paths, nodes, kept) if held == assigned else _push_alone(account, paths),
-        _set_aside(account, paths)
+        _set_aside(cluster, account, paths)
         if held and not assigned and streams.disks_tell
         else _purge(account, is_deleted=kept is not None),
     )
@@ -225,12 +230,15 @@ def _purge(account: str, *, is_deleted: bool) -> Remedy:
     )
 
 
-def _set_aside(account: str, paths: Mapping[str, str]) -> Remedy:
+def _set_aside(cluster: Cluster, account: str, paths: Mapping[str, str]) -> Remedy:
     """Move directories away that no server uses: a purge reaches only what the meta group knows."""
     return Remedy(
         "If the account was deleted on purpose, move its directory out of the store. The meta group does not know its "
         "streams",
-        tuple(MoveAside(f"{path}/{account}", Aside(f"{path}.{account}"), node=node) for node, path in paths.items()),
+        tuple(
+            MoveAside(f"{path}/{account}", part_aside(node_of(cluster, node), account), node=node)
+            for node, path in paths.items()
+        ),
         Risk.DISRUPTIVE,
     )
 
@@ -328,7 +336,7 @@ def _without_jwt(cluster: Cluster, account: str, on: dict[str, int], token: Toke
             EvidenceEntry(node, "JSZ", "the JWT of the account in the resolver", f"{plural(count, 'stream')}, no JWT")
             for node, count in sorted(on.items())
         ),
-        remedies=_remedies(streams, account, paths, running, kept),
+        remedies=_remedies(cluster, streams, account, paths, running, kept),
     )
 
 

@@ -39,7 +39,16 @@ from ..common.unread import find_out
 from ..common.wording import listing, verb
 from .backups import back_up_streams, replicate_restored, require_backups, restore_stream
 from .commands import PREPARED_START, STOP, WAIT, edit_file
-from .paths import accounts_of, copy_accounts, copy_store, directory_argument, move_store_aside, storage_of
+from .paths import (
+    accounts_of,
+    copy_accounts,
+    copy_store,
+    directory_argument,
+    move_store_aside,
+    part_aside,
+    storage_of,
+    store_of,
+)
 from .procedures import account_label, discard, step
 
 _START_WITH_NEW_IDENTITY = replace(PREPARED_START, is_replaced=True)
@@ -340,8 +349,7 @@ def _move_data_aside(cluster: Cluster, source: str, node: Node, saved: Iterable[
         system_account = _system_account(cluster, node.name)
         if system_account != _system_account(cluster, source) and system_account in _stored_accounts(node):
             # the node has started with this system account, and has begun a second meta group
-            storage = storage_of(node)
-            destination_by_path[f"{storage}/jetstream/{system_account}"] = Aside(f"{storage}.{system_account}")
+            destination_by_path[f"{store_of(node)}/{system_account}"] = part_aside(node, str(system_account))
     elif not is_absent(node.store):
         unsaved = user_streams_on(cluster, (node.name,)).difference(saved)
         yield move_store_aside(node, discard(node, unsaved))

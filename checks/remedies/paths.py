@@ -1,4 +1,8 @@
-"""Directories of a node, and the steps that move or copy them."""
+"""Directories of a node, and the steps that move or copy them.
+
+No step moves or copies a store_dir, only the jetstream/ in it. A store_dir can be a link or a mount point, and it holds
+the restore points and the marker of an unfinished copy.
+"""
 
 from __future__ import annotations
 
@@ -9,14 +13,15 @@ from symphony_doctor.api import (
     CopyFiles,
     Discard,
     Iterator,
+    MakeDirectory,
     MoveAside,
     Node,
     Seen,
     StreamKey,
     held_streams,
     path_argument,
-    pod_of,
 )
+from symphony_doctor.internal_api import ChangeOwner, aside_base
 
 from .procedures import discard, step
 
@@ -64,23 +69,32 @@ def copy_accounts(heading: str, source: Node, target: Node, *, kept: Aside | Non
     return step(heading, *copy_directory(source, target, accounts_of(source), accounts_of(target), kept=kept))
 
 
-def _is_volume(node: Node) -> bool:
-    """Tell whether the store_dir is the mount point of a volume. Files outside it are lost with the container."""
-    pod = pod_of(node)
-    return pod is not None and any(mount.path.rstrip("/") == storage_of(node) for mount in pod.mounts)
+def store_of(node: Node) -> str:
+    """Return the jetstream directory of a node."""
+    return f"{storage_of(node)}/jetstream"
 
 
 def beside_store(node: Node, store: str) -> str:
-    """Return the directory that receives files moved out of ``store``, the jetstream directory of a node.
+    """Return the directory that receives files moved out of ``store``, the jetstream directory of a node."""
+    return parent(aside_base(node, store))
 
-    That is the parent of store_dir, or store_dir itself if it is the volume of a container.
-    """
-    return parent(store) if _is_volume(node) else parent(parent(store))
+
+def part_aside(node: Node, label: str) -> Aside:
+    """Return the path to which a directory in a node's store is moved aside. The ``label`` is part of its name."""
+    return Aside(f"{aside_base(node, store_of(node))}.{label}")
 
 
 def store_aside(node: Node) -> Aside:
-    """Return the directory to which a store is moved aside: beside store_dir, or inside it if that is a volume."""
-    return Aside(f"{storage_of(node)}/storage" if _is_volume(node) else storage_of(node))
+    """Return the directory that keeps a node's former store. Like a store_dir, it contains jetstream/."""
+    base = aside_base(node, store_of(node))
+    return Aside(f"{storage_of(node)}/storage" if base == store_of(node) else base)
+
+
+def keep_store(node: Node) -> CopyFiles:
+    """Return the step that copies the store of a stopped node to ``store_aside``."""
+    return CopyFiles(
+        store_of(node), to=node.name, target=replace(store_aside(node), below="/jetstream"), node=node.name
+    )
 
 
 def move_store_aside(node: Node, discards: Discard | None) -> MoveAside:
@@ -88,10 +102,8 @@ def move_store_aside(node: Node, discards: Discard | None) -> MoveAside:
 
     ``discards`` are its streams that the procedure does not bring back.
     """
-    # a mount point cannot be renamed, so only its content moves
-    below = "/jetstream" if _is_volume(node) else ""
-    destination = replace(store_aside(node), below=below)
-    return MoveAside(storage_of(node) + below, destination, node=node.name, discards=discards)
+    destination = replace(store_aside(node), below="/jetstream")
+    return MoveAside(store_of(node), destination, node=node.name, discards=discards)
 
 
 def stream_directories(*keys: StreamKey) -> tuple[str, ...]:
@@ -106,9 +118,12 @@ def copy_store(source: Node, target: Node, *, has_store: bool = False) -> Iterat
     """
     if has_store:
         yield move_store_aside(target, replaced_by(source, target))
-    # a mount point cannot be replaced, so only its content is copied
-    below = "/jetstream" if _is_volume(target) else ""
-    yield CopyFiles(storage_of(source) + below, to=target.name, target=storage_of(target) + below, node=source.name)
+    if not isinstance(target.store, Seen):
+        # store_dir may be absent too: create it for the user that runs Symphony
+        yield MakeDirectory(storage_of(target), node=target.name)
+        if isinstance(target.instance, Seen) and target.instance.value.user:
+            yield ChangeOwner(storage_of(target), target.instance.value.user, is_tree=False, node=target.name)
+    yield CopyFiles(store_of(source), to=target.name, target=store_of(target), node=source.name)
 
 
 def replaced_by(source: Node, target: Node) -> Discard:

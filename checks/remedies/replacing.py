@@ -32,10 +32,10 @@ from .commands import (
 from .paths import (
     account_keys,
     accounts_of,
-    beside_store,
     copy_accounts,
     copy_directory,
     copy_store,
+    part_aside,
     replaced_by,
     storage_of,
     store_aside,
@@ -149,7 +149,7 @@ def copy_meta_state(source: Node, targets: Iterable[Node]) -> Remedy:
     commands = [*step(f"1. Stop {source.name}, because the other nodes are down", STOP, node=source.name)]
     for node in target_nodes:
         # keep the damaged state outside _js_, because a server takes each directory there for a Raft group
-        damaged_state_path = Aside(f"{storage_of(node)}/damaged-meta-group")
+        damaged_state_path = part_aside(node, "damaged-meta-group")
         commands += step(
             f"2. Copy the state of the meta group to {node.name}",
             *copy_directory(source, node, _meta_directory(source), _meta_directory(node), kept=damaged_state_path),
@@ -187,11 +187,10 @@ def form_again(nodes: Iterable[Node]) -> Remedy:
     for node in readable_nodes:
         store = node.store.get().path
         raft_directory = f"{store}/{node.system_account.get()}/_js_"
-        old_state_path = f"{beside_store(node, store)}/former-meta-group"
         commands += step(
             "2. List every other node once in cluster.routes, and move the empty state of the meta group aside",
             edit_file("nats.config"),
-            MoveAside(raft_directory, Aside(old_state_path)),
+            MoveAside(raft_directory, part_aside(node, "former-meta-group")),
             node=node.name,
         )
     steps = while_stopped((node.name for node in readable_nodes), *commands, stop="all nodes", start="all nodes")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from symphony_doctor.api import (
     AnyStep,
-    Aside,
     Cluster,
     Inspect,
     Iterator,
@@ -31,7 +30,7 @@ from .commands import (
     edit_file,
     with_action,
 )
-from .paths import storage_of
+from .paths import part_aside, storage_of, store_of
 from .procedures import name_or_count, step, while_stopped
 
 
@@ -102,9 +101,9 @@ def keep_system_account(cluster: Cluster, names: tuple[str, ...]) -> tuple[Remed
 
 def _rename_account_directory(node: Node, old_account: str, new_account: str) -> Iterator[AnyStep]:
     """Yield the steps that rename an account's directory in a store. A directory of the new name is moved aside."""
-    store = f"{storage_of(node)}/jetstream"
+    store = store_of(node)
     if isinstance(node.store, Seen) and new_account in node.store.value.accounts:
-        yield MoveAside(f"{store}/{new_account}", Aside(f"{store}.{new_account}"))
+        yield MoveAside(f"{store}/{new_account}", part_aside(node, new_account))
     yield Move(f"{store}/{old_account}", f"{store}/{new_account}")
 
 

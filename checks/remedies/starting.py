@@ -25,7 +25,7 @@ from symphony_doctor.api import (
     cannot_start,
     on_each,
 )
-from symphony_doctor.internal_api import StoreDamages, denied_data, items_of, rebuild
+from symphony_doctor.internal_api import StoreDamages, aside_base, denied_data, items_of, rebuild
 
 from ..common.failure_causes import fatal_line
 from ..common.wording import listing, verb
@@ -216,7 +216,7 @@ def _store_preparation(node: Node, fatal: FatalLine) -> _Preparation:
             meta = f"{store}/{node.system_account.value}/_js_/_meta_"
             return (
                 f"Wait until the other nodes have a quorum. Then move the damaged meta group state on {name} aside",
-                (MoveAside(meta, Aside(f"{store}.damaged-meta-group")),),
+                (MoveAside(meta, Aside(f"{aside_base(node, store)}.damaged-meta-group")),),
             )
         case FatalReason.ENCRYPTION:
             return (

@@ -230,6 +230,10 @@ class Store(Struct, frozen=True):
     restore_points: tuple[RestorePoint, ...] = ()
     second_copies: tuple[RestorePoint, ...] = ()
     """the copies of streams that were moved aside, because they have other messages than the cluster"""
+    is_link: bool = False
+    """the directory itself is a symbolic link, and not only one above it"""
+    replaced: UnusedStore | None = None
+    """the store that an unfinished copy has moved aside, if some of its streams must come back"""
 
 
 class Replica(Struct, frozen=True, gc=False):

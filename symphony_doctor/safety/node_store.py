@@ -252,6 +252,19 @@ def _is_stopped_without_store(node: Node) -> bool:
     return is_store_empty(node) and store_change(node) is None
 
 
+def aside_base(node: Node, store: str) -> str:
+    """Return the path beside which data is kept when it leaves ``store``, the jetstream directory of a node.
+
+    That place is on the disk of the store, even if store_dir is a link or a mount point. Only a store that is itself a
+    mount point has none, because a server takes each directory in it for an account. Its data is kept in store_dir.
+    """
+    if isinstance(node.store, Missing) or not node.store.value.is_link:
+        return store
+    linked = node.store.value
+    is_mount_point = linked.disk is not None and linked.disk.mount == linked.real_path
+    return store if is_mount_point else linked.real_path
+
+
 def awaits_copy(node: Node) -> bool:
     """Tell whether the copy of another store to a node has begun, and is not complete."""
     return isinstance(node.store, Seen) and node.store.value.awaits_copy
@@ -269,7 +282,7 @@ def _store_change_from_disk(node: Node) -> tuple[str, str] | None:
 
     An unused store is a directory with streams that nats.config does not name. The largest has the most streams.
     """
-    if isinstance(node.store, Missing) or not node.store.value.unused:
+    if isinstance(node.store, Missing) or not node.store.value.unused or awaits_copy(node):
         return None
     directories = node.stream_directories
     is_empty = not directories.value if isinstance(directories, Seen) else directories.is_absence

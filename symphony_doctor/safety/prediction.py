@@ -139,10 +139,12 @@ class Prediction(WholeCopies):
         unknown: list[tuple[str, Missing]] = []
         if operation in {Operation.START, Operation.RESTART}:
             for name in names:
+                losses.extend(self._start_losses(name))
                 second_copies = self._second_copies(name)
-                losses.extend(self._start_losses(name, second_copies))
                 if isinstance(second_copies, Missing):
                     unknown.append((name, second_copies))
+                elif second_copies:
+                    losses.append(Loss(name, Danger.SECOND_COPY, second_copies))
         if operation is Operation.START and not self._has_meta_leader:
             for name in names:
                 if name in self.empty_majority:
@@ -226,8 +228,8 @@ class Prediction(WholeCopies):
         node = self._cluster.node(name)
         return () if node is None else deleted_at_next_start(self._cluster, node, self.assignments)
 
-    def _start_losses(self, name: str, second_copies: tuple[StreamKey, ...] | Missing) -> Iterator[Loss]:
-        """Yield a loss for each danger of the next start of the named node. ``Danger`` explains each kind.
+    def _start_losses(self, name: str) -> Iterator[Loss]:
+        """Yield a loss for each danger of the next start of the named node, except second copies. See ``Danger``.
 
         A loss that concerns the whole node lists no streams. A vanished store takes the place of missing stream files.
         """
@@ -243,8 +245,6 @@ class Prediction(WholeCopies):
         # the node has lost a disk with only copies. If empty nodes are a majority, _forecast reports that instead
         if name in self.emptied and name not in self.empty_majority:
             yield Loss(name, Danger.LAST_COPY, self.emptied[name])
-        if not isinstance(second_copies, Missing) and second_copies:
-            yield Loss(name, Danger.SECOND_COPY, second_copies)
         has_vanished = node is not None and has_vanished_store(node)
         if has_vanished or name in stopped_beside_vanished(self._cluster):
             yield Loss(name, Danger.STORE_GONE, ())

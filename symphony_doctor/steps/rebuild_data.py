@@ -16,7 +16,7 @@ from symphony_doctor.model.log import FatalReason, LogKind
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.rebuild import Part
 from symphony_doctor.model.steps import AnyStep, Aside, ChangeOwner, CopyFiles, MakeDirectory, MoveTorn, Pause
-from symphony_doctor.safety.node_store import denied_data
+from symphony_doctor.safety.node_store import aside_base, denied_data
 from symphony_doctor.safety.store_damage import META_GROUP, StoreDamage, StoreDamages
 
 _START_ERROR: Final = 2.0
@@ -87,7 +87,7 @@ def _refill(cluster: Cluster, node: Node, damage: StoreDamage) -> Iterator[AnySt
     # the positions of consumers stay
     parts += (f"{key.account}/streams/{key.name}/msgs" for key in keys if (key.account, key.name) in present)
     heading = "Move the torn parts of the store aside"
-    yield MoveTorn(damage.store, tuple(parts), Aside(damage.store), node=node.name, heading=heading)
+    yield MoveTorn(damage.store, tuple(parts), Aside(aside_base(node, damage.store)), node=node.name, heading=heading)
     if damage.streams or node.is_up:
         yield Pause(int(timing.ELECTION), heading="Wait until the other nodes have elected their leaders")
 

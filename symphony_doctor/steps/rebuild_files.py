@@ -20,7 +20,7 @@ from symphony_doctor.safety.node_identity import (
     route_plan,
     unknown_streams,
 )
-from symphony_doctor.safety.node_store import StreamKey, held_streams
+from symphony_doctor.safety.node_store import StreamKey, aside_base, held_streams
 from symphony_doctor.safety.store_damage import GROUP_NAME
 
 
@@ -69,7 +69,7 @@ def _move_aside(cluster: Cluster, node: Node, groups: Mapping[StreamKey, str]) -
     return MoveTorn(
         store,
         (*logs, *streams),
-        Aside(store),
+        Aside(aside_base(node, store)),
         node=node.name,
         heading=f"Move aside the streams that {node.name} created while it ran alone. Their messages stay there",
     )

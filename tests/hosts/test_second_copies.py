@@ -84,7 +84,7 @@ def test_the_rename_keeps_what_the_second_copy_has_acknowledged(tmp_path, docume
         asyncio.run(site.wait_healthy())
         restart_all(site)
         assert roots(here.doctor("run --json --ssh --ignore JS001 --wait 90s")) == []
-        (copy,) = data.glob("second-copies.before-*/*/streams/KV_legacy")
+        (copy,) = data.glob("storage/second-copies.before-*/*/streams/KV_legacy")
         documented.run("^mkdir", tmp_path)
         documented.run("^cp", tmp_path, names={"second-copies.before-TIME/ACCOUNT/streams/STREAM": copy})
         on_free_port = documented.take("^nats-server", {"14222": -1}).replace("nats-server", str(site.state.server), 1)

@@ -52,13 +52,16 @@ _TRIES: Final = 2
 
 
 def unused_stores(folder: Path, used: Path | None, files: FileSystem) -> tuple[UnusedStore, ...]:
-    """Find stores beside the one that is used: in a node's directory, and in each directory in it."""
+    """Find stores beside the one that is used: in a node's directory or one below it, or moved aside by a repair."""
     names = files.list_directory(folder, MAX_ENTRIES)
     if isinstance(names, Missing):
         return ()
     # an interrupted copy leaves a directory with the suffix .part
     inner = (name for name in names.value if name != "jetstream" and not name.endswith(".part"))
-    candidates = (folder / "jetstream", *(folder / name / "jetstream" for name in inner))
+    candidates = [folder / "jetstream", *(folder / name / "jetstream" for name in inner)]
+    if used is not None and used.parent != folder:
+        neighbours = items_of(files.list_directory(used.parent, MAX_ENTRIES))
+        candidates += (used.parent / name / "jetstream" for name in neighbours if name.startswith("storage.before-"))
     own = None if used is None else files.resolve(used)
     others = [each for each in candidates if files.kind(each) == "directory" and files.resolve(each) != own]
     return tuple(found for each in others if (found := unused_store(str(each), files)) is not None)
@@ -126,7 +129,9 @@ class StoreDirectory(PartialRead):
         self._disk: Disk | None = None
         self._unmounted = self._not_at_boot = ""
         self._is_disk_silent = False
+        self._is_link = False
         self._awaits_copy = False
+        self._replaced: UnusedStore | None = None
         self._restore_points: tuple[RestorePoint, ...] = ()
         self._second_copies: tuple[RestorePoint, ...] = ()
         self._found: dict[str, tuple[StreamDirectory, ...]] = {}
@@ -147,6 +152,8 @@ class StoreDirectory(PartialRead):
                 unmounted=self._unmounted,
                 not_at_boot=self._not_at_boot,
                 is_absent=self._place != self.path,
+                is_link=self._is_link,
+                replaced=self._replaced,
                 awaits_copy=self._awaits_copy,
                 restore_points=self._restore_points,
                 second_copies=self._second_copies,
@@ -197,8 +204,12 @@ class StoreDirectory(PartialRead):
             self._accounts = self._list()
             real = str(self.files.resolve(self.path))
             self._real_path = real if real != str(self.path) else ""
+            if self._real_path:
+                self._is_link = real != str(self.files.resolve(self.path.parent) / self.path.name)
         neighbours = items_of(self.files.list_directory(self.path.parent, MAX_ENTRIES))
         self._awaits_copy = UNFINISHED_COPY in neighbours
+        if self._awaits_copy:
+            self._replaced = self._read_replaced()
         self._restore_points = tuple(read_restore_points(self.path, neighbours, self.files))
         self._second_copies = tuple(read_second_copies(self.path, neighbours, self.files))
         if isinstance(self._accounts, Missing):
@@ -220,6 +231,13 @@ class StoreDirectory(PartialRead):
             if streams is not None:
                 self._found[account] = streams
         self._reread_broken()
+
+    def _read_replaced(self) -> UnusedStore | None:
+        """Return the former store whose path is in the marker of an unfinished copy, if it has streams."""
+        marker = self.files.read_file(self.path.parent / UNFINISHED_COPY, META_LIMIT)
+        if isinstance(marker, Missing) or not marker.value.startswith(b"/"):
+            return None
+        return unused_store(marker.value.decode("utf-8", "replace"), self.files)
 
     def _compare_mounts(self) -> None:
         """Compare the disk that the store is on with the one that it has after the next start of the machine."""

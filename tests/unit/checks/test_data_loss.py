@@ -808,8 +808,8 @@ def test_dl005_fault_what_a_node_alone_has_is_put_back_from_its_own_store(tree: 
     write_stream(store(tree, "node2"), USER, "SINGLE", last=50, replicas=1)
     cluster = tree.cluster()
     lines = [line for line in only("DL005", cluster).remedies[0].lines if "storage.before" in line and "node2" in line]
-    moved, put_back = lines
-    former = moved.split()[-1]
+    _, moved, put_back = lines
+    former = moved.split()[-1].removesuffix("/jetstream")
     assert moved.startswith("sudo mv -T ")
     assert former != str(store(tree, "node2").parent) + ".before"
     assert f"-C {former} " in put_back
