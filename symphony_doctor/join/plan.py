@@ -20,6 +20,7 @@ from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.jetstream.login import Endpoint, connect
 from symphony_doctor.jetstream.server_reports import ServerState, StreamRecord, read_all_streams, read_state
 from symphony_doctor.join.context import find_endpoint, request_for, require_tested, with_own_data
+from symphony_doctor.join.copies import free_beside_copy, require_room
 from symphony_doctor.join.fence import fenced
 from symphony_doctor.join.memory import NamedLoss, refilled, restart_losses, with_refills
 from symphony_doctor.join.replacement import (
@@ -37,7 +38,6 @@ from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.model.server import Greeting
-from symphony_doctor.model.sizes import size_words
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.safety.room import NodeRoom, Room, StreamUse
@@ -145,7 +145,7 @@ async def plan_join(
             raise UsageError(f"--replace: {nodes[0].name} is not in a cluster")
         else:
             await _must_be_adoptable(nodes[0], state, streams)
-        size = await _must_have_space(nodes if inherits else nodes[:1], nodes[0].before.store)
+        size = await require_room(nodes if inherits else nodes[:1], streams, state.version)
     await _must_have_certificates(nodes)
     known = {each.key for each in streams} | {*(stream_keys(cluster) if replaced else ())}
     held = {node.name: await _held(node, known, replaced) for node in nodes if not node.is_member}
@@ -158,7 +158,7 @@ async def plan_join(
     if needs_key:
         _must_have_operator_seed(session)
     losses += [] if state.leader else restart_losses(streams, state, nodes[0].network.cluster_name)
-    room = await _future_room(cluster, nodes, streams, state)
+    room = await _future_room(cluster, nodes, streams, state, size)
     limited = without_room(room, with_own_data(streams), replicas_wanted(len(nodes)))
     grows = bool(state.leader)
     return JoinPlan(nodes, grows, state, streams, held, size, inherits, tuple(losses), limited, replacement)
@@ -203,7 +203,11 @@ async def _must_resolve_routes(nodes: Sequence[PlannedNode]) -> None:
 
 
 async def _future_room(
-    cluster: Cluster, nodes: Sequence[PlannedNode], streams: Sequence[StreamRecord], primary: ServerState
+    cluster: Cluster,
+    nodes: Sequence[PlannedNode],
+    streams: Sequence[StreamRecord],
+    primary: ServerState,
+    copy_bytes: int,
 ) -> Room:
     """Return the room of the cluster once all nodes run, before any stream gets replicas."""
     now = Room.of_cluster(cluster)
@@ -222,7 +226,7 @@ async def _future_room(
     rooms = [each for each in now.nodes if grows and each.name in names]
     for node in nodes:
         if node.after.config is not None and not (grows and node.is_member):
-            _, free = await node.shell.space(node.after.store)
+            free = await free_beside_copy(node, nodes[0], copy_bytes)
             total = await node.shell.run("awk '/^MemTotal:/ {print $2}' /proc/meminfo || :", what="read its memory")
             memory = int(total) * 1024 if total.strip().isdigit() else None
             # the version of a new node is unknown until it runs
@@ -233,19 +237,6 @@ async def _future_room(
                 )
             )
     return Room.of(rooms, now.accounts.values(), uses)
-
-
-async def _must_have_space(nodes: Sequence[PlannedNode], store: str) -> int:
-    """Return the size of a store on the first node. Raises ``InputError`` if a node has no space for a copy."""
-    size, free = await nodes[0].shell.space(f"{store}/jetstream")
-    for node in nodes:
-        if node is not nodes[0]:
-            _, free = await node.shell.space(node.after.store)
-        if size > free:
-            raise InputError(
-                f"{node.name}: a copy of {store} needs {size_words(size)}, but only {size_words(free)} are free"
-            )
-    return size
 
 
 async def _primary(

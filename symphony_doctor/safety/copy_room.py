@@ -2,31 +2,45 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.sizes import size_words
+from symphony_doctor.safety.preflight import with_headroom
+from symphony_doctor.safety.room import default_file_limit
 
-_DEFAULT_SHARE: Final = 0.75
-"""Without max_file, a server's limit is this share of the space that is free at its start (``dynJetStreamConfig``)."""
 
-
-def lack_of_room(copy_bytes: int, *, free_bytes: int, store_bytes: int, config: NatsConfig | None, version: str) -> str:
+def lack_of_room(
+    copy_bytes: int,
+    *,
+    free_bytes: int,
+    store_bytes: int,
+    config: NatsConfig | None,
+    version: str,
+    reserved_bytes: int = 0,
+) -> str:
     """Return why copies of ``copy_bytes`` must not be made on a disk; empty if they may.
 
     The server then starts with a store of ``store_bytes`` and with ``config``. An unknown ``version`` is empty.
+    ``reserved_bytes`` is the sum of ``max_bytes`` of its streams on disk: it does not load those beyond its limit.
     """
-    del version
     if not copy_bytes:
         return ""
     needs = f"a copy needs {size_words(copy_bytes)}"
     if copy_bytes > free_bytes:
         return f"{needs}, but only {size_words(free_bytes)} are free"
-    has_fixed_limit = config is not None and config.jetstream is not None and config.jetstream.max_file is not None
-    limit = int((free_bytes - copy_bytes) * _DEFAULT_SHARE)
-    if not has_fixed_limit and limit <= store_bytes:
-        return (
-            f"{needs}. That lowers the server's limit to {size_words(limit)}, and it stores {size_words(store_bytes)}. "
-            "Set jetstream.max_file, or enlarge the disk"
-        )
-    return ""
+    left_bytes = free_bytes - copy_bytes
+    if with_headroom(copy_bytes) > free_bytes:
+        return f"{needs}, and would leave only {size_words(left_bytes)} for the server. Enlarge the disk"
+    max_file = config.jetstream.max_file if config and config.jetstream else None
+    if max_file is not None and max_file >= 0:
+        return ""
+    limit = default_file_limit(left_bytes, store_bytes, version)
+    if limit < with_headroom(store_bytes):
+        usage = f"it stores {size_words(store_bytes)}"
+    elif limit < reserved_bytes:
+        usage = f"its streams reserve {size_words(reserved_bytes)} with max_bytes"
+    else:
+        return ""
+    return (
+        f"{needs}. That lowers the server's limit to {size_words(limit)}, and {usage}. "
+        "Set jetstream.max_file, or enlarge the disk"
+    )

@@ -281,7 +281,7 @@ class _Judge:
         reserved_key = _Key(_Measure.RESERVED, owner, tier, is_file)
         stored = max(self._requested[stored_key], self._accepted[stored_key])
         reserved = max(self._requested[reserved_key], self._accepted[reserved_key])
-        limit = max(_with_headroom(stored), reserved, 1)
+        limit = max(with_headroom(stored), reserved, 1)
         if tier is None:
             # a server adds a new stream's max_bytes to the larger of the stored and the reserved bytes
             newly_reserved = reserved - self._before[reserved_key]
@@ -482,9 +482,9 @@ class _Judge:
             is_full = self._accepted[key] >= limit
             if is_full or not self._leaves_headroom(key, stream.size, limit):
                 yield self._node_storage_need(stream, node, limit)
-        if stream.is_file and node.free_disk is not None and _with_headroom(added_bytes) > node.free_disk:
+        if stream.is_file and node.free_disk is not None and with_headroom(added_bytes) > node.free_disk:
             requested_bytes = self._requested[key] - self._before[key]
-            needed = _rounded_up(_with_headroom(max(added_bytes, requested_bytes)))
+            needed = _rounded_up(with_headroom(max(added_bytes, requested_bytes)))
             sentence = f"{node.name} needs {size_words(needed)} of free disk space; it has {size_words(node.free_disk)}"
             yield Need(Shortage.DISK, node.name, sentence, needed)
 
@@ -599,7 +599,7 @@ def _unknown_room(stream: StreamUse, node: NodeRoom) -> Need:
     return Need(Shortage.UNKNOWN, node.name, f"The free {medium} of {node.name} is unknown")
 
 
-def _with_headroom(size: int) -> int:
+def with_headroom(size: int) -> int:
     """Return the smallest limit of which ``size`` bytes leave ``HEADROOM_PERCENT`` free."""
     return _divide_rounding_up(100 * size, 100 - HEADROOM_PERCENT)
 

@@ -6,6 +6,7 @@ Sizes are bytes. ``None`` is unknown, and ``UNLIMITED`` means no limit. ``prefli
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
@@ -20,6 +21,16 @@ from symphony_doctor.model.retention import number
 
 UNLIMITED: Final = -1
 _GLOBAL_ACCOUNT: Final = "$G"
+
+_COUNTS_OWN_STORE_SINCE: Final = (2, 14, 6)
+"""From this version on, the default limit includes the stored bytes (jetstream.go, ``finalizeDynamicMaxStore``)."""
+
+
+def default_file_limit(free_bytes: int, store_bytes: int, version: str) -> int:
+    """Return the limit that a server without max_file takes at its start. An unknown version counts as an old one."""
+    numbers = tuple(int(digits) for digits in re.findall(r"[0-9]{1,6}", version)[:3])
+    capacity = free_bytes + store_bytes if numbers >= _COUNTS_OWN_STORE_SINCE else free_bytes
+    return capacity // 4 * 3
 
 
 def is_about_room(path: tuple[str, ...]) -> bool:
@@ -72,22 +83,24 @@ class NodeRoom(Struct, frozen=True, kw_only=True):
     ) -> NodeRoom:
         """Return the limits and usage of a server that will start with a nats.config and the streams in ``holds``.
 
-        Without ``max_file`` or ``max_mem``, a server takes three quarters of ``free_disk`` or of ``system_memory``,
+        Without ``max_file`` or ``max_mem``, a server derives its limit from ``free_disk`` or from ``system_memory``,
         both in bytes. A limit or tags that the doctor could not resolve (``config.lacking``) become ``None``, for
         unknown.
         """
         streams = tuple(holds)
         block = config.jetstream
+        file_streams = [stream for stream in streams if stream.is_file]
+        store_bytes = sum(stream.size or 0 for stream in file_streams)
         file_space = _configured_space(
-            [stream for stream in streams if stream.is_file],
+            file_streams,
             limit=block.max_file if block else None,
-            capacity=free_disk,
+            default=None if free_disk is None else default_file_limit(free_disk, store_bytes, version),
             is_limit_unknown=config.lacking("jetstream.max_file") is not None,
         )
         memory_space = _configured_space(
             [stream for stream in streams if not stream.is_file],
             limit=block.max_memory if block else None,
-            capacity=system_memory,
+            default=None if system_memory is None else system_memory // 4 * 3,
             is_limit_unknown=config.lacking("jetstream.max_mem") is not None,
         )
         max_ha_assets = _first_value(config, "jetstream", "limits", "max_ha_assets")
@@ -208,17 +221,17 @@ class Room(Struct, frozen=True):
 
 
 def _configured_space(
-    streams: list[StreamUse], *, limit: int | None, capacity: int | None, is_limit_unknown: bool
+    streams: list[StreamUse], *, limit: int | None, default: int | None, is_limit_unknown: bool
 ) -> Space:
     """Return the file or memory storage of a server that will start with these streams.
 
-    If ``limit`` is not set or negative, it takes three quarters of the machine's ``capacity``. The resulting limit is
+    If ``limit`` is not set or negative, the server takes its ``default``. The resulting limit is
     ``None``, for unknown, if the setting could not be resolved (``is_limit_unknown``) or a stream's size is unknown.
     """
     if is_limit_unknown or any(stream.size is None for stream in streams):
         limit = None
     elif limit is None or limit < 0:
-        limit = None if capacity is None else capacity // 4 * 3
+        limit = default
     return Space(
         limit=limit,
         used=sum(stream.size or 0 for stream in streams),

@@ -40,7 +40,7 @@ def test_the_plan_counts_reservations_as_the_version_of_the_server_does(
         return 0
 
     monkeypatch.setattr(join_plan, "_primary", primary)
-    for name in ("require_tested", "_must_be_adoptable", "_must_have_space"):
+    for name in ("require_tested", "_must_be_adoptable", "require_room"):
         monkeypatch.setattr(join_plan, name, nothing)
     monkeypatch.setattr(join_plan, "refilled", lambda _: ())
     monkeypatch.setattr(Room, "of_cluster", lambda _: room)

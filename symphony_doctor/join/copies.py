@@ -1,0 +1,120 @@
+"""The room for the copies that a join makes of the primary's store: one to keep, and one for each inheriting node."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+
+from msgspec import Struct
+
+from symphony_doctor.derivation.node_files import NodeFiles, PlannedNode
+from symphony_doctor.errors import InputError
+from symphony_doctor.jetstream.server_reports import StreamRecord
+from symphony_doctor.join.context import JoinContext
+from symphony_doctor.join.record import Phase
+from symphony_doctor.model.restore_points import PARTIAL_SUFFIX
+from symphony_doctor.safety.copy_room import lack_of_room
+
+
+class _Disk(Struct, frozen=True):
+    """A file system. Its ``identity`` is the machine and the device, which several nodes can share."""
+
+    identity: tuple[str, int]
+    free_bytes: int
+
+
+class _Copy(Struct, frozen=True):
+    """A future copy in the store_dir of a node. It replaces ``partial_bytes`` of an interrupted one."""
+
+    node: PlannedNode
+    partial_bytes: int = 0
+
+
+async def require_room(receivers: Sequence[PlannedNode], streams: Iterable[StreamRecord], version: str) -> int:
+    """Raise ``InputError`` unless each node has room for a copy of the first one's store. Return the store's size."""
+    primary = receivers[0]
+    size = await _size_of(primary.before, f"{primary.before.store}/jetstream")
+    if shortage := await _shortage([_Copy(node) for node in receivers], primary, size, streams, version):
+        raise InputError(shortage)
+    return size
+
+
+async def require_room_to_continue(context: JoinContext) -> None:
+    """Raise ``InputError`` unless the remaining copies fit, for an interrupted join whose cluster has not run."""
+    record = context.record
+    primary = context.primary
+    copies = []
+    # a single instance may have run since an earlier copy, so it is copied again
+    if not record.inherits or record.phase is Phase.RECORDED:
+        folder = context.kept_storage(primary.before).rpartition("/")[0]
+        partial_bytes = 0
+        for attempt in await primary.shell.names(folder):
+            partial_bytes += await _size_of(primary.before, f"{folder}/{attempt}/jetstream{PARTIAL_SUFFIX}")
+        copies.append(_Copy(primary, partial_bytes))
+    if record.inherits:
+        for node in context.others:
+            path = f"{node.after.store}/jetstream"
+            # before this phase, the directory is the node's former store
+            has_copy = record.phase is Phase.CONFIGURED and await node.shell.exists(path)
+            if not has_copy:
+                copies.append(_Copy(node, await _size_of(node.after, f"{path}{PARTIAL_SUFFIX}")))
+    size = await _size_of(primary.before, f"{primary.before.store}/jetstream")
+    if shortage := await _shortage(copies, primary, size, record.streams, record.server_version):
+        if record.saved and not record.inherits:
+            shortage += f". To make room, you can move the earlier copy {record.saved} to another disk"
+        raise InputError(f"{shortage}. Then run the same command again")
+
+
+async def free_beside_copy(node: PlannedNode, primary: PlannedNode, copy_bytes: int) -> int:
+    """Return the free bytes for a node's server once the primary has the copy that it keeps."""
+    disk = await _server_disk(node, primary)
+    copy_disk = await _disk_of(primary.before, primary.before.store)
+    return disk.free_bytes - copy_bytes if disk.identity == copy_disk.identity else disk.free_bytes
+
+
+async def _shortage(
+    copies: Sequence[_Copy], primary: PlannedNode, size: int, streams: Iterable[StreamRecord], version: str
+) -> str:
+    """Return why copies of ``size`` bytes each must not be made; empty if they may."""
+    reserved_bytes = sum(max(0, stream.config.get("max_bytes") or 0) for stream in streams if stream.is_file)
+    disks = [await _disk_of(copy.node.after, copy.node.after.store) for copy in copies]
+    needed = Counter[tuple[str, int]]()
+    released = Counter[tuple[str, int]]()
+    for copy, disk in zip(copies, disks, strict=True):
+        needed[disk.identity] += size
+        released[disk.identity] += copy.partial_bytes
+    for copy, disk in zip(copies, disks, strict=True):
+        is_used_by_server = (await _server_disk(copy.node, primary)).identity == disk.identity
+        reason = lack_of_room(
+            needed[disk.identity],
+            free_bytes=disk.free_bytes + released[disk.identity],
+            store_bytes=size if is_used_by_server else 0,
+            reserved_bytes=reserved_bytes if is_used_by_server else 0,
+            config=copy.node.after.config,
+            version=version,
+        )
+        if reason:
+            return f"{copy.node.name} has too little room in {copy.node.after.store}: {reason}"
+    return ""
+
+
+async def _server_disk(node: PlannedNode, primary: PlannedNode) -> _Disk:
+    """Return the disk of a node's streams. Only the primary keeps its jetstream/, which can be on another disk."""
+    store = node.after.store
+    return await _disk_of(node.after, f"{store}/jetstream" if node is primary else store)
+
+
+async def _disk_of(node: NodeFiles, path: str) -> _Disk:
+    """Return the disk of a directory, or of its nearest parent that exists. Links are followed."""
+    script = (
+        'set -e; d=$1; while [ ! -e "$d" ]; do d=$(dirname -- "$d"); done; '
+        'stat -c %d -- "$d/."; df -Pk -- "$d/." | awk \'END {print $4}\''
+    )
+    device, free_kib = (await node.shell.run(script, path, what=f"measure {path}")).split()
+    return _Disk((node.machine, int(device)), int(free_kib) * 1024)
+
+
+async def _size_of(node: NodeFiles, directory: str) -> int:
+    """Return the bytes in a directory, which can be a link; 0 if it does not exist."""
+    size, _ = await node.shell.space(f"{directory}/.")
+    return size
