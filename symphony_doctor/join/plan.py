@@ -32,6 +32,7 @@ from symphony_doctor.join.replacement import (
     stream_keys,
 )
 from symphony_doctor.join.replicas import without_room
+from symphony_doctor.join.stored_streams import orphan_warning, require_all_served, stored_streams
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import doctor_command
@@ -64,6 +65,8 @@ class JoinPlan(Struct, frozen=True):
     limited: Mapping[tuple[str, str], str] = field(default_factory=dict)
     """the streams without room for their replicas, each with the reason"""
     replacement: Replacement | None = None
+    warning: str = ""
+    """names the streams of an existing cluster that the join cannot reach"""
 
     @property
     def accounts(self) -> set[str]:
@@ -161,13 +164,14 @@ async def plan_join(
     room = await _future_room(cluster, nodes, streams, state, size)
     limited = without_room(room, with_own_data(streams), replicas_wanted(len(nodes)))
     grows = bool(state.leader)
-    return JoinPlan(nodes, grows, state, streams, held, size, inherits, tuple(losses), limited, replacement)
+    warning = await orphan_warning([node for node in nodes if node.is_member]) if grows or inherits else ""
+    return JoinPlan(nodes, grows, state, streams, held, size, inherits, tuple(losses), limited, replacement, warning)
 
 
 async def _stored_members(files: Sequence[NodeFiles]) -> frozenset[str]:
     """Return the servers that are in the primary's cluster by their files, and have streams. They keep their stores."""
     configured = [node for node in files if files[0].hosts_in_routes and node.is_in_cluster_of(files[0])]
-    return frozenset([node.server_name for node in configured if node.server_name and await _streams_in(node)])
+    return frozenset([node.server_name for node in configured if node.server_name and await stored_streams(node)])
 
 
 async def _primary_from_files(files: Sequence[NodeFiles], session: ChangeSession) -> ServerState:
@@ -307,32 +311,12 @@ async def _must_be_adoptable(primary: PlannedNode, state: ServerState, streams: 
             f"NATS {state.version} loses the messages of stream {numbered[0]} at any restart, due to "
             "first_seq. Back the stream up, and upgrade first"
         )
-    stored = await on_disk(primary)
-    if gone := [each.name for each in streams if each.is_file and each.key not in stored]:
-        raise InputError(
-            f"{primary.name} serves {len(gone)} streams that are not in {primary.before.store}, such as {gone[0]}. A "
-            f"restart loses them. {doctor_command('run')} shows how to keep them"
-        )
-    unknown = sorted(stored - {each.key for each in streams})
-    accounts = {name.removesuffix(".jwt") for name in await primary.shell.names(primary.before.accounts)}
-    unserved = [key for key in unknown if key[0] in accounts]
-    if unserved:
-        raise InputError(
-            f"{primary.name} has {len(unserved)} streams on its disk that its server does not serve, such as "
-            f"{unserved[0][1]}. Check its log first: they would not be in the cluster"
-        )
+    await require_all_served(primary, streams)
 
 
 async def on_disk(node: PlannedNode) -> set[tuple[str, str]]:
     """Return account and name of each stream in the store of a node."""
-    return await _streams_in(node.before)
-
-
-async def _streams_in(node: NodeFiles) -> set[tuple[str, str]]:
-    script = 'cd -- "$1/jetstream" 2>/dev/null || exit 0; for d in */streams/*/; do [ -d "$d" ] && echo "$d"; done; :'
-    output = await node.shell.run(script, node.store, what=f"list {node.store}")
-    parts = (line.rstrip("/").partition("/streams/") for line in output.decode("utf-8", "replace").splitlines())
-    return {(account, name) for account, _, name in parts}
+    return await stored_streams(node.before)
 
 
 async def _held(node: PlannedNode, known: Collection[tuple[str, str]], replaced: Sequence[str]) -> int:

@@ -151,6 +151,8 @@ def _replica_lines(plan: JoinPlan) -> Iterator[str]:
         "At the end, all replicas are compared."
     )
     yield from loss_lines(plan.losses)
+    if plan.warning:
+        yield from wrapped(plan.warning)
 
 
 def _numbered(*steps: str) -> Iterator[str]:

@@ -9,6 +9,7 @@ from symphony_doctor.join.context import JoinContext, request_for, require_teste
 from symphony_doctor.join.memory import NamedLoss, refilled
 from symphony_doctor.join.record import REVERSIBLE, JoinRecord, Phase
 from symphony_doctor.join.steps import Join
+from symphony_doctor.join.stored_streams import orphan_warning
 from symphony_doctor.join.text import loss_lines
 from symphony_doctor.join.undo import (
     REMOVAL,
@@ -48,6 +49,8 @@ async def confirm_and_undo(context: JoinContext) -> None:
             f"Move all streams to {context.primary.name}, stop the other nodes, and restore the old configuration?"
         )
         record.confirmed = ()  # the confirmations of the join do not cover the losses of this move
+        if warning := await orphan_warning(context.nodes):
+            print_paragraph(context, warning)
     confirm_losses(losses, context)
 
     async def verify_plan() -> None:
