@@ -94,10 +94,14 @@ def _orphan_refusal(primary: PlannedNode, orphaned: Collection[_Key], served: It
     # a server keeps the streams of an expired account open until it stops
     restart = f"restart {primary.name}, then " if any(stream.account in accounts for stream in served) else ""
     lines = [
-        f"{primary.name} has streams of {plural(len(accounts), 'account')} whose JWT has expired or was deleted: "
-        f"{_describe(orphaned)}. A cluster would delete them when the JWT returns.",
-        f"If an account is still needed, push its renewed JWT and restart {primary.name}. "
-        f"Otherwise {restart}move its directory out of the store on {primary.name}:",
+        (
+            f"{primary.name} has streams of {plural(len(accounts), 'account')} whose JWT has expired or was deleted: "
+            f"{_describe(orphaned)}. A cluster would delete them when the JWT returns."
+        ),
+        (
+            f"If an account is still needed, push its renewed JWT and restart {primary.name}. "
+            f"Otherwise {restart}move its directory out of the store on {primary.name}:"
+        ),
     ]
     folder = f"{primary.before.store}/jetstream"
     for account in sorted(accounts):

@@ -30,7 +30,7 @@ def primary(tmp_path):
 def test_the_printed_command_sets_the_data_of_a_deleted_account_aside(primary):
     with pytest.raises(InputError, match=r"ORDERS \(account ALICE\)") as refusal:
         asyncio.run(require_all_served(primary, ()))
-    subprocess.run(["sh", "-c", str(refusal.value).splitlines()[-1]], check=True)
+    subprocess.run(["/bin/sh", "-c", str(refusal.value).splitlines()[-1]], check=True)
     asyncio.run(require_all_served(primary, ()))
     assert Path(primary.before.store, "jetstream.ALICE/streams/ORDERS").is_dir()
 
