@@ -34,6 +34,7 @@ PATIENCE: Final = timing.ELECTION
 _FIRST_WAIT: Final = PATIENCE / 3
 """Seconds for the first response to a read, however long the timeout is. Later attempts wait longer."""
 
+STREAM_NAMES: Final = "$JS.API.STREAM.NAMES"
 _FROM_LEADERS: Final = ("$JS.API.STREAM.INFO.", "$JS.API.CONSUMER.INFO.")
 
 
@@ -224,7 +225,7 @@ class JetStream(Connection, frozen=True):
 
     async def stream_names(self, patience: float = PATIENCE) -> list[str]:
         """Return the streams that the meta leader knows."""
-        return (await self.pages("$JS.API.STREAM.NAMES", Page[str], patience))[0]
+        return (await self.pages(STREAM_NAMES, Page[str], patience))[0]
 
     async def stream(self, name: str, patience: float = PATIENCE) -> StreamInfo:
         """Return a stream when it has a leader."""
@@ -234,10 +235,21 @@ class JetStream(Connection, frozen=True):
         return info
 
     async def find_stream(self, name: str, patience: float = PATIENCE) -> StreamInfo | None:
-        """Return a stream when it has a leader; ``None`` if it does not exist."""
+        """Return a stream when it has a leader; ``None`` if it does not exist, or its server has not loaded it."""
         with ignoring(Code.NO_STREAM):
             return await self.stream(name, patience)
         return None
+
+    async def stream_unless_deleted(self, name: str, patience: float = PATIENCE) -> StreamInfo | None:
+        """Return a stream when it has a leader; ``None`` only if the meta leader does not know it either.
+
+        A server also responds with "stream not found" for an assigned stream that it has not loaded.
+        """
+        async for _ in poll(patience):
+            info = await self.find_stream(name, patience)
+            if info is not None or name not in await self.stream_names(patience):
+                return info
+        raise RequestFailed(f"stream {name} exists, but its server has not loaded it", Code.STREAM_OFFLINE)
 
     async def create_stream(self, config: Config) -> StreamInfo:
         """Create a stream, unless it exists with this configuration."""

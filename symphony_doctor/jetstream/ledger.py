@@ -25,7 +25,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.jetstream import scaling
-from symphony_doctor.jetstream.client import PATIENCE, JetStream
+from symphony_doctor.jetstream.client import PATIENCE, STREAM_NAMES, JetStream
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import FAILURES, RequestFailed
 from symphony_doctor.jetstream.leadership import move_leader, step_down
@@ -61,7 +61,7 @@ _PAUSE: Final = 0.5
 
 def subjects(stream: str) -> tuple[str, ...]:
     """Return the subjects that the record and the comparison of a stream publish to, repairs included."""
-    return (*scaling.subjects(stream), f"$JS.API.CONSUMER.LEADER.STEPDOWN.{stream}.*", ACCOUNT_INFO)
+    return (*scaling.subjects(stream), f"$JS.API.CONSUMER.LEADER.STEPDOWN.{stream}.*", ACCOUNT_INFO, STREAM_NAMES)
 
 
 class Servers(Struct, frozen=True):
@@ -76,11 +76,11 @@ class Servers(Struct, frozen=True):
         return await self.system.servers(subject, kind, options, lambda found: len(found) >= self.count, self.seconds)
 
     async def streams(self, account: str) -> dict[str, tuple[StreamInfo, ...]]:
-        """Return the streams of an account on each server that responds."""
+        """Return the streams of an account by server. Omit a server that returns an error, or does not respond."""
         # by account: the paging of all accounts misses some on 2.10.25 to 2.11.1
         subject = f"$SYS.REQ.ACCOUNT.{account}.JSZ"
         found = await self.ask(subject, AccountDetail, streams=True, consumer=True, config=True)
-        return {server: each.stream_detail if each else () for server, each in found.items()}
+        return {server: detail.stream_detail for server, detail in found.items() if detail is not None}
 
 
 async def take_record(
@@ -202,7 +202,7 @@ class Ledger(Struct, frozen=True):
 
         async def ask_leader(name: str) -> None:
             with suppress(RequestFailed):
-                if await self.account.find_stream(name, patience=0) is None:
+                if await self.account.stream_unless_deleted(name, patience=0) is None:
                     absent.add(name)
                 elif self.servers is None:
                     copy = await record_stream(self.account, name, patience=0)

@@ -151,7 +151,7 @@ async def carry_out(client: JetStream, stream: StreamRecord, path: Path) -> None
 
     Raises ``RequestFailed`` if the server would not load the backup.
     """
-    info = await client.find_stream(stream.name)
+    info = await client.stream_unless_deleted(stream.name)
     if info is not None and not is_closed(info.config, _PLACEHOLDER):
         await back_up(client, info, path)
         config = {**stream.config, "num_replicas": 1}

@@ -74,7 +74,7 @@ def ledger_of(client: JetStream, system: JetStream, servers: int, tell: Tell) ->
 
 async def present(client: JetStream, streams: Sequence[StreamRecord]) -> list[str]:
     """Return the names of the streams that no client has deleted."""
-    infos = await asyncio.gather(*(client.find_stream(each.name) for each in streams))
+    infos = await asyncio.gather(*(client.stream_unless_deleted(each.name) for each in streams))
     return [each.name for each, info in zip(streams, infos, strict=True) if info is not None]
 
 

@@ -1,0 +1,55 @@
+"""A stream that no server has loaded is not a deleted one, and an error is not an empty list."""
+
+import pytest
+
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.errors import RequestFailed
+from symphony_doctor.jetstream.ledger import Ledger, Servers, take_record
+from symphony_doctor.jetstream.server_reports import StreamRecord
+from symphony_doctor.join.memory import carry_out
+from symphony_doctor.join.replicas import present
+from symphony_doctor.safety.ledger import Kind
+from symphony_doctor.testing.parts import USER
+from tests.support.fake_jetstream import CONFIG, NAME, FakeServers
+from tests.support.virtual_time import run
+
+ORDERS = StreamRecord(USER, NAME, CONFIG, 1, 1, 1)
+
+
+class StillAssigned(FakeServers):
+    """Servers whose meta leader lists the stream, even if none has it."""
+
+    def respond(self, subject, payload):
+        if subject == "$JS.API.STREAM.NAMES":
+            return [{"total": 1, "limit": 256, "streams": [NAME]}]
+        return super().respond(subject, payload)
+
+
+@pytest.mark.parametrize(("kind", "expected"), [(FakeServers, []), (StillAssigned, [Kind.UNKNOWN])])
+def test_the_ledger_blames_a_client_only_if_the_assignment_is_gone(kind, expected):
+    async def scenario():
+        servers = kind()
+        servers.create(["message"])
+        client = JetStream(servers)
+        record = await take_record(client, USER, [NAME])
+        servers.stream = None
+        return await Ledger(client, Servers(client, 3), allows_deletion=True).verify(record, {})
+
+    assert [difference.kind for difference in run(scenario())] == expected
+
+
+def test_a_join_skips_only_a_deleted_stream(tmp_path):
+    assert run(present(JetStream(FakeServers()), [ORDERS])) == []
+    with pytest.raises(RequestFailed, match="has not loaded"):
+        run(present(JetStream(StillAssigned()), [ORDERS]))
+    with pytest.raises(RequestFailed, match="has not loaded"):
+        run(carry_out(JetStream(StillAssigned()), ORDERS, tmp_path / "backup"))
+
+
+def test_a_server_that_returns_an_error_has_not_listed_its_streams():
+    servers = FakeServers()
+    servers.respond = lambda *_: [
+        {"server": {"name": "node1", "id": "1"}, "data": {"id": USER}},
+        {"server": {"name": "node2", "id": "2"}, "error": {"code": 500, "description": "jetstream not enabled"}},
+    ]
+    assert run(Servers(JetStream(servers), 2).streams(USER)) == {"node1": ()}
