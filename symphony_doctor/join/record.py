@@ -128,6 +128,10 @@ class JoinRecord(Struct):
     restarting: str = ""
     """the member whose restart for its new routes has begun"""
 
+    def forget_sealed(self) -> None:
+        """Drop the backups of sealed streams from the record, so that no undo restores them."""
+        self.kept = [backup for backup in self.kept if not backup.is_sealed]
+
     def is_noted(self, node: int, path: str) -> bool:
         """Tell whether the record already has the original state of a node's path."""
         return any((each.node, each.path) == (node, path) for each in self.kept)

@@ -102,6 +102,7 @@ async def withdraw(context: JoinContext) -> None:
             on_disk = await read_metafiles(context.primary.shell, context.primary.before.store, is_running=True)
         new = {path for path in await _on_other_disks(context) - on_disk.keys() if "/obs/" not in path}
         if not new and all(each.config["num_replicas"] == 1 for each in own if each.is_file):
+            context.record.forget_sealed()  # the primary has the current streams
             context.complete(Phase.WITHDRAWN)
             return
     async with context.all_running() as system:

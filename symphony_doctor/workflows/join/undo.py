@@ -211,6 +211,22 @@ async def _remove_new_nodes(context: JoinContext) -> None:
         await withdraw(context)
 
 
+async def _restore_sealed_streams(context: JoinContext) -> None:
+    """Restore the directories of sealed streams that a join of version 1 has moved aside on the primary.
+
+    An earlier release can have left them in the phase ``WITHDRAWN``. A directory that exists then is the current one.
+    """
+    shell = context.primary.shell
+    record = context.record
+    for backup in record.kept:
+        if not backup.is_sealed:
+            continue
+        is_superseded = record.phase is Phase.WITHDRAWN and await shell.exists(backup.path)
+        if not is_superseded:
+            await put_back(shell, backup.path, backup.kept, is_new=False)
+    record.forget_sealed()
+
+
 async def _restore_files(context: JoinContext, *, restarts: bool) -> None:
     """Restore all files from their backups, the last change first.
 
@@ -220,10 +236,7 @@ async def _restore_files(context: JoinContext, *, restarts: bool) -> None:
     record = context.record
     if restarts:
         await stop_clustered_primary(context)
-        if record.phase is Phase.WITHDRAWN:
-            # The current streams have moved to the primary. The backups of their old directories (`is_sealed`) must not
-            # replace them.
-            record.kept[:] = [backup for backup in record.kept if not backup.is_sealed]
+        await _restore_sealed_streams(context)
         # from here on the files of a cluster are incomplete, so only an undo may continue
         context.complete(Phase.WITHDRAWN)
     for backup in reversed(record.kept):
