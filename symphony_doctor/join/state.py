@@ -25,7 +25,7 @@ _MAX_DIRECTORIES_PER_COPY: Final = 100
 _NOT_CONFIG: Final = frozenset({"Created", "Name"})
 """The fields of meta.inf that are not configuration. Newer servers do not run a stream with unknown fields."""
 
-_OF_THE_SERVER: Final = frozenset({"_nats.ver", "_nats.level"})
+_SERVER_METADATA: Final = frozenset({"_nats.ver", "_nats.level"})
 """Metadata that a server adds to its responses, and does not store."""
 
 
@@ -57,35 +57,35 @@ def as_stopped(
     ``metafiles`` are the files now, and ``earlier`` their digests from before the server ``reported`` its streams.
     """
     changed = {path for path, digest in digests(metafiles).items() if earlier.get(path) != digest}
-    known = {_directory(each): each for each in reported}
+    known = {_directory(record): record for record in reported}
     consumers: dict[str, list[str]] = {}
     for path in metafiles:
         account, _, name, *rest = path.split("/")
         consumers.setdefault(f"{account}/streams/{name}", []).extend(rest[1:])
-    found = [each for path, each in known.items() if not each.is_file and path not in changed]
+    streams = [record for path, record in known.items() if not record.is_file and path not in changed]
     for path, names in consumers.items():
         account, _, name = path.split("/")
         stream = known.get(path)
         if path in changed:
-            created, config = _decoded(path, metafiles[path])
+            created, config = _decode_metafile(path, metafiles[path])
             if stream is None or stream.created != created:
                 stream = StreamRecord(account, name, config, 0, 0, 0, created=created)
             stream = replace(stream, config=config)
         # the server did not load the other streams, because their accounts are gone
         if stream is not None and stream.is_file and path in metafiles:
-            found.append(replace(stream, consumers=tuple(_consumers(stream, names, changed, metafiles))))
-    return tuple(found)
+            streams.append(replace(stream, consumers=tuple(_consumers(stream, names, changed, metafiles))))
+    return tuple(streams)
 
 
 def _consumers(
     stream: StreamRecord, stored: Collection[str], changed: Collection[str], metafiles: Mapping[str, bytes]
 ) -> Iterator[ConsumerRecord]:
-    known = {each.name: each for each in stream.consumers}
+    known = {record.name: record for record in stream.consumers}
     for name in dict.fromkeys((*known, *stored)):
         path = f"{_directory(stream)}/obs/{name}"
         consumer = known.get(name)
         if path in changed:
-            created, config = _decoded(path, metafiles[path])
+            created, config = _decode_metafile(path, metafiles[path])
             position = (
                 (consumer.acknowledged, consumer.delivered) if consumer and consumer.created == created else (0, 0)
             )
@@ -98,7 +98,7 @@ def _directory(stream: StreamRecord) -> str:
     return f"{stream.account}/streams/{stream.name}"
 
 
-def _decoded(path: str, content: bytes) -> tuple[str, dict[str, Any]]:
+def _decode_metafile(path: str, content: bytes) -> tuple[str, dict[str, Any]]:
     try:
         fields = json.loads(content)
         return str(fields["Created"]), {key: value for key, value in fields.items() if key not in _NOT_CONFIG}
@@ -109,21 +109,27 @@ def _decoded(path: str, content: bytes) -> tuple[str, dict[str, Any]]:
 def assets(streams: Iterable[StreamRecord], carried: Collection[tuple[str, str]]) -> Iterator[StreamAssets]:
     """Yield the streams that the meta group assigns. A memory stream starts empty, or as a placeholder if backed up."""
     now = datetime.now(UTC).isoformat()
-    for each in streams:
-        if each.key in carried:
-            yield StreamAssets(each.account, Asset(each.name, now, placeholder(each)))
+    for stream in streams:
+        if stream.key in carried:
+            yield StreamAssets(stream.account, Asset(stream.name, now, placeholder(stream)))
             continue
         # the clients of ephemeral consumers in memory create them again
-        kept = [it for it in each.consumers if it.is_durable or (each.is_file and not it.config.get("mem_storage"))]
+        consumers = [
+            consumer
+            for consumer in stream.consumers
+            if consumer.is_durable or (stream.is_file and not consumer.config.get("mem_storage"))
+        ]
         yield StreamAssets(
-            each.account,
-            Asset(each.name, each.created or now, _stored(each.config)),
-            tuple(Asset(it.name, it.created or now, _stored(it.config)) for it in kept),
+            stream.account,
+            Asset(stream.name, stream.created or now, _stored_config(stream.config)),
+            tuple(
+                Asset(consumer.name, consumer.created or now, _stored_config(consumer.config)) for consumer in consumers
+            ),
         )
 
 
-def _stored(config: Mapping[str, Any]) -> dict[str, Any]:
-    metadata = {key: value for key, value in (config.get("metadata") or {}).items() if key not in _OF_THE_SERVER}
+def _stored_config(config: Mapping[str, Any]) -> dict[str, Any]:
+    metadata = {key: value for key, value in (config.get("metadata") or {}).items() if key not in _SERVER_METADATA}
     return {**config, "metadata": metadata or None}
 
 

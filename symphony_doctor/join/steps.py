@@ -34,12 +34,13 @@ from symphony_doctor.join.state import (
     write_state,
 )
 from symphony_doctor.join.stops import consent_of_join
+from symphony_doctor.join.stored_streams import require_all_recorded
 from symphony_doctor.operations import files
 
 _STOP_ATTEMPTS: Final = 3
 """Attempts to stop an encrypted instance before a client changes a stream or a consumer."""
 
-_SAMPLE: Final = 16
+_STREAMS_PER_SAMPLE: Final = 16
 """Streams queried to verify that the servers use the first state. Several, because clients may have deleted some."""
 
 
@@ -60,7 +61,7 @@ class Join:
             await context.members(system)
             if self.record.version == 1 and not self.record.grows:
                 # a join of version 1 did not register the streams in memory
-                memory = [each for each in self.record.streams if not each.is_file]
+                memory = [stream for stream in self.record.streams if not stream.is_file]
                 await context.in_accounts(system, memory, _create_again, len(context.nodes), skipped=lambda _: None)
             differences = await self.replication.run(system)
             await context.remove_keys(system, len(context.nodes))
@@ -88,7 +89,7 @@ class Join:
         elif record.phase is Phase.PREPARED:
             await self._write(0, self.context.primary)
         if self.is_before_start:
-            await (self._grow() if record.grows else self._inherit() if record.inherits else self._prepare())
+            await self._set_up_nodes()
         if record.phase is Phase.PREPARED:
             await self._start_cluster()
         await self.context.start(node for node in self.context.nodes if node.name == record.restarting)
@@ -96,6 +97,15 @@ class Join:
             await self._get_system_account()
         if record.phase is Phase.ADOPTED:
             await self._open()
+
+    async def _set_up_nodes(self) -> None:
+        """Give the nodes their files, in the way of this kind of join."""
+        if self.record.grows:
+            await self._grow()
+        elif self.record.inherits:
+            await self._inherit()
+        else:
+            await self._prepare()
 
     # --- a new cluster -----------------------------------------------------------------------------------------------
 
@@ -110,38 +120,38 @@ class Join:
         context.tell(f"Registering {len(self.record.streams)} streams in the cluster")
         streams = assets(self.record.streams, set(self.record.carried))
         state = first_meta_state(
-            primary.network.cluster_name, [each.name for each in context.nodes], primary.name, streams
+            primary.network.cluster_name, [node.name for node in context.nodes], primary.name, streams
         )
         config = primary.before.config
         system_account = config.system_account.value if config and config.system_account else ""
-        for at, node in reversed(list(enumerate(context.nodes))):
+        for node_index, node in reversed(list(enumerate(context.nodes))):
             folder = f"{node.after.store}/jetstream/{system_account}/_js_"
             kept = f"{context.kept_storage(node.after)}-raft"
             if node is primary:
-                await context.note(at, folder, kept)
+                await context.note(node_index, folder, kept)
             else:
-                await self._take_over_accounts(at, node)
+                await self._take_over_accounts(node_index, node)
                 await self._keep_streams(node)
             await write_state(node.shell, folder, state, kept)
             if node is primary:
                 context.complete(Phase.PREPARED)
-            await self._write(at, node)
+            await self._write(node_index, node)
 
     async def _keep_streams(self, node: PlannedNode) -> None:
         """Move aside the streams that clients created on a node since an earlier attempt. The new state lacks them."""
         if await read_metafiles(node.shell, node.after.store, is_running=False):
-            kept = f"{await _unused(node, self.context.kept_storage(node.after))}/jetstream"
+            kept = f"{await _unused_name(node, self.context.kept_storage(node.after))}/jetstream"
             await self._put_aside(node, f"{node.after.store}/jetstream", kept)
 
     async def _take_back_earlier_release(self) -> None:
         """Restore the primary's streams for a record of version 1, whose join may have let a server delete them."""
         context = self.context
-        sealed = [each for each in self.record.kept if each.is_sealed]
+        sealed = [backup for backup in self.record.kept if backup.is_sealed]
         if sealed or self.record.phase is Phase.ALONE:
             await context.stop((context.primary,))
-            for each in sealed:
-                await files.put_back(context.primary.shell, each.path, each.kept, is_new=False)
-                self.record.kept.remove(each)
+            for backup in sealed:
+                await files.put_back(context.primary.shell, backup.path, backup.kept, is_new=False)
+                self.record.kept.remove(backup)
             if self.record.saved:
                 await restore_missing(context.primary.shell, self.record.saved, context.primary.before.store)
             context.complete(Phase.RECORDED)
@@ -151,7 +161,7 @@ class Join:
         context = self.context
         record = self.record
         primary = self.context.primary
-        for left in reversed(range(_STOP_ATTEMPTS)):
+        for attempts_left in reversed(range(_STOP_ATTEMPTS)):
             if not await context.is_up() and record.digests is None:
                 await context.start((primary,))
             if record.digests is None or await context.is_up():
@@ -161,13 +171,14 @@ class Join:
             try:
                 record.streams = as_stopped(record.streams, record.digests or {}, metafiles)
             except ChangedMeanwhile as error:
-                if not left:
+                if not attempts_left:
                     raise JoinFailed(
                         f"clients keep changing stream {error} or its consumers, and the store is encrypted. Stop "
                         "these clients during the join"
                     ) from None
                 record.digests = None
             else:
+                require_all_recorded(primary.name, metafiles, record.streams)
                 return
 
     async def _record_streams(self) -> None:
@@ -180,10 +191,16 @@ class Join:
             # after an interruption, memory streams are frozen or exist only in their backups
             await context.bring_back(system, 1)
             before = digests(await read_metafiles(primary.shell, primary.before.store, is_running=True))
-            found = {each.key: each for each in await context.streams(system, (context.server_name,))}
+            reported = {stream.key: stream for stream in await context.streams(system, (context.server_name,))}
             # memory streams that an interruption has lost stay in the record, to be recreated
-            ended = [each for each in record.streams if not each.is_file and each.key not in found and record.saved]
-            record.streams = tuple(_on(primary.name, each) for each in (*found.values(), *ended))
+            lost_from_memory = [
+                stream
+                for stream in record.streams
+                if not stream.is_file and stream.key not in reported and record.saved
+            ]
+            record.streams = tuple(
+                _held_only_by(primary.name, stream) for stream in (*reported.values(), *lost_from_memory)
+            )
             record.digests = None
             await context.carry_out(system, primary.network.cluster_name, 1)
             record.digests = before
@@ -195,7 +212,7 @@ class Join:
         primary = self.context.primary
         store = f"{primary.before.store}/jetstream"
         # the primary may have run since an earlier copy
-        saved = await _unused(primary, context.kept_storage(primary.before))
+        saved = await _unused_name(primary, context.kept_storage(primary.before))
         if await primary.shell.exists(store):
             context.tell(f"Copying the storage of {primary.name} to {saved}")
             await files.make_directories(primary.shell, saved)
@@ -212,24 +229,24 @@ class Join:
             await context.streams(system, (context.primary.name,))
             await context.start(context.others)
             await context.members(system)
-            await context.verify_versions(system, (each.name for each in context.nodes))
+            await context.verify_versions(system, (node.name for node in context.nodes))
             await self._verify_state(system)
         context.complete(Phase.ADOPTED)
 
     async def _verify_state(self, system: JetStream) -> None:
         """Raise ``JoinFailed`` unless a stream shows that the servers use the first state."""
         context = self.context
-        stored = [each for each in self.record.streams if each.is_file]
+        stored = [stream for stream in self.record.streams if stream.is_file]
         known: list[bool] = []
 
-        async def work(client: JetStream, own: Iterable[StreamRecord]) -> None:
-            for each in own:
-                info = await client.find_stream(each.name)
-                known.append(info is not None and each.created in {"", info.created})
+        async def look_up(client: JetStream, streams: Iterable[StreamRecord]) -> None:
+            for stream in streams:
+                info = await client.find_stream(stream.name)
+                known.append(info is not None and stream.created in {"", info.created})
 
-        for start in range(0, len(stored), _SAMPLE):
+        for start in range(0, len(stored), _STREAMS_PER_SAMPLE):
             await context.in_accounts(
-                system, stored[start : start + _SAMPLE], work, len(context.nodes), skipped=lambda _: None
+                system, stored[start : start + _STREAMS_PER_SAMPLE], look_up, len(context.nodes), skipped=lambda _: None
             )
             if any(known):
                 return
@@ -245,24 +262,29 @@ class Join:
         """Ensure that all nodes run, and restore the memory streams."""
         context = self.context
         async with context.all_running() as system:
-            for node in context.others if self.record.version == 1 and not self.record.inherits else ():
-                # a join of version 1 started some nodes with a tag that keeps streams away
-                path = node.shell.path(NATS)
-                text = (await node.shell.read(path) or b"").decode()
-                if (cleaned := without_tag(text, path)) != text:
-                    await files.write(node.shell, path, cleaned.encode(), context.kept(path))
-                    await context.stop((node,), consent_of_join(returns=True, keeps_quorum=True))
-                    await context.start((node,))
-                    await context.members(system)
+            if self.record.version == 1 and not self.record.inherits:
+                await self._remove_tags(system)
             await context.bring_back(system, len(context.nodes))
         context.complete(Phase.STARTED)
+
+    async def _remove_tags(self, system: JetStream) -> None:
+        """Restart the nodes that a join of version 1 has started with a tag that keeps streams away, without it."""
+        context = self.context
+        for node in context.others:
+            path = node.shell.path(NATS)
+            text = (await node.shell.read(path) or b"").decode()
+            if (cleaned := without_tag(text, path)) != text:
+                await files.write(node.shell, path, cleaned.encode(), context.kept(path))
+                await context.stop((node,), consent_of_join(returns=True, keeps_quorum=True))
+                await context.start((node,))
+                await context.members(system)
 
     # --- new nodes of a cluster --------------------------------------------------------------------------------------
 
     async def _grow(self) -> None:
         """Start the new nodes of a running cluster, one after the other."""
         context = self.context
-        new = [each for each in context.others if not each.is_member]
+        new = [node for node in context.others if not node.is_member]
         await self._configure()
         self.record.is_unstarted = False
         context.save()
@@ -300,17 +322,17 @@ class Join:
         if self.record.phase is Phase.RECORDED:
             await self._save_storage()
         if self.record.phase is Phase.SAVED:
-            for at, node in enumerate(context.others, 1):
-                await self._take_over_accounts(at, node)
+            for node_index, node in enumerate(context.others, 1):
+                await self._take_over_accounts(node_index, node)
             context.complete(Phase.CONFIGURED)
         await self._copy_storage()
-        for at, node in enumerate(context.nodes):
-            await self._write(at, node)
+        for node_index, node in enumerate(context.nodes):
+            await self._write(node_index, node)
         context.complete(Phase.ADOPTED)
 
     async def _copy_storage(self) -> None:
         # omit streams with one replica: a server would delete its copy, possibly just when it is assigned one
-        single = [each for each in self.record.streams if each.is_file and each.config.get("num_replicas") == 1]
+        single = [stream for stream in self.record.streams if stream.is_file and stream.config.get("num_replicas") == 1]
         omitted = [f"{stream.account}/streams/{stream.name}" for stream in single]
         source = f"{self.context.primary.before.store}/jetstream"
         for node in self.context.others:
@@ -324,33 +346,34 @@ class Join:
 
     async def _configure(self) -> None:
         if self.record.phase is not Phase.CONFIGURED:
-            await self.context.stop(each for each in self.context.others if not each.is_member)
+            await self.context.stop(node for node in self.context.others if not node.is_member)
             await self.write_files()
             self.context.complete(Phase.CONFIGURED)
 
     async def write_files(self) -> None:
         """Write the configuration of all nodes, with backups of the replaced files."""
-        for at, node in enumerate(self.context.nodes):
+        for node_index, node in enumerate(self.context.nodes):
             if not node.is_member:
-                await self._take_over_accounts(at, node)
-            await self._write(at, node)
+                await self._take_over_accounts(node_index, node)
+            await self._write(node_index, node)
 
-    async def _write(self, at: int, node: PlannedNode) -> None:
+    async def _write(self, node_index: int, node: PlannedNode) -> None:
         for path, content in node.changes():
             kept = self.context.kept(path)
-            await self.context.note(at, path, kept)
+            await self.context.note(node_index, path, kept)
             await files.write(node.shell, path, content, kept)
             self.context.tell(f"{node.name}: wrote {path}")
 
-    async def _take_over_accounts(self, at: int, node: PlannedNode) -> None:
+    async def _take_over_accounts(self, node_index: int, node: PlannedNode) -> None:
         """Move accounts and storage of another identity aside, and give the node the accounts of the primary."""
-        found = {path: self.context.kept(path) for path in (node.before.accounts, node.after.accounts)}
+        backup_by_path = {path: self.context.kept(path) for path in (node.before.accounts, node.after.accounts)}
         # a store can be a separate disk
-        found |= {
-            f"{it.store}/jetstream": f"{self.context.kept_storage(it)}/jetstream" for it in (node.before, node.after)
+        backup_by_path |= {
+            f"{layout.store}/jetstream": f"{self.context.kept_storage(layout)}/jetstream"
+            for layout in (node.before, node.after)
         }
-        for path, kept in found.items():
-            await self.context.note(at, path, kept)
+        for path, kept in backup_by_path.items():
+            await self.context.note(node_index, path, kept)
             await self._put_aside(node, path, kept)
         primary = self.context.primary
         if await primary.shell.exists(primary.before.accounts):
@@ -371,7 +394,7 @@ async def _read_jwts(node: PlannedNode) -> dict[str, bytes]:
     return {name: content or first_reading.get(name, b"") for name, content in second_reading.items()}
 
 
-async def _unused(node: PlannedNode, storage: str) -> str:
+async def _unused_name(node: PlannedNode, storage: str) -> str:
     """Return a name for a kept storage directory that no earlier attempt has used."""
     while await node.shell.exists(f"{storage}/jetstream"):
         storage += "-again"
@@ -379,11 +402,13 @@ async def _unused(node: PlannedNode, storage: str) -> str:
 
 
 async def _create_again(client: JetStream, streams: Iterable[StreamRecord]) -> None:
-    for each in streams:
-        await create_again(client, each)
+    for stream in streams:
+        await create_again(client, stream)
 
 
-def _on(server: str, stream: StreamRecord) -> StreamRecord:
+def _held_only_by(server: str, stream: StreamRecord) -> StreamRecord:
     """Return a stream's record with ``server`` as the only holder and leader of the stream and its consumers."""
-    consumers = tuple(replace(each, leader=server, copies={server: each.acknowledged}) for each in stream.consumers)
+    consumers = tuple(
+        replace(consumer, leader=server, copies={server: consumer.acknowledged}) for consumer in stream.consumers
+    )
     return replace(stream, leader=server, copies={server: stream.last}, consumers=consumers)

@@ -138,17 +138,17 @@ class Containers:
         if (
             name is None
             or name not in self._failing
-            or not any(_is_on_volume(self._pods[name], each) for each in paths)
+            or not any(_is_on_volume(self._pods[name], path) for path in paths)
         ):
             return ()
         self._stopped_for_access.append(name)
-        return tuple(replace(each, node=name) for each in self.control(name, "stop") or ())
+        return tuple(replace(command, node=name) for command in self.control(name, "stop") or ())
 
     def finish(self) -> Iterator[Command]:
         """Yield the commands that start the pods which were stopped for access to their files, unless a step did."""
         for name in self._stopped_for_access:
             commands = self.control(name, "start") if name in self._stopped else None
-            yield from (replace(each, node=name, is_here=True) for each in commands or ())
+            yield from (replace(command, node=name, is_here=True) for command in commands or ())
 
     def before_change(self, name: str | None, paths: Sequence[str]) -> tuple[Command, ...]:
         """Return the commands that give access to some paths, and record an obstacle if files would be lost.
@@ -157,11 +157,15 @@ class Containers:
         """
         commands = self.open_volumes(name, paths)
         pod = self._pods.get(name)
-        outside = [each for each in paths if pod is not None and not _is_on_volume(pod, each)]
+        outside = [path for path in paths if pod is not None and not _is_on_volume(pod, path)]
         if pod is not None and outside and (len(outside) < len(paths) or name in self._stopped):
             loss = f"{outside[0]} in {pod.name} is not on a persistent volume, so files there would be lost"
             self.obstacle = self.obstacle or loss
         return commands
+
+    def is_mount_point(self, name: str | None, path: str) -> bool:
+        """Tell whether a container has a volume at exactly this path."""
+        return name in self._pods and any(mount.path == path for mount in self._pods[name].mounts)
 
     def require_changeable(self, name: str | None, paths: Iterable[str]) -> None:
         """Record an obstacle if a change of some files would be impossible, or would not last."""
@@ -170,7 +174,9 @@ class Containers:
 
     def editors(self, name: str | None, paths: Iterable[str]) -> Iterator[tuple[str, ...]]:
         """Yield the commands with which a person edits files of a container."""
-        for path in paths if name in self._pods else ():
+        if name not in self._pods:
+            return
+        for path in paths:
             is_mounted = name in self._stopped and _is_on_volume(self._pods[name], path)
             yield self.inside(name, ("vi", path), "-it") if is_mounted else edit_command(self._pods[name], path)
 

@@ -52,19 +52,19 @@ def with_procedure(remedy: Remedy) -> Remedy:
 
 def typed(commands: Iterable[AnyStep | Command | str]) -> tuple[AnyStep, ...]:
     """Convert the commands of a remedy to typed steps. Steps that are already typed stay."""
-    found: list[AnyStep] = []
-    for each in commands:
-        if isinstance(each, str):
-            found.append(Verbatim(command_of(each)))
-        elif isinstance(each, Command):
-            steps = [*_steps(each)]
-            is_alternative = each.comment in _MANAGERS and steps == found[-1:]
+    converted: list[AnyStep] = []
+    for command in commands:
+        if isinstance(command, str):
+            converted.append(Verbatim(command_of(command)))
+        elif isinstance(command, Command):
+            steps = [*_steps(command)]
+            is_alternative = command.comment in _MANAGERS and steps == converted[-1:]
             # the step includes the edit of names and addresses
-            is_included = isinstance(steps[0], Edit) and each.change is None and _follows_copy(found, each)
-            found += () if is_alternative or is_included else steps
+            is_included = isinstance(steps[0], Edit) and command.change is None and _follows_copy(converted, command)
+            converted += () if is_alternative or is_included else steps
         else:
-            found.append(each)
-    return tuple(found)
+            converted.append(command)
+    return tuple(converted)
 
 
 def _follows_copy(steps: list[AnyStep], command: Command) -> bool:
@@ -80,11 +80,11 @@ def _steps(command: Command) -> Iterator[AnyStep]:
         steps = [Verbatim(command)]
     elif command.then:
         then = Command(command.then, command.node, account=command.account)
-        steps += (replace(each, is_joined=True) for each in _steps(then))
+        steps += (replace(step, is_joined=True) for step in _steps(then))
     heading = "" if command.comment in _MANAGERS else command.comment
-    for at, each in enumerate(steps):
-        discards = None if at else command.discards
-        yield replace(each, node=command.node, heading=heading, discards=discards, is_prepared=command.is_prepared)
+    for position, step in enumerate(steps):
+        discards = None if position else command.discards
+        yield replace(step, node=command.node, heading=heading, discards=discards, is_prepared=command.is_prepared)
 
 
 def _meaning(command: Command) -> Iterable[AnyStep]:
@@ -99,7 +99,7 @@ def _meaning(command: Command) -> Iterable[AnyStep]:
         return known
     kind = Inspect if words[0] in _READS_FILES | _READS_HOST and not command.then else Run
     is_service = words[0] in {"systemctl", "journalctl"}
-    arguments: tuple[Argument, ...] = tuple(Unit() if is_service and each == DEFAULT_UNIT else each for each in words)
+    arguments: tuple[Argument, ...] = tuple(Unit() if is_service and word == DEFAULT_UNIT else word for word in words)
     is_inside = words[0] in _READS_FILES | _CHANGES_FILES
     return (kind(arguments, words != command.arguments, is_inside, command.input, command.pipe),)
 
@@ -132,8 +132,8 @@ def _on_node(words: tuple[str, ...], command: Command) -> tuple[AnyStep, ...]:
             return (MakeDirectory(path),)
         case ("cp", "-a", path, target):
             return (CopyFiles(path, command.node or "", target),)
-        case ("mv", *paths, target) if target.endswith("/") and not any(each.startswith("-") for each in paths):
-            return tuple(Move(each, target + posixpath.basename(each)) for each in paths)
+        case ("mv", *paths, target) if target.endswith("/") and not any(path.startswith("-") for path in paths):
+            return tuple(Move(path, target + posixpath.basename(path)) for path in paths)
         case ("mv", "-T", path, target) | ("mv", path, target):
             return (Move(path, target),)
         case _:
@@ -147,9 +147,9 @@ def _nats(command: Command) -> tuple[AnyStep, ...]:
         return ()
     server = None
     if "--server" in words[:-1]:
-        at = words.index("--server")
-        server = words[at + 1]
-        words = words[:at] + words[at + 2 :]
+        option_index = words.index("--server")
+        server = words[option_index + 1]
+        words = words[:option_index] + words[option_index + 2 :]
     has_name = words[-2:-1] == ("--",)
     removes = (command.target or command.node) if command.operation is Operation.REMOVE else None
     return (
@@ -157,7 +157,7 @@ def _nats(command: Command) -> tuple[AnyStep, ...]:
             words[:-2] if has_name else words,
             words[-1] if has_name else None,
             changes=words[0] != "server" or removes is not None,
-            is_system=words[0] == "server" or any(each.startswith(_SYSTEM_SUBJECTS) for each in words),
+            is_system=words[0] == "server" or any(word.startswith(_SYSTEM_SUBJECTS) for word in words),
             account=command.account,
             server=server,
             feed=command.arguments if is_fed else (),

@@ -37,9 +37,11 @@ def located(change: SettingChange, node: Node, cluster: Cluster) -> SettingChang
 
 def _setting(node: Node, key: str) -> Setting | None:
     """Return the one setting of that key in a node's files."""
-    files = (each.value.settings for each in (node.nats_config, node.symphony_config) if isinstance(each, Seen))
-    found = [each for settings in files for each in settings if each.key == key]
-    return found[0] if len(found) == 1 else None
+    matches: list[Setting] = []
+    for file in (node.nats_config, node.symphony_config):
+        if isinstance(file, Seen):
+            matches += (setting for setting in file.value.settings if setting.key == key)
+    return matches[0] if len(matches) == 1 else None
 
 
 def _plain(setting: Setting) -> str:

@@ -59,6 +59,12 @@ _PLACE_MEMBERS: Final = (
 )
 """Moves some paths below $1 to the same paths below $2. Those that they replace move below $3."""
 
+_INSTALL: Final = (
+    'set -e; b=$1; shift; for f; do r=$(readlink -f "$f"); o=${r%/*}; if [ -e "$r" ]; then o=$r; '
+    '[ -e "$f$b" ] || cp -p "$r" "$f$b"; chmod "$(stat -c %a "$r")" "$f.part"; fi; '
+    'chown "$(stat -c %u:%g "$o")" "$f.part" || :; sync -f "$f.part"; mv -f "$f.part" "$r"; done'
+)
+
 
 class Call(Struct, frozen=True):
     """A command for the node that gets a copy. Its input is the output of ``feed``, which runs on the source's node."""
@@ -93,7 +99,7 @@ def move(path: str, target: str, *, is_on_one_disk: bool) -> tuple[Words, ...]:
     if not is_made_by_server:
         commands.append(_script(_REFUSE_LINK, path))
     is_sibling = _parent(path) == _parent(target)
-    if not is_sibling:
+    if not (is_sibling or path.startswith(f"{_parent(target)}/")):
         commands.append(make_directory(_parent(target)))
     if is_sibling or is_on_one_disk:
         commands.append(("mv", "-T", path, target))
@@ -105,6 +111,19 @@ def move(path: str, target: str, *, is_on_one_disk: bool) -> tuple[Words, ...]:
 def move_existing(directory: str, target: str, parts: Sequence[str]) -> Words:
     """Return the command that moves those ``parts`` of a directory that exist to the same paths below ``target``."""
     return _script(_MOVE_EXISTING, directory, target, *parts)
+
+
+def receive_file(path: str) -> Words:
+    """Return the command that writes its input to a private file."""
+    return _script('umask 077; cat >"$1"', path)
+
+
+def install_files(paths: Sequence[str], mark: str) -> Words:
+    """Return the command that replaces each file with ``FILE.part``. It keeps the old one, and its owner and mode.
+
+    It is only printed. The doctor composes the content itself, and writes it with the same backup name.
+    """
+    return _script(_INSTALL, Aside("").marked(mark), *paths)
 
 
 def may_replace(step: CopyFiles) -> bool:

@@ -49,7 +49,7 @@ class Manager(Struct, frozen=True):
         if self.program is Program.OTHER:
             # a custom service command may support only start and stop
             actions = ("stop", "start") if action == "restart" else (action,)
-            first, *second = (command_of(self.template.replace(_ACTION, each)) for each in actions)
+            first, *second = (command_of(self.template.replace(_ACTION, verb)) for verb in actions)
             return Command(first.arguments, then=second[0].arguments if second else (), withheld=first.withheld)
         if self.program is Program.KUBERNETES:
             why = "Kubernetes starts a stopped pod again. Scale its workload down instead" if action == "stop" else ""
@@ -85,5 +85,5 @@ def manager_of(node: Node | None, services: Mapping[str, str], nodes: Sequence[N
     words = without_sudo(command.arguments)
     if command.withheld or _ACTION not in words[1:-1] or words[0] not in _PROGRAMS:
         return Manager(Program.OTHER, template=template, is_here=is_here)
-    at = words.index(_ACTION)
-    return Manager(_PROGRAMS[words[0]], words[:at], words[at + 1 :], is_here=is_here)
+    action_index = words.index(_ACTION)
+    return Manager(_PROGRAMS[words[0]], words[:action_index], words[action_index + 1 :], is_here=is_here)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Iterator
+from itertools import chain
 from typing import Final
 
 from symphony_doctor.model import timing
@@ -64,7 +65,8 @@ def _has_failed(node: Node) -> bool:
     if started_at is None or any((data.changed_at or 0.0) < started_at + _START_ERROR for data in denied_data(node)):
         return True
     logs = items_of(node.log)
-    events = (event for log in logs for event in log.events if event.kind is LogKind.STORE)
+    all_events = chain.from_iterable(log.events for log in logs)
+    events = (event for event in all_events if event.kind is LogKind.STORE)
     return not logs or any(event.about == FatalReason.PERMISSION for event in events)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import posixpath
 import re
+import shlex
 from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
 from functools import cache
@@ -17,6 +18,7 @@ from symphony_doctor.model.command import EDITOR, Command, Operation, path_argum
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Finding, Remedy
 from symphony_doctor.model.offers import needs_sudo_on_nodes
+from symphony_doctor.model.restore_points import PARTIAL_SUFFIX
 from symphony_doctor.model.steps import (
     AnyStep,
     Argument,
@@ -46,6 +48,7 @@ from symphony_doctor.model.steps import (
     Wait,
 )
 from symphony_doctor.safety.file_damage import is_unusable
+from symphony_doctor.steps import file_commands
 from symphony_doctor.steps.containers import Containers, pod_of
 from symphony_doctor.steps.edits import located
 from symphony_doctor.steps.managers import Program, manager_of
@@ -54,12 +57,6 @@ from symphony_doctor.steps.surroundings import Access, Surroundings, completed
 
 CONFIGURATION: Final = ("symphony.config", "nats.config")
 
-MOVE_EXISTING: Final = (
-    's=$1; t=$2; shift 2; for p; do [ -e "$s/$p" ] || continue; '
-    'mkdir -p "$t/${p%/*}" && mv -T "$s/$p" "$t/$p" || exit; done'
-)
-"""Moves those of some paths below one directory that exist, to the same paths below another one."""
-
 _DOCTOR: Final = "symphony-doctor"
 _ONLY_DIAGNOSIS: Final = frozenset({"--log", "--url"})
 _HOST: Final = r"\w[\w.-]*"
@@ -67,14 +64,6 @@ _HOST: Final = r"\w[\w.-]*"
 
 _REMOTE_PATH: Final = r"[A-Za-z0-9/._-]+"
 """A path that the shell of another host does not interpret."""
-
-
-def tar_members(members: Iterable[str]) -> tuple[str, ...]:
-    """Return the tar arguments that pack ``members`` and the entries of their parents; without members, everything."""
-    every = tuple(members)
-    parents = dict.fromkeys("/".join(each.split("/")[:at]) for each in every for at in range(2, each.count("/") + 1))
-    # the tar of BusyBox, in containers, has no --recursion
-    return ("--no-recursion", *parents, "--recursion", *every) if parents else every or (".",)
 
 
 class Renderer:
@@ -88,7 +77,12 @@ class Renderer:
         self.pods = {node.name: (node, pod) for node in cluster.nodes if (pod := pod_of(node)) is not None}
         self.scalings = Scalings(cluster)
         # thousands of findings can have the same remedies
-        self._remedies = cache(lambda every, account: tuple(self._remedy(each, account) for each in every))
+        self._remedies = cache(lambda remedies, account: tuple(self._remedy(remedy, account) for remedy in remedies))
+
+    @property
+    def mark(self) -> str:
+        """Return the time of the report, for the names of backups."""
+        return f"{datetime.fromtimestamp(self.cluster.observed_at, UTC):%Y%m%d-%H%M%S}"
 
     @property
     def node_for_nats(self) -> str | None:
@@ -124,8 +118,7 @@ class Renderer:
     def path(self, name: str | None, path: str | Aside) -> str:
         """Return a path of a node in full, if its directory is known."""
         if isinstance(path, Aside):
-            mark = f"{datetime.fromtimestamp(self.cluster.observed_at, UTC):%Y%m%d-%H%M%S}"
-            return replace(path, base=self.path(name, path.base)).marked(mark)
+            return replace(path, base=self.path(name, path.base)).marked(self.mark)
         node = self.cluster.node(name or "")
         if node is None:
             return path if name is None else posixpath.join(self.surroundings.here, path)
@@ -148,21 +141,22 @@ class _Pass:
         self._renderer = renderer
         self._containers = containers
         self._account = account
-        self._directories: set[tuple[str | None, str]] = set()
+        self._last_directory: tuple[str | None, str] | None = None
+        """the node and the path of the directory that was last created or moved into"""
         self._logins: set[str | None] = set()
         self._is_relative = False
         self._manager = renderer.manager
 
     def of(self, steps: Iterable[AnyStep]) -> tuple[Command, ...]:
-        found: list[Command] = []
+        rendered: list[Command] = []
         for step in self._renderer.scalings.resolved(_permitted(steps)):
             self._is_relative = False
-            commands = [self._placed(each, step) for each in [*self._commands(step)]]
-            if step.is_joined and found and len(commands) == 1 and not (found[-1].then or commands[0].withheld):
-                found[-1] = replace(found[-1], then=commands[0].arguments)
+            commands = [self._placed(command, step) for command in [*self._commands(step)]]
+            if step.is_joined and rendered and len(commands) == 1 and not (rendered[-1].then or commands[0].withheld):
+                rendered[-1] = replace(rendered[-1], then=commands[0].arguments)
             else:
-                found += commands
-        return (*found, *self._containers.finish())
+                rendered += commands
+        return (*rendered, *self._containers.finish())
 
     def _placed(self, command: Command, step: AnyStep) -> Command:
         node = step.node if step.node is not None else command.node
@@ -190,14 +184,15 @@ class _Pass:
             case MoveTorn():
                 store = self._path(step.node, step.store)
                 target = self._path(step.node, step.target)
-                words = ("sh", "-c", MOVE_EXISTING, "sh", store, target, *step.parts)
+                words = file_commands.move_existing(store, target, step.parts)
                 return self._change(step.node, words, store, target)
             case ChangeOwner():
                 path = self._path(step.node, step.path)
                 return self._change(step.node, ("chown", "-hR" if step.is_tree else "-h", str(step.user), path), path)
             case MakeDirectory():
                 path = self._path(step.node, step.path)
-                return self._change(step.node, ("mkdir", "-p", path), path)
+                self._last_directory = (step.node, path)
+                return self._change(step.node, file_commands.make_directory(path), path)
             case CopyFiles():
                 return self._copy(step)
             case CopyConfiguration():
@@ -237,14 +232,14 @@ class _Pass:
         return path_argument(full)
 
     def _words(self, node: str | None, arguments: Iterable[Argument]) -> tuple[str, ...]:
-        return tuple(
-            each
-            if isinstance(each, str)
-            else self._manager(node).unit
-            if isinstance(each, Unit)
-            else self._path(node, each.path if isinstance(each, NodePath) else each)
-            for each in arguments
-        )
+        return tuple(self._word(node, argument) for argument in arguments)
+
+    def _word(self, node: str | None, argument: Argument) -> str:
+        if isinstance(argument, str):
+            return argument
+        if isinstance(argument, Unit):
+            return self._manager(node).unit
+        return self._path(node, argument.path if isinstance(argument, NodePath) else argument)
 
     def _control(self, step: Stop | Start | Restart) -> Iterable[Command]:
         manager = self._manager(step.node)
@@ -261,66 +256,90 @@ class _Pass:
     def _change(self, node: str | None, words: tuple[str, ...], *paths: str) -> tuple[Command, ...]:
         """Return the commands that run ``words`` as root to change ``paths`` on a node."""
         before = self._containers.before_change(node, paths)
-        return *before, Command(self._containers.inside(node, words) or ("sudo", *words))
+        return *before, Command(self._as_root(node, words))
+
+    def _as_root(self, node: str | None, words: tuple[str, ...], *, has_input: bool = False) -> tuple[str, ...]:
+        """Return a command with sudo, or inside the container of a node."""
+        options = ("-i",) if has_input else ()
+        return self._containers.inside(node, words, *options) or ("sudo", *words)
 
     def _move(self, step: Move) -> Iterator[Command]:
         path = self._path(step.node, step.path)
         target = self._path(step.node, step.target)
         parent = posixpath.dirname(target)
-        if isinstance(step.target, Aside) and step.target.below and (step.node, parent) not in self._directories:
-            self._directories.add((step.node, parent))
-            yield from self._change(step.node, ("mkdir", "-p", parent), parent)
-        yield from self._change(step.node, ("mv", "-T", path, target), path, target)
+        has_parent = self._last_directory == (step.node, parent)
+        self._last_directory = (step.node, parent)
+        for words in file_commands.move(path, target, is_on_one_disk=isinstance(step.target, Aside)):
+            if not (has_parent and words == file_commands.make_directory(parent)):
+                yield from self._change(step.node, words, path, target)
 
     def _copy(self, step: CopyFiles) -> Iterator[Command]:
+        """Yield the commands of a copy, all for the host of its source."""
         path = self._path(step.node, step.path)
         target = self._path(step.to, step.target)
         is_local = step.to == step.node or self._share_machine(step.node or "", step.to)
-        if is_local and not step.members:
-            yield from self._change(step.node, ("cp", "-a", "-T", path, target), path, target)
-            return
         is_by_ssh = not is_local and step.to not in self._renderer.pods
         if is_by_ssh and (flaw := _remote_flaw(step.to, target)):
             yield replace(flaw, withheld=f"copy the directory by hand, because {flaw.withheld}")
             return
+        kept = ""
+        if file_commands.may_replace(step):
+            kept = file_commands.kept_by_copy(target, step.members, self._renderer.mark)
+        members = step.members
+        if not members and self._containers.is_mount_point(step.to, target):
+            # it cannot be replaced, and a temporary name beside it would be outside the volume
+            members = file_commands.EVERY_ENTRY
+        copy = file_commands.copy(path, target, members, kept=kept, is_on_one_host=is_local)
 
-        def there(*words: str) -> tuple[str, ...]:
-            inside = self._containers.inside(step.to, words, *(("-i",) if words[0] == "tar" else ()))
-            return inside or (*(("ssh", step.to) if is_by_ssh else ()), "sudo", *words)
-
-        yield from self._containers.before_change(step.to, (target,))
-        if not step.members:
-            yield Command(there("mkdir", "-p", target))
-        *before, pack = self._change(step.node, ("tar", "-C", path, "-c", *tar_members(step.members)), path)
-        yield from (*before, replace(pack, pipe=there("tar", "-C", target, "-xp"), checks_pipe=True))
+        yield from self._containers.before_change(step.to, (target, copy.partial))
+        yield from self._containers.before_change(step.node, (path, target) if is_local else (path,))
+        for call in (*copy.stage, *copy.place):
+            if is_by_ssh:
+                # the shell of the other host splits the words again
+                on_target = ("ssh", step.to, "sudo", *map(shlex.quote, call.words))
+            else:
+                on_target = self._as_root(step.to, call.words, has_input=bool(call.feed))
+            if call.feed:
+                on_source = self._as_root(step.node, call.feed)
+                yield Command(on_source, pipe=on_target, checks_pipe=not call.notices_short_input)
+            else:
+                yield Command(on_target)
 
     def _share_machine(self, *names: str) -> bool:
         """Return whether two nodes are on this machine. The volumes of a Compose project all are."""
-        one, other = map(self._renderer.cluster.node, names)
-        if one is None or other is None:
+        first, second = map(self._renderer.cluster.node, names)
+        if first is None or second is None:
             return False
         is_compose = all(self._manager(name).program is Program.DOCKER for name in names)
-        return one.shares_machine_with(other) or (is_compose and self._renderer.pods.keys().isdisjoint(names))
+        return first.shares_machine_with(second) or (is_compose and self._renderer.pods.keys().isdisjoint(names))
 
     def _copy_configuration(self, step: CopyConfiguration) -> Iterator[Command]:
-        node = step.node
-        source = step.source
-        theirs, own = ([self._renderer.path(name, file) for file in CONFIGURATION] for name in (source, node))
-        if node in self._renderer.pods and source in self._renderer.pods:
-            self._containers.require_changeable(node, own)
-            pack = ("tar", "-C", self._path(source, "."), "-ch", *CONFIGURATION)
-            unpack = self._containers.inside(node, ("tar", "-C", self._path(node, "."), "-x"), "-i")
-            yield Command(self._containers.inside(source, pack), pipe=unpack, configuration_of=source, checks_pipe=True)
-        elif self._share_machine(source, node or ""):
-            for file, target in zip(theirs, own, strict=True):
-                yield Command(("sudo", "cp", "-p", path_argument(file), path_argument(target)), configuration_of=source)
-        elif not all(file.startswith("/") and not _remote_flaw(source, file) for file in theirs):
-            why = "copy symphony.config and nats.config from this node by hand"
-            yield Command(("scp", source), withheld=why, configuration_of=source)
-        else:
-            for file, name in zip(theirs, CONFIGURATION, strict=True):
-                yield Command(("scp", f"{source}:{file}", self._path(node, name)), configuration_of=source)
-        yield from self._edit(Edit(CONFIGURATION, node=node))
+        """Yield the commands that fetch both files, replace the node's own with a backup, and edit them."""
+        fetches = [self._fetch(step, file) for file in CONFIGURATION]
+        commands = [fetch for fetch in fetches if fetch.withheld][:1]
+        if not commands:
+            paths = [self._path(step.node, file) for file in CONFIGURATION]
+            install = file_commands.install_files(paths, self._renderer.mark)
+            commands = [*fetches, Command(self._as_root(step.node, install))]
+        yield from (replace(command, configuration_of=step.source) for command in commands)
+        yield from self._edit(Edit(CONFIGURATION, node=step.node))
+
+    def _fetch(self, step: CopyConfiguration, file: str) -> Command:
+        """Return the command that copies a configuration file of the source to a temporary name on the node."""
+        original = self._renderer.path(step.source, file)
+        target = self._path(step.node, file)
+        partial = target + PARTIAL_SUFFIX
+        pods = self._renderer.pods
+        if step.node in pods and step.source in pods:
+            self._containers.require_changeable(step.node, (target,))
+            receive = self._as_root(step.node, file_commands.receive_file(partial), has_input=True)
+            return Command(self._as_root(step.source, ("cat", path_argument(original))), pipe=receive, checks_pipe=True)
+        if self._share_machine(step.source, step.node or ""):
+            return Command(("sudo", "cp", "-p", path_argument(original), partial))
+        if step.node in pods or _remote_flaw(step.source, original):
+            why = "keep the old symphony.config and nats.config, and copy those of this node by hand"
+            return Command(("scp", step.source), withheld=why)
+        return Command(("scp", f"{step.source}:{original}", partial))
 
     def _derive_configuration(self, step: DeriveConfiguration) -> Iterator[Command]:
         """Yield the way by hand: copy both files if the node has neither, else edit the damaged ones."""
@@ -339,11 +358,13 @@ class _Pass:
         yield from self._containers.open_volumes(step.node, files)
         yield Command((EDITOR, *files), change=change)
         # the block must end with the editor
-        yield from (Command(each, only_reads=True) for each in self._containers.editors(step.node, files))
+        yield from (Command(editor, only_reads=True) for editor in self._containers.editors(step.node, files))
 
     def _run(self, step: Run) -> Iterator[Command]:
         words = self._words(step.node, step.arguments)
-        paths = [word for word, each in zip(words, step.arguments, strict=True) if isinstance(each, NodePath | Aside)]
+        paths = [
+            word for word, argument in zip(words, step.arguments, strict=True) if isinstance(argument, NodePath | Aside)
+        ]
         if not step.only_reads:
             yield from self._containers.open_volumes(step.node, paths)
         as_root = step.as_root or (bool(paths) and needs_sudo_on_nodes())
@@ -424,7 +445,8 @@ class _Pass:
             options = (*options, "--repair-creds", own[1])
         elif step.command == "backup":
             is_symphony = step.account is not None and step.account == self._renderer.cluster.symphony_account
-            login = ("--repair-creds", own[1]) if own else () if is_symphony else ("--temporary-keys",)
+            without_credentials = () if is_symphony else ("--temporary-keys",)
+            login = ("--repair-creds", own[1]) if own else without_credentials
             options = (*login, *_without(options, _ONLY_DIAGNOSIS))
         return Command((_DOCTOR, step.command, *step.arguments, *options), account=step.account)
 
@@ -441,13 +463,14 @@ def _without(options: tuple[str, ...], names: frozenset[str]) -> Iterator[str]:
 
 def _permitted(steps: Iterable[AnyStep]) -> Iterator[AnyStep]:
     """Yield the steps without those that the gate refuses, and without the wait after these."""
-    every = list(steps)
-    refused = [at for at, step in enumerate(every) if isinstance(step, OkToStop) and step.refusal]
-    left_out = {at + offset for at in refused for offset in (0, 1)}
-    waits = {at + 2 for at in refused}
-    return (
-        step for at, step in enumerate(every) if at not in left_out and not (at in waits and isinstance(step, Wait))
-    )
+    refused_positions: set[int] = set()
+    for position, step in enumerate(steps):
+        if isinstance(step, OkToStop) and step.refusal:
+            refused_positions.add(position + 1)
+            continue
+        is_needless_wait = isinstance(step, Wait) and position - 1 in refused_positions
+        if position not in refused_positions and not is_needless_wait:
+            yield step
 
 
 def _remote_flaw(host: str, path: str) -> Command | None:

@@ -62,22 +62,22 @@ def _with_one_restart(shared: dict[str, Remedy]) -> dict[str, Remedy]:
 
 def _is_edit_and_restart(remedy: Remedy) -> bool:
     return bool(_restarts(remedy)) and all(
-        isinstance(each, Edit | Restart)
-        or (isinstance(each, OkToStop) and not each.refusal)
-        or (isinstance(each, Wait) and each.codes == Goal.HEALTHY.value)
-        for each in remedy.procedure
+        isinstance(step, Edit | Restart)
+        or (isinstance(step, OkToStop) and not step.refusal)
+        or (isinstance(step, Wait) and step.codes == Goal.HEALTHY.value)
+        for step in remedy.procedure
     )
 
 
 def _restarts(remedy: Remedy) -> _Restarts:
-    gates = {each.nodes[-1]: (each,) for each in remedy.procedure if isinstance(each, OkToStop)}
+    gates = {step.nodes[-1]: (step,) for step in remedy.procedure if isinstance(step, OkToStop)}
     return {
-        each.node: (*gates.get(each.node or "", ()), each) for each in remedy.procedure if isinstance(each, Restart)
+        step.node: (*gates.get(step.node or "", ()), step) for step in remedy.procedure if isinstance(step, Restart)
     }
 
 
 def _edits(remedy: Remedy) -> tuple[AnyStep, ...]:
-    return tuple(each for each in remedy.procedure if isinstance(each, Edit))
+    return tuple(step for step in remedy.procedure if isinstance(step, Edit))
 
 
 def _without(remedy: Remedy) -> Remedy:
@@ -88,7 +88,11 @@ def _without(remedy: Remedy) -> Remedy:
 def _with_all(remedy: Remedy, restarts: _Restarts) -> Remedy:
     where = join_names(node for node in restarts if node is not None)
     order = ", one node at a time" if len(restarts) > 1 else ""
-    in_turn = [step for steps in restarts.values() for step in (Wait(), *steps)][1:]
+    in_turn: list[AnyStep] = []
+    for restart in restarts.values():
+        if in_turn:
+            in_turn.append(Wait())
+        in_turn += restart
     if remedy.without_restart:
         title = f"{remedy.without_restart}. Then restart Symphony on {where}{order}"
     elif _restarts(remedy).keys() == restarts.keys():

@@ -210,7 +210,7 @@ def test_dl001_fault_a_replicated_stream_beside_a_known_meta_group(tree: Tree) -
     assert stream.startswith("nats stream add ALONE ")
     assert consumer.endswith("/ALONE/obs/billing/meta.inf | nats consumer add ALONE --config /dev/stdin")
     # in the saved store, and on every node
-    assert sum("| sudo tar" in line or "| ssh" in line for line in lines) == len(NODES)
+    assert sum(" -xpf " in line for line in lines) == len(NODES)
 
 
 def test_dl001_fault_a_consumer_is_taken_from_the_only_node_that_has_it(tree: Tree) -> None:
@@ -219,7 +219,9 @@ def test_dl001_fault_a_consumer_is_taken_from_the_only_node_that_has_it(tree: Tr
     (store(tree, "node3") / USER / "streams" / "ORDERS" / "obs" / "single").mkdir(parents=True)
     commands = [each for each in only("DL001", tree.cluster()).remedies[0].commands if isinstance(each, Command)]
     assert [command.node for command in commands if command.pipe[:3] == ("nats", "consumer", "add")] == ["node3"]
-    copies = [command for command in commands if command.arguments[-1].endswith("/obs/single")]
+    copies = [
+        command for command in commands if "tar" in command.pipe and command.arguments[-1].endswith("/obs/single")
+    ]
     assert [command.node for command in copies] == ["node3"] * len(NODES)
 
 
@@ -231,8 +233,10 @@ def test_dl001_fault_the_steps_end_at_an_unknown_consumer(tree: Tree, later: str
     (consumers / "seen").mkdir(parents=True)
     commands = [each for each in only("DL001", tree.cluster()).remedies[0].commands if isinstance(each, Command)]
     (consumers / later).mkdir(exist_ok=True)
-    copy, count = [command for command in commands if command.node == "node1"][1:3]
-    subprocess.run(copy.arguments[1:], check=True)
+    first_start = next(index for index, command in enumerate(commands) if "start" in command.arguments)
+    _, *copy, count = [command for command in commands[:first_start] if command.node == "node1"]
+    for command in copy:
+        subprocess.run(command.arguments[1:], check=True)
     assert subprocess.run(count.arguments[1:], check=False).returncode == status
 
 
@@ -594,7 +598,10 @@ def test_dl004_fault_the_file_names_another_directory() -> None:
     cluster = configured_store(configured_store(healthy(), "node1", "/data/nats"), "node2", "/data/nats")
     finding = only("DL004", cluster)
     assert finding.title == "node1 and node2 will start with a different store: store_dir was changed or replaced"
-    assert "sudo mv -T /node1/storage/jetstream /data/nats/jetstream" in finding.remedies[0].lines
+    assert any(
+        "mv -T" in line and line.endswith(" /node1/storage/jetstream /data/nats/jetstream")
+        for line in finding.remedies[0].lines
+    )
 
 
 def test_the_gate_names_a_changed_store_as_its_reason() -> None:
@@ -808,7 +815,7 @@ def test_dl005_fault_what_a_node_alone_has_is_put_back_from_its_own_store(tree: 
     write_stream(store(tree, "node2"), USER, "SINGLE", last=50, replicas=1)
     cluster = tree.cluster()
     lines = [line for line in only("DL005", cluster).remedies[0].lines if "storage.before" in line and "node2" in line]
-    _, moved, put_back = lines
+    _, moved, put_back, _ = lines
     former = moved.split()[-1].removesuffix("/jetstream")
     assert moved.startswith("sudo mv -T ")
     assert former != str(store(tree, "node2").parent) + ".before"

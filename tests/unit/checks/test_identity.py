@@ -85,10 +85,10 @@ def test_identities_are_replaced_and_nothing_is_deleted() -> None:
     (remedy,) = only("ID004", cluster).remedies
     assert "from node1 to node2 and node3" in remedy.title
     commands = [each for each in remedy.commands if isinstance(each, Command)]
-    assert not [each for each in commands if "rm" in each.arguments]
+    assert all(each.arguments[-1].endswith(".part") for each in commands if "rm" in each.arguments)
     for name in ("node2", "node3"):
         moved = [each.arguments[3] for each in commands if each.node == name and "mv" in each.arguments]
-        assert [path.rpartition("/")[2] for path in moved] == ["storage", "accounts"]
+        assert [path.rpartition("/")[2] for path in moved] == ["jetstream", "accounts"]
         assert [each.operation for each in commands if each.node == name and each.operation] == [
             Operation.STOP, Operation.REPLACE,
         ]  # fmt: skip
@@ -102,8 +102,8 @@ def test_a_node_gets_the_accounts_before_it_starts_with_another_identity() -> No
     moved = next(at for at, each in enumerate(commands) if "mv" in each.arguments and there in each.arguments)
     copied = next(at for at, each in enumerate(commands) if each.node == "node1" and here in each.arguments)
     started = next(at for at, each in enumerate(commands) if each.operation is Operation.REPLACE)
-    assert there in (*commands[copied].arguments, *commands[copied].pipe)
-    assert moved < copied < started
+    named = next(at for at, each in enumerate(commands) if each.arguments[-2:] == (f"{there}.part", there))
+    assert moved < copied < named < started
 
 
 @pytest.mark.parametrize("has_started", [True, False])
@@ -118,7 +118,7 @@ def test_id002_moves_only_a_meta_group_that_exists(*, has_started: bool) -> None
         system_account=Seen(own, "nats.config"),
         store=Seen(replace(store, accounts=accounts), "node2/storage"),
     )
-    moved = [line.split()[3] for line in only("ID002", cluster).remedies[0].lines if " mv " in line]
+    moved = [line.split()[3] for line in only("ID002", cluster).remedies[0].lines if line.startswith("sudo mv ")]
     assert [path.endswith(own) for path in moved] == [True, False] if has_started else [False]
 
 

@@ -149,7 +149,9 @@ def test_js015_fault_the_server_reports_a_temporary_directory(store_dir: str) ->
     """Each store is moved while its server is stopped."""
     finding = only("JS015", storing(store_dir))
     assert finding.nodes == ("node2",)
-    assert f"sudo mv -T {store_dir} /var/lib/nats/jetstream" in finding.remedies[0].lines
+    assert any(
+        "mv -T" in line and line.endswith(f" {store_dir} /var/lib/nats/jetstream") for line in finding.remedies[0].lines
+    )
 
 
 @pytest.mark.parametrize(

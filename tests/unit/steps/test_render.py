@@ -262,29 +262,33 @@ def on_hosts() -> Cluster:
 
 
 def test_a_configuration_is_copied_by_its_full_paths() -> None:
-    assert printed((CopyConfiguration("node1", node="node2"),), on_hosts()) == (
-        "scp node1:/opt/symphony/symphony.config /opt/symphony/symphony.config",
-        "scp node1:/opt/symphony/nats.config /opt/symphony/nats.config",
-        "# Edit /opt/symphony/symphony.config and /opt/symphony/nats.config",
-    )
+    *fetches, install, edit = printed((CopyConfiguration("node1", node="node2"),), on_hosts())
+    assert fetches == [
+        "scp node1:/opt/symphony/symphony.config /opt/symphony/symphony.config.part",
+        "scp node1:/opt/symphony/nats.config /opt/symphony/nats.config.part",
+    ]
+    assert install.endswith(" /opt/symphony/symphony.config /opt/symphony/nats.config")
+    assert edit == "# Edit /opt/symphony/symphony.config and /opt/symphony/nats.config"
 
 
 def test_a_configuration_in_an_unknown_directory_is_copied_by_a_person() -> None:
     first, *_ = printed((CopyConfiguration("node1", node="node2"),))
-    assert first == "# No command for node1: copy symphony.config and nats.config from this node by hand"
+    assert first == (
+        "# No command for node1: keep the old symphony.config and nats.config, and copy those of this node by hand"
+    )
 
 
 def test_each_report_moves_a_directory_to_a_new_name() -> None:
     step = MoveAside("storage", Aside("storage"), node="node2")
-    (first,), (second,) = (printed((step,), replace(on_hosts(), observed_at=at)) for at in (0.0, 60.0))
+    (_, first), (_, second) = (printed((step,), replace(on_hosts(), observed_at=at)) for at in (0.0, 60.0))
     assert first == "sudo mv -T /opt/symphony/storage /opt/symphony/storage.before-19700101-000000"
     assert second == first.replace("000000", "000100")
 
 
 def test_a_copy_to_another_host_fails_if_its_first_half_does() -> None:
-    assert printed((CopyFiles("storage", "node2", "storage", node="node1"),), on_hosts()) == (
-        "ssh node2 sudo mkdir -p /opt/symphony/storage",
-        f"bash -o pipefail -c 'sudo tar -C {STORE} -c . | ssh node2 sudo tar -C {STORE} -xp'",
+    assert printed((CopyFiles("storage", "node2", "storage", node="node1"),), on_hosts())[1:3] == (
+        "ssh node2 sudo mkdir -p /opt/symphony/storage.part",
+        f"bash -o pipefail -c 'sudo tar -C {STORE} -chf - . | ssh node2 sudo tar -C {STORE}.part -xpf -'",
     )
 
 
@@ -294,5 +298,5 @@ def test_a_copy_to_another_host_fails_if_its_first_half_does() -> None:
      ("lab/disk", "/here/lab/disk"), ("/data", "/data")],
 )  # fmt: skip
 def test_paths_of_a_node_that_was_named_by_a_relative_path_are_printed_in_full(path: str, full: str) -> None:
-    (line,) = printed((MoveAside(path, Aside(path), node="node1"),), first_in("lab/n1"), here="/here")
+    _, line = printed((MoveAside(path, Aside(path), node="node1"),), first_in("lab/n1"), here="/here")
     assert line.startswith(f"sudo mv -T {full} {full}.before-")
