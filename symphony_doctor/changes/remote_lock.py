@@ -71,7 +71,7 @@ async def _hold_lock(shell: NodeShell) -> AsyncIterator[None]:
         writer = process.stdin
         if reader is None or writer is None:
             raise TypeError("the process has no pipes")
-        await _wait_until_held(reader, shell.place.place)
+        await _wait_until_held(reader, shell)
         renewing = asyncio.create_task(_renew(writer))
         try:
             yield
@@ -88,10 +88,12 @@ async def _hold_lock(shell: NodeShell) -> AsyncIterator[None]:
                     await shell.run(_RELEASE_SCRIPT, path, content, what="remove the lock")
 
 
-async def _wait_until_held(reader: asyncio.StreamReader, location: str) -> None:
+async def _wait_until_held(reader: asyncio.StreamReader, shell: NodeShell) -> None:
     """Read the response of the lock script. Raise ``LockedError`` or ``UsageError`` unless it has the lock."""
+    location = shell.place.place
     try:
         async with asyncio.timeout(_CONNECT_SECONDS):
+            await shell.skip_login_output(reader)
             response = await reader.readline()
     except TimeoutError:
         response = b""

@@ -49,6 +49,12 @@ COPY_SECONDS: Final = 24 * 3600.0
 _IN_DIRECTORY: Final = 'cd -- "$1" && shift && exec "$@"'
 """Runs a program in a directory."""
 
+_OUTPUT_MARK: Final = "symphony-doctor-output"
+"""The line that precedes the output of a script behind SSH. Earlier output comes from files such as .bashrc."""
+
+_MARK_LINE: Final = f"\n{_OUTPUT_MARK}\n".encode()
+_PRINT_MARK: Final = f"echo; echo {_OUTPUT_MARK}; {{ echo; echo {_OUTPUT_MARK}; }} >&2; "
+_SKIP_TO_MARK: Final = f'l=; until [ "$l" = {_OUTPUT_MARK} ]; do IFS= read -r l || exit; done; '
 
 _SERVICE_MANAGERS: Final = frozenset({"systemctl", "docker"})
 """Programs that restart a service with one command, which completes even if the doctor exits."""
@@ -159,6 +165,10 @@ class NodeShell(Struct, frozen=True):
     def control_host(self) -> str:
         """Return the host on which the node's service is controlled; empty for this machine."""
         return self.manager.host
+
+    @property
+    def _is_behind_ssh(self) -> bool:
+        return isinstance(self.place.host, SshHost)
 
     @property
     def _is_in_container(self) -> bool:
@@ -312,15 +322,16 @@ class NodeShell(Struct, frozen=True):
         sender_environment = await self._log_in()
         receiver_environment = await other._log_in()
         sender_command = self.command(_IN_DIRECTORY, (self.working_directory, *arguments))
-        receiver_command = other.command(_IN_DIRECTORY, (other.working_directory, *reading))
+        receiver_script = _SKIP_TO_MARK + _IN_DIRECTORY if self._is_behind_ssh else _IN_DIRECTORY
+        receiver_command = other.command(receiver_script, (other.working_directory, *reading))
         async with contextlib.AsyncExitStack() as stack:
             reader, writer = os.pipe()
             try:
                 # the receiver reads any sudo password from the pipe, before the data
                 os.write(writer, password_lines(other.place.host))
-                sending = child_process(sender_command, sender_environment, stdin=PIPE, stdout=writer, stderr=None)
+                sending = child_process(sender_command, sender_environment, stdin=PIPE, stdout=writer, stderr=PIPE)
                 receiving = child_process(
-                    receiver_command, receiver_environment, stdin=reader, stdout=None, stderr=None
+                    receiver_command, receiver_environment, stdin=reader, stdout=DEVNULL, stderr=PIPE
                 )
                 sender = await stack.enter_async_context(sending)
                 receiver = await stack.enter_async_context(receiving)
@@ -330,13 +341,14 @@ class NodeShell(Struct, frozen=True):
                 os.close(writer)
             try:
                 async with asyncio.timeout(seconds):
-                    await sender.communicate(password_lines(self.place.host))
-                    sender_status = await sender.wait()
-                    receiver_status = await receiver.wait()
+                    (_, sender_errors), (_, receiver_errors) = await asyncio.gather(
+                        sender.communicate(password_lines(self.place.host)), receiver.communicate()
+                    )
             except TimeoutError:
                 raise self.failure(f"the copy to {other.name} did not end within {seconds:g} s") from None
-        if sender_status or receiver_status:
-            raise self.failure(f"cannot copy to {other.name}")
+        if sender.returncode or receiver.returncode:
+            errors = _after_mark(sender_errors) + _after_mark(receiver_errors)
+            raise self.failure(f"cannot copy to {other.name}", errors)
 
     async def run(
         self, script: str, *arguments: str, what: str, data: bytes = b"", seconds: float = _DEFAULT_SECONDS
@@ -359,7 +371,20 @@ class NodeShell(Struct, frozen=True):
                 output, errors = await process.communicate(data)
         except TimeoutError:
             raise self.failure(f"no result within {seconds:g} s") from None
-        return process.returncode or 0, output, errors
+        status = process.returncode or 0
+        if not self._is_behind_ssh:
+            return status, output, errors
+        if not status and _MARK_LINE not in output:
+            raise self.failure("the login shell did not run the command", errors)
+        return status, _after_mark(output), _after_mark(errors)
+
+    async def skip_login_output(self, output: asyncio.StreamReader) -> None:
+        """Read the output of a ``started`` process up to the start of its script, or to the end if that never runs."""
+        if not self._is_behind_ssh:
+            return
+        last_bytes = b""
+        while last_bytes != _MARK_LINE and (byte := await output.read(1)):
+            last_bytes = (last_bytes + byte)[-len(_MARK_LINE) :]
 
     @contextlib.asynccontextmanager
     async def started(self, script: str, *arguments: str, errors: int = DEVNULL) -> AsyncIterator[Process]:
@@ -393,9 +418,9 @@ class NodeShell(Struct, frozen=True):
         host = self.place.host
         if isinstance(host, ContainerHost):
             return self._container_command(host, script, arguments)
-        command = _sh_command(script, *arguments)
         if host is None:
-            return command
+            return _sh_command(script, *arguments)
+        command = _sh_command(_PRINT_MARK + script, *arguments)
         return ssh_command(host, self.environment, remote_command(host, shlex.join(command)))
 
     def _container_command(self, host: ContainerHost, script: str, arguments: tuple[str, ...]) -> tuple[str, ...]:
@@ -436,6 +461,11 @@ class NodeShell(Struct, frozen=True):
         if detail:
             message += f": {detail}"
         return NodeFailed(printable(message))
+
+
+def _after_mark(output: bytes) -> bytes:
+    """Return the output of a script without that of the login; all output if the script has not started."""
+    return output.split(_MARK_LINE, 1)[-1]
 
 
 def _sh_command(script: str, *arguments: str) -> tuple[str, ...]:
