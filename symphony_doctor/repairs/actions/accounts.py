@@ -360,7 +360,7 @@ async def _copy(step: Step, action_io: ActionIO) -> str:
     action_io.began({"digest": step["digest"], "files": backups})
 
     for path, old_content in old_contents.items():
-        is_intact = any(trusted_jwts([old_content or b""], step["account"], _operator_keys(step)))
+        is_intact = _is_intact(old_content, step)
         if old_content is not None and not is_intact:
             # a damaged file may have another owner, so it is deleted: a new file belongs to the server's user
             await action_io.replace(path, old_content, None, keep=False)
@@ -444,7 +444,10 @@ async def _send_to_resolvers(action_io: ActionIO, jwt_text: bytes, server_count:
 
 
 async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:
-    """Restore the files of the resolvers, and delete those that the step has created. Refuse if any changed since.
+    """Restore the files of the resolvers, and delete those that the step has created.
+
+    A file that has changed since prevents the undo of a push. The undo of a copy leaves only that file, because such a
+    change is a reason why a copy ends midway.
 
     ``before["files"]`` has the backup of each file by path; ``None`` if the file did not exist.
     """
@@ -463,15 +466,31 @@ async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> s
             unrestored_contents[path] = content
     if not unrestored_contents:
         raise RepairRefused("nothing to undo: all files have their former content")
-    for path, content in unrestored_contents.items():
-        has_pushed_jwt = content is not None and sha256(content.rstrip(b"\r\n")).hexdigest() == step["digest"]
-        if not has_pushed_jwt:
-            raise RepairRefused(f"{path} changed after the repair")
+    restorable = {
+        path: content for path, content in unrestored_contents.items() if _is_left_by(step, content, old_contents[path])
+    }
+    changed_paths = [path for path in unrestored_contents if path not in restorable]
+    if changed_paths and (step.action != copy.name or not restorable):
+        raise RepairRefused(f"{changed_paths[0]} changed after the repair")
 
-    action_io.began({"files": dict.fromkeys(unrestored_contents, step["digest"])})
-    for path, content in unrestored_contents.items():
+    action_io.began({"files": dict.fromkeys(restorable, step["digest"])})
+    for path, content in restorable.items():
         await action_io.replace(path, content, old_contents[path], keep=False)
-    return f"restored {', '.join(backups)}"
+    results = [f"restored {', '.join(path for path in backups if path not in changed_paths)}"]
+    results += (f"{path} changed meanwhile, and was not restored" for path in changed_paths)
+    return "; ".join(results)
+
+
+def _is_left_by(step: Step, content: bytes | None, old_content: bytes | None) -> bool:
+    """Tell whether a step explains the present ``content`` of a file. A copy first removes a damaged file."""
+    if content is not None:
+        return sha256(content.rstrip(b"\r\n")).hexdigest() == step["digest"]
+    return step.action == copy.name and not _is_intact(old_content, step)
+
+
+def _is_intact(content: bytes | None, step: Step) -> bool:
+    """Tell whether a file has a JWT of the step's account that the operator has signed."""
+    return any(trusted_jwts([content or b""], step["account"], _operator_keys(step)))
 
 
 async def _read_backup(action_io: ActionIO, path: str) -> bytes:
