@@ -395,6 +395,8 @@ async def _apply(step: Step, action_io: ActionIO) -> str:
     """Compute the edited file, write both digests to the journal, and replace the file. The old one is kept."""
     path = step["path"]
     old_content, new_content = await read_and_edit(step, action_io)
+    if new_content == old_content:
+        raise RepairRefused(f"the edit would not change {path}")
     before = {
         "file": path,
         "digest": _digest(old_content),

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.session import Change
 from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.model.action import ActionIO, Refusal, RepairFailed, Step
+from symphony_doctor.model.action import ActionIO, Refusal, RepairFailed, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import EDITOR, Command, Operation, SettingChange
 from symphony_doctor.model.evidence import Seen
@@ -25,6 +25,7 @@ from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.steps import Aside, ByHand, CopyFiles, MakeDirectory, MoveAside, MoveTorn, OkToStop
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.repairs.actions import procedure as actions
+from symphony_doctor.repairs.actions.config import set_key
 from symphony_doctor.repairs.actions.procedure import is_procedure, is_repeatable, parameters_of, procedure
 from symphony_doctor.repairs.step_io import StepIO
 from symphony_doctor.reports.plan import plan_text
@@ -394,3 +395,31 @@ def test_a_procedure_stops_a_node_whose_danger_it_deals_with(
     nodes.cluster = at_stop
     run(procedure.apply(planned(*MOVE_STORE), nodes.step_io))
     assert (tmp_path / "services").read_text().splitlines() == ["stop node2", "start node2"]
+
+
+def test_an_edit_that_changes_nothing_is_refused_before_any_stop(tmp_path: Path) -> None:
+    nodes = Nodes(tmp_path, f"touch {tmp_path / 'services'}")
+    step = planned(stop("node2"), edit(SettingChange("jetstream.store_dir", "set", "storage")), start("node2"))
+    with pytest.raises(RepairRefused, match="would not change"):
+        run(procedure.apply(step, nodes.step_io))
+    assert not (tmp_path / "services").exists()
+
+
+def test_a_setting_that_has_its_value_is_not_reported_as_changed(tmp_path: Path) -> None:
+    (tmp_path / "nats.config").write_text("port: 4222\n")
+    setting = {"file": "nats.config", "operation": "set", "key": "port", "value": "4222", "old": ""}
+    step = replace(planned(*MOVE_STORE), parameters=(("path", f"{tmp_path}/nats.config"), *setting.items()))
+    session = FakeSession(tmp_path)
+    step_io = StepIO(None, Change(session), RepairAccess({}, {"node1": tmp_path}), session.journal.step("s-1", "", ""))
+    with pytest.raises(RepairRefused, match="would not change"):
+        run(set_key.apply(step, step_io))
+
+
+def test_the_undo_of_a_copy_of_members_restores_those_that_it_replaced(tmp_path: Path) -> None:
+    nodes = Nodes(tmp_path, "true")
+    before = nodes.files()
+    step = planned(CopyFiles(".", "node2", ".", ("storage",), node="node1"))
+    run(procedure.apply(step, nodes.step_io))
+    assert nodes.files()["node2/storage/data"] == "node1"
+    run(procedure.undo(step, nodes.before, nodes.step_io))
+    assert {path: text for path, text in nodes.files().items() if ".undone" not in path} == before
