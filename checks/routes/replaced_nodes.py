@@ -19,7 +19,7 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
-from symphony_doctor.internal_api import gaps_of, items_of, node_finding, shell_line, unit_of
+from symphony_doctor.internal_api import gaps_of, items_of, node_finding, unit_of
 
 from ..common.ongoing_complaints import current_logs, ongoing_complaints
 from ..common.route_targets import are_connected, wrong_routes
@@ -56,8 +56,9 @@ def replaced_node_back(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 
 def _how_to_stop(cluster: Cluster, node: Node | None) -> str:
-    command = shell_line("systemctl", "disable", "--now", unit_of(node, cluster.nodes))
-    return f"If it was replaced, run `{command}` there, and keep it out of the load balancer"
+    """Describe the stop in words. The doctor does not control the old machine, so no gate could judge a command."""
+    unit = unit_of(node, cluster.nodes)
+    return f"If it was replaced, stop and disable the service {unit} there, and keep it out of the load balancer"
 
 
 def _successors(cluster: Cluster, node: Node) -> list[str]:
