@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from symphony_doctor import polling
 from symphony_doctor.changes import restart_record
 from symphony_doctor.changes.leaders import GroupKey, Moved, leads_of, meta_leader, move_leaders, stalled_leads
+from symphony_doctor.changes.safety_net import describe_losses
 from symphony_doctor.changes.session import Change, Diagnosis, GateRefused
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.model import timing
@@ -48,6 +49,10 @@ _HEALTH_CHECKS: Final = frozenset(Goal.CURRENT.value.split(","))
 
 class RestartFailed(NotDoneError):  # noqa: N818 - named by what it is
     """A node did not stop or did not return. The message names it and the reason."""
+
+
+class DataDeleted(RestartFailed):
+    """A server has deleted data after its start. Its repair comes before any further restart."""
 
 
 class Phase(StrEnum):
@@ -170,11 +175,10 @@ class Restarter:
             ) from None
 
         self.note(name, Phase.STARTING)
-        # the command can have changed the configuration or the store
-        cluster = await self._session.observe()
-        if objections := Gate(cluster).without_consent((name,), Operation.START, self.consent):
-            raise RestartFailed(f"{name} is down, and was not started: {objections[0].sentence}")
-        await self._operate(shell, Operation.START)
+        try:
+            await self._operate(shell, Operation.START)
+        except GateRefused as refusal:
+            raise RestartFailed(f"{name} is down, and was not started: {refusal.objection.sentence}") from None
 
     async def control(self, shell: NodeShell, operation: Operation) -> Diagnosis:
         """Move the leaders away from a node, and start, stop or restart it. Return the state right before that.
@@ -202,19 +206,21 @@ class Restarter:
         A start command that fails is tolerated if the node is up anyway.
         """
         name = shell.name
+        before = self.diagnosis
 
         async def announce_stop() -> None:
+            nonlocal before
+            before = self.diagnosis
             self.note(name, Phase.STOPPING)
             self.tell(f"{name}: {operation} ...")
 
         try:
             if operation is Operation.START:
                 self.tell(f"{name}: start ...")
-                await self._change.start(shell)
+                await self._change.start(shell, self.consent)
             else:
                 await self._change.stop([shell], self.consent, operation, ready=announce_stop)
         except NodeFailed as error:
-            before = self.diagnosis
             after = await self._session.diagnose()
             if not node_of(self.cluster, name).is_up:
                 raise _failure_with_causes(str(error), after, name) from None
@@ -222,8 +228,7 @@ class Restarter:
                 # something else has started it: the operator's command, or a doctor that was killed
                 return before
             raise RestartFailed(str(error)) from None
-        # the cluster was not read after the operation, so this is still the state before it
-        return self.diagnosis
+        return before
 
     async def _move_stalled_leaders(self, name: str, tried_groups: set[GroupKey]) -> None:
         """Change the leader of each group in which a node is stalled. Skip the ``tried_groups``, and add to them."""
@@ -249,14 +254,18 @@ class Restarter:
         ended. With ``is_repair``, the replicas of a node that was not healthy are not awaited: they can depend on the
         restart of another node.
         """
+        await asyncio.sleep(1)
+        # if other nodes must start first, the comparison comes after the last of them
+        if not is_up_enough or not any(node.is_down and node.name != name for node in self.cluster.nodes):
+            await self._require_kept_streams()
         awaits_replicas = not is_repair or _is_healthy_and_serving(before, name)
         recovery = _Recovery(name, before, former, self.within, awaits_replicas=awaits_replicas)
         last_message_at = 0.0
         tried_groups: set[GroupKey] = set()
         obstacle = ""
-        await asyncio.sleep(1)
         async for attempt in polling.poll(every=1):
             diagnosis = await self._session.diagnose()
+            await self._require_process(name)
             obstacle = recovery.assess(diagnosis, is_up_enough=is_up_enough)
             if not obstacle:
                 if not _has_health_error(self._session.report, name):
@@ -275,6 +284,18 @@ class Restarter:
                 last_message_at = attempt.waited
                 self.tell(f"{name}: waiting: {obstacle or 'it has findings from before the restart'}")
         raise self._recovery_failure(name, recovery, former, obstacle)
+
+    async def _require_process(self, name: str) -> None:
+        """Raise ``RestartFailed`` if the process of the started node has exited."""
+        try:
+            await self._session.launches.require_running()
+        except NodeFailed as error:
+            raise _failure_with_causes(str(error), await self._session.diagnose(), name) from None
+
+    async def _require_kept_streams(self) -> None:
+        """After a risky start, raise ``DataDeleted`` if the server deletes data, so that no other node follows."""
+        if losses := describe_losses(await self._change.net.settle()):
+            raise DataDeleted(losses)
 
     def _recovery_failure(self, name: str, recovery: _Recovery, former_server_id: str, obstacle: str) -> RestartFailed:
         """Return the error for a failed wait: the old server still runs, another node failed, or this one did.

@@ -1,14 +1,15 @@
 """The session of every change: plan, confirm, lock, diagnose again, run, record.
 
 A command plans with a ``ChangeSession``, and runs its own phases in ``async with session.change() as change``.
-Only that ``Change`` can stop a node.
+Only that ``Change`` can stop or start a node.
 """
 
 from __future__ import annotations
 
 import copy
+import posixpath
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from pathlib import Path
 from typing import Final, Protocol
@@ -17,24 +18,29 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.dialogue import APPLY, Dialogue
+from symphony_doctor.changes.footprints import footprint_in, node_at, store_of
 from symphony_doctor.changes.journal import default_directory, open_journal
+from symphony_doctor.changes.launches import Launches
 from symphony_doctor.changes.locks import Locks
 from symphony_doctor.changes.repair_access import repair_access_of, shells_of
 from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.changes.safety_net import AtRisk, NetState, SafetyNet
 from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.model import timing
 from symphony_doctor.model.action import RepairFailed
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster, with_earlier
-from symphony_doctor.model.command import Operation
+from symphony_doctor.model.command import Operation, repair_advice
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.report import Report
+from symphony_doctor.model.restore_points import UNFINISHED_COPY
 from symphony_doctor.model.words import join_names
 from symphony_doctor.operations import services
-from symphony_doctor.operations.shell import NodeShell
+from symphony_doctor.operations.processes import Footprint, Launch, has_no_process, sign_of_life, unit_state
+from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.polling import poll
-from symphony_doctor.safety.gate import Consent, Gate, Objection
+from symphony_doctor.safety.gate import Consent, Gate, Ground, Objection
 from symphony_doctor.safety.passing import seconds_to_wait
 from symphony_doctor.sources.deadline import pause_after
 from symphony_doctor.sources.request import Request
@@ -59,6 +65,7 @@ class GateRefused(NotDoneError, RepairFailed):  # noqa: N818 - named by what it 
     """The gate objects, so the nodes were not touched."""
 
     def __init__(self, names: Iterable[str], operation: Operation, objection: Objection) -> None:
+        self.objection = objection
         nodes = tuple(names)
         verb = "stopped" if operation is Operation.STOP else f"{operation}ed"
         was_or_were = "were" if len(nodes) > 1 else "was"
@@ -109,6 +116,8 @@ class ChangeSession:
         """seconds for which the safety check before a stop waits for elections to end"""
         self.key_starts: dict[str, Callable[[], AbstractAsyncContextManager[None]]] = {}
         """by node name: a context to enter around its next start, which adds a signing key to the system account"""
+        self.launches = Launches(dialogue.secrets)
+        self.net_state = NetState()
         self._observer = observer
         self._slow_reads = request.slow_reads
         """the longer timeouts granted to slow nodes, shared by all reads of this command"""
@@ -146,6 +155,8 @@ class ChangeSession:
     def remember(self, cluster: Cluster) -> Cluster:
         """Store the newest state of the cluster, and return it. Later journal entries name this cluster."""
         self.cluster = cluster
+        self.launches.note(cluster)
+        self.net_state.note(cluster)
         self.journal.cluster = f"{cluster.name}: {', '.join(node.name for node in cluster.nodes)}"
         self._nodes_that_reported.update(node.name for node in cluster.nodes if isinstance(node.jetstream, Seen))
         return cluster
@@ -170,17 +181,25 @@ class ChangeSession:
         return self.report, self.remember(cluster)
 
     async def wait_for(
-        self, is_reached: Callable[[Report], bool], seconds: float, checks: Sequence[Check] | None = None
+        self,
+        is_reached: Callable[[Report], bool],
+        seconds: float,
+        checks: Sequence[Check] | None = None,
+        *,
+        awaits_start: bool = False,
     ) -> bool:
         """Diagnose until a goal is reached or the time is over. Return true if it is reached.
 
         After a timeout, one more diagnosis decides, which ignores transient findings. With 0 ``seconds`` it is omitted.
+        With ``awaits_start``, raise ``NodeFailed`` as soon as a started process has exited.
         """
         async for attempt in poll(seconds):
             cpu_time_before = time.process_time()
             report, _ = await self.diagnose(checks)
             if is_reached(report):
                 return True
+            if awaits_start:
+                await self.launches.require_running()
             cpu_seconds = time.process_time() - cpu_time_before
             # pause longer after an expensive diagnosis, to limit the use of the CPU
             attempt.every = pause_after(cpu_seconds, _RETRY_PAUSE_SECONDS)
@@ -222,7 +241,8 @@ class ChangeSession:
         those that are up; all others are locked if they can be. A change that is not exclusive locks only the journal.
         Raises ``Declined``, ``LockedError`` or ``Outdated``.
 
-        Under the locks, also remove the temporary signing keys that interrupted commands have left.
+        Under the locks, also remove the temporary signing keys that interrupted commands have left. At the end, compare
+        the restore points of risky starts, and raise ``NotDoneError`` if a server has deleted data.
         """
         must_ask = bool(question) and not self.is_confirmed
         if must_ask and not self.dialogue.agrees(question):
@@ -245,7 +265,9 @@ class ChangeSession:
                 if await self.remove_left_keys():
                     await self._refresh()
             self.locks.has_changed = True
-            yield Change(self)
+            change = Change(self)
+            async with change.net.spread():
+                yield change
 
     async def _require_nodes_still_up(self, planned: Cluster) -> None:
         """Read the cluster again, and raise ``Outdated`` if a node that was up for the plan is no longer up."""
@@ -303,6 +325,7 @@ class Change:
 
     def __init__(self, session: ChangeSession) -> None:
         self.session = session
+        self.net = SafetyNet(session.net_state, session.launches, session.observe, session.dialogue.warn)
 
     async def stop(
         self,
@@ -311,38 +334,116 @@ class Change:
         operation: Operation = Operation.STOP,
         *,
         ready: Callable[[], Awaitable[None]] | None = None,
+        footprints: Mapping[str, Footprint] | None = None,
     ) -> None:
-        """Read the cluster again, and stop or restart nodes if the gate agrees now. Raises ``GateRefused``.
+        """Read the cluster again, and stop or restart nodes if the gate agrees now.
 
-        ``ready`` runs between the gate's agreement and the first stop.
+        ``ready`` runs between the gate's agreement and the first stop. ``footprints`` are those of nodes that are not
+        in the session's cluster, by name. Raises ``GateRefused``, also if a server outlives its stop.
         """
-        names = [node.name for node in nodes]
         # the consent to an outage covers every objection, and waiting for the gate would prolong the outage
-        if names and not consent.is_outage:
+        if nodes and not consent.is_outage:
             await self.session.observe()
-            if objections := await self.session.objections(names, operation, consent):
-                raise GateRefused(names, operation, objections[0])
+            await self._ask_gate([node.name for node in nodes], operation, consent)
+        risky = set()
+        if operation is Operation.RESTART:
+            risky = {node.name for node in nodes if (await self.examine(node, operation)).streams}
         if ready is not None:
             await ready()
         for node in nodes:
-            await self._control(node, operation)
+            footprint = footprints[node.name] if footprints else footprint_in(self.session.cluster, node)
+            if operation is Operation.STOP:
+                await self._end(node, footprint, operation)
+            else:
+                await self._restart(node, footprint, is_risky=node.name in risky)
 
-    async def start(self, node: NodeShell) -> None:
-        """Start a node."""
-        await self._control(node, Operation.START)
+    async def start(self, node: NodeShell, consent: Consent, *, is_changed: bool = False) -> None:
+        """Read the cluster again, and start a node if the gate agrees now. First keep the streams that are at risk.
 
-    async def _control(self, node: NodeShell, operation: Operation) -> None:
-        """Start, stop or restart a node.
-
-        If ``key_starts`` has a context for the node, run its start or restart inside that context, once. The context
-        adds a signing key to the system account's JWT, which the server reads when it starts.
+        With ``is_changed``, the command has changed the node's store or name. Raises ``GateRefused``.
         """
-        adding_key = None
-        if operation is not Operation.STOP:
-            adding_key = self.session.key_starts.pop(node.name, None)
+        cluster = await self.session.observe()
+        observed = node_at(cluster, node)
+        if not consent.is_outage:
+            await self._ask_gate([observed.name if observed else node.name], Operation.START, consent)
+        footprint = footprint_in(cluster, node)
+        await self._require_whole_store(node, store_of(node, observed) if observed else "")
+        if not await sign_of_life(node, footprint):
+            await self.keep_streams(node, is_changed=is_changed)
+        await self._launch(node, footprint)
+
+    async def start_saved(self, node: NodeShell, footprint: Footprint) -> None:
+        """Start a node during a planned outage, for a command that has saved its store and compares it itself."""
+        await self._require_whole_store(node, footprint.store)
+        await self._launch(node, footprint)
+
+    async def examine(self, node: NodeShell, operation: Operation, *, is_changed: bool = False) -> AtRisk:
+        """Return the streams that a node's next start endangers. Raises ``GateRefused`` if they cannot be kept."""
+        at_risk = await self.net.examine(node, self.session.cluster, is_changed=is_changed)
+        if at_risk.obstacle:
+            raise GateRefused((node.name,), operation, Objection(Ground.NEXT_START, at_risk.obstacle))
+        return at_risk
+
+    async def _ask_gate(self, names: Sequence[str], operation: Operation, consent: Consent) -> None:
+        if objections := await self.session.objections(names, operation, consent):
+            raise GateRefused(names, operation, objections[0])
+
+    @staticmethod
+    async def _require_whole_store(node: NodeShell, store: str) -> None:
+        """Raise ``GateRefused`` if a node waits for its copy of a store. No consent covers that."""
+        if store and await node.exists(f"{posixpath.dirname(store)}/{UNFINISHED_COPY}"):
+            objection = Objection(Ground.NEXT_START, "The copy of its store is not complete", advice=repair_advice())
+            raise GateRefused((node.name,), Operation.START, objection)
+
+    async def keep_streams(self, node: NodeShell, *, is_changed: bool = False) -> None:
+        """Keep the streams at risk of a node that is down in the newest state. Its start does not copy them again."""
+        at_risk = await self.examine(node, Operation.START, is_changed=is_changed)
+        await self.net.keep(node, at_risk, self.session.cluster)
+
+    async def _restart(self, node: NodeShell, footprint: Footprint, *, is_risky: bool) -> None:
+        """Restart a node. If it ``is_risky``, keep its streams while it is down."""
+        if not is_risky and await services.restarts_in_one_step(node):
+            await self._launch(node, footprint, Operation.RESTART)
+            return
+        await self._end(node, footprint, Operation.RESTART)
+        if is_risky:
+            await self.session.observe()
+            await self.keep_streams(node)
+        await self._launch(node, footprint)
+
+    async def _end(self, node: NodeShell, footprint: Footprint, operation: Operation) -> None:
+        """Stop a node, and raise ``GateRefused`` unless its server has ended."""
+        launches = self.session.launches
+        launches.starting.pop(node.place.place, None)
+        launches.unstopped.discard(node.place.place)
+        if sign := await services.stop(node, footprint):
+            launches.unstopped.add(node.place.place)
+            text = f"`{node.service_command('stop')}` does not stop it, and {sign}"
+            advice = "If it was started by hand, end it and start its service. Otherwise use --service"
+            raise GateRefused((node.name,), operation, Objection(Ground.UNKNOWN, text, advice=advice))
+
+    async def _launch(self, node: NodeShell, footprint: Footprint, operation: Operation = Operation.START) -> None:
+        """Start or restart a node's service, unless a server runs outside of it: two must never share a store.
+
+        If ``key_starts`` has a context for the node, run the command inside that context, once. The context adds a
+        signing key to the system account's JWT, which the server reads when it starts.
+        """
+        launches = self.session.launches
+        if operation is Operation.START and await sign_of_life(node, footprint):
+            is_outside = node.place.place in launches.unstopped or has_no_process(await unit_state(node))
+            if is_outside:
+                self.session.dialogue.warn(f"{node.name}: not started, because a server runs outside of its service")
+                return
+        launch = await Launch.before_start(node, footprint)
+        self.session.net_state.note_start(node)
+        adding_key = self.session.key_starts.pop(node.name, None)
         around_start = adding_key() if adding_key else nullcontext()
         async with around_start:
-            await services.control(node, operation)
+            try:
+                await services.control(node, operation)
+            except NodeFailed as error:
+                raise NodeFailed(f"{error}{await launches.quote(launch)}") from None
+            launches.starting[node.place.place] = launch
 
     async def retire(self, node: NodeShell) -> str:
         """Keep a node that is down from starting again. Return the result; empty if its service cannot be disabled."""

@@ -33,6 +33,7 @@ from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.server import Greeting
+from symphony_doctor.operations.processes import Footprint
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.polling import poll
 from symphony_doctor.safety.gate import OUTAGE, Consent, Ground, Objection
@@ -90,6 +91,10 @@ def request_for(access: Request, nodes: Sequence[PlannedNode]) -> Request:
 def service_shell(node: PlannedNode) -> NodeShell:
     """Return a node's shell under its server's name, for the gate. ``{node}`` stays the name that the user gave."""
     return replace(node.shell, name=node.name, service=node.shell.filled(node.shell.service))
+
+
+def _footprint_of(files: NodeFiles) -> Footprint:
+    return Footprint.of(files.shell, files.config, f"{files.store}/jetstream")
 
 
 async def find_endpoint(client: str, access: Request) -> tuple[Endpoint, Greeting] | Missing:
@@ -221,7 +226,8 @@ class JoinContext:
                 self._runs.pop(each.name, None)  # unknown, if the stop fails
                 self.tell(f"Stopping {each.name}")
 
-        await self._change.stop([*map(service_shell, running)], consent, ready=ready)
+        footprints = {node.name: self._footprint(node, node.before) for node in running}
+        await self._change.stop([*map(service_shell, running)], consent, ready=ready, footprints=footprints)
         self._runs |= {each.name: False for each in running}
 
     async def start(self, nodes: Iterable[PlannedNode]) -> None:
@@ -229,8 +235,17 @@ class JoinContext:
         for node in nodes:
             if not self._runs.pop(node.name, None):
                 self.tell(f"Starting {node.name}")
-                await self._change.start(service_shell(node))
+                await self._change.start_saved(service_shell(node), self._footprint(node, node.after))
             self._runs[node.name] = True
+
+    def _footprint(self, node: PlannedNode, files: NodeFiles) -> Footprint:
+        """Return the store and the ports of a node with its old or new ``files``.
+
+        A new node on the primary's machine can have a copy of the primary's files, whose ports are not its own.
+        """
+        footprint = _footprint_of(files)
+        is_beside_primary = node is not self.primary and files.machine == self.primary.before.machine
+        return footprint.without([_footprint_of(self.primary.before)]) if is_beside_primary else footprint
 
     async def get_system_account(self, node: PlannedNode) -> None:
         """Log in to the system account, if the join began without it. ``node`` brings the key with a start."""
@@ -301,6 +316,7 @@ class JoinContext:
                 self._endpoint = found[0]
                 self.server_name = found[1].server_name
                 break
+            await self.session.launches.require_running()
             if attempt.waited > seconds:
                 raise JoinFailed(f"{self.primary.name} does not respond: {found.why}")
         async with self._connected(access.credentials, self.primary.name) as client:
@@ -357,6 +373,7 @@ class JoinContext:
             missing = names - {leader.name, *leader.peers} if leader is not None else names
             if not missing:
                 return
+            await self.session.launches.require_running()
             if attempt.waited > _RESTART and not restarted:
                 restarted = True
                 for each in self.others:

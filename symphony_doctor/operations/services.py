@@ -3,9 +3,15 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from typing import Final
 
 from symphony_doctor.formats.printable import printable
+from symphony_doctor.operations.processes import Footprint, is_container, sign_of_life, unit_state
 from symphony_doctor.operations.shell import CONTROL_SECONDS, NodeFailed, NodeShell
+from symphony_doctor.polling import poll
+
+ENDING_SECONDS: Final = 15.0
+"""Seconds in which a server must end after its stop. An operator's own command may only send a signal."""
 
 
 async def control(shell: NodeShell, action: str) -> None:
@@ -16,6 +22,28 @@ async def control(shell: NodeShell, action: str) -> None:
         raise NodeFailed(printable(f"{shell.name}: cannot {action} its pod. Check the permission to list pods"))
     for command in commands:
         await shell.manager.run(command, what=f"{action} the service", seconds=CONTROL_SECONDS)
+
+
+async def stop(shell: NodeShell, footprint: Footprint) -> str:
+    """Stop a node. Return why its server has not ended; empty if it has. Raises ``NodeFailed``."""
+    await control(shell, "stop")
+    sign = ""
+    async for _ in poll(ENDING_SECONDS, every=0.5):
+        sign = await sign_of_life(shell, footprint)
+        if not sign:
+            break
+    return sign
+
+
+async def restarts_in_one_step(shell: NodeShell) -> bool:
+    """Tell whether the node's manager has the server's process, and so ends it before it starts another.
+
+    Such a restart completes even if the doctor exits.
+    """
+    if is_container(shell):
+        return True
+    unit = await unit_state(shell)
+    return unit.get("ActiveState") == "active"
 
 
 async def disable(shell: NodeShell) -> str:

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.access import USER_LIFETIME_SECONDS, RepairAccess
 from symphony_doctor.changes.journal import JournalEntry, StepRecord
+from symphony_doctor.changes.safety_net import describe_losses
 from symphony_doctor.changes.session import Change, ChangeSession
 from symphony_doctor.errors import DoctorError, JournalError
 from symphony_doctor.jetstream import ledger
@@ -39,6 +40,7 @@ from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, PlannedStep, Verdict
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.operations.shell import NodeFailed
+from symphony_doctor.repairs.actions.procedure import steps_in
 from symphony_doctor.repairs.batching import (
     batches,
     merge_access,
@@ -53,6 +55,7 @@ from symphony_doctor.repairs.verification import (
     verify_batch,
 )
 from symphony_doctor.safety.prediction import Prediction
+from symphony_doctor.safety.risky_start import changed_in_place
 
 SETTLE_SECONDS = 20.0
 """Seconds within which the cluster's reports must show the effect of a repair."""
@@ -196,6 +199,8 @@ class Executor(Struct, frozen=True):
             return outcomes
 
         action = self.actions[batch[0].step.action]
+        if losses := describe_losses(await self.change.net.settle()):
+            applied_steps = [replace(applied, losses=losses) for applied in applied_steps]
         verified = await verify_batch(
             self.session,
             applied_steps,
@@ -337,6 +342,7 @@ class Executor(Struct, frozen=True):
         try:
             if guard is not None:
                 await guard.record(step["stream"], int(step["replicas"]))
+            await action_io.announce_changes(changed_in_place(steps_in(step)))
             message = await action.apply(step, action_io)
             if guard is not None and action.replaces_replicas:
                 guard.copied_from(step["stream"], step["leader"])

@@ -21,6 +21,7 @@ from symphony_doctor.changes.session import Change
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.model import timing
 from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
+from symphony_doctor.model.command import Operation
 from symphony_doctor.model.report import Report
 from symphony_doctor.operations import files as node_files
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
@@ -100,6 +101,8 @@ class StepIO(ActionRequests):
         self._stops_are_gated = stops_are_gated
         self._stopped = set[str]()
         """the nodes that this step has stopped and not started again"""
+        self._changed_nodes = set[str]()
+        self.net = change.net
 
     @property
     def now(self) -> float:
@@ -125,7 +128,17 @@ class StepIO(ActionRequests):
             await self._stop(name)
         if action in {"start", "restart"}:
             self._stopped.discard(name)
-            await self._change.start(self.node(name))
+            consent = self._gate_at_start.consent_to_start(name)
+            await self._change.start(self.node(name), consent, is_changed=name in self._changed_nodes)
+
+    async def announce_changes(self, names: Collection[str]) -> None:
+        """Note that the step changes the name or the store of some nodes, so that their starts are risky.
+
+        Raises ``GateRefused`` if their streams cannot be kept. Call it before any stop.
+        """
+        self._changed_nodes.update(names)
+        for name in sorted(names):
+            await self._change.examine(self.node(name), Operation.STOP, is_changed=True)
 
     async def _stop(self, name: str) -> None:
         """Stop a node. If it is one of the nodes that an undo needs down at once, stop all of them.
@@ -184,7 +197,7 @@ class StepIO(ActionRequests):
             is_electing = report.is_unproven and polling.now() < start + timing.ELECTION
             return "some checks were skipped" if is_electing else ""
 
-        if not await session.wait_for(lambda report: not problem(report), seconds):
+        if not await session.wait_for(lambda report: not problem(report), seconds, awaits_start=True):
             raise RepairFailed(f"the cluster is not healthy after {seconds:g} s: {problem(session.report)}")
 
     async def read(self, path: str) -> bytes | None:

@@ -28,6 +28,8 @@ class AppliedStep(Struct, frozen=True):
     has_failed: bool = False
     audit: Audit | None = None
     """the comparison of its stream before and after, if the step scaled one"""
+    losses: str = ""
+    """the data that servers have deleted after the step started them, and where its copy is"""
 
 
 async def verify_batch(
@@ -73,6 +75,8 @@ def _outcome_of(applied: AppliedStep, action: Action, *, is_finding_gone: bool, 
     """
     planned = applied.planned
     message = applied.message
+    if applied.losses:
+        return Outcome(planned, Verdict.WORSE, f"{message}; {applied.losses}")
     audit = applied.audit
     if audit is not None:
         if audit.is_rolled_back:

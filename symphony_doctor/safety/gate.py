@@ -30,6 +30,7 @@ _DANGER_TEXTS: Final = {
     Danger.STORE_CHANGE: "{node} would start with a different store, because its store_dir was changed or replaced",
     Danger.STORE_GONE: "The store of {node} has vanished, and a plain restart can lose messages",
     Danger.SEPARATION: "{node} would leave the cluster at its next start, because its nats.config was changed",
+    Danger.UNFINISHED_COPY: "The copy of a store to {node} is not complete",
     Danger.SECOND_COPY: "{node} runs under another node's name. Its next start deletes its second copy of {streams}",
 }
 _DEFAULT_DANGER_TEXT: Final = "The next start of {node} would delete {streams}"
@@ -195,8 +196,10 @@ class Gate:
     def _objections_to_start(self, nodes: tuple[str, ...]) -> Iterator[Objection]:
         """Yield an objection for each certain or possible loss of data at the start of some nodes."""
         for risk in Prediction(self.cluster).forecast(Operation.START, nodes).risks:
-            ground = Ground.NEXT_START if isinstance(risk, Loss) else Ground.UNKNOWN
-            yield Objection(ground, danger_words(risk))
+            if isinstance(risk, Loss):
+                yield Objection(Ground.NEXT_START, danger_words(risk), danger=risk.danger)
+            else:
+                yield Objection(Ground.UNKNOWN, danger_words(risk))
 
     def without_consent(self, names: Sequence[str], operation: Operation, consent: Consent) -> tuple[Objection, ...]:
         """Return the objections that a consent does not cover."""
@@ -227,6 +230,15 @@ class Gate:
         not_accepted = {Ground.QUORUM, Ground.MEMORY, Ground.CONFIGURATION} - foreseen
         foreseen_dangers = {loss.danger for loss in self.stopping(names).dangers}
         return Consent(planned=frozenset(Ground) - not_accepted, down=True, excluded_dangers=_DAMAGE - foreseen_dangers)
+
+    def consent_to_start(self, name: str) -> Consent:
+        """Return the objections that a person accepts by confirming a step of `fix` that starts this node.
+
+        The step prepares the node's own data, and the streams at risk are kept. But an empty majority destroys the data
+        of other nodes, so it blocks the start unless this snapshot, from before the step, foresees it.
+        """
+        foreseen = {objection.danger for objection in self.objections((name,), Operation.START)}
+        return Consent(planned=frozenset(Ground), excluded_dangers=frozenset({Danger.EMPTY_MAJORITY} - foreseen))
 
 
 def objections(effects: Stopping) -> Iterator[Objection]:

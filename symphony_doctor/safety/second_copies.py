@@ -30,7 +30,7 @@ def second_copies(cluster: Cluster, node: Node, assignments: _Assignments) -> tu
     Mirrors do not count, because they accept no writes. Without the assignments, the result is ``Missing``, unless the
     streams of the nodes exclude a second copy.
     """
-    name = _last_server_name(node)
+    name = last_server_name(node)
     namesakes = [other for other in cluster.nodes if other.name != node.name and other.peer_name == name]
     if not namesakes:
         return ()
@@ -49,7 +49,7 @@ def second_copies(cluster: Cluster, node: Node, assignments: _Assignments) -> tu
 
 def deleted_at_next_start(cluster: Cluster, node: Node, assignments: _Assignments) -> tuple[StreamKey, ...] | Missing:
     """Return the second copies of a node whose nats.config no longer has the name under which it made them."""
-    gets_other_name = is_renamed(node) or _last_server_name(node) != node.peer_name
+    gets_other_name = is_renamed(node) or last_server_name(node) != node.peer_name
     return second_copies(cluster, node, assignments) if gets_other_name else ()
 
 
@@ -61,7 +61,7 @@ def _may_have_unreplicated_stream(node: Node) -> bool:
     return not are_stored_streams_known(node) or bool(held_streams(node))
 
 
-def _last_server_name(node: Node) -> str:
+def last_server_name(node: Node) -> str:
     """Return the name under which a server runs, or else the one under which it ran last, according to its log."""
     logs = [log for log in items_of(node.log) if log.server_name]
     if node.is_down and logs:

@@ -130,7 +130,7 @@ async def join_for_fix(change: Change, shells: Sequence[NodeShell]) -> str:
             if credentials is None:
                 await start_with_key(primary, session)
             else:
-                await change.start(primary)
+                await change.start(primary, OUTAGE)
         if credentials is None:
             credentials = await system_user_of(primary, session)
             session.request = replace(session.request, credentials=credentials)

@@ -20,6 +20,7 @@ from symphony_doctor.model.action import Refusal, RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.operations.shell import NodeShell
+from symphony_doctor.safety.gate import OUTAGE
 from symphony_doctor.safety.node_store import stream_directories
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
 from symphony_doctor.workflows.access_step import (
@@ -139,7 +140,7 @@ async def start_with_key(primary: NodeShell, session: ChangeSession) -> None:
     async with primary_session.change(question="") as change:
         around_start = adding_key(change, plan) if needs_key else nullcontext()
         async with around_start:
-            await change.start(primary)
+            await change.start(primary, OUTAGE)
 
 
 def _session_for_primary(primary: NodeShell, session: ChangeSession) -> ChangeSession:

@@ -64,7 +64,7 @@ def actions_with(**properties):
 def executor_with(folder, cluster, report_after=NO_FINDINGS, **properties):
     """Return an executor whose stops are only recorded."""
     session = FakeSession(folder, (REPORT, cluster), lambda: (report_after, cluster))
-    change = SimpleNamespace(session=session, stop=AsyncMock())
+    change = SimpleNamespace(session=session, stop=AsyncMock(), net=None)
     shells = {name: NodeShell(name, NodeDirectory(folder), {}, "true") for name in ("node1", "node2")}
     return Executor(change, actions_with(**properties), RepairAccess({}, {}, shells=shells), settle=0.0)
 

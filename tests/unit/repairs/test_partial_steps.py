@@ -1,13 +1,13 @@
 """The files that a step has replaced can be restored, also if the step has ended between two of them."""
 
 import asyncio
-from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.changes.access import RepairAccess
+from symphony_doctor.changes.session import Change
 from symphony_doctor.model.action import Action, Step
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.plan import Plan, PlannedStep, Verdict
@@ -36,7 +36,7 @@ def executor_in(folder):
     undo = AsyncMock(side_effect=NodeFailed("node2: connection lost"))
     action = Action(STEP.action, "", lambda *_: (STEP,), write_both, undo)
     diagnosis = (REPORT, healthy())
-    change = SimpleNamespace(session=FakeSession(folder, diagnosis, lambda: diagnosis))
+    change = Change(FakeSession(folder, diagnosis, lambda: diagnosis))
     return Executor(change, {action.name: action}, RepairAccess({}, {"node1": folder}), settle=0.0)
 
 

@@ -1,0 +1,48 @@
+"""The processes that a command has started, so that no wait goes on for one that has exited."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from symphony_doctor.formats.printable import printable
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.operations.processes import Launch
+from symphony_doctor.operations.shell import NodeFailed
+from symphony_doctor.secrets.redaction import Secrets
+
+_MAX_LINE_CHARACTERS: Final = 300
+
+
+class Launches:
+    """The starts and stops of one command. Nodes are identified by their directories."""
+
+    def __init__(self, secrets: Secrets) -> None:
+        self._secrets = secrets
+        self.starting: dict[str | None, Launch] = {}
+        """the nodes that were started, and not seen up since"""
+        self.unstopped: set[str] = set()
+        """the nodes whose server has outlived a stop"""
+
+    def note(self, cluster: Cluster) -> None:
+        """Forget the starts of the nodes that are up."""
+        for node in cluster.nodes:
+            if node.is_up:
+                self.starting.pop(node.directory, None)
+
+    async def running(self) -> set[str | None]:
+        """Return the nodes that are not up yet, and whose process is not known to have exited."""
+        return {place for place, launch in self.starting.items() if not await launch.has_exited()}
+
+    async def require_running(self) -> None:
+        """Raise ``NodeFailed`` with the last lines of a started process that has exited. Each is reported once."""
+        for place, launch in tuple(self.starting.items()):
+            if await launch.has_exited():
+                del self.starting[place]
+                raise NodeFailed(f"{launch.shell.name} did not return: its process exited{await self.quote(launch)}")
+
+    async def quote(self, launch: Launch) -> str:
+        """Return the masked last lines of a process as the end of a message; empty if there are none."""
+        # a secret is masked before a line is cut
+        lines = self._secrets.redact(await launch.last_lines()).splitlines()
+        quoted = "".join(f"\n    {line[:_MAX_LINE_CHARACTERS]}" for line in lines if line.strip())
+        return printable(f". Its last lines:{quoted}") if quoted else ""

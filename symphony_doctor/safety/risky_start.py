@@ -1,0 +1,172 @@
+"""Which streams the doctor keeps before it starts a node, and when the server has deleted those that it does not know.
+
+``prediction`` names the losses that it can foresee. These rules do not use it: a stream is kept unless there is
+evidence that its node starts as it ran before, or that other nodes have it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import Final
+
+from msgspec import Struct
+
+from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.command import SettingChange
+from symphony_doctor.model.configuration import NatsConfig
+from symphony_doctor.model.evidence import Missing, Seen
+from symphony_doctor.model.lookup import meta_leader, meta_view, reported_streams
+from symphony_doctor.model.names import is_account_key
+from symphony_doctor.model.raft import peer_id
+from symphony_doctor.model.steps import AnyStep, CopyFiles, Edit, Move, MoveAside, MoveTorn
+from symphony_doctor.safety.gate import Gate
+from symphony_doctor.safety.next_start import configured_system_account
+from symphony_doctor.safety.node_store import (
+    StreamKey,
+    assignments_in,
+    meta_logs,
+    meta_store,
+    store_change,
+    stream_directories,
+)
+from symphony_doctor.safety.scaling import version_numbers
+from symphony_doctor.safety.second_copies import last_server_name
+
+_REPLACES_BLOCKS_SINCE: Final = (2, 12)
+"""From this version on, an erase or a partial purge is known to replace a block, and not to overwrite it."""
+
+_REWRITING_SETTINGS: Final = frozenset({"key", "ek", "encryption_key", "tpm", "sync", "sync_interval"})
+"""With these settings of the jetstream block, a start can encrypt or truncate earlier blocks in place."""
+
+
+class LastRun(Struct, frozen=True):
+    """How a server runs, or ran last. A text is empty if it is unknown."""
+
+    server_name: str
+    cluster_name: str
+    system_account: str
+    store: str
+    version: str
+    was_standalone: bool
+
+    @classmethod
+    def of(cls, node: Node) -> LastRun:
+        """Return the values of a node's server. If it is down, they are those of its log or its files."""
+        pending_change = store_change(node) if node.is_up else None
+        return cls(
+            server_name=last_server_name(node),
+            cluster_name=_text(node.cluster_name),
+            system_account=_text(node.system_account),
+            store=pending_change[0] if pending_change else node.store.where,
+            version=_text(node.version),
+            was_standalone=isinstance(node.greeting, Seen) and not node.greeting.value.cluster,
+        )
+
+
+def _text(evidence: Seen[str] | Missing) -> str:
+    return evidence.value if isinstance(evidence, Seen) else ""
+
+
+def starts_changed(node: Node, last_run: LastRun, stored_peers: Collection[str]) -> bool:
+    """Tell whether a node's name, cluster, identity or store may differ from those with which its streams were written.
+
+    ``stored_peers`` are the peer ids of the meta group in its store, under the system account of its nats.config.
+    """
+    if isinstance(node.nats_config, Missing):
+        return True
+    config = node.nats_config.value
+    # a name from the environment is known only from the server
+    name = config.server_name.value if config.server_name else last_run.server_name
+    if last_run.was_standalone or peer_id(name) not in stored_peers:
+        return True
+    cluster_name = config.cluster.name.value if config.cluster and config.cluster.name else ""
+    then_and_now = (
+        (last_run.server_name, name),
+        (last_run.cluster_name, cluster_name),
+        (last_run.system_account, configured_system_account(config)),
+        (last_run.store, node.store.where),
+    )
+    return any(then and now and then != now for then, now in then_and_now)
+
+
+def changed_in_place(steps: Iterable[AnyStep]) -> frozenset[str]:
+    """Return the nodes whose name or store some steps change, and that then start with their own streams.
+
+    A node whose whole store is put aside or copied from another node starts with no last copy.
+    """
+    changed: set[str | None] = set()
+    replaced: set[str | None] = set()
+    for step in steps:
+        match step:
+            case CopyFiles(path=str(path)) if path.endswith("/jetstream") and step.to != step.node:
+                replaced.add(step.to)
+            case MoveAside() if step.path.endswith("/jetstream"):
+                replaced.add(step.node)
+            case Move() if "jetstream" in step.path.split("/"):
+                changed.add(step.node)
+            case MoveTorn() | Edit(change=SettingChange(key="server_name" | "system_account")):
+                changed.add(step.node)
+    return frozenset(name for name in changed - replaced if name)
+
+
+def without_known_assignment(cluster: Cluster, node: Node) -> frozenset[StreamKey] | None:
+    """Return the streams that a node will load and that no meta log has; ``None`` without evidence on that.
+
+    If no log was read, they are the streams on its disk that its server does not serve.
+    """
+    if logs := meta_logs(cluster):
+        known = set(assignments_in(*(meta for _, meta in logs)))
+        grouped = (stream for stream in cluster.streams if stream.state is not None and stream.state.raft_group)
+        known.update(StreamKey(stream.account, stream.name) for stream in grouped)
+    elif isinstance(node.jetstream, Seen) and node.jetstream.lacking is None:
+        known = {StreamKey(state.account, state.config.name) for state in reported_streams(node)}
+    else:
+        return None
+    return frozenset(key for key in stream_directories(node) - known if key.name and _may_load(cluster, node, key))
+
+
+def _may_load(cluster: Cluster, node: Node, key: StreamKey) -> bool:
+    """Tell whether a server may find the account of a stream. Otherwise it neither loads nor deletes the stream."""
+    if isinstance(node.accounts, Missing) or not is_account_key(key.account):
+        return True
+    return cluster.account(key.account) is not None
+
+
+def replicated_on(cluster: Cluster, others: Iterable[Node], raft_groups: Collection[str]) -> set[StreamKey]:
+    """Return the streams of some Raft groups of which a majority of the replicas runs on the nodes ``others``.
+
+    The group identifies a stream. Its name does not, because a client can have created it again.
+    """
+    running = {node.name for node in others if node.is_up}
+    logs_of_running = sorted((meta for node, meta in meta_logs(cluster) if node.is_up), key=lambda meta: meta.index)
+    assignments = assignments_in(*logs_of_running)
+    streams = set()
+    for stream in cluster.streams:
+        key = StreamKey(stream.account, stream.name)
+        if stream.state is not None and stream.state.raft_group:
+            group = stream.state.raft_group
+        else:
+            group = assignments[key].raft_group if key in assignments else ""
+        holders = (stream.listed_by | stream.assigned) & running
+        if group in raft_groups and 1 < stream.config.num_replicas < 2 * len(holders):
+            streams.add(key)
+    return streams
+
+
+def may_link_blocks(config: NatsConfig | None, version: str) -> bool:
+    """Tell whether a hard link keeps the content of a stream's earlier blocks, whatever the server does."""
+    if config is None or config.unknown or version_numbers(version) < _REPLACES_BLOCKS_SINCE:
+        return False
+    of_jetstream = (setting.path[1:] for setting in config.settings if setting.path[0] == "jetstream")
+    return all(_REWRITING_SETTINGS.isdisjoint(path) for path in of_jetstream)
+
+
+def has_begun_sweep(cluster: Cluster, node: Node) -> bool:
+    """Tell whether the timer runs after which a started server deletes unknown streams: it has a meta leader."""
+    if not node.is_up:
+        return False
+    if meta_view(node) is not None:
+        return bool(meta_leader(node))
+    meta = meta_store(node)
+    has_never_had_leader = isinstance(meta, Seen) and meta.value.is_new
+    return Gate(cluster).has_quorum and not has_never_had_leader
