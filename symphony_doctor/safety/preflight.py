@@ -25,6 +25,7 @@ The counting is that of nats-server (``selectPeerGroup``, ``checkBytesLimits``, 
   of every stream of the account by the replicas of the changed one.
 - The server chooses nodes by cluster, tags, ``max_bytes`` and ``max_ha_assets``, and not by the size of the stream.
   So every node that it may choose must have room for the data.
+- A server at its limit cannot lead, so it cannot fill new replicas: see ``source_needs``.
 """
 
 from __future__ import annotations
@@ -48,6 +49,9 @@ HEADROOM_PERCENT: Final = 10
 
 MAX_UNCHECKED_BYTES: Final = 16 * 1024 * 1024
 """Bytes that all changes together may add to a node whose room is unknown, as it is without the system account."""
+
+_FULL_PERCENT: Final = 99
+"""The usage from which a server counts as full, because the next messages can take it over its limit."""
 
 _ASSUMED_SIZES_IN_BYTES: Final = (100 * 2**30, 10 * 2**30, 2**30, 100 * 2**20)
 
@@ -151,6 +155,29 @@ def preflight_unmeasured(cluster: Cluster, wanted: Iterable[tuple[Stream, int]])
         if all(verdict.fits for verdict in verdicts):
             return verdicts
     return ()
+
+
+def source_needs(room: Room, stream: StreamUse) -> list[Need]:
+    """Return obstacles if all nodes that have a stream are full, so that none can fill a new replica.
+
+    A full server gives up the lead of a Raft group (raft.go, ``outOfResources``). The stream then has no leader, or an
+    empty replica becomes its leader.
+    """
+    needs = []
+    setting = "jetstream.max_file" if stream.is_file else "jetstream.max_mem"
+    for node in room.nodes:
+        if node.name not in stream.nodes:
+            continue
+        space = _space(stream, node)
+        if space.limit is None or space.limit <= 0 or 100 * space.used < _FULL_PERCENT * space.limit:
+            return []
+        needed = _rounded_up(with_headroom(space.used))
+        sentence = (
+            f"{node.name} is full, and cannot fill new replicas. "
+            f"It needs {setting} of {_describe_size(needed)}; it has {size_words(space.limit)}"
+        )
+        needs.append(Need(Shortage.NODE_STORAGE, node.name, sentence, needed))
+    return needs
 
 
 def _as_changes(room: Room, scalings: Iterable[tuple[Stream, int]]) -> list[Change]:
@@ -392,6 +419,7 @@ class _Judge:
         new_replicas = change.replicas - len(stream.nodes)
         if new_replicas <= 0:
             return [], needs
+        needs += source_needs(self._room, stream)
 
         others = [node for node in self._room.nodes if node.name not in stream.nodes]
         obstacle_by_node = {node.name: self._placement_obstacle(change, node) for node in others}

@@ -26,7 +26,7 @@ from symphony_doctor.safety.ledger import Record
 from symphony_doctor.safety.node_store import meta_store
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
 from symphony_doctor.safety.prediction import PossibleLoss, Prediction
-from symphony_doctor.safety.preflight import Change, Shortage, Verdict, preflight
+from symphony_doctor.safety.preflight import Change, Shortage, Verdict, preflight, source_needs
 from symphony_doctor.safety.room import Room, StreamUse
 from symphony_doctor.safety.scaling import is_staged, stream_obstacle
 
@@ -578,6 +578,9 @@ class _StreamPlanner:
             obstacle = self._scaling_obstacle(stream)
             if obstacle:
                 reasons.append(obstacle)
+            # the verdict is for the remaining nodes, but the messages come from the one that leaves
+            usage = self._room_now.streams[plan.account, plan.name]
+            reasons.extend(need.sentence for need in source_needs(self._room_now, usage))
         return reasons
 
     def _usage_to_place(self, plan: StreamPlan) -> StreamUse:

@@ -15,7 +15,9 @@ _STAGED_SINCE: Final = (2, 15)
 _ELECTION_GUARD_SINCE: Final = (2, 12)
 """From this version on, empty replicas stay out of the election when a stream or a consumer is scaled (ScaleUp).
 
-That does not hold for a consumer that is scaled together with its stream, until the staged version.
+That does not hold for a consumer that is scaled together with its stream, until the staged version. And it holds
+only until they restart or get an entry of the log, so a server with the messages must be able to lead at once.
+``preflight.source_needs`` refuses a scaling from servers that are too full for that.
 """
 
 _COMPLETE_CATCH_UP_SINCE: Final = (2, 11)

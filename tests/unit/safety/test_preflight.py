@@ -65,6 +65,16 @@ def test_changes_add_up_and_a_refused_one_uses_nothing() -> None:
     assert all(each.fits for each in judge(*streams, tiers=disk(enough)))
 
 
+@pytest.mark.parametrize("used", [99 * MB, 130 * MB])
+def test_a_full_server_cannot_fill_new_replicas(used: int) -> None:
+    full = node("n1", 100 * MB, used)
+    (verdict,) = judge(stream(), nodes=(full,))
+    assert "n1 is full" in verdict.reason
+    assert judge(stream(), nodes=(node("n1", verdict.needs[0].needed, used),))[0].fits
+    assert judge(stream(size=1, is_file=False), nodes=(full,))[0].fits
+    assert judge(replace(stream(replicas=2), nodes=("n1", "n2")), nodes=(full,))[0].fits
+
+
 def test_clients_keep_room_to_write() -> None:
     assert judge(stream(size=30 * MB), tiers=disk(100 * MB))[0].fits
     assert not judge(stream(size=31 * MB), tiers=disk(100 * MB))[0].fits

@@ -65,6 +65,13 @@ def test_a_stream_whose_tag_no_other_node_has_is_refused() -> None:
     assert "PINNED" in _refusal(_with(healthy(4), stream), "node4").reason
 
 
+def test_the_only_copy_is_not_moved_from_a_full_node() -> None:
+    cluster = _with(healthy(4), stream_state("ONE", USER, ["node4"]))
+    state = cluster.nodes[3].jetstream.get()
+    full = Seen(replace(state, storage=state.max_storage + 1), "JSZ")
+    assert "node4 is full" in _refusal(changed(cluster, "node4", jetstream=full), "node4").reason
+
+
 def test_three_nodes_must_remain() -> None:
     assert "2 nodes would remain" in _refusal(healthy(3), "node3").reason
 
