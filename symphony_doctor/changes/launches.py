@@ -1,4 +1,4 @@
-"""The processes that a command has started, so that no wait goes on for one that has exited."""
+"""The processes that a command has started, and their last lines if they exit."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Launches:
                 self.starting.pop(node.directory, None)
 
     async def running(self) -> set[str | None]:
-        """Return the nodes that are not up yet, and whose process is not known to have exited."""
+        """Return the nodes that are not up yet, except those whose process has exited."""
         return {place for place, launch in self.starting.items() if not await launch.has_exited()}
 
     async def require_running(self) -> None:

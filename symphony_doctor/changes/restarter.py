@@ -161,6 +161,7 @@ class Restarter:
         """Run the operator's command on a node that was stopped, and start the node if the gate agrees."""
         name = shell.name
         cluster = await self._session.observe()
+        # the stop itself cannot check the processes of a container
         if node_of(cluster, name).is_up:
             advice = _wrong_service_advice(shell, "stop")
             raise RestartFailed(f"{name} is still up, so the command was not run. {advice}")

@@ -72,7 +72,7 @@ class NetState:
         """from before a stop, because only a running server shows them in an encrypted store"""
         self.pending: dict[str | None, _Pending] = {}
         self.open_changes = 0
-        """the number of nested changes; the outermost one compares what is left"""
+        """the number of nested changes; the outermost one compares the remaining restore points"""
 
     def note(self, cluster: Cluster) -> None:
         """Learn from a new state how each server runs, and since when it has a meta leader."""

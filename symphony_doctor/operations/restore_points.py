@@ -36,9 +36,10 @@ _KEEP: Final = r"""
 set -e; cd -- "$1"; point=$2; part=$2$4; owner=$(stat -c %u:%g .)
 rm -rf -- "${point%/*}/$3"*"$4"; trap 'rm -rf -- "$part"' EXIT; mkdir -m 700 -- "$part"
 cat > "$part/list"; [ "$(tail -n 1 "$part/list")" = end ]
-paths() { sed -nE "s/^($1) //p" "$part/list"; }
+paths() { sed -n "s/^$1 //p" "$part/list"; }
 for_all() { kind=$1; shift; paths "$kind" | tr '\n' '\0' | xargs -0 -r "$@"; }
-paths 'directory|copy' | tar -chf - --no-recursion -T - | tar -C "$part" -xpf -
+(cd "$part"; umask 077; for_all directory mkdir -p; for_all directory chown "$owner" || :)
+paths copy | tar -chf - -T - | tar -C "$part" -xpf -
 paths link | while IFS= read -r file; do
   { [ ! -L "$file" ] && ln "$file" "$part/$file" 2>/dev/null; } ||
   { cp -p "$file" "$part/$file" && cmp "$file" "$part/$file"; } || exit

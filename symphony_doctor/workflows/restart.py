@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.leaders import meta_leader
 from symphony_doctor.changes.restart_record import RestartRecord, open_record
-from symphony_doctor.changes.restarter import Phase, Restarter, RestartFailed, in_order, operation_for
+from symphony_doctor.changes.restarter import DataDeleted, Phase, Restarter, RestartFailed, in_order, operation_for
 from symphony_doctor.changes.session import Change, ChangeSession, Declined, GateRefused, Outdated
 from symphony_doctor.changes.system_access import KeyFailed, KeyPlan, adding_key, lacks_system_account, plan_key
 from symphony_doctor.changes.unfinished_work import WorkFile, identity_of
@@ -508,6 +508,8 @@ class RollingRestart:
         """Return the error, the nodes that were not restarted, and how to continue."""
         waiting = self._in_state(State.PLANNED)
         not_restarted = f"Not restarted: {listing(waiting)}. " if waiting else ""
+        if isinstance(error, DataDeleted):
+            return f"{not_restarted}{error}"
         remaining = [failed_node, *waiting]
         needs_options = isinstance(error, GateRefused) and bool(self._missing_options(remaining))
         if needs_options and not self._session.dialogue.can_ask:

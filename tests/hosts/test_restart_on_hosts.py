@@ -70,3 +70,26 @@ def test_the_journal_of_a_host_explains_why_its_node_did_not_return(lab: HostLab
     lab["node2"].sh("cd /opt/symphony && rm storage && mv kept storage")
     done = lab["node1"].doctor(f"restart node2 --ssh --yes --timeout 30s --run '{command}'")
     assert done.status == 0, done.out + done.err
+
+
+def test_a_process_that_exits_with_unknown_words_is_quoted(lab):
+    lab.set_system_seed(is_there=True)
+    override = "/etc/systemd/system/symphony.service.d/exit.conf"
+    lab["node2"].write(override, "[Service]\nExecStart=\nExecStart=/bin/sh -c 'echo The licence is void; sleep 1'\n")
+    lab["node2"].sh("systemctl daemon-reload")
+    failed = lab["node1"].doctor("restart node2 --ssh --yes --timeout 30s")
+    lab["node2"].sh(f"rm {override}; systemctl daemon-reload")
+    assert lab["node1"].doctor("restart node2 --ssh --yes --timeout 30s").status == 0
+    assert "its process exited. Its last lines:\n    The licence is void" in failed.out, failed.out + failed.err
+
+
+def test_no_second_server_starts_beside_one_that_was_started_by_hand(lab):
+    lab.set_system_seed(is_there=True)
+    by_hand = "setsid setpriv --reuid symphony /usr/local/bin/symphony -c /opt/symphony/nats.config >/dev/null 2>&1 &"
+    lab["node2"].sh(f"systemctl stop symphony; cd /opt/symphony; {by_hand}")
+    lab["node1"].doctor("run --ssh --wait 60s --select QU,SV004")
+    refused = lab["node1"].doctor("restart node2 --ssh --yes --timeout 30s")
+    state = lab["node2"].sh("systemctl is-active symphony", check=False).out
+    lab["node2"].sh("while pkill -x symphony; do sleep 1; done; systemctl start symphony")
+    assert (refused.status, state) == (1, "inactive\n")
+    assert "If it was started by hand" in " ".join(refused.out.split()), refused.out + refused.err

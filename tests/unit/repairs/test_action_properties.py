@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.changes.session import Change
 from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import BUILT_IN_ACTIONS
 from symphony_doctor.model.action import Action, Step
@@ -64,7 +65,7 @@ def actions_with(**properties):
 def executor_with(folder, cluster, report_after=NO_FINDINGS, **properties):
     """Return an executor whose stops are only recorded."""
     session = FakeSession(folder, (REPORT, cluster), lambda: (report_after, cluster))
-    change = SimpleNamespace(session=session, stop=AsyncMock(), net=None)
+    change = SimpleNamespace(session=session, stop=AsyncMock(), net=Change(session).net)
     shells = {name: NodeShell(name, NodeDirectory(folder), {}, "true") for name in ("node1", "node2")}
     return Executor(change, actions_with(**properties), RepairAccess({}, {}, shells=shells), settle=0.0)
 

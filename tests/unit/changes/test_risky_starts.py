@@ -1,0 +1,262 @@
+"""Stops and starts of a node with a real directory and real processes. The test takes the part of its server."""
+
+import asyncio
+import shutil
+import socket
+import struct
+import subprocess
+
+import pytest
+from msgspec.structs import replace
+
+from symphony_doctor.changes import safety_net
+from symphony_doctor.changes.session import Change, GateRefused
+from symphony_doctor.errors import NotDoneError
+from symphony_doctor.model import timing
+from symphony_doctor.model.command import Operation
+from symphony_doctor.model.configuration import Listen, Setting
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.identity import Located
+from symphony_doctor.model.raft import peer_id
+from symphony_doctor.model.restore_points import UNFINISHED_COPY
+from symphony_doctor.operations import services
+from symphony_doctor.operations.shell import NodeFailed, NodeShell
+from symphony_doctor.safety.gate import OUTAGE
+from symphony_doctor.sources.node.directory import NodeDirectory
+from symphony_doctor.testing import changed, healthy
+from symphony_doctor.testing.parts import USER
+from tests.support.sessions import NO_FINDINGS, FakeSession, without
+
+FILES = {
+    "meta.inf": '{"num_replicas":1}',
+    "msgs/9.blk": "earlier messages" * 4,
+    "msgs/10.blk": "newest messages" * 4,
+    "obs/billing/meta.inf": '{"num_replicas":0}',
+    "obs/billing/o.dat": "acknowledgements",
+    "obs/watcher/meta.inf": '{"inactive_threshold":5000000000,"num_replicas":0}',
+}
+
+
+class Node:
+    """node2 of a healthy cluster, with one stream. Its service writes down each action."""
+
+    def __init__(self, root):
+        self.root = root
+        self.store = root / "storage/jetstream"
+        self.stream = self.add_stream(USER, "-it's$HOME")
+        observed = healthy().node("node2")
+        self.raft = self.store / observed.system_account.get() / "_js_"
+        (self.raft / "_meta_").mkdir(parents=True)
+        peers = "".join(peer_id(node.name) for node in healthy().nodes)
+        (self.raft / "_meta_/peers.idx").write_bytes(struct.pack("<II", 3, 3) + peers.encode())
+        store = Seen(replace(observed.store.get(), path=str(self.store)), str(self.store))
+        self.cluster = changed(healthy(), "node2", directory=str(root), store=store)
+        block = replace(observed.nats_config.get().cluster, listen=None)
+        self.configure(client=None, cluster=block, log_file=Located("nats.log", ""))
+        (root / "actions").touch()
+        self.shell = NodeShell(
+            "node2", NodeDirectory(root), {"PATH": "/usr/bin:/bin"}, "echo {action} >> {directory}/actions"
+        )
+        self.session = self.new_session()
+
+    def new_session(self):
+        return FakeSession(self.root / "journal", (NO_FINDINGS, self.cluster), lambda: (NO_FINDINGS, self.cluster))
+
+    def add_stream(self, account, name):
+        folder = self.store / account / "streams" / name
+        for path, content in FILES.items():
+            (folder / path).parent.mkdir(parents=True, exist_ok=True)
+            (folder / path).write_text(content)
+        return folder
+
+    def configure(self, **settings):
+        config = self.cluster.node("node2").nats_config
+        self.cluster = changed(
+            self.cluster, "node2", nats_config=replace(config, value=replace(config.value, **settings))
+        )
+
+    def rename(self):
+        self.configure(server_name=Located("node3", ""))
+
+    def lose_meta_group(self):
+        shutil.rmtree(self.raft / "_meta_")
+
+    def restart(self, server=lambda: None):
+        """Restart the node, call ``server``, and end the change."""
+
+        async def scenario():
+            async with self.session.change() as change:
+                await change.stop([self.shell], OUTAGE, Operation.RESTART)
+                server()
+
+        asyncio.run(scenario())
+
+    @property
+    def actions(self):
+        return (self.root / "actions").read_text().split()
+
+    @property
+    def kept(self):
+        return list(self.store.parent.glob("restore-point-*/*/streams/*"))
+
+
+@pytest.fixture
+def node(tmp_path, monkeypatch):
+    monkeypatch.setattr(timing, "ORPHAN_SWEEP", 0.0)
+    monkeypatch.setattr(safety_net, "_SWEEP_SECONDS", 0.0)
+    monkeypatch.setattr(services, "ENDING_SECONDS", 0.0)
+    return Node(tmp_path)
+
+
+def content_of(folder):
+    return {str(path.relative_to(folder)): path.read_text() for path in folder.rglob("*") if path.is_file()}
+
+
+def test_a_plain_restart_keeps_nothing(node):
+    node.restart()
+    assert (node.actions, node.session.said) == (["stop", "start"], [])
+
+
+def create_again(node):
+    shutil.rmtree(node.stream)
+    node.add_stream(USER, node.stream.name)
+
+
+HARMS = {
+    "deleted": lambda node: shutil.rmtree(node.stream),
+    "created again": create_again,
+    "cut": lambda node: (node.stream / "msgs/10.blk").write_text(""),
+    "consumer deleted": lambda node: shutil.rmtree(node.stream / "obs/billing"),
+}
+
+
+@pytest.mark.parametrize("change", [Node.rename, Node.lose_meta_group])
+@pytest.mark.parametrize("harm", HARMS)
+def test_only_the_harmed_stream_stays_in_the_restore_point(node, change, harm):
+    node.add_stream(USER, "UNHARMED")
+    change(node)
+    with pytest.raises(NotDoneError, match="node2 deleted data of -it's"):
+        node.restart(lambda: HARMS[harm](node))
+    assert [content_of(copy) for copy in node.kept] == [FILES]
+
+
+@pytest.mark.parametrize("tools", ["system", "busybox"])
+def test_the_work_of_clients_is_no_loss_and_nothing_is_left(node, tools):
+    def serve():
+        assert [content_of(copy) for copy in node.kept] == [FILES]
+        (node.stream / "msgs/9.blk").unlink()
+        (node.stream / "msgs/11.blk").write_text("more")
+        shutil.rmtree(node.stream / "obs/watcher")
+
+    if tools == "busybox":
+        (node.root / "bin").mkdir()
+        install = [shutil.which("busybox") or pytest.skip("busybox is missing"), "--install", "-s", node.root / "bin"]
+        subprocess.run(install, check=True)
+        node.shell = replace(node.shell, environment={"PATH": str(node.root / "bin")})
+    node.rename()
+    node.restart(serve)
+    assert list(node.root.rglob("*restore-point-*")) == []
+
+
+@pytest.mark.parametrize(
+    ("version", "setting", "linked"),
+    [("2.15.1", "domain", ["9.blk"]), ("2.15.1", "key", []), ("2.10.26", "domain", [])],
+)
+def test_only_a_block_that_no_server_overwrites_is_linked(node, version, setting, linked):
+    found = []
+    node.cluster = changed(node.cluster, "node2", version=Seen(version, ""))
+    node.configure(settings=(Setting(("jetstream", setting), "x", ""),))
+    node.rename()
+    node.restart(lambda: found.extend(path for path in FILES if (node.stream / path).stat().st_nlink > 1))
+    assert found == [f"msgs/{name}" for name in linked]
+
+
+@pytest.mark.parametrize("is_same_stream", [True, False])
+def test_a_replica_is_kept_unless_the_others_run_the_same_raft_group(node, is_same_stream):
+    stream = next(stream for stream in node.cluster.streams if stream.config.num_replicas == 3)
+    node.add_stream(stream.account, stream.name)
+    (node.raft / (stream.state.raft_group if is_same_stream else "S-R3F-earlier")).mkdir()
+    node.rename()
+    kept = []
+    node.restart(lambda: kept.extend(copy.name for copy in node.kept))
+    assert (stream.name in kept) is not is_same_stream
+
+
+def test_the_next_start_compares_the_copy_of_an_interrupted_one(node):
+    def interrupt():
+        raise asyncio.CancelledError
+
+    async def start():
+        async with node.new_session().change() as change:
+            await change.start(node.shell, OUTAGE)
+            shutil.rmtree(node.stream)
+
+    node.lose_meta_group()
+    with pytest.raises(asyncio.CancelledError):
+        node.restart(interrupt)
+    with pytest.raises(NotDoneError, match="deleted data"):
+        asyncio.run(start())
+    assert [content_of(copy) for copy in node.kept] == [FILES]
+
+
+def test_the_copy_stays_while_the_sweep_is_still_to_come(node):
+    def lose_quorum():
+        node.cluster = without(without(without(node.cluster, "node1"), "node2"), "node3")
+
+    node.rename()
+    node.restart(lose_quorum)
+    assert (len(node.kept), "not compared yet" in node.session.said[-1]) == (1, True)
+
+
+def test_a_node_without_room_for_the_copy_is_not_stopped(node):
+    with (node.stream / "msgs/10.blk").open("r+") as block:
+        block.truncate(2 * shutil.disk_usage(node.root).free)
+    node.rename()
+    with pytest.raises(GateRefused, match="Its start can delete 1 stream, and a copy needs"):
+        node.restart()
+    assert node.actions == []
+
+
+def test_no_consent_starts_a_node_that_waits_for_its_store(node):
+    (node.store.parent / UNFINISHED_COPY).touch()
+    with pytest.raises(GateRefused, match="copy of its store is not complete"):
+        asyncio.run(Change(node.session).start(node.shell, OUTAGE))
+    assert node.actions == []
+
+
+def test_no_second_server_starts_on_a_store_that_is_still_open(node):
+    with (node.stream / "msgs/10.blk").open("a"):
+        with pytest.raises(GateRefused, match=r"process \d+ still has its store open"):
+            node.restart()
+        asyncio.run(Change(node.session).start(node.shell, OUTAGE))
+    assert node.actions == ["stop"]
+
+
+def test_a_port_shows_an_idle_server_but_a_reader_and_a_proxy_are_none(node):
+    with socket.create_server(("127.0.0.1", 0)) as listener, (node.stream / "msgs/10.blk").open():
+        port = listener.getsockname()[1]
+        node.configure(client=Listen("127.0.0.1", port, ""))
+        with pytest.raises(GateRefused, match=f"still listens on its port {port}"):
+            node.restart()
+        node.configure(client=Listen("127.0.0.2", port, ""))
+        node.restart()
+    assert node.actions == ["stop", "stop", "start"]
+
+
+def test_a_process_that_has_exited_ends_the_wait_with_its_masked_lines(node):
+    log = node.root / "nats.log"
+    log.write_text("an earlier run\n")
+    node.cluster = without(node.cluster, "node2")
+
+    async def scenario():
+        await Change(node.session).start(node.shell, OUTAGE)
+        await node.session.launches.require_running()
+        with log.open("a", buffering=1) as output:
+            output.write("no pattern knows nats://route:Hunter2Hunter2@node1:6222\n")
+            await node.session.launches.require_running()
+        with pytest.raises(NodeFailed, match="its process exited") as failure:
+            await node.session.wait_for(lambda _: False, 60, awaits_start=True)
+        return str(failure.value)
+
+    message = asyncio.run(scenario())
+    assert [text for text in ("no pattern knows", "earlier run", "Hunter2") if text in message] == ["no pattern knows"]
