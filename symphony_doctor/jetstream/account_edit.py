@@ -35,20 +35,20 @@ Change = Callable[[Jwt], Jwt]
 
 Send = Callable[[], Awaitable[object]]
 
-_READS: Final = 3
+_MAX_READS: Final = 3
 """Further reads while updates keep arriving."""
 
-_CHANGES: Final = 10
+_MAX_CHANGES: Final = 10
 """Rounds after which the doctor gives up its own change."""
 
-_ROUNDS: Final = 30
+_MAX_ROUNDS: Final = 30
 """Rounds after which it also gives up putting the last foreign update into force."""
 
-_LINGER: Final = 0.5
+_LINGER_SECONDS: Final = 0.5
 """Seconds in which a writer that has read the doctor's outdated JWT pushes its next one."""
 
 
-_LATE: Final = 0.1
+_LATE_SECONDS: Final = 0.1
 """Seconds for which an update can be late. A server stores it first, and then forwards it (``processMsgResults``)."""
 
 
@@ -140,7 +140,7 @@ class AccountEdit:
         """Return the copies of the resolvers, if possible from a moment without an update."""
         watch = self._watch
         copies = await self._read_once()
-        for _ in range(_READS):
+        for _ in range(_MAX_READS):
             if watch.updates:
                 copies = await self._read_once()
         self._trusted = copies.trusted
@@ -170,7 +170,7 @@ class AccountEdit:
         if self._pushed is None:
             return
         with suppress(TimeoutError):
-            async with asyncio.timeout(_LATE):
+            async with asyncio.timeout(_LATE_SECONDS):
                 await is_replaced.wait()
         await self._watch.catch_up()
         if self._watch.has_news:
@@ -216,10 +216,10 @@ class AccountEdit:
             self._crossed = list(watch.updates)
             self._is_in_doubt = True
         has_lingered = False
-        for number in range(_ROUNDS):
+        for number in range(_MAX_ROUNDS):
             watch.has_news = False
             await self._repeat_deletion(held, servers)
-            gives_up = number >= _CHANGES
+            gives_up = number >= _MAX_CHANGES
             jwt = self._next_jwt(wanted, with_change=not gives_up)
             failure = None
             if not self._is_in_force(jwt, held):
@@ -229,7 +229,7 @@ class AccountEdit:
                 self._crossed += watch.updates[seen:]
                 if self._crossed and not (watch.has_news or has_lingered):
                     has_lingered = True
-                    await asyncio.sleep(_LINGER)
+                    await asyncio.sleep(_LINGER_SECONDS)
                     held = await self._held(servers)
             if watch.has_news:
                 continue

@@ -53,7 +53,7 @@ class UpdateWatch:
 
     async def catch_up(self) -> None:
         """Let ``receive`` see all messages that have arrived."""
-        while any(each.pending_msgs for each in self.subscriptions) and not self._system.is_closed:  # noqa: ASYNC110
+        while any(subscription.pending_msgs for subscription in self.subscriptions) and not self._system.is_closed:  # noqa: ASYNC110
             await asyncio.sleep(0)
 
 

@@ -54,7 +54,9 @@ class _Stored(Struct):
 
 def encode(body: object) -> bytes:
     """Return the payload of a request: bytes as they are, nothing for ``None``, and otherwise JSON."""
-    return body if isinstance(body, bytes) else b"" if body is None else msgspec.json.encode(body)
+    if isinstance(body, bytes):
+        return body
+    return b"" if body is None else msgspec.json.encode(body)
 
 
 def decode(raw: bytes, kind: type[T], subject: str = "") -> T:
@@ -188,9 +190,9 @@ class JetStream(Connection, frozen=True):
         self.before_change()
         responses = await self.broadcast(subject, encode(body), lambda got: len(got) >= count, WINDOW, repeats=False)
         refusals = []
-        for each in responses:
+        for response in responses:
             try:
-                decode(each, object)
+                decode(response, object)
             except RequestFailed as error:
                 refusals.append(error.reason)
         return len(responses) - len(refusals), refusals
@@ -296,7 +298,7 @@ class JetStream(Connection, frozen=True):
         async for _ in poll(PATIENCE):
             found, absent = await self.pages(f"$JS.API.CONSUMER.LIST.{stream}", Page[ConsumerInfo])
             if not absent:
-                return tuple(each for each in found if not each.config.get("direct"))
+                return tuple(consumer for consumer in found if not consumer.config.get("direct"))
         raise RequestFailed(f"cannot list the consumers: no response for {', '.join(absent)}")
 
     async def find_consumer(self, stream: str, name: str, patience: float = PATIENCE) -> ConsumerInfo | None:

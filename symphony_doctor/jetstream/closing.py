@@ -22,7 +22,7 @@ TRIAL: Final = "symphony-doctor-trial-"
 _RESTORING: Final = "symphony-doctor.restoring"
 _REPLACING: Final = "symphony-doctor.replacing"
 _OWN_SUBJECTS: Final = "_symphony_doctor."
-_IN_FLIGHT: Final = 0.25
+_IN_FLIGHT_SECONDS: Final = 0.25
 """Seconds without a new message after which a closed stream has stored all that it accepted."""
 
 
@@ -39,14 +39,14 @@ def is_closed(config: Mapping[str, Any], purpose: str = "closed") -> bool:
 
 def has_own_subjects(config: Mapping[str, Any]) -> bool:
     """Tell whether a stream has a subject of the doctor, for any purpose."""
-    return any(each.startswith(_OWN_SUBJECTS) for each in config.get("subjects") or ())
+    return any(subject.startswith(_OWN_SUBJECTS) for subject in config.get("subjects") or ())
 
 
 async def close_stream(client: JetStream, config: Config) -> StreamInfo:
     """Apply a ``closed`` configuration, and return the stream after the last accepted message."""
     info = await client.update_stream(config)
     while True:
-        await asyncio.sleep(_IN_FLIGHT)
+        await asyncio.sleep(_IN_FLIGHT_SECONDS)
         last = info.state.last_seq
         info = await client.stream(info.name)
         if info.config.get("subjects") != config["subjects"]:
@@ -70,7 +70,7 @@ def for_restore(config: Mapping[str, Any], backup: str, consumers: int = 0) -> C
 def restoring(config: Mapping[str, Any]) -> str:
     """Return the backup from which a stream is being restored; empty for any other stream."""
     # a client that updates the stream can keep the mark, and give it subjects
-    is_own = all(each.startswith(_OWN_SUBJECTS) for each in config.get("subjects") or ())
+    is_own = all(subject.startswith(_OWN_SUBJECTS) for subject in config.get("subjects") or ())
     return str((config.get("metadata") or {}).get(_RESTORING, "")) if is_own else ""
 
 

@@ -14,7 +14,7 @@ U = TypeVar("U")
 AT_ONCE: Final = 64
 """Streams that are changed concurrently. Their copies share the disks and the network."""
 
-_TURN: Final = 0.5
+_TURN_SECONDS: Final = 0.5
 """Seconds after which a turn ends, so that a lost response does not hold up all other streams."""
 
 
@@ -31,7 +31,7 @@ async def first_election() -> AsyncIterator[None]:
     creating other groups misses that, and the stream takes no writes until the next election, 4 to 9 s later.
     """
     await (lock := _turns(asyncio.get_running_loop())).acquire()
-    turn = asyncio.create_task(asyncio.sleep(_TURN))
+    turn = asyncio.create_task(asyncio.sleep(_TURN_SECONDS))
     turn.add_done_callback(lambda _: lock.release())
     try:
         yield
@@ -41,18 +41,18 @@ async def first_election() -> AsyncIterator[None]:
 
 async def for_each(work: Callable[[T], Awaitable[U]], items: Iterable[T], at_once: int = AT_ONCE) -> list[U]:
     """Return the result for each item. The first error cancels the others, and is raised when they have ended."""
-    every = list(items)
+    all_items = list(items)
     results = dict[int, U]()
-    left = enumerate(every)
+    pending = enumerate(all_items)
 
     async def worker() -> None:
-        for at, item in left:
-            results[at] = await work(item)
+        for index, item in pending:
+            results[index] = await work(item)
 
     try:
         async with asyncio.TaskGroup() as group:
-            for _ in every[:at_once]:
+            for _ in all_items[:at_once]:
                 group.create_task(worker())
     except BaseExceptionGroup as errors:
         raise errors.exceptions[0] from None
-    return [results[at] for at in range(len(every))]
+    return [results[index] for index in range(len(all_items))]

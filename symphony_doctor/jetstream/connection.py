@@ -171,10 +171,11 @@ class Connection(Struct, frozen=True):
         If it ``repeats``, it is sent once more after a silence: a request is lost while routes are being made. The
         result has the responses to only one of the two, because not every response names its server.
         """
+        silences = (min(seconds / 2, RESPONSE), seconds) if repeats else (seconds,)
         rounds: dict[str, list[bytes]] = {}
         with suppress(RequestUncertain):
             async with self.inbox(subject, ".*") as inbox, asyncio.timeout(seconds):
-                for silence in (min(seconds / 2, RESPONSE), seconds) if repeats else (seconds,):
+                for silence in silences:
                     reply = f"{inbox.subject[:-1]}{len(rounds)}"
                     responses = rounds.setdefault(reply, [])
                     await self.publish(subject, payload, reply)

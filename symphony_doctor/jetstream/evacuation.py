@@ -35,7 +35,7 @@ MOVE: Final = "$JS.API.ACCOUNT.STREAM.MOVE"
 def peers_of(info: StreamInfo) -> frozenset[str]:
     """Return the ids of the peers that store a stream."""
     leader = [peer_id(info.cluster.leader)] if info.cluster.leader else []
-    return frozenset((*leader, *(each.peer or peer_id(each.name) for each in info.cluster.replicas)))
+    return frozenset((*leader, *(replica.peer or peer_id(replica.name) for replica in info.cluster.replicas)))
 
 
 async def hold(account: JetStream, stream: str, peer: str) -> None:
@@ -95,13 +95,16 @@ async def replicate_consumers(account: JetStream, stream: str, names: Collection
         return
     for name in names:
         # CONSUMER.LIST is incomplete while the server of any consumer is down
-        each = await account.find_consumer(stream, name, scaling.SETTLE)
-        if each is None or min(each.members, each.config.get("num_replicas") or each.members) >= MIN_FAULT_TOLERANT:
+        consumer = await account.find_consumer(stream, name, scaling.SETTLE)
+        if consumer is None:
             continue
-        if not each.cluster.leader:
+        configured = consumer.config.get("num_replicas") or consumer.members
+        if min(consumer.members, configured) >= MIN_FAULT_TOLERANT:
+            continue
+        if not consumer.cluster.leader:
             raise RepairFailed(f"consumer {name} of stream {stream} has no leader")
-        config = each.config
-        had = each.members
+        config = consumer.config
+        had = consumer.members
         between = [] if dead else stages({}, {"last_seq": 1}, version, had, replicas)
         for number in (*between, replicas):
             # only a consumer with a durable name follows its stream
@@ -115,7 +118,8 @@ async def _settle_consumer(account: JetStream, stream: str, name: str, replicas:
         info = await account.find_consumer(stream, name, patience=0)
         if info is None or not dead:
             return info is None or info.is_settled(replicas)
-        return info.members == replicas and all(each.current or each.peer == dead for each in info.cluster.replicas)
+        are_current = all(replica.current or replica.peer == dead for replica in info.cluster.replicas)
+        return info.members == replicas and are_current
 
     if not await until(has_settled, scaling.SETTLE):
         raise RepairFailed(f"consumer {name} of stream {stream} does not have {replicas} current replicas")

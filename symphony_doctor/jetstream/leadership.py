@@ -12,7 +12,7 @@ from symphony_doctor.polling import now
 
 META_SUBJECTS: Final = (_META_STEP_DOWN := "$JS.API.META.LEADER.STEPDOWN", _JSZ := "$SYS.REQ.SERVER.PING.JSZ")
 
-_STALE: Final = timing.REPLICATION
+_STALE_SECONDS: Final = timing.REPLICATION
 """Seconds for which a server may still name a leader that has stepped down."""
 
 
@@ -29,7 +29,7 @@ async def move_leader(
             return False
         if leader != away_from if away_from else leader == to:
             return True
-        if leader != asked or now() > asked_at + _STALE:
+        if leader != asked or now() > asked_at + _STALE_SECONDS:
             await step_down(client, stream, consumer, to)
             asked = leader
             asked_at = now()
@@ -56,4 +56,4 @@ async def _leader(client: JetStream, stream: str, consumer: str) -> str:
         info = await client.find_consumer(stream, consumer, 0) if consumer else await client.stream(stream, 0)
         return info.cluster.leader if info else ""
     views = (await client.servers(_JSZ, Jsz, enough=bool)).values()
-    return next((each.meta_cluster.leader for each in views if each and each.meta_cluster), "")
+    return next((view.meta_cluster.leader for view in views if view and view.meta_cluster), "")

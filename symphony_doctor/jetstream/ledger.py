@@ -35,6 +35,7 @@ from symphony_doctor.model.action import RepairFailed
 from symphony_doctor.model.scaling_mark import mark_of
 from symphony_doctor.polling import poll
 from symphony_doctor.safety.ledger import (
+    ConsumerCopy,
     Difference,
     Kind,
     Reading,
@@ -56,7 +57,7 @@ ACCOUNT_INFO: Final = "$JS.API.INFO"
 SETTLE: Final = 20.0
 """Seconds for which a difference must last while no replica catches up."""
 
-_PAUSE: Final = 0.5
+_PAUSE_SECONDS: Final = 0.5
 
 
 def subjects(stream: str) -> tuple[str, ...]:
@@ -79,8 +80,8 @@ class Servers(Struct, frozen=True):
         """Return the streams of an account by server. Omit a server that returns an error, or does not respond."""
         # by account: the paging of all accounts misses some on 2.10.25 to 2.11.1
         subject = f"$SYS.REQ.ACCOUNT.{account}.JSZ"
-        found = await self.ask(subject, AccountDetail, streams=True, consumer=True, config=True)
-        return {server: detail.stream_detail for server, detail in found.items() if detail is not None}
+        responses = await self.ask(subject, AccountDetail, streams=True, consumer=True, config=True)
+        return {server: detail.stream_detail for server, detail in responses.items() if detail is not None}
 
 
 async def take_record(
@@ -108,10 +109,10 @@ async def read_full(account: JetStream, servers: Servers | None, *, has_changed:
     """
     info = await account.read(ACCOUNT_INFO, dict[str, Any])
     if has_changed and has_limits(info):
-        await asyncio.sleep(timing.USAGE_UPDATE + _PAUSE)
+        await asyncio.sleep(timing.USAGE_UPDATE + _PAUSE_SECONDS)
         return await read_full(account, servers)
     usage = await servers.ask("$SYS.REQ.SERVER.PING.JSZ", dict[str, Any]) if servers else {}
-    return (*full_limits(info), *full_servers({name: each for name, each in usage.items() if each}))
+    return (*full_limits(info), *full_servers({name: jsz for name, jsz in usage.items() if jsz}))
 
 
 class Ledger(Struct, frozen=True):
@@ -130,11 +131,13 @@ class Ledger(Struct, frozen=True):
     async def verify(self, record: Record, replicas: Mapping[str, int]) -> list[Difference]:
         """Compare, make the repairs that lose no data, and return the remaining differences."""
         found = await self.compare(record, replicas)
-        streams = [each for each in record.streams if any(other.stream == each.name for other in found)]
+        differing = {difference.stream for difference in found}
+        streams = [stream for stream in record.streams if stream.name in differing]
 
         async def mend(before: StreamCopy) -> bool:
+            differences = [difference for difference in found if difference.stream == before.name]
             try:
-                return await self._mend(record, before, replicas, [it for it in found if it.stream == before.name])
+                return await self._mend(record, before, replicas, differences)
             except FAILURES as error:
                 self.tell(f"stream {before.name} was not repaired: {error}")
                 return True
@@ -143,52 +146,52 @@ class Ledger(Struct, frozen=True):
 
     async def compare(self, record: Record, replicas: Mapping[str, int]) -> list[Difference]:
         """Return the differences that persist after the replicas had time to catch up. Changes nothing."""
-        left = record
-        found = list[Difference]()
+        unsettled = record
+        differences = list[Difference]()
         lags: dict[tuple[str, str], int] = {}
-        async for attempt in poll(self.seconds, _PAUSE):
-            earlier = later = await self.read(left)
-            found = compare(left, earlier, later, replicas, allows_deletion=self.allows_deletion)
-            if found:
+        async for attempt in poll(self.seconds, _PAUSE_SECONDS):
+            earlier = later = await self.read(unsettled)
+            differences = compare(unsettled, earlier, later, replicas, allows_deletion=self.allows_deletion)
+            if differences:
                 # clients may have written between the responses of two servers
-                later = await self.read(left)
-                found = compare(left, earlier, later, replicas, allows_deletion=self.allows_deletion)
-            names = {each.stream for each in found}
-            left = replace(left, streams=tuple(each for each in left.streams if each.name in names))
+                later = await self.read(unsettled)
+                differences = compare(unsettled, earlier, later, replicas, allows_deletion=self.allows_deletion)
+            names = {difference.stream for difference in differences}
+            unsettled = replace(
+                unsettled, streams=tuple(stream for stream in unsettled.streams if stream.name in names)
+            )
             if _catches_up(later, names, lags):
                 attempt.extend(self.seconds)
-            if not found:
+            if not differences:
                 break
         try:
             full = newly_full(record, await read_full(self.account, self.servers, has_changed=self.seconds > 0))
         except RepairFailed as error:
             full = [Difference(Kind.UNKNOWN, "", str(error))]
-        return [*found, *full]
+        return [*differences, *full]
 
     async def read(self, record: Record) -> Reading:
         """Return the present copies of the recorded streams."""
-        return await self._read(record.account, {each.name for each in record.streams})
+        return await self._read(record.account, {stream.name for stream in record.streams})
 
     async def record(self, key: str, streams: Iterable[str]) -> Record:
         """Record streams as their servers report them, without the consumers of a server that is down.
 
         ``take_record`` fails on those. Raises ``RepairFailed`` if a stream has no leader.
         """
-        left = set(streams)
-        found = list[StreamCopy]()
+        pending = set(streams)
+        recorded = list[StreamCopy]()
         async for _ in poll(SETTLE):
-            reading = await self._read(key, left)
-            left.difference_update(reading.absent)
-            for name in sorted(left):
+            reading = await self._read(key, pending)
+            pending.difference_update(reading.absent)
+            for name in sorted(pending):
                 if (leader := reading.leader(name)) is not None:
-                    copies = reading.copies[name].items()
-                    led = (each for server, copy in copies for each in copy.consumers if each.leader == server)
-                    found.append(replace(leader, consumers=tuple(led)))
-                    left.remove(name)
-            if not left:
-                return Record(key, tuple(found), await read_full(self.account, self.servers))
+                    recorded.append(replace(leader, consumers=_leading_consumers(reading.copies[name])))
+                    pending.remove(name)
+            if not pending:
+                return Record(key, tuple(recorded), await read_full(self.account, self.servers))
             self.account.require_open("cannot record the streams")
-        raise RepairFailed(f"stream {min(left)} has no leader")
+        raise RepairFailed(f"stream {min(pending)} has no leader")
 
     async def _read(self, key: str, names: set[str]) -> Reading:
         copies: dict[str, dict[str, StreamCopy]] = {}
@@ -196,9 +199,9 @@ class Ledger(Struct, frozen=True):
         # the comparison reports what could not be read
         with suppress(RequestFailed):
             for server, streams in (await self.servers.streams(key) if self.servers else {}).items():
-                for each in streams:
-                    if each.name in names:
-                        copies.setdefault(each.name, {})[server] = each.as_copy(server)
+                for stream in streams:
+                    if stream.name in names:
+                        copies.setdefault(stream.name, {})[server] = stream.as_copy(server)
 
         async def ask_leader(name: str) -> None:
             with suppress(RequestFailed):
@@ -212,11 +215,11 @@ class Ledger(Struct, frozen=True):
         return Reading(copies, frozenset(absent), has_followers=self.servers is not None)
 
     async def _mend(
-        self, record: Record, before: StreamCopy, replicas: Mapping[str, int], found: Sequence[Difference]
+        self, record: Record, before: StreamCopy, replicas: Mapping[str, int], differences: Sequence[Difference]
     ) -> bool:
         """Repair one stream. Return true if anything was changed."""
         name = before.name
-        kinds = {each.kind for each in found}
+        kinds = {difference.kind for difference in differences}
         wanted = replicas.get(name, before.config["num_replicas"])
         if Kind.MISSING in kinds:
             return False
@@ -225,30 +228,40 @@ class Ledger(Struct, frozen=True):
             self.tell(f"finishing the scaling of stream {name}")
             await scaling.scale(self.account, name, wanted)
             return True
-        if is_damaged and wanted > 1 and (holder := await self.hand_over(record, before, replicas, found)):
-            self.tell(f"{found[0].text}; copying the stream again from {holder}")
+        if is_damaged and wanted > 1 and (holder := await self.hand_over(record, before, replicas, differences)):
+            self.tell(f"{differences[0].text}; copying the stream again from {holder}")
             await scaling.scale(self.account, name, wanted, only_on=holder)
             return True
         # a new leader could be a copy that lacks messages
         if Kind.STALLED in kinds and not is_damaged and wanted > 1:
-            self.tell(f"{found[0].text}; changing its leader")
+            self.tell(f"{differences[0].text}; changing its leader")
             await step_down(self.account, name)
             return True
         return False
 
     async def hand_over(
-        self, record: Record, before: StreamCopy, replicas: Mapping[str, int], found: Sequence[Difference]
+        self, record: Record, before: StreamCopy, replicas: Mapping[str, int], differences: Sequence[Difference]
     ) -> str:
         """Make the server whose copy may replace all others the leader. Return its name, or "" if none qualifies."""
-        holder = original_holder(before, found) if self.servers is not None else ""
+        holder = original_holder(before, differences) if self.servers is not None else ""
         if not holder:
             return ""
-        for consumer in dict.fromkeys(("", *(each.consumer for each in found if each.kind is Kind.POSITION))):
+        consumers = [difference.consumer for difference in differences if difference.kind is Kind.POSITION]
+        # the empty name stands for the stream itself
+        for consumer in dict.fromkeys(("", *consumers)):
             if not await move_leader(self.account, before.name, consumer, to=holder):
                 return ""
         # followers were compared with the former leader only
         again = await replace(self, seconds=0.0).compare(replace(record, streams=(before,)), replicas)
         return original_holder(before, again)
+
+
+def _leading_consumers(copies: Mapping[str, StreamCopy]) -> tuple[ConsumerCopy, ...]:
+    """Return each consumer of a stream as its own leader reports it. ``copies`` are by server."""
+    consumers: list[ConsumerCopy] = []
+    for server, copy in copies.items():
+        consumers.extend(consumer for consumer in copy.consumers if consumer.leader == server)
+    return tuple(consumers)
 
 
 def _catches_up(reading: Reading, streams: Iterable[str], lags: dict[tuple[str, str], int]) -> bool:

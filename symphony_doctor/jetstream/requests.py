@@ -69,7 +69,7 @@ async def _undo_update(target: Target, before: Mapping[str, Any]) -> str:
 
 async def _step_down(target: Target, info: StreamInfo) -> str:
     group = (await target.consumer_info() if target.consumer else info).cluster
-    if all(each.offline for each in group.replicas):
+    if all(replica.offline for replica in group.replicas):
         raise RepairRefused("no other replica is online. Start its nodes first")
     target.began({"leader": group.leader})
     if not await move_leader(target.client, target.stream, target.consumer, away_from=group.leader):

@@ -40,11 +40,16 @@ class _Varz(Struct):
 
     @property
     def signers(self) -> frozenset[str]:
-        return frozenset(
-            key
-            for each in self.trusted_operators_claim or ()
-            for key in (*(each.nats.signing_keys or ()), *(() if each.nats.strict_signing_key_usage else (each.sub,)))
-        )
+        keys: set[str] = set()
+        for operator in self.trusted_operators_claim or ():
+            keys.update(operator.nats.signing_keys or ())
+            if not operator.nats.strict_signing_key_usage:
+                keys.add(operator.sub)
+        return frozenset(keys)
+
+    @property
+    def is_strict(self) -> bool:
+        return any(operator.nats.strict_signing_key_usage for operator in self.trusted_operators_claim or ())
 
 
 class Copies(Struct, frozen=True):
@@ -83,17 +88,15 @@ async def read_copies(system: JetStream, account: str) -> Copies:
     """Query the account's JWT and the trusted operators from the connected server and all its route peers."""
 
     def size(found: Iterable[_Varz | None]) -> int:
-        return 1 + max((each.remotes for each in found if each), default=0)
+        return 1 + max((varz.remotes for varz in found if varz), default=0)
 
     responses = await system.servers(_VARZ, _Varz, enough=lambda found: len(found) >= size(found.values()))
-    states = [each or _Varz() for each in responses.values()]
+    states = [varz or _Varz() for varz in responses.values()]
     held = await look_up(system, account, size(states))
     return Copies(
         account=account,
-        trusted=frozenset.intersection(*(each.signers for each in states)) if states else frozenset(),
-        is_strict=any(
-            operator.nats.strict_signing_key_usage for each in states for operator in each.trusted_operators_claim or ()
-        ),
+        trusted=frozenset.intersection(*(varz.signers for varz in states)) if states else frozenset(),
+        is_strict=any(varz.is_strict for varz in states),
         held=tuple(held),
         responded=min(len(states), len(held)),
         servers=size(states),

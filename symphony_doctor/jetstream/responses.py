@@ -66,13 +66,13 @@ class Replicated(Struct, frozen=True, kw_only=True):
 
     def is_settled(self, replicas: int) -> bool:
         """Tell whether the leader reports exactly ``replicas`` replicas, all of them current."""
-        are_current = all(each.is_current for each in self.cluster.replicas)
+        are_current = all(replica.is_current for replica in self.cluster.replicas)
         return self.is_led and self.members == replicas and are_current and not self.cluster.desired
 
     def servers(self, sender: str) -> tuple[str, tuple[str, ...]]:
         """Return the leader and all members. The ``sender`` of the response is the leader if it is standalone."""
         leader = self.cluster.leader or ("" if self.cluster.replicas else sender)
-        return leader, tuple(sorted({leader, *(each.name for each in self.cluster.replicas)} - {""}))
+        return leader, tuple(sorted({leader, *(replica.name for replica in self.cluster.replicas)} - {""}))
 
 
 class Sequences(Struct, frozen=True):
@@ -93,7 +93,8 @@ class ConsumerInfo(Replicated, frozen=True):
 
     def as_copy(self, sender: str) -> ConsumerCopy:
         """Convert the consumer to the ledger's type."""
-        delivered, floor = (Position(each.stream_seq, each.consumer_seq) for each in (self.delivered, self.ack_floor))
+        delivered = Position(self.delivered.stream_seq, self.delivered.consumer_seq)
+        floor = Position(self.ack_floor.stream_seq, self.ack_floor.consumer_seq)
         return ConsumerCopy(self.name, self.config, self.created, delivered, floor, *self.servers(sender))
 
 
@@ -138,13 +139,15 @@ class StreamInfo(Replicated, frozen=True):
     def silent(self) -> dict[str, float]:
         """Return the seconds since the last contact with each origin, -1 for never."""
         origins = (self.mirror,) if self.mirror else self.sources
-        active = {origin_key(each): each.get("active", -1) for each in origins}
-        return {key: each / timing.NANOSECONDS if each >= 0 else -1.0 for key, each in active.items()}
+        active = {origin_key(origin): origin.get("active", -1) for origin in origins}
+        return {
+            key: nanoseconds / timing.NANOSECONDS if nanoseconds >= 0 else -1.0 for key, nanoseconds in active.items()
+        }
 
     def as_copy(self, sender: str = "") -> StreamCopy:
         """Convert the stream with its durable consumers to the ledger's type."""
         numbers = self.state.messages, self.state.first_seq, self.state.last_seq
-        consumers = tuple(each.as_copy(sender) for each in self.consumer_detail if is_durable(each.config))
+        consumers = tuple(consumer.as_copy(sender) for consumer in self.consumer_detail if is_durable(consumer.config))
         return StreamCopy(self.name, self.config, self.created, *numbers, *self.servers(sender), self.silent, consumers)
 
 

@@ -44,16 +44,16 @@ _BYTES_PER_SECOND: Final = 2_000_000
 _MESSAGES_PER_SECOND: Final = 2_000
 """The slowest catch-up rate that the timeouts allow for."""
 
-_SILENT: Final = timing.SOURCE_CONTACT + timing.SOURCE_HEARTBEAT
+_NO_CONTACT_SECONDS: Final = timing.SOURCE_CONTACT + timing.SOURCE_HEARTBEAT
 """Seconds without contact after which a stream has lost its origin."""
 
-_RESUME: Final = timing.SOURCE_STALLED + 2 * timing.SOURCE_HEARTBEAT
+_RESUME_SECONDS: Final = timing.SOURCE_STALLED + 2 * timing.SOURCE_HEARTBEAT
 """Seconds within which a new leader must reconnect to its origins."""
 
-_IDLE: Final = 2.0
+_IDLE_SECONDS: Final = 2.0
 """Seconds without a new message after which the sources of a stream count as idle."""
 
-_STEP_DOWNS: Final = 3
+_MAX_STEP_DOWNS: Final = 3
 
 
 def subjects(stream: str) -> tuple[str, ...]:
@@ -82,24 +82,23 @@ async def scale(
     Raises ``RepairRefused`` before any change if no way is safe, later ``RepairFailed``.
     """
     info = info or await account.stream(stream)
-    left = mark_of(info.config)
-    if left is not None or info.cluster.desired:
+    earlier_mark = mark_of(info.config)
+    if earlier_mark is not None or info.cluster.desired:
         # an earlier call is unfinished, so the peers are not final yet
         with suppress(RepairFailed):
-            info = await settle(account, info, info.replicas, SETTLE if left else timing.ELECTION)
-    if left is not None and not only_on and replicas >= info.members:
+            info = await settle(account, info, info.replicas, SETTLE if earlier_mark else timing.ELECTION)
+    if earlier_mark is not None and not only_on and replicas >= info.members:
         info = await _restart_sources(account, info)
     config = without_mark(info.config)
     members = info.members
     if only_on and info.cluster.leader != only_on:
         raise RepairRefused(f"{only_on} is not the leader of stream {stream}")
-    # servers place replicas only if the number grows
-    lowest = 1 if only_on else members if members < min(replicas, config["num_replicas"]) else None
-    if left is None and lowest is None and config["num_replicas"] == replicas:
+    lowest = 1 if only_on else _count_before_placing(info, replicas)
+    if earlier_mark is None and lowest is None and config["num_replicas"] == replicas:
         await settle(account, info, replicas)
         return
     grows = replicas > (lowest or members)
-    if left is None and grows and (reason := obstacle(config, asdict(info.state), info.version)):
+    if earlier_mark is None and grows and (reason := obstacle(config, asdict(info.state), info.version)):
         raise RepairRefused(f"stream {stream} cannot be scaled safely: {reason}")
     if (lowest or replicas) < members and not is_staged(info.version):
         await _check_single_consumers(account, info)
@@ -107,10 +106,18 @@ async def scale(
         await check_sources_idle(account, info)
     mark = Mark(
         replicas,
-        is_held=(left is not None and left.is_held) or (grows and needs_hold(config, info.version)),
-        upstreams=left.upstreams if left else len(followed(info.silent)),
+        is_held=(earlier_mark is not None and earlier_mark.is_held) or (grows and needs_hold(config, info.version)),
+        upstreams=earlier_mark.upstreams if earlier_mark else len(followed(info.silent)),
     )
     await _resize(account, info, mark, lowest)
+
+
+def _count_before_placing(info: StreamInfo, replicas: int) -> int | None:
+    """Return the number of servers that store a stream, if it lacks configured replicas that are still wanted.
+
+    Servers place replicas only if the configured number grows, so the stream must be scaled down to this one first.
+    """
+    return info.members if info.members < min(replicas, info.replicas) else None
 
 
 async def _resize(account: JetStream, info: StreamInfo, mark: Mark, lowest: int | None) -> None:
@@ -119,7 +126,7 @@ async def _resize(account: JetStream, info: StreamInfo, mark: Mark, lowest: int 
     replicas = mark.replicas
     pins = await _consumers_to_pin(account, info, mark) if (lowest or info.members) == 1 < replicas else []
     # servers scale consumers down with their stream, but not up again
-    lowered = [each.config for each in await account.consumers(stream)] if lowest else []
+    lowered = [consumer.config for consumer in await account.consumers(stream)] if lowest else []
     has_origins = bool(info.config.get("mirror") or info.config.get("sources"))
     between = stages(info.config, asdict(info.state), info.version, lowest or info.members, replicas)
     is_marked = any((mark_of(info.config), lowest, mark.is_held, has_origins, pins, between))
@@ -132,8 +139,9 @@ async def _resize(account: JetStream, info: StreamInfo, mark: Mark, lowest: int 
                     info = await account.stream(stream)
                     pins = await _consumers_to_pin(account, info, mark)
                     is_marked |= bool(pins)
-                for each in pins if number > 1 else ():
-                    await account.update_consumer(stream, pinned(each.config))
+                due_pins = pins if number > 1 else []
+                for consumer in due_pins:
+                    await account.update_consumer(stream, pinned(consumer.config))
                 wanted = {**without_mark(info.config), "num_replicas": number}
                 # a replica without files reports that it cannot store the update, which takes effect and removes it
                 with ignoring(*((Code.STREAM_ERROR,) if number < info.members else ())):
@@ -151,7 +159,8 @@ async def _resize(account: JetStream, info: StreamInfo, mark: Mark, lowest: int 
         info = await _restart_sources(account, info) if was_single else info
         if number in between:
             await settle_consumers(account, info)
-    for config in (each for each in lowered if (lowest or 1) < each.get("num_replicas", 0) <= replicas):
+    to_raise = [config for config in lowered if (lowest or 1) < config.get("num_replicas", 0) <= replicas]
+    for config in to_raise:
         await account.update_consumer(stream, config)
     if is_marked:
         await _release(account, stream, follows=has_origins)
@@ -160,12 +169,12 @@ async def _resize(account: JetStream, info: StreamInfo, mark: Mark, lowest: int 
 async def _check_single_consumers(account: JetStream, info: StreamInfo) -> None:
     """Refuse to remove the only copy of a consumer: before 2.15 it moves without its unacknowledged messages."""
     stream = info.name
-    for each in await account.consumers(stream):
-        is_away = each.members == 1 and each.cluster.leader != info.cluster.leader
-        if is_away and each.config.get("durable_name") and each.num_ack_pending:
+    for consumer in await account.consumers(stream):
+        is_away = consumer.members == 1 and consumer.cluster.leader != info.cluster.leader
+        if is_away and consumer.config.get("durable_name") and consumer.num_ack_pending:
             raise RepairRefused(
-                f"only {each.cluster.leader} knows which messages consumer {each.name} has not acknowledged. Make it "
-                f"the leader of stream {stream} first"
+                f"only {consumer.cluster.leader} knows which messages consumer {consumer.name} has not acknowledged. "
+                f"Make it the leader of stream {stream} first"
             )
 
 
@@ -191,7 +200,7 @@ async def check_sources_idle(account: JetStream, info: StreamInfo) -> None:
     async def has_grown() -> bool:
         return (await account.stream(stream)).state.last_seq != info.state.last_seq
 
-    if info.config.get("sources") and await until(has_grown, _IDLE):
+    if info.config.get("sources") and await until(has_grown, _IDLE_SECONDS):
         raise RepairRefused(
             f"stream {stream} can skip messages of its sources on its way to one replica. Stop the publishers first"
         )
@@ -202,24 +211,24 @@ async def _consumers_to_pin(account: JetStream, info: StreamInfo, mark: Mark) ->
     stream = info.name
     if not needs_pins(info.version) or info.config.get("retention") == "workqueue":
         return []
-    every = await account.consumers(stream) if info.state.consumer_count else []
-    named = [each for each in every if each.config.get("durable_name") or each.config.get("name")]
-    if mark.is_held and len(named) < len(every):
+    consumers = await account.consumers(stream) if info.state.consumer_count else []
+    named = [consumer for consumer in consumers if consumer.config.get("durable_name") or consumer.config.get("name")]
+    if mark.is_held and len(named) < len(consumers):
         raise RepairRefused(
             f"stream {stream} cannot be scaled safely while it has a consumer without a name. Stop its client first"
         )
-    return [each for each in named if not each.config.get("num_replicas")]
+    return [consumer for consumer in named if not consumer.config.get("num_replicas")]
 
 
 async def _scale_consumers(account: JetStream, info: StreamInfo, mark: Mark) -> None:
     """Scale the pinned consumers up. On a held stream, give every consumer the stream's replica count."""
     stream = info.name
     replicas = info.replicas
-    for each in await account.consumers(stream):
-        config = unpinned(each.config)
+    for consumer in await account.consumers(stream):
+        config = unpinned(consumer.config)
         if mark.is_held and config.get("num_replicas"):
             config["num_replicas"] = replicas
-        if config != each.config:
+        if config != consumer.config:
             await account.update_consumer(stream, config)
     await settle_consumers(account, info)
 
@@ -235,7 +244,7 @@ async def settle_consumers(account: JetStream, info: StreamInfo) -> None:
         return int(config.get("num_replicas") or (replicas if config.get("durable_name") else consumer.members))
 
     async def have_settled() -> bool:
-        return all(each.is_settled(expected(each)) for each in await account.consumers(stream))
+        return all(consumer.is_settled(expected(consumer)) for consumer in await account.consumers(stream))
 
     if not await until(have_settled, SETTLE):
         raise RepairFailed(f"not all replicas of the consumers of stream {stream} are current after {SETTLE:g} s")
@@ -269,21 +278,23 @@ async def settle(
 
 async def _follow(account: JetStream, stream: str, expected: int) -> None:
     """Change the leader until the stream has contact with all its origins, or at least ``expected`` of them."""
-    heard = 0
-    for attempt in range(_STEP_DOWNS + 1):
+    in_contact = 0
+    for attempt in range(_MAX_STEP_DOWNS + 1):
         if attempt:
             await step_down(account, stream)
-        async for reading in poll(_RESUME if attempt else _SILENT):
+        async for reading in poll(_RESUME_SECONDS if attempt else _NO_CONTACT_SECONDS):
             with ignoring(*TEMPORARY):
                 waited = reading.waited
                 info = await account.stream(stream, patience=0)
-                heard = sum(0 <= seconds <= min(waited, _SILENT) for seconds in info.silent.values())
-                if heard >= (len(info.config.get("sources") or ()) or 1):
+                in_contact = sum(0 <= seconds <= min(waited, _NO_CONTACT_SECONDS) for seconds in info.silent.values())
+                if in_contact >= (len(info.config.get("sources") or ()) or 1):
                     return
         # an origin that was unreachable before stays so
-        if attempt and heard >= expected:
+        if attempt and in_contact >= expected:
             return
-    raise RepairFailed(f"stream {stream} does not follow its origin, also after {_STEP_DOWNS} changes of its leader")
+    raise RepairFailed(
+        f"stream {stream} does not follow its origin, also after {_MAX_STEP_DOWNS} changes of its leader"
+    )
 
 
 async def _release(account: JetStream, stream: str, *, follows: bool = False) -> None:

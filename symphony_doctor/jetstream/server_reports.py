@@ -13,9 +13,9 @@ from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.jetstream.responses import ConsumerInfo, Group, Jsz, StreamInfo
 from symphony_doctor.safety.ledger import ConsumerCopy, Position, StreamCopy, is_durable
 
-_PAGE: Final = 256
-_ALL: Final = 2**31 - 1
-_LISTING: Final = 30.0
+_ACCOUNTS_PER_PAGE: Final = 256
+_ALL_ACCOUNTS: Final = 2**31 - 1
+_LISTING_SECONDS: Final = 30.0
 
 
 _MEMORY: Final = "memory"
@@ -77,7 +77,7 @@ class StreamRecord(Struct, frozen=True):
 
     def as_copy(self) -> StreamCopy:
         """Convert the stream to the ledger's type."""
-        consumers = tuple(each.as_copy() for each in self.consumers if each.is_durable)
+        consumers = tuple(consumer.as_copy() for consumer in self.consumers if consumer.is_durable)
         state = self.messages, self.first, self.last
         return StreamCopy(
             self.name, self.config, self.created, *state, self.leader, (*self.copies,), self.silent, consumers
@@ -131,7 +131,7 @@ async def read_state(system: JetStream, server: str) -> ServerState | None:
         id=varz.server_id,
         version=varz.version,
         leader=meta.leader,
-        peers=tuple(each.name for each in meta.replicas if each.is_current),
+        peers=tuple(replica.name for replica in meta.replicas if replica.is_current),
         size=meta.cluster_size,
         is_clustered=jsz.meta_cluster is not None,
         tags=varz.tags,
@@ -142,35 +142,38 @@ async def read_streams(system: JetStream, server: str) -> tuple[StreamRecord, ..
     """Return all streams of all accounts that a server has, with their consumers."""
 
     async def accounts(**options: object) -> dict[str, tuple[StreamInfo, ...]]:
-        answer = await system.server(server, "JSZ", Jsz, _LISTING, accounts=True, **options)
+        answer = await system.server(server, "JSZ", Jsz, _LISTING_SECONDS, accounts=True, **options)
         if answer is None:
             raise RequestFailed(f"{server} does not list its streams")
-        return {each.id: each.stream_detail for each in answer.account_details}
+        return {detail.id: detail.stream_detail for detail in answer.account_details}
 
     details = {"streams": True, "consumer": True, "config": True}
-    found = await accounts(**details, limit=_PAGE)
-    if len(found) == _PAGE:
-        every = await accounts(limit=_ALL)
-        for offset in range(_PAGE, len(every), _PAGE):
-            found |= await accounts(**details, limit=_PAGE, offset=offset)
+    by_account = await accounts(**details, limit=_ACCOUNTS_PER_PAGE)
+    if len(by_account) == _ACCOUNTS_PER_PAGE:
+        all_accounts = await accounts(limit=_ALL_ACCOUNTS)
+        for offset in range(_ACCOUNTS_PER_PAGE, len(all_accounts), _ACCOUNTS_PER_PAGE):
+            by_account |= await accounts(**details, limit=_ACCOUNTS_PER_PAGE, offset=offset)
         # the first page is not sorted before 2.11.2, and accounts come and go between pages
-        for account in every.keys() - found.keys():
-            found |= await accounts(**details, account=account)
-    return tuple(_record(server, account, detail) for account, streams in found.items() for detail in streams)
+        for account in all_accounts.keys() - by_account.keys():
+            by_account |= await accounts(**details, account=account)
+    records: list[StreamRecord] = []
+    for account, streams in by_account.items():
+        records.extend(_record(server, account, stream) for stream in streams)
+    return tuple(records)
 
 
 async def read_all_streams(system: JetStream, servers: Iterable[str]) -> tuple[StreamRecord, ...]:
     """Return the streams of several servers, each once: with the state of its leader, and the consumers of all."""
-    found: dict[tuple[str, str], StreamRecord] = {}
+    merged: dict[tuple[str, str], StreamRecord] = {}
     for server in servers:
-        for each in await read_streams(system, server):
-            found[each.key] = _joined(found[each.key], each) if each.key in found else each
-    return tuple(found.values())
+        for stream in await read_streams(system, server):
+            merged[stream.key] = _joined(merged[stream.key], stream) if stream.key in merged else stream
+    return tuple(merged.values())
 
 
 def _record(server: str, account: str, info: StreamInfo) -> StreamRecord:
     # without the internal consumers that servers create for mirrors and sources
-    consumers = (each for each in info.consumer_detail if each.config and not each.config.get("direct"))
+    consumers = (consumer for consumer in info.consumer_detail if consumer.config and not consumer.config.get("direct"))
     return StreamRecord(
         account=account,
         name=info.name,
@@ -178,13 +181,13 @@ def _record(server: str, account: str, info: StreamInfo) -> StreamRecord:
         messages=info.state.messages,
         first=info.state.first_seq,
         last=info.state.last_seq,
-        consumers=tuple(_consumer(server, each) for each in consumers),
+        consumers=tuple(_consumer(server, consumer) for consumer in consumers),
         leader=info.servers(server)[0],
         copies={server: info.state.last_seq},
         created=info.created,
         size=info.state.bytes,
         silent=info.silent,
-        late=tuple(each.name for each in info.cluster.replicas if not each.is_current),
+        late=tuple(replica.name for replica in info.cluster.replicas if not replica.is_current),
     )
 
 
@@ -202,12 +205,12 @@ def _consumer(server: str, info: ConsumerInfo) -> ConsumerRecord:
     )
 
 
-def _joined(one: StreamRecord, other: StreamRecord) -> StreamRecord:
+def _joined(first: StreamRecord, second: StreamRecord) -> StreamRecord:
     """Merge two servers' reports of a stream. Each server lists only the consumers that it hosts."""
-    newest = max(one, other, key=lambda each: (each.leader in each.copies, each.last, each.messages))
+    newest = max(first, second, key=lambda report: (report.leader in report.copies, report.last, report.messages))
     consumers: dict[str, ConsumerRecord] = {}
-    for each in (*one.consumers, *other.consumers):
-        known = consumers.get(each.name)
-        best = each if known is None or (each.is_by_leader and not known.is_by_leader) else known
-        consumers[each.name] = replace(best, copies={**(known.copies if known else {}), **each.copies})
-    return replace(newest, consumers=tuple(consumers.values()), copies={**one.copies, **other.copies})
+    for consumer in (*first.consumers, *second.consumers):
+        known = consumers.get(consumer.name)
+        best = consumer if known is None or (consumer.is_by_leader and not known.is_by_leader) else known
+        consumers[consumer.name] = replace(best, copies={**(known.copies if known else {}), **consumer.copies})
+    return replace(newest, consumers=tuple(consumers.values()), copies={**first.copies, **second.copies})

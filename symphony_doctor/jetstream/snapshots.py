@@ -25,18 +25,18 @@ from symphony_doctor.jetstream.scaling import time_to_copy
 from symphony_doctor.polling import poll
 from symphony_doctor.sources.backups import reason_of
 
-_PART: Final = 128 * 1024
-_ANSWER: Final = 30.0
-_RESTORED: Final = 600.0
+_CHUNK_BYTES: Final = 128 * 1024
+_RESPONSE_SECONDS: Final = 30.0
+_RESTORE_SECONDS: Final = 600.0
 
 GIVEN_UP: Final = 6.0
 """Seconds until a server has given up an abandoned upload. It then deletes the stream of that name, also a new one
 (jetstream_cluster.go, ``processStreamAssignmentResults``)."""
 
-_REMOVED: Final = 0.25
+_REMOVAL_SECONDS: Final = 0.25
 """Seconds in which a server removes the stream of a refused upload. NATS 2.10 responds to no deletion meanwhile."""
 
-_BUSY: Final = _ANSWER + 20.0
+_BUSY: Final = _RESPONSE_SECONDS + 20.0
 """Seconds after which a server has given up a restore that was interrupted, or lost a request."""
 
 
@@ -60,7 +60,7 @@ async def snapshot(
     Before 2.15, that of a memory stream fails with ``Code.SNAPSHOT_FAILED``.
     """
     subject = f"$JS.API.STREAM.SNAPSHOT.{stream.name}"
-    chunk_size = max(_PART, min(4 * _PART, client.max_payload // 2, stream.state.bytes // 16))
+    chunk_size = max(_CHUNK_BYTES, min(4 * _CHUNK_BYTES, client.max_payload // 2, stream.state.bytes // 16))
     # an interrupted snapshot of files blocks the next one until the server notices
     passing = TEMPORARY if stream.config.get("storage") == "memory" else TEMPORARY | {Code.SNAPSHOT_FAILED}
     async with AsyncExitStack() as stack:
@@ -77,7 +77,7 @@ async def snapshot(
 
 async def _chunks(client: JetStream, parts: Subscription) -> AsyncIterator[bytes]:
     count = 0
-    while (part := await parts.next_msg(timeout=_ANSWER)).data:
+    while (part := await parts.next_msg(timeout=_RESPONSE_SECONDS)).data:
         count += 1
         if part.reply:
             # the subject of the acknowledgement ends with the number of the chunk
@@ -104,8 +104,8 @@ async def upload(
     Raises ``RequestFailed``, and ``OSError`` for the file. A chunk has no number, so a lost one ends the upload.
     """
     name = head.config["name"]
-    patient = replace(client, seconds=_ANSWER)
-    size = min(_PART, client.max_payload)
+    patient = replace(client, seconds=_RESPONSE_SECONDS)
+    size = min(_CHUNK_BYTES, client.max_payload)
     # the list of deleted messages can exceed the payload limit, and the server takes the state from the archive
     counts = {key: value for key, value in head.state.items() if isinstance(value, int)}
     with failing_as(f"cannot restore stream {name}"):
@@ -119,11 +119,11 @@ async def upload(
             while part := start.read(size) or archive.read(size):
                 await patient.deliver(target, object, part)
                 advance(len(part))
-            seconds = min(_RESTORED, time_to_copy(counts.get("bytes", 0), counts.get("messages", 0)))
+            seconds = min(_RESTORE_SECONDS, time_to_copy(counts.get("bytes", 0), counts.get("messages", 0)))
             return await replace(client, seconds=seconds).deliver(target, StreamInfo, b"")
         except (RequestFailed, OSError) as error:
             is_ended = isinstance(error, RequestFailed) and (error.code or 0) > 0
-            await asyncio.sleep(_REMOVED if is_ended else GIVEN_UP)
+            await asyncio.sleep(_REMOVAL_SECONDS if is_ended else GIVEN_UP)
             if not is_trial(head.config):
                 await free_name(client, name)
             raise
@@ -193,5 +193,5 @@ async def restore(client: JetStream, config: Config, path: Path) -> None:
 
     await retry(once, poll(_BUSY, every=1.0), TEMPORARY | NAME_TAKEN | NO_ROOM | {Code.RESTORE_FAILED})
     # the leader confirms a restore just before it serves the stream
-    await until(partial(client.for_new_streams().find_stream, config["name"]), _ANSWER, 0.05)
+    await until(partial(client.for_new_streams().find_stream, config["name"]), _RESPONSE_SECONDS, 0.05)
     await client.update_stream(config)

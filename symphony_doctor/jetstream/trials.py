@@ -70,7 +70,7 @@ async def try_settings(client: JetStream, config: Config, *, is_clustered: bool)
 async def try_consumers(client: JetStream, stream: str, configs: Iterable[Config]) -> None:
     """Let the server check the settings of consumers, by the update of one that does not exist."""
 
-    async def one(config: Config) -> None:
+    async def try_consumer(config: Config) -> None:
         names = {
             "name": trial_name(stream),
             **({"durable_name": trial_name(stream)} if "durable_name" in config else {}),
@@ -80,4 +80,4 @@ async def try_consumers(client: JetStream, stream: str, configs: Iterable[Config
         except RequestFailed as error:
             raise type(error)(f"consumer {config.get('durable_name') or config.get('name')}: {error.reason}") from None
 
-    await for_each(one, configs)
+    await for_each(try_consumer, configs)
