@@ -32,13 +32,13 @@ _HELD: Final = "held"
 _PLACEHOLDER: Final = "placeholder"
 _BACKS_UP_MEMORY: Final = (2, 15)
 _PAUSE: Final = timedelta(hours=1)
-_IN_FLIGHT: Final = 0.5
+_IN_FLIGHT_SECONDS: Final = 0.5
 """Seconds for clients to acknowledge the messages delivered before the pause."""
 
-_ASSIGNED: Final = 20.0
+_ASSIGNMENT_SECONDS: Final = 20.0
 """Seconds after which a consumer that is missing was deleted by a client."""
 
-_POLL: Final = 0.2
+_POLL_SECONDS: Final = 0.2
 
 
 class NamedLoss(Struct, frozen=True):
@@ -61,7 +61,7 @@ class NamedLoss(Struct, frozen=True):
 
 def volatile(streams: Collection[StreamRecord]) -> list[StreamRecord]:
     """Return the memory streams whose messages or consumer positions no origin can restore."""
-    return [each for each in streams if not each.is_file and (_positions(each) or not _refills(each))]
+    return [stream for stream in streams if not stream.is_file and (_positions(stream) or not _refills(stream))]
 
 
 def _refills(stream: StreamRecord) -> bool:
@@ -71,18 +71,18 @@ def _refills(stream: StreamRecord) -> bool:
 def refilled(cluster: Cluster) -> tuple[tuple[str, str], ...]:
     """Return account and name of the mirrors in memory whose origins have all their messages."""
     origins = Origins(cluster)
-    mirrors = (each for each in cluster.streams if each.config.mirror is not None and not each.config.is_file)
-    return tuple((each.account, each.name) for each in mirrors if origins.refill(each) is Refill.WHOLE)
+    mirrors = (stream for stream in cluster.streams if stream.config.mirror is not None and not stream.config.is_file)
+    return tuple((mirror.account, mirror.name) for mirror in mirrors if origins.refill(mirror) is Refill.WHOLE)
 
 
 def with_refills(streams: Iterable[StreamRecord], keys: Iterable[tuple[str, str]]) -> tuple[StreamRecord, ...]:
     """Return the streams with ``refills`` set on those in ``keys``, the result of ``refilled``."""
     marked = set(keys)
-    return tuple(replace(each, refills=each.key in marked) for each in streams)
+    return tuple(replace(stream, refills=stream.key in marked) for stream in streams)
 
 
 def _positions(stream: StreamRecord) -> list[str]:
-    return [each.name for each in stream.consumers if each.is_durable and each.delivered]
+    return [consumer.name for consumer in stream.consumers if consumer.is_durable and consumer.delivered]
 
 
 def obstacle(stream: StreamRecord, server: ServerState, cluster: str) -> str:
@@ -103,25 +103,29 @@ def obstacle(stream: StreamRecord, server: ServerState, cluster: str) -> str:
 
 def restart_losses(streams: Collection[StreamRecord], server: ServerState, cluster: str) -> Iterator[NamedLoss]:
     """Yield the losses that a restart of the only server causes despite the backups."""
-    for each in volatile(streams):
+    for stream in volatile(streams):
         # a work queue can be empty at this moment, and have messages at the next
-        if each.last and (why := obstacle(each, server, cluster)):
-            positions = " and the positions of its consumers" if _positions(each) else ""
-            sentence = f"Stream {each.name} is in memory, and {why}. It loses {each.messages:,} messages{positions}"
-            yield NamedLoss(each.name, sentence, each.account)
-        elif server.is_clustered and _positions(each):
+        if stream.last and (why := obstacle(stream, server, cluster)):
+            positions = " and the positions of its consumers" if _positions(stream) else ""
+            sentence = f"Stream {stream.name} is in memory, and {why}. It loses {stream.messages:,} messages{positions}"
+            yield NamedLoss(stream.name, sentence, stream.account)
+        elif server.is_clustered and _positions(stream):
             # stream_backup.go, consumerStateFromInfo: a cluster saves only the acknowledgement floor
             yield NamedLoss(
-                each.name,
-                f"Stream {each.name} is in memory. Its consumers deliver again what they acknowledged out of order",
-                each.account,
+                stream.name,
+                f"Stream {stream.name} is in memory. Its consumers deliver again what they acknowledged out of order",
+                stream.account,
             )
-    for each in streams:
-        names = [it.name for it in each.consumers if it.is_durable and not it.is_kept and it.delivered]
-        if each.is_file and names:
+    for stream in streams:
+        names = [
+            consumer.name
+            for consumer in stream.consumers
+            if consumer.is_durable and not consumer.is_kept and consumer.delivered
+        ]
+        if stream.is_file and names:
             what = f"Consumer {names[0]} has its" if len(names) == 1 else f"Consumers {', '.join(names)} have their"
-            sentence = f"{what} position in memory. Stream {each.name} delivers its messages again"
-            yield NamedLoss(each.name, sentence, each.account)
+            sentence = f"{what} position in memory. Stream {stream.name} delivers its messages again"
+            yield NamedLoss(stream.name, sentence, stream.account)
 
 
 def placeholder(stream: StreamRecord) -> dict[str, Any]:
@@ -138,10 +142,10 @@ async def hold(client: JetStream, streams: Iterable[StreamRecord]) -> None:
     async def freeze(stream: StreamRecord) -> None:
         if stream.config.get("subjects") and not stream.config.get("sealed"):
             await close_stream(client, closed({**stream.config, "republish": None}, _HELD))
-        durable = [each.name for each in stream.consumers if each.is_durable]
+        durable = [consumer.name for consumer in stream.consumers if consumer.is_durable]
         for name in durable:
             await client.pause_consumer(stream.name, name, end)
-        await asyncio.sleep(_IN_FLIGHT if durable else 0)
+        await asyncio.sleep(_IN_FLIGHT_SECONDS if durable else 0)
 
     await for_each(freeze, streams)
 
@@ -157,7 +161,7 @@ async def carry_out(client: JetStream, stream: StreamRecord, path: Path) -> None
         config = {**stream.config, "num_replicas": 1}
         with failing_as(f"memory stream {stream.name} could not be restored after the restart"):
             await try_settings(client, config, is_clustered=False)
-            await try_consumers(client, stream.name, [each.config for each in stream.consumers])
+            await try_consumers(client, stream.name, [consumer.config for consumer in stream.consumers])
             with opened(path) as (head, file), ignoring(*NO_ROOM):
                 await try_archive(client, config, file, head.state)
 
@@ -181,9 +185,9 @@ async def bring_back(client: JetStream, stream: StreamRecord, path: Path) -> str
         await client.update_stream(stream.config)
     elif info.state.last_seq < (last or 0):
         return f"a client created stream {stream.name} again before it was restored. Its backup is {path}"
-    for each in stream.consumers:
-        if each.is_durable:
-            await _resume(client, stream.name, each)
+    for consumer in stream.consumers:
+        if consumer.is_durable:
+            await _resume(client, stream.name, consumer)
     return ""
 
 
@@ -199,17 +203,17 @@ async def create_again(client: JetStream, stream: StreamRecord) -> None:
 
 async def create_consumers(client: JetStream, stream: StreamRecord) -> None:
     """Recreate the durable consumers that were in memory when their server stopped."""
-    for each in stream.consumers:
-        is_lost = each.is_durable and not (stream.is_file and each.is_kept)
-        if is_lost and await client.find_consumer(stream.name, each.name) is None:
-            replicas = min(1, each.config.get("num_replicas", 0))
-            await client.create_consumer(stream.name, {**each.config, "num_replicas": replicas})
+    for consumer in stream.consumers:
+        is_lost = consumer.is_durable and not (stream.is_file and consumer.is_kept)
+        if is_lost and await client.find_consumer(stream.name, consumer.name) is None:
+            replicas = min(1, consumer.config.get("num_replicas", 0))
+            await client.create_consumer(stream.name, {**consumer.config, "num_replicas": replicas})
 
 
 async def _resume(client: JetStream, stream: str, consumer: ConsumerRecord) -> None:
     """End the pause of ``hold``. A cluster confirms a restore before it has assigned the consumers."""
     wanted = consumer.config.get("pause_until")
-    async for _ in poll(_ASSIGNED, _POLL):
+    async for _ in poll(_ASSIGNMENT_SECONDS, _POLL_SECONDS):
         await client.pause_consumer(stream, consumer.name, wanted)
         with suppress(RequestFailed):
             info = await client.find_consumer(stream, consumer.name)

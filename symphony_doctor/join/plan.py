@@ -82,7 +82,7 @@ class JoinPlan(Struct, frozen=True):
             self.grows
             and not (self.replacement and (self.replacement.removed or self.replacement.key_node))
             and all(node.is_member and not any(node.changes()) for node in self.nodes)
-            and all(each.config["num_replicas"] >= wanted for each in with_own_data(self.streams))
+            and all(stream.config["num_replicas"] >= wanted for stream in with_own_data(self.streams))
         )
 
     def difference(self, now: JoinPlan) -> str:
@@ -100,7 +100,7 @@ class JoinPlan(Struct, frozen=True):
     @property
     def loss_texts(self) -> dict[tuple[str, str], str]:
         """Return the description of each loss, by account and name."""
-        return {each.key: each.text for each in self.losses}
+        return {loss.key: loss.text for loss in self.losses}
 
 
 async def plan_join(
@@ -130,7 +130,7 @@ async def plan_join(
     nodes = plan_nodes(files, members=members, former=frozenset(replaced))
     size = 0
     inherits = False
-    request = request_for(access, [each for each in nodes if each.is_member])
+    request = request_for(access, [node for node in nodes if node.is_member])
     session.request = replace(request, reads_meta_log=bool(replaced))
     cluster = await session.observe()
     streams = with_refills(streams, refilled(cluster))
@@ -150,7 +150,7 @@ async def plan_join(
             await _must_be_adoptable(nodes[0], state, streams)
         size = await require_room(nodes if inherits else nodes[:1], streams, state.version)
     await _must_have_certificates(nodes)
-    known = {each.key for each in streams} | {*(stream_keys(cluster) if replaced else ())}
+    known = {stream.key for stream in streams} | {*(stream_keys(cluster) if replaced else ())}
     held = {node.name: await _held(node, known, replaced) for node in nodes if not node.is_member}
     held = {name: count for name, count in held.items() if count}
     replacement = None
@@ -216,18 +216,18 @@ async def _future_room(
     """Return the room of the cluster once all nodes run, before any stream gets replicas."""
     now = Room.of_cluster(cluster)
     grows = bool(primary.leader)
-    names = {each.name for each in nodes if each.is_member}
+    names = {node.name for node in nodes if node.is_member}
     uses = [
         StreamUse.from_api(
-            each.account,
-            each.config,
-            size=each.size,
-            nodes=sorted(names.intersection(each.copies)) if grows else (nodes[0].name,),
-            consumers=len(each.consumers),
+            stream.account,
+            stream.config,
+            size=stream.size,
+            nodes=sorted(names.intersection(stream.copies)) if grows else (nodes[0].name,),
+            consumers=len(stream.consumers),
         )
-        for each in streams
+        for stream in streams
     ]
-    rooms = [each for each in now.nodes if grows and each.name in names]
+    rooms = [room for room in now.nodes if grows and room.name in names]
     for node in nodes:
         if node.after.config is not None and not (grows and node.is_member):
             free = await free_beside_copy(node, nodes[0], copy_bytes)
@@ -257,8 +257,8 @@ async def _primary(
             leader = await read_state(system, state.leader) if state.leader else None
             if leader is not None:
                 # a leader reports a killed peer as current for some seconds
-                dead = [each for each in leader.peers if each in replaced and await read_state(system, each) is None]
-                leader = replace(leader, peers=tuple(each for each in leader.peers if each not in dead))
+                dead = [peer for peer in leader.peers if peer in replaced and await read_state(system, peer) is None]
+                leader = replace(leader, peers=tuple(peer for peer in leader.peers if peer not in dead))
             if leader is not None and len(leader.peers) < leader.size // 2:
                 # a leader notices only after a while that it has lost the quorum
                 state = replace(state, leader="")
@@ -272,7 +272,7 @@ async def _primary(
 def _must_have_all_members(files: Sequence[NodeFiles], leader: ServerState, replaced: Sequence[str]) -> None:
     """Raise ``UsageError`` unless each server of the primary's cluster is specified and running, or is replaced."""
     current = {leader.name, *leader.peers}
-    missing = current - {each.server_name for each in files}
+    missing = current - {node.server_name for node in files}
     if missing:
         raise UsageError(
             f"{files[0].server_name} is in a cluster with {', '.join(sorted(missing))}. Add the directories of all its "
@@ -288,8 +288,10 @@ def _must_have_all_members(files: Sequence[NodeFiles], leader: ServerState, repl
 async def _must_have_certificates(nodes: Sequence[PlannedNode]) -> None:
     """Raise ``InputError`` if a certificate that nats.config names is not on its node."""
     for node in nodes:
-        for each in node.after.config.certificate_files if node.after.config and not node.is_member else ():
-            path = node.shell.data_path(each.path)
+        if node.is_member or node.after.config is None:
+            continue
+        for certificate in node.after.config.certificate_files:
+            path = node.shell.data_path(certificate.path)
             if not await node.shell.exists(path):
                 raise InputError(f"{node.name}: {path} does not exist. Install a certificate for this node first")
 
@@ -305,7 +307,11 @@ def _must_be_healthy(cluster: Cluster) -> None:
 
 async def _must_be_adoptable(primary: PlannedNode, state: ServerState, streams: Sequence[StreamRecord]) -> None:
     """Raise ``InputError`` unless a new cluster can take over every stream of the primary."""
-    numbered = [each.name for each in streams if each.is_file and each.config.get("first_seq", 0) > 1 and each.messages]
+    numbered = [
+        stream.name
+        for stream in streams
+        if stream.is_file and stream.config.get("first_seq", 0) > 1 and stream.messages
+    ]
     if numbered and _FORGETS_NUMBERED.match(state.version):
         raise InputError(
             f"NATS {state.version} loses the messages of stream {numbered[0]} at any restart, due to "

@@ -134,7 +134,7 @@ class JoinRecord(Struct):
 
     def is_noted(self, node: int, path: str) -> bool:
         """Tell whether the record already has the original state of a node's path."""
-        return any((each.node, each.path) == (node, path) for each in self.kept)
+        return any((backup.node, backup.path) == (node, path) for backup in self.kept)
 
 
 class RecordFile:
@@ -179,7 +179,7 @@ class RecordFile:
                 stored["replaced"] = [name] if name else []
             # earlier records have names without accounts in this field
             names = stored.get("confirmed")
-            if isinstance(names, list) and all(isinstance(each, str) for each in names):
+            if isinstance(names, list) and all(isinstance(entry, str) for entry in names):
                 record = msgspec.convert({**stored, "confirmed": ()}, JoinRecord)
                 record.confirmed = _unambiguous(names, record.streams)
             else:
@@ -203,5 +203,5 @@ class RecordFile:
 
 def _unambiguous(names: Collection[str], streams: Collection[StreamRecord]) -> tuple[tuple[str, str], ...]:
     """Return account and name for each of ``names`` that only one account uses. Ambiguous names are dropped."""
-    counts = Counter(each.name for each in streams)
-    return tuple(each.key for each in streams if each.name in names and counts[each.name] == 1)
+    counts = Counter(stream.name for stream in streams)
+    return tuple(stream.key for stream in streams if stream.name in names and counts[stream.name] == 1)

@@ -83,22 +83,24 @@ def plan_replacement(
     gone = [name for name in replaced if name not in members]
     found = lost_with(cluster, Operation.REMOVE, gone) if gone else ()
     lost_streams = tuple(
-        LostStream(each.account, each.stream)
-        for each in found
-        if isinstance(each, OnlyCopy) and each.content is Content.STREAM
+        LostStream(loss.account, loss.stream)
+        for loss in found
+        if isinstance(loss, OnlyCopy) and loss.content is Content.STREAM
     )
-    losses = [_named(each, gone) for each in found]
+    losses = [_named(loss, gone) for loss in found]
     if inherits:
         last = nodes[0].name
         losses += (
             NamedLoss(name, f"Writes that {name} acknowledged are lost if {last} never got them") for name in gone
         )
         losses += _in_memory(cluster, {loss.key for loss in losses}) if needs_key else ()
-    accounts = {key.account for node in cluster.nodes for key in held_streams(node)}
-    accounts.update(stream.account for stream in lost_streams)
+    accounts = {stream.account for stream in lost_streams}
+    for node in cluster.nodes:
+        accounts.update(key.account for key in held_streams(node))
+    planned_names = {node.name for node in nodes}
     replacement = Replacement(
         tuple(replaced),
-        tuple(name for name in gone if all(node.name != name for node in nodes)),
+        tuple(name for name in gone if name not in planned_names),
         lost_streams,
         tuple(sorted(accounts)),
         _former_hosts(nodes),
@@ -130,8 +132,12 @@ def _in_memory(cluster: Cluster, named: Collection[tuple[str, str]]) -> list[Nam
 
 def _former_hosts(nodes: Sequence[PlannedNode]) -> tuple[str, ...]:
     """Return the hosts that the routes of the remaining nodes do not name any more."""
-    before = {host for node in nodes if node.is_member for host in node.before.hosts_in_routes}
-    after = {host for node in nodes for host in node.after.hosts_in_routes}
+    before: set[str] = set()
+    after: set[str] = set()
+    for node in nodes:
+        if node.is_member:
+            before.update(node.before.hosts_in_routes)
+        after.update(node.after.hosts_in_routes)
     return tuple(sorted(before - after))
 
 

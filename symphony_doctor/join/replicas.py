@@ -23,43 +23,45 @@ from symphony_doctor.safety.ledger import Difference, Kind, Record, StreamCopy
 from symphony_doctor.safety.preflight import Change, preflight
 from symphony_doctor.safety.room import Room
 
-_RETRY: Final = 90.0
+_RECONNECT_SECONDS: Final = 90.0
 """Seconds within which a stream reconnects to an origin whose account was loaded later."""
 
 
 def without_room(room: Room, streams: Iterable[StreamRecord], replicas: int) -> dict[tuple[str, str], str]:
     """Return the streams without room for ``replicas``, each with the reason. System buckets get room first."""
-    ordered = sorted(streams, key=lambda each: each.name not in SYSTEM_BUCKETS)
-    found = {
-        each.key: "The stream is newer than the check for room" for each in ordered if each.key not in room.streams
+    ordered = sorted(streams, key=lambda stream: stream.name not in SYSTEM_BUCKETS)
+    reasons = {
+        stream.key: "The stream is newer than the check for room"
+        for stream in ordered
+        if stream.key not in room.streams
     }
-    uses = (room.streams[each.key] for each in ordered if each.key not in found)
-    changes = (Change(each, max(replicas, each.replicas)) for each in uses)
-    for each in preflight(room, (each for each in changes if len(each.stream.nodes) < each.replicas)):
-        if not each.fits:
-            found[each.change.stream.account, each.change.stream.name] = each.reason
-    return found
+    uses = (room.streams[stream.key] for stream in ordered if stream.key not in reasons)
+    changes = (Change(use, max(replicas, use.replicas)) for use in uses)
+    for verdict in preflight(room, (change for change in changes if len(change.stream.nodes) < change.replicas)):
+        if not verdict.fits:
+            reasons[verdict.change.stream.account, verdict.change.stream.name] = verdict.reason
+    return reasons
 
 
 def recorded(record: JoinRecord, streams: Iterable[StreamRecord]) -> tuple[StreamCopy, ...]:
     """Return the ledger's copies of those streams that must survive a restart or the replacement of a node."""
-    found = []
-    for each in streams:
-        is_carried = each.key in record.carried
-        if each.key not in record.confirmed and (each.is_file or is_carried or record.grows):
-            copy = each.as_copy()
+    copies = []
+    for stream in streams:
+        is_carried = stream.key in record.carried
+        if stream.key not in record.confirmed and (stream.is_file or is_carried or record.grows):
+            copy = stream.as_copy()
             # a restored stream has a new creation time
-            consumers = tuple(replace(it, created="") for it in copy.consumers)
-            found.append(replace(copy, created="", consumers=consumers) if is_carried else copy)
-    return tuple(found)
+            consumers = tuple(replace(consumer, created="") for consumer in copy.consumers)
+            copies.append(replace(copy, created="", consumers=consumers) if is_carried else copy)
+    return tuple(copies)
 
 
 async def compare_with_earlier(ledger: Ledger, record: Record, replicas: Mapping[str, int]) -> list[Difference]:
     """Compare streams with a record from before their server restarted."""
-    found = await ledger.compare(record, replicas)
-    if found and all(each.kind is Kind.STALLED for each in found):
-        return await replace(ledger, seconds=_RETRY).compare(record, replicas)
-    return found
+    differences = await ledger.compare(record, replicas)
+    if differences and all(difference.kind is Kind.STALLED for difference in differences):
+        return await replace(ledger, seconds=_RECONNECT_SECONDS).compare(record, replicas)
+    return differences
 
 
 def ledger_of(client: JetStream, system: JetStream, servers: int, tell: Tell) -> Ledger:
@@ -74,8 +76,8 @@ def ledger_of(client: JetStream, system: JetStream, servers: int, tell: Tell) ->
 
 async def present(client: JetStream, streams: Sequence[StreamRecord]) -> list[str]:
     """Return the names of the streams that no client has deleted."""
-    infos = await asyncio.gather(*(client.stream_unless_deleted(each.name) for each in streams))
-    return [each.name for each, info in zip(streams, infos, strict=True) if info is not None]
+    infos = await asyncio.gather(*(client.stream_unless_deleted(stream.name) for stream in streams))
+    return [stream.name for stream, info in zip(streams, infos, strict=True) if info is not None]
 
 
 class Replication:
@@ -94,7 +96,9 @@ class Replication:
         found = await self._scale_all(system)
         if self._failed:
             # a 2.10 server sometimes joins no stream's Raft group after its start
-            late = {name for each in await context.streams(system) for name in each.late}
+            late: set[str] = set()
+            for stream in await context.streams(system):
+                late.update(stream.late)
             for node in context.others:
                 if (
                     node.name in late
@@ -111,42 +115,44 @@ class Replication:
         self.limited.clear()
         context.tell(f"Scaling each stream to {wanted} replicas")
         # clients create streams meanwhile, too
-        now = await context.streams(system)
-        before = {each.key: each for each in context.record.streams}
-        streams = with_own_data(now)
+        served = await context.streams(system)
+        before = {stream.key: stream for stream in context.record.streams}
+        streams = with_own_data(served)
         refused = without_room(await context.room(), streams, wanted)
         progress = Progress(len(streams), tell=context.tell)
-        found: list[str] = []
+        sentences: list[str] = []
 
-        async def work(client: JetStream, own: Sequence[StreamRecord]) -> None:
-            account = own[0].account
+        async def work(client: JetStream, batch: Sequence[StreamRecord]) -> None:
+            account = batch[0].account
             ledger = ledger_of(client, system, len(context.nodes), context.tell)
-            record = await take_record(ledger.account, account, await present(client, own), servers=ledger.servers)
-            replicas = {each.name: each.config["num_replicas"] for each in record.streams}
+            record = await take_record(ledger.account, account, await present(client, batch), servers=ledger.servers)
+            replicas = {stream.name: stream.config["num_replicas"] for stream in record.streams}
 
-            async def one(name: str) -> None:
+            async def scale_stream(name: str) -> None:
                 if reason := refused.get((account, name)) or await self._scale(ledger, name, replicas, wanted):
                     self.limited.setdefault(reason, []).append(name)
                 progress.end((account, name))
 
-            await for_each(one, replicas)
+            await for_each(scale_stream, replicas)
             # the ledger would wait for the replicas that have no room
-            whole = [
-                it for it in record.streams if (account, it.name) not in refused or len(it.members) >= replicas[it.name]
+            comparable = [
+                stream
+                for stream in record.streams
+                if (account, stream.name) not in refused or len(stream.members) >= replicas[stream.name]
             ]
-            differences = await ledger.verify(replace(record, streams=tuple(whole)), replicas)
-            names = {each.name for each in whole} - {each.stream for each in differences}
+            differences = await ledger.verify(replace(record, streams=tuple(comparable)), replicas)
+            names = {stream.name for stream in comparable} - {difference.stream for difference in differences}
             earlier = recorded(context.record, (before[account, name] for name in names if (account, name) in before))
             differences += await compare_with_earlier(ledger, Record(account, earlier, record.full), replicas)
-            self.compared.update((account, each.name) for each in whole)
-            found.extend(dict.fromkeys(f"account {account}: {each.text}" for each in differences))
+            self.compared.update((account, stream.name) for stream in comparable)
+            sentences.extend(dict.fromkeys(f"account {account}: {difference.text}" for difference in differences))
 
-        def skipped(own: Collection[StreamRecord]) -> None:
-            for each in own:
-                self.limited.setdefault(f"No credentials for account {each.account}", []).append(each.name)
+        def skipped(batch: Collection[StreamRecord]) -> None:
+            for stream in batch:
+                self.limited.setdefault(f"No credentials for account {stream.account}", []).append(stream.name)
 
         await context.in_accounts(system, streams, work, len(context.nodes), skipped=skipped)
-        return [*found, *vanished(context.record, {each.key for each in now})]
+        return [*sentences, *vanished(context.record, {stream.key for stream in served})]
 
     async def _scale(self, ledger: Ledger, stream: str, replicas: dict[str, int], wanted: int) -> str:
         """Scale a stream, and store its resulting count in ``replicas``. Return the reason for a shortfall, or ""."""
@@ -167,7 +173,7 @@ class Replication:
 def vanished(record: JoinRecord, now: Collection[tuple[str, str]]) -> list[str]:
     """Return a sentence for each recorded file stream that no server has."""
     return [
-        f"account {each.account}: stream {each.name} is missing, unless a client deleted it"
-        for each in record.streams
-        if each.is_file and each.key not in now and each.key not in record.confirmed
+        f"account {stream.account}: stream {stream.name} is missing, unless a client deleted it"
+        for stream in record.streams
+        if stream.is_file and stream.key not in now and stream.key not in record.confirmed
     ]

@@ -27,17 +27,21 @@ def consent_of_join(*, returns: bool, keeps_quorum: bool) -> Consent:
 def cannot_return(cluster: Cluster, names: Iterable[str]) -> list[Objection]:
     """Return why nodes could not start, or could not open their routes, with the files that were read."""
     found = objections(Gate(cluster).stopping(names))
-    return [each for each in found if each.ground in _NO_RETURN]
+    return [objection for objection in found if objection.ground in _NO_RETURN]
 
 
 def stranded(cluster: Cluster, own: NatsConfig, joining: Iterable[NatsConfig]) -> list[str]:
     """Return the running servers that lose their quorum when the ``joining`` nodes leave the cluster of ``own``."""
-    accounts = [(each.server_name.value, configured_system_account(each)) for each in joining if each.server_name]
+    accounts = [
+        (config.server_name.value, configured_system_account(config)) for config in joining if config.server_name
+    ]
     # a namesake with another identity is not in this cluster
     members = {name for name, account in accounts if account == configured_system_account(own)}
     named = [(node, node.server_name.value) for node in cluster.nodes if isinstance(node.server_name, Seen)]
     staying = [name for node, name in named if node.is_up and name not in dict(accounts)]
     gate = Gate(cluster)
     leaving = [node.name for node, name in named if name in members]
-    is_lost = staying and gate.has_quorum and any(each.ground is Ground.QUORUM for each in gate.objections(leaving))
+    is_lost = (
+        staying and gate.has_quorum and any(objection.ground is Ground.QUORUM for objection in gate.objections(leaving))
+    )
     return staying if is_lost else []

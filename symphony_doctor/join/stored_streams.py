@@ -1,4 +1,4 @@
-"""The stream directories of a node, and those that a join would leave out because no server reports them.
+"""The stream directories of a node, and those that a join would omit because no server reports them.
 
 A server does not load the streams of an account whose JWT has expired or was deleted. If a new cluster does not know
 them, it deletes them once the JWT is back.

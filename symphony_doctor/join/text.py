@@ -19,13 +19,13 @@ if TYPE_CHECKING:
     from symphony_doctor.join.record import JoinRecord
     from symphony_doctor.join.replacement import Replacement
 
-_FAST: Final = 200 * 1024 * 1024
+_COPY_BYTES_A_SECOND: Final = 200 * 1024 * 1024
 """The slowest expected disk copy in bytes a second, for the time estimate."""
 
 _STREAMS_A_SECOND: Final = 200
 """The slowest expected rate of copying and loading streams."""
 
-_RESTART: Final = 10
+_RESTART_SECONDS: Final = 10
 """Seconds for the stop and the start of the primary."""
 
 _WIDTH: Final = 78
@@ -36,14 +36,14 @@ def plan_lines(plan: JoinPlan, mark: str) -> Iterator[str]:
     """Yield the lines of the plan for display. Only paths exceed 80 columns."""
     first = plan.nodes[0]
     others = plan.nodes[1:]
-    names = ", ".join(each.name for each in others if not each.is_member)
+    names = ", ".join(node.name for node in others if not node.is_member)
     what = "gets more nodes" if plan.grows else "becomes a cluster"
     if plan.replacement is not None:
         yield from wrapped(f"Replace {join_names(plan.replacement.names)}. The cluster then has these nodes:")
     elif names:
         yield from wrapped(f"{first.name} {what}: {names}")
     else:
-        yield from wrapped(f"{first.name} is in a cluster with {', '.join(each.name for each in others)}")
+        yield from wrapped(f"{first.name} is in a cluster with {', '.join(node.name for node in others)}")
     yield ""
     for node in plan.nodes:
         listen = node.after.config.client if node.after.config else None
@@ -68,11 +68,13 @@ def plan_lines(plan: JoinPlan, mark: str) -> Iterator[str]:
 def _data_lines(plan: JoinPlan) -> Iterator[str]:
     first = plan.nodes[0].name
     streams = with_own_data(plan.streams)
-    consumers = sum(each.is_durable for stream in streams for each in stream.consumers)
-    accounts = len({each.account for each in streams})
+    consumers = 0
+    for stream in streams:
+        consumers += sum(consumer.is_durable for consumer in stream.consumers)
+    accounts = len({stream.account for stream in streams})
     size = f" ({size_words(plan.size)})" if plan.size else ""
     yield from wrapped(f"{first} has {len(streams)} streams with {consumers} consumers in {accounts} accounts{size}.")
-    seconds = _RESTART + plan.size // _FAST + len(streams) // _STREAMS_A_SECOND
+    seconds = _RESTART_SECONDS + plan.size // _COPY_BYTES_A_SECOND + len(streams) // _STREAMS_A_SECOND
     if plan.grows:
         yield from wrapped(f"The cluster keeps serving. {_NEW_ROUTES}.")
     else:
@@ -156,15 +158,17 @@ def _replica_lines(plan: JoinPlan) -> Iterator[str]:
 
 
 def _numbered(*steps: str) -> Iterator[str]:
-    for number, each in enumerate(steps, 1):
-        first, *others = wrapped(each, "     ")
+    for number, step in enumerate(steps, 1):
+        first, *others = wrapped(step, "     ")
         yield from (f"  {number}. {first.lstrip()}", *others)
 
 
 def _memory_lines(plan: JoinPlan) -> Iterator[str]:
     state = plan.state
     cluster = plan.nodes[0].network.cluster_name
-    names = [each.name for each in volatile(plan.streams) if state is not None and not obstacle(each, state, cluster)]
+    names = [
+        stream.name for stream in volatile(plan.streams) if state is not None and not obstacle(stream, state, cluster)
+    ]
     if names:
         yield from wrapped(
             f"Streams in memory are backed up, and refuse messages until all nodes run: {first_few(names, 3)}."
@@ -180,8 +184,8 @@ def file_lines(plan: JoinPlan) -> Iterator[str]:
 
 def loss_lines(losses: Iterable[NamedLoss]) -> Iterator[str]:
     """Yield a warning for each loss."""
-    for each in losses:
-        yield from wrapped(f"WARNING: {each.text}.")
+    for loss in losses:
+        yield from wrapped(f"WARNING: {loss.text}.")
 
 
 def wrapped(text: str, indent: str = "") -> list[str]:

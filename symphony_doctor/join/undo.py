@@ -28,11 +28,11 @@ from symphony_doctor.safety.ledger import Record
 
 REMOVAL: Final = "To remove a node, run `symphony-doctor remove-node NODE`"
 
-_ROUNDS: Final = 3
+_MAX_ROUNDS: Final = 3
 """Attempts to stop the other nodes before a client creates a stream on them."""
 
-_POLL: Final = 0.5
-_MOVED: Final = 60.0
+_POLL_SECONDS: Final = 0.5
+_MOVE_SECONDS: Final = 60.0
 _DISMISSAL: Final = consent_of_join(returns=False, keeps_quorum=True)
 
 
@@ -47,21 +47,21 @@ async def losses_of_undo(context: JoinContext) -> list[NamedLoss]:
         *restart_losses(streams, state, ""),
         *(
             NamedLoss(
-                each.name,
-                f"Stream {each.name} can skip messages that its sources receive during the undo",
-                each.account,
+                stream.name,
+                f"Stream {stream.name} can skip messages that its sources receive during the undo",
+                stream.account,
             )
-            for each in streams
-            if each.config.get("sources") and each.config["num_replicas"] > 1
+            for stream in streams
+            if stream.config.get("sources") and stream.config["num_replicas"] > 1
         ),
     ]
 
 
 async def _served(context: JoinContext, system: JetStream) -> tuple[StreamRecord, ...]:
     """Return the streams of the nodes that respond."""
-    names = [context.server_name, *(each.name for each in context.others)]
+    names = [context.server_name, *(node.name for node in context.others)]
     states = await asyncio.gather(*(read_state(system, name) for name in names))
-    return await context.streams(system, [each.name for each in states if each is not None])
+    return await context.streams(system, [state.name for state in states if state is not None])
 
 
 async def stop_unused_nodes(context: JoinContext) -> bool:
@@ -72,7 +72,7 @@ async def stop_unused_nodes(context: JoinContext) -> bool:
         if await context.is_up():
             async with context.system() as system:
                 if (await context.state(system)).leader and any(
-                    each.last for each in volatile(await _served(context, system))
+                    stream.last for stream in volatile(await _served(context, system))
                 ):
                     return False
         if await _on_other_disks(context):
@@ -82,15 +82,15 @@ async def stop_unused_nodes(context: JoinContext) -> bool:
 
 
 async def _on_other_disks(context: JoinContext) -> set[str]:
-    found: set[str] = set()
+    directories: set[str] = set()
     for node in context.others:
-        found |= (await read_metafiles(node.shell, node.after.store, is_running=True)).keys()
-    return found
+        directories |= (await read_metafiles(node.shell, node.after.store, is_running=True)).keys()
+    return directories
 
 
 async def withdraw(context: JoinContext) -> None:
     """Move all streams to the primary, so that it can run standalone with the current data, and stop the others."""
-    for _ in range(_ROUNDS):
+    for _ in range(_MAX_ROUNDS):
         async with context.all_running() as system:
             await context.verify_versions(system, (context.server_name,))
             await context.bring_back(system, len(context.nodes))
@@ -98,10 +98,10 @@ async def withdraw(context: JoinContext) -> None:
             await context.carry_out(system, "", len(context.nodes))
             await context.stop(context.others)
             # without a quorum, no stream is created any more
-            own = await read_streams(system, context.primary.name)
+            served = await read_streams(system, context.primary.name)
             on_disk = await read_metafiles(context.primary.shell, context.primary.before.store, is_running=True)
         new = {path for path in await _on_other_disks(context) - on_disk.keys() if "/obs/" not in path}
-        if not new and all(each.config["num_replicas"] == 1 for each in own if each.is_file):
+        if not new and all(stream.config["num_replicas"] == 1 for stream in served if stream.is_file):
             context.record.forget_sealed()  # the primary has the current streams
             context.complete(Phase.WITHDRAWN)
             return
@@ -114,19 +114,19 @@ async def _concentrate(context: JoinContext, system: JetStream) -> None:
     """Scale each stream with data to one replica on the primary, and record the streams."""
     name = context.primary.name
     count = len(context.nodes)
-    every = await context.streams(system)
-    for account, why in (await context.blocked_accounts(system, every)).items():
+    all_streams = await context.streams(system)
+    for account, why in (await context.blocked_accounts(system, all_streams)).items():
         raise JoinFailed(f"no credentials for account {account}: {why}. Use --temporary-keys or --repair-creds FILE")
-    streams = with_own_data(every)
-    away = [each for each in streams if name not in each.copies]
+    streams = with_own_data(all_streams)
+    away = [stream for stream in streams if name not in stream.copies]
     for (_, stream), reason in without_room(await context.room(), away, count).items():
         raise JoinFailed(f"stream {stream} is not on {name}, and cannot get a replica there. {reason}")
     context.tell(f"Moving {len(streams)} streams to {name} alone")
     turns = asyncio.Semaphore(AT_ONCE)
 
-    async def work(client: JetStream, own: Sequence[StreamRecord]) -> None:
+    async def work(client: JetStream, batch: Sequence[StreamRecord]) -> None:
         ledger = ledger_of(client, system, count, context.tell)
-        names = await present(client, own)
+        names = await present(client, batch)
 
         async def spread(stream: StreamRecord) -> None:
             async with turns:
@@ -143,15 +143,15 @@ async def _concentrate(context: JoinContext, system: JetStream) -> None:
                 await move_leader(client, stream, to=name)
                 await scaling.scale(ledger.account, stream, 1, only_on=name, may_skip_sourced=True)
 
-        await for_each(spread, (each for each in own if each.name in names))
+        await for_each(spread, (stream for stream in batch if stream.name in names))
         # the other copies are given up only if the primary's has all their messages
-        record = await take_record(ledger.account, own[0].account, names, servers=ledger.servers)
+        record = await take_record(ledger.account, batch[0].account, names, servers=ledger.servers)
         await _must_agree(ledger, record, ())
         await for_each(shrink, names)
         await _must_agree(ledger, record, names)
 
     await context.in_accounts(system, streams, work, count)
-    context.record.streams = await _moved(context, system, {each.key for each in streams})
+    context.record.streams = await _moved(context, system, {stream.key for stream in streams})
     context.record.carried = ()
 
 
@@ -161,33 +161,37 @@ async def _moved(
     """Wait until only the primary has these streams and their consumers, and return all streams."""
     name = context.primary.name
     elsewhere = list[str]()
-    async for _ in poll(_MOVED, _POLL):
-        every = await context.streams(system)
-        elsewhere = [each.name for each in every if each.key in keys and _holders(each) != {name}]
+    async for _ in poll(_MOVE_SECONDS, _POLL_SECONDS):
+        streams = await context.streams(system)
+        elsewhere = [stream.name for stream in streams if stream.key in keys and _holders(stream) != {name}]
         if not elsewhere:
-            return every
+            return streams
     raise JoinFailed(f"{len(elsewhere)} streams are not on {name} alone, such as {elsewhere[0]}")
 
 
 def _holders(stream: StreamRecord) -> set[str]:
-    return {*stream.copies, *(server for each in stream.consumers if each.is_durable for server in each.copies)}
+    servers = set(stream.copies)
+    for consumer in stream.consumers:
+        if consumer.is_durable:
+            servers.update(consumer.copies)
+    return servers
 
 
 async def _follow_stream(client: JetStream, stream: StreamRecord) -> None:
     """Reset explicit replica counts of a stream's consumers, because a standalone server does not load those."""
-    for each in stream.consumers:
-        if each.is_durable and each.config.get("num_replicas", 0) > 1:
-            await client.create_consumer(stream.name, {**each.config, "num_replicas": 0})
+    for consumer in stream.consumers:
+        if consumer.is_durable and consumer.config.get("num_replicas", 0) > 1:
+            await client.create_consumer(stream.name, {**consumer.config, "num_replicas": 0})
 
 
 async def _must_agree(ledger: Ledger, record: Record, single: Iterable[str]) -> None:
-    for each in await ledger.compare(record, dict.fromkeys(single, 1)):
-        raise RepairFailed(each.text)
+    for difference in await ledger.compare(record, dict.fromkeys(single, 1)):
+        raise RepairFailed(difference.text)
 
 
 async def release(context: JoinContext) -> None:
     """Stop the new nodes of a cluster and remove them from its meta group. Fails if they already hold streams."""
-    new = [each for each in context.others if not each.is_member]
+    new = [node for node in context.others if not node.is_member]
     async with context.system() as system:
         if await context.leader(system) is None:
             raise JoinFailed("the meta group has no leader. Start all nodes that were in the cluster")
@@ -246,17 +250,17 @@ async def leave(context: JoinContext) -> None:
         if is_alone:
             await context.bring_back(system, 1)
 
-        async def work(client: JetStream, own: Sequence[StreamRecord]) -> None:
-            for each in own:
-                if each.key in served or not each.is_file:
-                    await (create_consumers if each.is_file else create_again)(client, each)
-            kept = [each for each in own if each.key in served]
+        async def work(client: JetStream, batch: Sequence[StreamRecord]) -> None:
+            for stream in batch:
+                if stream.key in served or not stream.is_file:
+                    await (create_consumers if stream.is_file else create_again)(client, stream)
+            kept = [stream for stream in batch if stream.key in served]
             ledger = ledger_of(client, system, 1, context.tell)
-            before = Record(own[0].account, recorded(record, kept), await read_full(ledger.account, None))
-            found = await compare_with_earlier(ledger, before, {each.name: 1 for each in kept})
-            record.lost += [f"account {own[0].account}: {each.text}" for each in found]
+            before = Record(batch[0].account, recorded(record, kept), await read_full(ledger.account, None))
+            differences = await compare_with_earlier(ledger, before, {stream.name: 1 for stream in kept})
+            record.lost += [f"account {batch[0].account}: {difference.text}" for difference in differences]
 
-        served = {each.key for each in await read_streams(system, context.server_name)}
+        served = {stream.key for stream in await read_streams(system, context.server_name)}
         if is_alone:
             await context.in_accounts(system, record.streams, work, 1, skipped=lambda _: None)
         record.lost += vanished(record, served)
