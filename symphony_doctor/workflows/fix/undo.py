@@ -15,10 +15,10 @@ from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.dialogue import Dialogue
 from symphony_doctor.changes.journal import JournalEntry
 from symphony_doctor.changes.session import ChangeSession
-from symphony_doctor.errors import NotDoneError
+from symphony_doctor.errors import NotDoneError, UsageError
 from symphony_doctor.model.action import Action, RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.command import doctor_command
-from symphony_doctor.operations.shell import shell_of
+from symphony_doctor.operations.shell import NodeFailed, shell_of
 from symphony_doctor.repairs.executor import Undone
 from symphony_doctor.repairs.history import (
     PastStep,
@@ -148,8 +148,12 @@ async def _undo_group(
         environment = session.request.environment
         shells = {folder.place: shell_of(folder.place, folder, environment, "") for folder in remote_folders}
         access = RepairAccess(given={}, directories={str(folder): folder for folder in local_folders}, remote=shells)
-        async with session.change("", nodes=[*local_folders, *shells.values()]) as change:
-            return await executor_of(change, access, actions).undo(entries)
+        try:
+            async with session.change("", nodes=[*local_folders, *shells.values()]) as change:
+                return await executor_of(change, access, actions).undo(entries)
+        except (UsageError, NodeFailed) as error:
+            # a host that cannot be locked fails only its step, so that the caller names all that are left
+            raise RepairRefused(str(error)) from None
 
     # in a thread, because ``request_of`` may search for other hosts with a separate event loop
     request = await asyncio.to_thread(request_of)
