@@ -62,6 +62,7 @@ from symphony_doctor.safety.node_store import (
     denied_data,
     has_vanished_store,
     held_by,
+    is_store_fixed,
     meta_logs,
 )
 from symphony_doctor.safety.only_copies import OnlyCopy
@@ -184,6 +185,7 @@ __all__ = [
     "is_plain_bucket",
     "is_refused_login",
     "is_single_by_rule",
+    "is_store_fixed",
     "is_unusable",
     "items_of",
     "keeping_settings",

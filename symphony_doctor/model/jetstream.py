@@ -234,6 +234,8 @@ class Store(Struct, frozen=True):
     """the directory itself is a symbolic link, and not only one above it"""
     replaced: UnusedStore | None = None
     """the store that an unfinished copy has moved aside, if some of its streams must come back"""
+    is_resolver_fixed: bool = False
+    """the node's directory of account JWTs is known to be a symbolic link or a mount point"""
 
 
 class Replica(Struct, frozen=True, gc=False):

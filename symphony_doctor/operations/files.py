@@ -15,8 +15,8 @@ from typing import Final
 
 from symphony_doctor.model.restore_points import PARTIAL_SUFFIX
 from symphony_doctor.operations.shell import COPY_SECONDS, NodeFailed, NodeShell
-from symphony_doctor.steps import file_commands
-from symphony_doctor.steps.file_commands import DEFINE_MOUNT_OF, MOVE_ANYWHERE, Call, CopyCommands, Words
+from symphony_doctor.steps import file_commands, fixed_directories
+from symphony_doctor.steps.file_commands import MOVE_ANYWHERE, Call, CopyCommands, Words
 
 _COPY_ATTEMPTS: Final = 3
 """A source can change during its copy, as the account JWTs of a running peer do."""
@@ -24,7 +24,7 @@ _COPY_ATTEMPTS: Final = 3
 _MAX_PARTS_PER_COMMAND: Final = 200
 
 _FUNCTIONS: Final = (
-    f"set -e; umask 077; {DEFINE_MOUNT_OF}; "
+    f"set -e; umask 077; {fixed_directories.DEFINE_IS_FIXED}; "
     'fail() { echo "$1" >&2; exit 1; }; '
     'is_there() { [ -e "$1" ] || [ -L "$1" ]; }; '
     'nearest() ( while [ ! -e "$1" ]; do set -- "$(dirname "$1")"; done; printf %s "$1" ); '
@@ -70,10 +70,9 @@ _REPLACE_DIRECTORY: Final = (
 """Renames $1 to $2. The directory that had this name moves to $3, or to the next free name."""
 
 _INSPECT_MOVE: Final = (
-    '[ ! -L "$1" ] || [ ! -d "$1" ] || fail "$1 is a symbolic link"; refuse_mount "$1"; '
     '[ "$(mount_of "$(dirname "$1")")" = "$(mount_of "$(nearest "$(dirname "$2")")")" ] || echo elsewhere'
 )
-"""Fails unless $1 can be moved, and prints a word if $2 is on another file system."""
+"""Prints a word if $2 is on another file system than $1."""
 
 _PUT_ASIDE: Final = (
     'if ! is_there "$2" && [ -d "$1" ]; then l=; [ ! -L "$1" ] || l=$(readlink -f "$1"); move "$1" "$2"; '
@@ -87,13 +86,18 @@ _PUT_BACK: Final = (
     # a write has changed the file behind a link
     'p=$1; if [ -L "$p" ] && [ -f "$2" ] && [ ! -L "$2" ]; then p=$(readlink -f "$p"); fi; '
     # move the current content to the first free name: KEPT.undone, KEPT.undone-2, ...
-    'if is_there "$p"; then u="$2.undone"; n=1; '
-    'while is_there "$u"; do n=$((n+1)); u="$2.undone-$n"; done; move "$p" "$u"; fi; '
+    'u=.undone; n=1; while is_there "$2$u"; do n=$((n+1)); u=.undone-$n; done; '
+    # a backup that is a link was renamed as a whole
+    'if [ ! -L "$2" ] && is_fixed "$p"; then printf %s "$u"; exit; fi; '
+    'if is_there "$p"; then move "$p" "$2$u"; fi; '
     # for a new path, an empty directory does not count as a backup
     '[ "$3" != new ] || rmdir -- "$2" 2>/dev/null || :; '
     'if is_there "$2"; then create "$(dirname "$p")"; move "$2" "$p"; fi'
 )
-"""Moves $2 back to $1. $3 is "new" if $1 did not exist before the change."""
+"""Moves $2 back to $1. $3 is "new" if $1 did not exist before the change.
+
+If $1 is a link or a mount point, it moves nothing, and prints the suffix of the free name for the current content.
+"""
 
 
 async def make_directories(shell: NodeShell, *paths: str) -> None:
@@ -141,11 +145,14 @@ async def remove(shell: NodeShell, path: str) -> None:
 
 
 async def move(shell: NodeShell, path: str, target: str, *, is_aside: bool = False) -> None:
-    """Move a file or a directory; to another file system by a checked copy. Refuse a link and a mount point.
+    """Move a file or a directory; to another file system by a checked copy. A link or a mount point stays.
 
     ``is_aside`` means that ``target`` is a backup, which a printed step expects on the same file system.
     """
     what = f"move {path}"
+    if await _is_any_fixed(shell, path, target):
+        await _run_command(shell, fixed_directories.move(path, target), what)
+        return
     is_elsewhere = bool(await _run_script(shell, _INSPECT_MOVE, path, target, what=what))
     for words in file_commands.move(path, target, is_on_one_disk=is_aside and not is_elsewhere):
         await _run_command(shell, words, what)
@@ -175,14 +182,24 @@ async def put_back(shell: NodeShell, path: str, kept: str, *, is_new: bool) -> N
 
     With ``is_new``, ``path`` did not exist before the change. A repeated call changes nothing.
     """
-    await _run_script(shell, _PUT_BACK, path, kept, "new" if is_new else "", what=f"restore {path}")
+    what = f"restore {path}"
+    output = await _run_script(shell, _PUT_BACK, path, kept, "new" if is_new else "", what=what)
+    if not output:
+        return
+    await _run_command(shell, fixed_directories.move(path, kept + output.decode()), what)
+    if await shell.exists(kept):
+        await _run_command(shell, fixed_directories.move(kept, path), what)
 
 
 async def copy(
     source: NodeShell, path: str, receiver: NodeShell, target: str, *, members: Sequence[str] = (), kept: str = ""
 ) -> None:
     """Copy a directory, or its ``members``, to ``target`` on the node ``receiver``. See ``file_commands.copy``."""
-    commands = file_commands.copy(path, target, members, kept=kept, is_on_one_host=source.host == receiver.host)
+    is_on_one_host = source.host == receiver.host
+    if not members and await _is_any_fixed(receiver, target):
+        commands = fixed_directories.copy(path, target, kept=kept, is_on_one_host=is_on_one_host)
+    else:
+        commands = file_commands.copy(path, target, members, kept=kept, is_on_one_host=is_on_one_host)
     what = f"copy {path}"
     await _stage(source, receiver, commands, what)
     await _run_calls(source, receiver, commands.place, what)
@@ -200,6 +217,13 @@ async def copy_for_new_node(
     script = 'cd "$1"; xargs -0 -r rm -rf --; adopt "$1"; sync -f "$1"'
     await _run_script(receiver, script, commands.partial, what=what, data=omitted)
     await _run_calls(source, receiver, commands.place, what)
+
+
+async def _is_any_fixed(shell: NodeShell, *paths: str) -> bool:
+    """Tell whether one of some paths is a directory that must stay in place: a link or a mount point."""
+    return bool(
+        await _run_script(shell, 'for p; do ! is_fixed "$p" || echo yes; done', *paths, what=f"check {paths[0]}")
+    )
 
 
 async def _stage(source: NodeShell, receiver: NodeShell, commands: CopyCommands, what: str) -> None:

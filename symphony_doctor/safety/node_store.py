@@ -10,7 +10,7 @@ from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.instance import DeniedData
-from symphony_doctor.model.jetstream import Assignment, MetaStore, StreamState, UnusedStore
+from symphony_doctor.model.jetstream import Assignment, MetaStore, Store, StreamState, UnusedStore
 from symphony_doctor.model.lookup import is_healthy, items_of, reported_streams
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.safety.next_start import configured_system_account, store_in_use
@@ -252,6 +252,25 @@ def _is_stopped_without_store(node: Node) -> bool:
     return is_store_empty(node) and store_change(node) is None
 
 
+def is_store_fixed(node: Node) -> bool:
+    """Tell whether the jetstream directory of a node is itself a link or a mount point, which must stay in place."""
+    return isinstance(node.store, Seen) and (node.store.value.is_link or _is_mount_point(node.store.value))
+
+
+def fixed_paths(node: Node) -> list[str]:
+    """Return those of a node's directories for streams and account JWTs that are known to be links or mount points."""
+    if isinstance(node.store, Missing):
+        return []
+    paths = [node.store.value.path] if is_store_fixed(node) else []
+    if node.store.value.is_resolver_fixed:
+        paths.append(node.account_files.where)
+    return paths
+
+
+def _is_mount_point(store: Store) -> bool:
+    return store.disk is not None and store.disk.mount == (store.real_path or store.path)
+
+
 def aside_base(node: Node, store: str) -> str:
     """Return the path beside which data is kept when it leaves ``store``, the jetstream directory of a node.
 
@@ -261,8 +280,7 @@ def aside_base(node: Node, store: str) -> str:
     if isinstance(node.store, Missing) or not node.store.value.is_link:
         return store
     linked = node.store.value
-    is_mount_point = linked.disk is not None and linked.disk.mount == linked.real_path
-    return store if is_mount_point else linked.real_path
+    return store if _is_mount_point(linked) else linked.real_path
 
 
 def awaits_copy(node: Node) -> bool:

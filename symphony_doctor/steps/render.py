@@ -48,7 +48,8 @@ from symphony_doctor.model.steps import (
     Wait,
 )
 from symphony_doctor.safety.file_damage import is_unusable
-from symphony_doctor.steps import file_commands
+from symphony_doctor.safety.node_store import fixed_paths
+from symphony_doctor.steps import file_commands, fixed_directories
 from symphony_doctor.steps.containers import Containers, pod_of
 from symphony_doctor.steps.edits import located
 from symphony_doctor.steps.managers import Program, manager_of
@@ -266,6 +267,9 @@ class _Pass:
     def _move(self, step: Move) -> Iterator[Command]:
         path = self._path(step.node, step.path)
         target = self._path(step.node, step.target)
+        if self._is_fixed(step.node, path) or self._is_fixed(step.node, target):
+            yield from self._change(step.node, fixed_directories.move(path, target), path, target)
+            return
         parent = posixpath.dirname(target)
         has_parent = self._last_directory == (step.node, parent)
         self._last_directory = (step.node, parent)
@@ -290,6 +294,8 @@ class _Pass:
             # it cannot be replaced, and a temporary name beside it would be outside the volume
             members = file_commands.EVERY_ENTRY
         copy = file_commands.copy(path, target, members, kept=kept, is_on_one_host=is_local)
+        if not members and self._is_fixed(step.to, target):
+            copy = fixed_directories.copy(path, target, kept=kept, is_on_one_host=is_local)
 
         yield from self._containers.before_change(step.to, (target, copy.partial))
         yield from self._containers.before_change(step.node, (path, target) if is_local else (path,))
@@ -304,6 +310,11 @@ class _Pass:
                 yield Command(on_source, pipe=on_target, checks_pipe=not call.notices_short_input)
             else:
                 yield Command(on_target)
+
+    def _is_fixed(self, name: str | None, path: str) -> bool:
+        """Tell whether a full path is known to be a link or a mount point, of which only the content can move."""
+        node = self._renderer.cluster.node(name or "")
+        return node is not None and any(self._renderer.path(name, fixed) == path for fixed in fixed_paths(node))
 
     def _share_machine(self, *names: str) -> bool:
         """Return whether two nodes are on this machine. The volumes of a Compose project all are."""

@@ -66,6 +66,16 @@ class ResolverDirectory(PartialRead):
         )
         return Seen(tuple(file for file in every if file is not None), str(self.directory), lacking)
 
+    def is_fixed(self) -> bool:
+        """Tell whether the directory is itself a symbolic link or a mount point."""
+        if not isinstance(self._names, Seen):
+            return False
+        real_path = self.files.resolve(self.directory)
+        if real_path != self.files.resolve(self.directory.parent) / self.directory.name:
+            return True
+        disk = self.files.disk(self.directory)
+        return disk is not None and disk.mount == str(real_path)
+
     def _read(self, mine: Reading) -> None:
         if not isinstance(self._names, Seen):
             # the listing is never skipped as hung, because nothing can be read without it

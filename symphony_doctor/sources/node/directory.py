@@ -150,6 +150,7 @@ class NodeReader:
         self._accounts: ResolverDirectory | Missing | None = None
         self._store: StoreDirectory | Missing | None = None
         self._unused: tuple[UnusedStore, ...] = ()
+        self._is_resolver_fixed = False
         self._layout: StoreLayout | None = None
         self._denied: tuple[DeniedData, ...] = ()
         self._over: dict[PartialRead | None, Missing] = {}
@@ -188,6 +189,8 @@ class NodeReader:
         if isinstance(self._accounts, ResolverDirectory) and user:
             resolver = self._accounts.directory
             denied += denied_in_resolver(resolver, self.files.tree(resolver), user, self.files)
+        if isinstance(self._accounts, ResolverDirectory):
+            self._is_resolver_fixed = self._accounts.is_fixed()
         self._layout = layout
         self._denied = tuple(denied)
 
@@ -352,7 +355,10 @@ class NodeReader:
         found = self._store.store(self._over.get(self._store, over))
         deleted = self._accounts.deleted if isinstance(self._accounts, ResolverDirectory) else ()
         if isinstance(found, Seen):
-            found = replace(found, value=replace(found.value, deleted_accounts=deleted, layout=self._layout))
+            store = replace(
+                found.value, deleted_accounts=deleted, layout=self._layout, is_resolver_fixed=self._is_resolver_fixed
+            )
+            found = replace(found, value=store)
         if not self._unused:
             return found
         if isinstance(found, Missing):
