@@ -21,7 +21,7 @@ from symphony_doctor.api import (
     held_streams,
     path_argument,
 )
-from symphony_doctor.internal_api import ChangeOwner, aside_base
+from symphony_doctor.internal_api import UNFINISHED_COPY, ChangeOwner, aside_base
 
 from .procedures import discard, step
 
@@ -106,6 +106,16 @@ def move_store_aside(node: Node, discards: Discard | None) -> MoveAside:
     return MoveAside(store_of(node), destination, node=node.name, discards=discards)
 
 
+def marker_of(node: Node) -> str:
+    """Return the path of the file that marks an unfinished copy of a store to a node."""
+    return f"{storage_of(node)}/{UNFINISHED_COPY}"
+
+
+def move_marker_aside(node: Node) -> MoveAside:
+    """Return the step that lets a node with the marker of an unfinished copy start again."""
+    return MoveAside(marker_of(node), Aside(marker_of(node)), node=node.name)
+
+
 def stream_directories(*keys: StreamKey) -> tuple[str, ...]:
     """Return the directories of streams below a store_dir."""
     return tuple(f"jetstream/{key.account}/streams/{key.name}" for key in keys)
@@ -118,12 +128,17 @@ def copy_store(source: Node, target: Node, *, has_store: bool = False) -> Iterat
     """
     if has_store:
         yield move_store_aside(target, replaced_by(source, target))
-    if not isinstance(target.store, Seen):
-        # store_dir may be absent too: create it for the user that runs Symphony
-        yield MakeDirectory(storage_of(target), node=target.name)
-        if isinstance(target.instance, Seen) and target.instance.value.user:
-            yield ChangeOwner(storage_of(target), target.instance.value.user, is_tree=False, node=target.name)
+    yield from make_store_dir(target)
     yield CopyFiles(store_of(source), to=target.name, target=store_of(target), node=source.name)
+
+
+def make_store_dir(node: Node) -> Iterator[AnyStep]:
+    """Yield the steps that create the store_dir of a node for the user that runs Symphony, if it may be absent."""
+    if isinstance(node.store, Seen):
+        return
+    yield MakeDirectory(storage_of(node), node=node.name)
+    if isinstance(node.instance, Seen) and node.instance.value.user:
+        yield ChangeOwner(storage_of(node), node.instance.value.user, is_tree=False, node=node.name)
 
 
 def replaced_by(source: Node, target: Node) -> Discard:

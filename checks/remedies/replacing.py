@@ -17,14 +17,16 @@ from symphony_doctor.api import (
     Remedy,
     Risk,
     Seen,
+    StreamKey,
     held_streams,
     on_each,
 )
-from symphony_doctor.internal_api import held_by, is_absent, node_of
+from symphony_doctor.internal_api import awaits_copy, held_by, is_absent, node_of
 
 from ..common.wording import listing
 from .commands import (
     PREPARED_START,
+    START,
     STOP,
     WAIT,
     edit_file,
@@ -35,6 +37,8 @@ from .paths import (
     copy_accounts,
     copy_directory,
     copy_store,
+    move_marker_aside,
+    parent,
     part_aside,
     replaced_by,
     storage_of,
@@ -79,11 +83,11 @@ def _give_identity(node: Node, source: str) -> Iterator[AnyStep]:
         yield from step(heading, CopyConfiguration(source), node=node.name)
 
 
-def copy_storage(cluster: Cluster, source: str, targets: Iterable[str]) -> Remedy:
+def copy_storage(cluster: Cluster, source: str, targets: Iterable[str], *, also_start: Iterable[str] = ()) -> Remedy:
     """Return the remedy that copies the store of ``source`` to the ``targets``, and then starts all of these nodes.
 
     A target keeps the streams that the source lacks. One without streams also gets the account JWTs that it lacks, and
-    one without nats.config gets the configuration.
+    one without nats.config gets the configuration. ``also_start`` are further stopped nodes that start with them.
     """
     source_node = cluster.node(source)
     target_nodes = [node for node in map(cluster.node, targets) if node is not None]
@@ -98,16 +102,19 @@ def copy_storage(cluster: Cluster, source: str, targets: Iterable[str]) -> Remed
             # the source need not have a replica of every stream of this node
             commands += _keep_streams(cluster, node, source)
             has_only_some_jwts = account_keys(node) < account_keys(source_node)
-            if not held_streams(node) and has_only_some_jwts:
+            if has_only_some_jwts and (awaits_copy(node) or not held_streams(node)):
                 old_jwts_path = Aside(accounts_of(node)) if isinstance(node.account_files, Seen) else None
                 commands += copy_accounts(
                     f"2. Copy the account JWTs to {node.name}", source_node, node, kept=old_jwts_path
                 )
         commands += _give_identity(node, source)
+        if awaits_copy(node):
+            commands += step(f"3. Only if its copy succeeded: allow {node.name} to start", move_marker_aside(node))
     commands += step(
         # nodes with empty stores would outvote the data
         "4. Only if all copies succeeded: start all nodes",
         *on_each((source, *target_names), PREPARED_START),
+        *on_each(also_start, START),
     )
     commands += step("5. Wait until the cluster is healthy", WAIT)
     return Remedy(
@@ -120,17 +127,22 @@ def copy_storage(cluster: Cluster, source: str, targets: Iterable[str]) -> Remed
 def _keep_streams(cluster: Cluster, node: Node, source: str) -> Iterator[AnyStep]:
     """Yield the commands that bring back the streams of a node that ``source`` lacks.
 
-    Earlier steps have moved the node's store aside, and replaced it with a copy of the store of ``source``.
+    Earlier steps have moved the node's store aside, and replaced it with a copy of the store of ``source``. Streams
+    that an interrupted copy has not brought back come from the store that it had moved aside.
     """
     storage = storage_of(node)
     source_node = cluster.node(source)
     if source_node is None:
         return
-    streams = sorted(held_streams(node) - held_streams(source_node))
-    for key in streams:
+    origins: dict[StreamKey, str | Aside] = dict.fromkeys(held_streams(node), store_aside(node))
+    replaced = node.store.value.replaced if isinstance(node.store, Seen) else None
+    if replaced is not None:
+        for position in replaced.streams:
+            origins.setdefault(StreamKey(position.account, position.stream), parent(replaced.path))
+    for key in sorted(origins.keys() - held_streams(source_node)):
         yield from step(
             f"3. Restore the streams of {node.name} that {source} does not have",
-            CopyFiles(store_aside(node), to=node.name, target=storage, members=stream_directories(key)),
+            CopyFiles(origins[key], to=node.name, target=storage, members=stream_directories(key)),
             node=node.name,
         )
 

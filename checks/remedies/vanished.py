@@ -11,7 +11,6 @@ from symphony_doctor.api import (
     Iterable,
     Iterator,
     Kind,
-    MakeDirectory,
     Move,
     Node,
     NodePath,
@@ -23,13 +22,22 @@ from symphony_doctor.api import (
     StreamKey,
     on_each,
 )
-from symphony_doctor.internal_api import CATCH_UP_SECONDS, ChangeOwner, MoveTorn, OnlyCopy, VanishedStores, timing
+from symphony_doctor.internal_api import (
+    CATCH_UP_SECONDS,
+    MoveTorn,
+    OnlyCopy,
+    VanishedStores,
+    aside_base,
+    is_store_fixed,
+    reported_streams,
+    timing,
+)
 
 from ..common.unread import read_first
 from ..common.wording import listing, verb
 from .backups import back_up_stream
 from .commands import PREPARED_START, STOP, WAIT
-from .paths import storage_of
+from .paths import account_keys, make_store_dir, storage_of, store_of
 from .procedures import account_label, step, while_stopped
 from .restoring import restore_from_backup
 
@@ -102,13 +110,12 @@ def _describe_losses(vanished: VanishedStores, only_copies: Iterable[OnlyCopy], 
     return losses
 
 
-def _store_path(node: Node) -> str:
-    return f"{storage_of(node)}/jetstream"
-
-
 def _staging_path(node: Node) -> str:
-    """Return the temporary path to which a store is copied on a node. It is renamed once all copies have succeeded."""
-    return f"{_store_path(node)}.new"
+    """Return the path to which a store is copied on a node. It is renamed once all copies have succeeded.
+
+    A link or a mount point is filled directly, because the disk beside it may have no room.
+    """
+    return store_of(node) if is_store_fixed(node) else f"{store_of(node)}.new"
 
 
 def _mount_point(node: Node) -> str:
@@ -122,7 +129,7 @@ def _mount_again(nodes: list[Node]) -> Remedy:
     for node in nodes:
         mounting = Run(("mount", NodePath(_mount_point(node))), as_root=True)
         # a blank disk fails here, so that the node does not start empty
-        require_store = Run(("ls", "-d", NodePath(_store_path(node))), as_root=True)
+        require_store = Run(("ls", "-d", NodePath(store_of(node))), as_root=True)
         steps += step(f"Mount the disk of {node.name}", mounting, require_store, node=node.name)
     for node in nodes:
         steps += step(f"Only if all stores are back: restart {node.name}", STOP, PREPARED_START, node=node.name)
@@ -158,7 +165,14 @@ def _set_remains_aside(node: Node) -> MoveTorn:
 
     jetstream/ has the files that the server wrote since. jetstream.new/ is a copy from an interrupted repair.
     """
-    return MoveTorn(storage_of(node), ("./jetstream", "./jetstream.new"), Aside(_store_path(node)), node=node.name)
+    aside = Aside(aside_base(node, store_of(node)))
+    if is_store_fixed(node):
+        # a link or a mount point stays, and only the directories of the accounts leave it
+        accounts = account_keys(node) | {stream.account for stream in reported_streams(node)}
+        if isinstance(node.system_account, Seen):
+            accounts.add(node.system_account.value)
+        return MoveTorn(store_of(node), tuple(f"./{account}" for account in sorted(accounts)), aside, node=node.name)
+    return MoveTorn(storage_of(node), ("./jetstream", "./jetstream.new"), aside, node=node.name)
 
 
 def _last_resort(title: str, losses: list[str]) -> str:
@@ -181,8 +195,10 @@ def _restart_with_copy(vanished: VanishedStores, source: Node, losses: list[str]
     for node in vanished.nodes:
         steps += step(f"2. Copy the store to {node.name}", *_copy_store(source, node))
     # rename last: if only some nodes had their copy, the others could start empty and drop messages of interest streams
-    renames = (Move(_staging_path(node), _store_path(node), node=node.name) for node in vanished.nodes)
-    steps += step("3. Only if all copies succeeded: put them in place", *renames)
+    staged = [node for node in vanished.nodes if not is_store_fixed(node)]
+    renames = [Move(_staging_path(node), store_of(node), node=node.name) for node in staged]
+    if renames:
+        steps += step("3. Only if all copies succeeded: put them in place", *renames)
     steps += step("4. Start the nodes", *on_each((*vanished.names, source.name), PREPARED_START))
     steps += step("5. Wait until the cluster is healthy", WAIT)
     title = f"Restart {listing(vanished.names)} with a copy of the store of {source.name}, which stops meanwhile"
@@ -197,12 +213,8 @@ def _restart_with_copy(vanished: VanishedStores, source: Node, losses: list[str]
 def _copy_store(source: Node, node: Node) -> Iterator[AnyStep]:
     """Yield the steps that copy the store of ``source`` to a staging path on a node, whose store_dir may be gone."""
     yield _set_remains_aside(node)
-    if not isinstance(node.store, Seen):
-        # store_dir may be gone too: create it for the user that runs Symphony
-        yield MakeDirectory(storage_of(node), node=node.name)
-        if isinstance(node.instance, Seen) and node.instance.value.user:
-            yield ChangeOwner(storage_of(node), node.instance.value.user, is_tree=False, node=node.name)
-    yield CopyFiles(_store_path(source), to=node.name, target=_staging_path(node), node=source.name)
+    yield from make_store_dir(node)
+    yield CopyFiles(store_of(source), to=node.name, target=_staging_path(node), node=source.name)
 
 
 def _restart_empty(vanished: VanishedStores, losses: list[str]) -> Remedy:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
     EvidenceEntry,
@@ -14,6 +15,7 @@ from symphony_doctor.api import (
     Kind,
     Mapping,
     Missing,
+    Node,
     Position,
     Prediction,
     Reason,
@@ -24,9 +26,11 @@ from symphony_doctor.api import (
     StreamKey,
     Subject,
     check,
+    held_streams,
     plural,
 )
 from symphony_doctor.internal_api import (
+    awaits_copy,
     gaps_of,
     held_by,
     is_absent,
@@ -39,7 +43,9 @@ from symphony_doctor.internal_api import (
 from ..common.causes import DIVIDED, anywhere
 from ..common.wording import listing, verb
 from ..remedies.lost_machines import replace_machines
+from ..remedies.paths import marker_of
 from ..remedies.replacing import can_replace_others, copy_storage, has_all_replicated_streams, start_in_order
+from ..remedies.unfinished_copies import finish_copy, release
 from .data_loss_wording import MAX_EVIDENCE, only_in_backups, stream_evidence, stream_names
 
 _CLOCK_SKEW_SECONDS = 2 * timing.CLOCK_TOLERANCE
@@ -64,7 +70,8 @@ def empty_majority(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     How it is seen: the stores of a majority of the nodes hold neither streams nor a meta group, another node holds
     both, and there is no meta leader. Or they have won already: a replica is not current, and has more messages than
-    its leader. If its last message is new, a second sample must show that it receives no further ones.
+    its leader. If its last message is new, a second sample must show that it receives no further ones. Or a store_dir
+    has the file unfinished-copy, which a repair leaves if it is interrupted while it copies a store.
 
     What else it could be: the storage directory is not mounted yet.
 
@@ -78,10 +85,61 @@ def empty_majority(cluster: Cluster) -> Iterator[Finding | Gap]:
     if prediction.maybe_outvoted:
         detail = f"a replica of {stream_names(prediction.maybe_outvoted)} has more messages than its leader"
         yield Gap(None, Missing.of(Reason.UNCONFIRMED, detail=detail))
+    marked = [node for node in cluster.nodes if awaits_copy(node)]
+    # a node that was started by hand and follows a leader is filled by replication
+    joined = [node for node in marked if node.is_up and _has_joined(cluster, prediction, node)]
+    if not prediction.outvoted and not prediction.maybe_outvoted:
+        yield from map(_left_marker_finding, joined)
+    waiting = [node for node in marked if node not in joined]
+    if waiting:
+        yield _unfinished_copy_finding(cluster, prediction, waiting)
+        return
     empty = prediction.empty_majority
     # a directory without storage/ may be a mere copy of the configuration, so the state of its server must be known
     if empty and all(isinstance(node.running, Seen) for node in cluster.nodes if node.name in empty):
         yield _empty_majority_finding(cluster, prediction)
+
+
+def _has_joined(cluster: Cluster, prediction: Prediction, node: Node) -> bool:
+    """Tell whether a running node is part of a majority that includes a node with data and without a marker."""
+    running = [other for other in cluster.nodes if other.is_up]
+    has_source = any(held_streams(other) and not awaits_copy(other) for other in running)
+    return has_source and len(running) >= cluster.majority and node.name not in prediction.empty_majority
+
+
+def _marker_evidence(node: Node) -> EvidenceEntry:
+    return EvidenceEntry(node.name, marker_of(node), "no marker of an unfinished copy", "present")
+
+
+def _left_marker_finding(node: Node) -> Finding:
+    """Return the finding that a node with the marker of an unfinished copy runs in the cluster."""
+    detail = "It was started by hand. The doctor does not restart it while it has the marker."
+    replaced = node.store.get().replaced
+    if replaced is not None:
+        detail += f" Keep {replaced.path}: it may have the only messages of streams with one replica."
+    return node_finding(
+        title=f"{node.name} runs with the marker of an unfinished copy",
+        detail=detail,
+        nodes=(node.name,),
+        evidence=(_marker_evidence(node),),
+        remedies=replace(release(node), is_choice=replaced is not None),
+    )
+
+
+def _unfinished_copy_finding(cluster: Cluster, prediction: Prediction, waiting: list[Node]) -> Finding:
+    """Return the finding that some nodes wait for their copy of a store. Those of an empty majority get it too."""
+    targets = [node for node in cluster.nodes if node in waiting or node.name in prediction.empty_majority]
+    readable = [node for node in cluster.nodes if isinstance(node.store, Seen)]
+    sources = [node.name for node in readable if held_streams(node) and not awaits_copy(node)]
+    names = listing(node.name for node in waiting)
+    return node_finding(
+        title=f"The copy of a store to {names} is not complete",
+        detail=f"Do not start {names} yet. A node with an empty or older store can outvote the data, or drop messages.",
+        subject=Subject("cluster", "storage"),
+        nodes=tuple(node.name for node in targets),
+        evidence=[_marker_evidence(node) for node in waiting],
+        remedies=tuple(finish_copy(cluster, targets, _newest_first(cluster, sources))),
+    )
 
 
 def _empty_majority_finding(cluster: Cluster, prediction: Prediction) -> Finding:
@@ -198,7 +256,8 @@ def mixed_restore(cluster: Cluster, *, seconds_apart: float = 20.0) -> Iterator[
     """
     yield from gaps_of(cluster, Kind.STORE, Kind.STREAM_DIRECTORIES)
     running = [node.name for node in cluster.nodes if node.is_up]
-    if len(running) >= cluster.majority:
+    # DL002 completes an unfinished copy
+    if len(running) >= cluster.majority or any(awaits_copy(node) for node in cluster.nodes):
         return
     stores = {node.name: node.store.value for node in cluster.nodes if isinstance(node.store, Seen)}
     # the copies with data that the majority lacks, by node and then by stream

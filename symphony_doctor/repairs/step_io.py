@@ -21,6 +21,7 @@ from symphony_doctor.changes.session import Change
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.model import timing
 from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
+from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.report import Report
 from symphony_doctor.operations import files as node_files
@@ -108,6 +109,11 @@ class StepIO(ActionRequests):
     def now(self) -> float:
         """Return the time in Unix seconds."""
         return time.time()
+
+    @property
+    def cluster(self) -> Cluster:
+        """Return the latest snapshot of the cluster."""
+        return self._change.session.cluster
 
     @property
     def mark(self) -> str:

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 
 from symphony_doctor.formats.printable import one_line
+from symphony_doctor.model.action import PROCEDURE
 from symphony_doctor.model.blocks import block_lines, blocks_of
 from symphony_doctor.model.command import Command, shell_line
 from symphony_doctor.model.finding import Risk, Severity
 from symphony_doctor.model.lookup import by_key
-from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, PlannedRestart, PlannedStep
+from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, PlannedRestart, PlannedStep, Verdict
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import AnyStep
 from symphony_doctor.model.words import wrap
@@ -96,6 +97,9 @@ def restarts_text(restarts: Iterable[PlannedRestart]) -> str:
 def outcome_text(outcome: Outcome) -> str:
     """Return what became of a step."""
     planned = outcome.planned
+    if planned.step.action == PROCEDURE and outcome.verdict is Verdict.FIXED:
+        # the title of a remedy can name more than the steps that ran
+        return _text([f"{planned.id} {outcome.verdict}: {one_line(outcome.words)}"])
     return _text([f"{planned.id} {outcome.verdict}: {one_line(planned.step.title)}", f"    {one_line(outcome.words)}"])
 
 

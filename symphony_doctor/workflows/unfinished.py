@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
-from itertools import chain
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -16,24 +15,20 @@ from symphony_doctor.errors import InputError
 from symphony_doctor.model.action import PROCEDURE
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import shell_line
-from symphony_doctor.model.finding import Remedy
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.report import Report, Status, UnfinishedCommand
-from symphony_doctor.model.steps import Restart, Start
+from symphony_doctor.model.restore_points import UNFINISHED_COPY
 from symphony_doctor.model.words import join_names
 from symphony_doctor.repairs.actions.procedure import is_irreversible, is_repeatable
-from symphony_doctor.safety.node_store import is_store_empty
+from symphony_doctor.safety.node_store import awaits_copy, is_store_empty
 from symphony_doctor.safety.recovery import still_runs
 from symphony_doctor.steps.containers import needs_second_pod, pod_of
-
-_FINISH_COPY = "First rename jetstream.new there to jetstream, or copy the store of a stopped node"
 
 
 def with_unfinished(report: Report, cluster: Cluster, journal: Path) -> Report:
     """Add to a report the interrupted calls of `restart` and `fix` that the ``journal`` directory records.
 
-    Calls that continue each other have the same job, and only the newest one with work left is listed. Remedies that
-    would start a node before its store is copied become a warning.
+    Calls that continue each other have the same job, and only the newest one with work left is listed.
     """
     newest_by_job: dict[tuple[str, str], UnfinishedCommand] = {}
     for work in _current_work(cluster, journal):
@@ -43,22 +38,22 @@ def with_unfinished(report: Report, cluster: Cluster, journal: Path) -> Report:
             unfinished = _describe_fix(work, report, cluster, journal)
         if unfinished is not None:
             newest_by_job.setdefault((work.command, work.job), unfinished)
-    if newest_by_job:
-        report = without_start_of(nodes_awaiting_store(cluster, journal), report)
     return replace(report, unfinished=tuple(newest_by_job.values()))
 
 
-def nodes_awaiting_store(cluster: Cluster, journal: Path) -> list[str]:
-    """Return the nodes that must not start, because an interrupted `fix` has not finished copying a store to them."""
-    names: set[str] = set()
+def unmarked_copy_warning(cluster: Cluster, journal: Path) -> str:
+    """Return the warning for a copy of a store that a release without markers has left unfinished; else nothing."""
+    empty = [node for node in cluster.nodes if is_store_empty(node)]
+    if cluster.size - len(empty) < cluster.majority:
+        return ""  # DL002 holds back an empty majority
     for work in _current_work(cluster, journal):
-        names.update(_left_without_store(work, _left_down(work, cluster), cluster))
-    return sorted(names)
-
-
-def missing_store_warning(empty_nodes: Sequence[str]) -> str:
-    """Return the warning not to start nodes to which an interrupted `fix` has not finished copying a store."""
-    return f"Do not start {join_names(empty_nodes)} without a store. First finish the interrupted copy"
+        unmarked = [node.name for node in empty if node.name in _left_down(work, cluster) and not awaits_copy(node)]
+        if unmarked and not {"DL002", "DL008"}.isdisjoint(_codes(work.findings)):
+            return (
+                f"{join_names(unmarked)} must not start without a store. Create the empty file {UNFINISHED_COPY} in "
+                "its store_dir, so that `fix` completes the copy"
+            )
+    return ""
 
 
 def _current_work(cluster: Cluster, journal: Path) -> Iterator[Work]:
@@ -115,38 +110,10 @@ def _describe_stopped_nodes(work: Work, down: Sequence[str], cluster: Cluster, j
     step = _half_done_step(work, down, journal)
     if step:
         return _describe_half_done_step(work, step, down, cluster)
-    empty = _left_without_store(work, down, cluster)
-    if empty:
-        state = f"do not start {join_names(empty)} without a store. {_FINISH_COPY}"
-        return _unfinished_command(work, state, ())
+    if warning := unmarked_copy_warning(cluster, journal):
+        return _unfinished_command(work, warning, ())
     arguments = _with_debug_pods(_arguments_with_start(work), cluster)
     return _unfinished_command(work, _still_down_text(down), arguments)
-
-
-def _left_without_store(work: Work, down: Sequence[str], cluster: Cluster) -> list[str]:
-    """Return the nodes among ``down`` that are still empty, although the interrupted repair copies a store to them.
-
-    Only the repairs of an empty majority (DL002) and of vanished stores (DL008) count. A node that starts empty can
-    drop the messages of an interest stream. If no majority has a store, return none: a check then holds back their
-    start.
-    """
-    if {"DL002", "DL008"}.isdisjoint(_codes(work.findings)):
-        return []
-    empty = [node.name for node in cluster.nodes if is_store_empty(node)]
-    if cluster.size - len(empty) < cluster.majority:
-        return []
-    return [name for name in empty if name in down]
-
-
-def without_start_of(empty_nodes: Sequence[str], report: Report) -> Report:
-    """Return the report with a warning in place of the remedies of each finding that would start one of these nodes."""
-    warning = Remedy(missing_store_warning(empty_nodes), ())
-    findings = []
-    for reported in report.findings:
-        steps = chain.from_iterable(remedy.procedure for remedy in reported.finding.remedies)
-        started = {step.node for step in steps if isinstance(step, Start | Restart)}
-        findings.append(reported if started.isdisjoint(empty_nodes) else reported.with_remedies([warning]))
-    return replace(report, findings=tuple(findings))
 
 
 def _codes(finding_ids: Sequence[str]) -> list[str]:
@@ -232,7 +199,7 @@ def _arguments_with_start(work: Work) -> tuple[str, ...]:
     arguments = list(work.arguments)
     if any(argument.startswith("--select") for argument in work.arguments):
         # The QU checks report stopped nodes. Once the nodes with vanished stores (DL008) have stopped,
-        # they are an empty majority (DL002).
+        # they are an empty majority or wait for their copy (DL002).
         codes = "QU,DL002" if "DL008" in _codes(work.findings) else "QU"
         arguments += ["--select", codes]
     if "--restart" not in work.arguments:

@@ -208,7 +208,7 @@ def test_the_screen_ends_with_the_command_and_json_has_it(tmp_path: Path) -> Non
 
 @pytest.mark.parametrize(("empty", "has_command"), [((), True), (("node3",), False), (("node2", "node3"), True)])
 def test_a_node_that_lacks_its_copy_of_the_store_gets_no_start(tmp_path: Path, empty, has_command) -> None:
-    """DL002 holds back an empty majority. Nothing else would hold back one empty node."""
+    """DL002 holds back an empty majority. An earlier release has left no marker on one empty node."""
     names = ("node1", "node2", "node3")
     abandon(tmp_path, replace(FIX, findings=("DL008-1",), nodes=names, arguments=("fix", "--select", "DL008")))
     cluster = CLUSTER
@@ -218,14 +218,11 @@ def test_a_node_that_lacks_its_copy_of_the_store_gets_no_start(tmp_path: Path, e
         cluster = changed(without(cluster, name), name, store=store)
     ((text, command),) = notices(tmp_path, cluster)
     assert bool(command) == has_command
-    assert ("do not start node3" in text) != has_command
+    assert ("node3 must not start" in text) != has_command
 
     start = Remedy("Start all nodes", (), procedure=tuple(Start(node=name) for name in names))
-    report = with_unfinished(replace(NO_FINDINGS, findings=(DRIFT.with_remedies([start]),)), cluster, tmp_path)
-    assert (start in report.findings[0].finding.remedies) == has_command
-
     diagnosis = (replace(NO_FINDINGS, findings=(DRIFT.with_remedies([start]),)), cluster)
     session = FakeSession(tmp_path, diagnosis, lambda: diagnosis)
     session.journal = Journal(tmp_path, lambda _: ())
-    with nullcontext() if has_command else pytest.raises(RestartFailed, match="Do not start node3"):
+    with nullcontext() if has_command else pytest.raises(RestartFailed, match="node3 must not start"):
         asyncio.run(restart_nodes(session, ()))

@@ -1,14 +1,19 @@
 """Repairs by ``fix`` that move or copy whole stores, on untidy data and under load, killed and continued."""
 
 import asyncio
+import json
+import os
 import shutil
+import subprocess
+from contextlib import ExitStack
 
 import pytest
 
 from symphony_doctor.lab import layout
 from symphony_doctor.lab.faults import common
+from tests.support.program import PROGRAM, lab_service
 from tests.support.servers import NEWEST, OLDEST, server_of
-from tests.untidy import audit, clients, repairing, site
+from tests.untidy import audit, clients, commands, repairing, site
 from tests.untidy.commands import NODES
 
 pytestmark = pytest.mark.cluster
@@ -97,3 +102,67 @@ def test_a_killed_procedure_loses_nothing(tmp_path, code, kill, version):
     make_fault, _ = FAULTS[code]
     server = server_of(version)
     asyncio.run(scenario())
+
+
+async def move_to_disks(one, mounts):
+    """Give node1 and node2 a linked store_dir, and node3 a mounted one. Only that of node1 has data."""
+    await two_new_disks(one)
+    await one.lab.stop_node("node1")
+    (one.root / "node1" / layout.STORAGE).rename(one.root / "disk-node1")
+    (one.root / "disk-node2").mkdir()
+    for name in ("node1", "node2"):
+        (one.root / name / layout.STORAGE).symlink_to(one.root / f"disk-{name}")
+    mount_point = one.root / "node3" / layout.STORAGE
+    mount_point.mkdir()
+    mount_tmpfs(mount_point, mounts)
+    await one.lab.start_node("node1")
+
+
+def mount_tmpfs(path, mounts):
+    if subprocess.call(["/bin/mount", "-t", "tmpfs", "-o", "size=20g", "tmpfs", path]):
+        pytest.skip("needs the permission to mount")
+    mounts.callback(subprocess.check_call, ["/bin/umount", "--lazy", path])
+
+
+def kill_in_copy_to_node3(folder, patch):
+    """Put a `sync` into PATH that kills its caller when the copy on node3 still has its temporary name."""
+    program = folder / "sync"
+    program.write_text('#!/bin/sh\ncase "$*" in */node3/*/jetstream.part) kill -9 $PPID;; esac\n')
+    program.chmod(0o755)
+    patch.setenv("PATH", str(folder), prepend=os.pathsep)
+
+
+@pytest.mark.safety_case(version=NEWEST, is_started_by_hand=False)
+@pytest.mark.parametrize(("version", "is_started_by_hand"), [(NEWEST, False), (OLDEST, False), (OLDEST, True)])
+def test_a_copy_that_is_killed_halfway_is_completed_without_its_journal(tmp_path, version, is_started_by_hand):
+    async def scenario():
+        async with site.running(tmp_path / "lab", nodes=3, single=site.AS_JOINED, server=server) as one:
+            await move_to_disks(one, mounts)
+            service = ("--service", lab_service(one.root))
+            repair = commands.fix(one, "--select", "DL002", "--restart", *service)
+            async with clients.busy(one):
+                with pytest.MonkeyPatch.context() as patch:
+                    kill_in_copy_to_node3(tmp_path, patch)
+                    await repairing.run_until_killed(repair)
+                shutil.rmtree(one.root / "journal")
+
+                access = [*(f"--node={one.root / name}" for name in NODES), f"--journal={one.root / 'other'}"]
+                refused = await commands.run([str(PROGRAM), "restart", "node3", *access, *service, "--yes"])
+                assert (refused.status, "is not complete" in refused.output) == (1, True)
+                assert all(node.pid is None for node in one.lab.nodes)
+
+                if is_started_by_hand:
+                    for name in NODES:
+                        await one.lab.start_node(name)
+                    await audit.recover(one, "node3")
+                assert "fix --select DL002" in json.dumps(await repairing.diagnose(one, *service))
+                assert (await repairing.confirmed(repair)).status == 0
+                await clients.until_acknowledged(one)
+            repairing.expect_missed_acknowledgements(one)
+            assert await audit.after_change(one) == []
+            assert (one.root / "node2" / layout.STORAGE).resolve() == one.root / "disk-node2"
+            assert list(one.root.glob(f"*/{layout.STORAGE}/unfinished-copy")) == []
+
+    server = server_of(version)
+    with ExitStack() as mounts:
+        asyncio.run(scenario())

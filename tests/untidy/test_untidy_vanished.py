@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from symphony_doctor.lab import buckets
+from symphony_doctor.model.restore_points import UNFINISHED_COPY
 from tests.support.program import lab_service
 from tests.support.servers import NEWEST, OLDEST, server_of
 from tests.untidy import audit, clients, commands, reading, repairing, site, variants
@@ -46,6 +47,7 @@ def _take_back_copies(one: Site, stage: str) -> None:
     names = {"half-copied": ("jetstream.new.part", "../../lost"), "one-copied": ("jetstream.new", "jetstream.new.part")}
     for node, name in zip(EMPTIED, names.get(stage, ()), strict=False):
         copy = _store(one, node).rename(_store(one, node).parent / name)
+        (_store(one, node).parent / UNFINISHED_COPY).touch()
         if copy.suffix == ".part":
             for block in sorted(copy.rglob("*.blk"))[::2]:
                 block.unlink()

@@ -6,8 +6,10 @@ one with the credentials of a tenant, the whole remedy is refused.
 
 from __future__ import annotations
 
+import posixpath
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final
+from contextlib import suppress
+from typing import Any, Final, cast
 
 import msgspec
 from msgspec import Struct
@@ -29,6 +31,7 @@ from symphony_doctor.model.action import (
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation, doctor_command
 from symphony_doctor.model.finding import Remedy, Risk
+from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.steps import (
     AnyStep,
     ChangeOwner,
@@ -38,6 +41,7 @@ from symphony_doctor.model.steps import (
     Edit,
     MakeDirectory,
     Move,
+    MoveAside,
     MoveTorn,
     OkToStop,
     Pause,
@@ -48,7 +52,17 @@ from symphony_doctor.model.steps import (
     Wait,
 )
 from symphony_doctor.model.words import join_names, plural
+from symphony_doctor.operations.copy_marker import Marker
 from symphony_doctor.operations.owners import former_owners, restore_owners
+from symphony_doctor.operations.shell import NodeFailed
+from symphony_doctor.repairs.actions._procedure_markers import (
+    first_change,
+    last_change,
+    plan_markers,
+    remove_markers,
+    write_markers,
+)
+from symphony_doctor.repairs.actions._procedure_preflight import require_feasible, require_reachable
 from symphony_doctor.repairs.actions._procedure_steps import (
     Executable,
     Replaced,
@@ -60,6 +74,7 @@ from symphony_doctor.repairs.actions._procedure_steps import (
     restore_paths,
 )
 from symphony_doctor.repairs.actions._shared import split_names
+from symphony_doctor.repairs.step_io import StepIO
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
 from symphony_doctor.safety.prediction import Danger, Loss, Prediction
 from symphony_doctor.safety.refusal import danger_words
@@ -70,7 +85,14 @@ _IN_STORE: Final = lazy_pattern(r"(?:^|/)jetstream/(?:A[A-Z2-7]{55}|[^/]+/(?:str
 _ENDANGERED: Final = "endangered"
 """The parameter with the nodes that kept their data only because they were still running."""
 _DANGERS_OF_FILES: Final = frozenset(
-    {Danger.UNASSIGNED, Danger.STORE_CHANGE, Danger.STORE_GONE, Danger.RENAME, Danger.SECOND_COPY}
+    {
+        Danger.UNASSIGNED,
+        Danger.STORE_CHANGE,
+        Danger.STORE_GONE,
+        Danger.RENAME,
+        Danger.SECOND_COPY,
+        Danger.UNFINISHED_COPY,
+    }
 )
 """The losses at a start that come back with a node's files. The others end when it stops leading, or lose no stream."""
 _NO_VERSION: Final = (
@@ -327,11 +349,13 @@ async def _apply(procedure_step: Step, action_io: ActionIO) -> str:
 
     # compose all files first, so that an error comes before any change
     files_of_steps = await compose_contents(steps, action_io)
+    await require_feasible(steps, action_io, cast("StepIO", action_io).cluster)
+    markers = await plan_markers(steps, action_io)
     replaced = await paths_to_replace(steps, files_of_steps, action_io)
     nodes = split_names(procedure_step["nodes"])
     running = split_names(procedure_step["running"])
     owners = [await _record_owners(step, action_io) for step in steps if isinstance(step, ChangeOwner)]
-    before = {"replaced": replaced, "owners": owners, "nodes": nodes, "running": running}
+    before = {"replaced": replaced, "owners": owners, "nodes": nodes, "running": running, "markers": markers}
     action_io.began(msgspec.to_builtins(before))
 
     # A repeatable procedure is the rebuild of one node. It waits only for that node to be healthy, because another may
@@ -339,11 +363,16 @@ async def _apply(procedure_step: Step, action_io: ActionIO) -> str:
     awaited_node = nodes[0] if is_repeatable(procedure_step["steps"]) else ""
     may_have_started_node = False
     stopped: list[str] = []
+    marking_index = first_change(steps)
+    completing_index = {marker: last_change(steps, marker.node) for marker in markers}
     try:
-        for step, files in zip(steps, files_of_steps, strict=True):
+        for index, (step, files) in enumerate(zip(steps, files_of_steps, strict=True)):
+            if index == marking_index:
+                await write_markers(markers, action_io)
             if isinstance(step, Start | Restart):
                 may_have_started_node = True
             await execute_step(step, files, action_io, awaited_node)
+            await remove_markers((marker for marker in markers if completing_index[marker] == index), action_io)
             if isinstance(step, Stop):
                 stopped.append(step.node or "")
     except DoctorError as error:
@@ -352,13 +381,19 @@ async def _apply(procedure_step: Step, action_io: ActionIO) -> str:
         elif stopped and _moves_torn_parts(steps):
             message = f"{error}. {_explain_stopped(stopped)}"
         else:
-            message = await _roll_back(error, procedure_step, replaced, action_io, stopped=stopped)
+            message = await _roll_back(error, procedure_step, replaced, action_io, stopped=stopped, markers=markers)
         raise RepairFailed(message) from None
     return _describe_result(steps, replaced)
 
 
 async def _roll_back(
-    error: DoctorError, step: Step, replaced: Sequence[Replaced], action_io: ActionIO, *, stopped: Sequence[str]
+    error: DoctorError,
+    step: Step,
+    replaced: Sequence[Replaced],
+    action_io: ActionIO,
+    *,
+    stopped: Sequence[str],
+    markers: Sequence[Marker],
 ) -> str:
     """Restore the files of a procedure that failed before it started a node. Return the message for the failure.
 
@@ -374,7 +409,7 @@ async def _roll_back(
         nodes = tuple(stopped)
         running = tuple(name for name in running if name in stopped)
     endangered = [name for name in running if name in _endangered(step)]
-    await restore_paths(replaced, action_io, stop=nodes, start=[name for name in running if name not in endangered])
+    await _restore(replaced, markers, action_io, stop=nodes, start=[name for name in running if name not in endangered])
     results = [str(error)]
     if replaced:
         results.append("all files were restored")
@@ -383,16 +418,70 @@ async def _roll_back(
     return "; ".join(results)
 
 
+async def _restore(
+    replaced: Sequence[Replaced],
+    markers: Sequence[Marker],
+    action_io: ActionIO,
+    *,
+    stop: Sequence[str],
+    start: Sequence[str],
+) -> None:
+    """Stop nodes, restore the replaced paths, and start nodes. Those whose store changes are marked meanwhile."""
+    await restore_paths((), action_io, stop=stop, start=())
+    for marker in markers:
+        # a full disk may be the cause of the rollback, and must not prevent it
+        with suppress(NodeFailed):
+            await write_markers((marker,), action_io)
+    await restore_paths(replaced, action_io, stop=(), start=())
+    await remove_markers((marker for marker in markers if not marker.is_inherited), action_io)
+    still_marked = {marker.node for marker in markers if marker.is_inherited}
+    await restore_paths((), action_io, stop=(), start=[name for name in start if name not in still_marked])
+
+
 def _describe_result(steps: Sequence[Executable], replaced: Sequence[Replaced]) -> str:
-    """Return the message for a procedure that has succeeded."""
-    results = []
-    if any(isinstance(step, ChangeOwner) for step in steps):
-        results.append("corrected the owner of the data")
-    if _moves_torn_parts(steps):
-        results.append("the node copies its torn parts from the other nodes")
-    if replaced or not results:
-        results.append(f"replaced {plural(len(replaced), 'path')}; the old content is kept")
+    """Return the message for a procedure that has succeeded: the steps that ran, each kind once with its nodes."""
+    nodes_by_effect = by_key((_effect_of(step), changed_node(step)) for step in steps)
+    results = [f"{effect} {join_names(dict.fromkeys(nodes))}" for effect, nodes in nodes_by_effect.items() if effect]
+    if not all(entry.is_new for entry in replaced):
+        results.append("the old content is kept")
     return "; ".join(results)
+
+
+def _effect_of(step: Executable) -> str:  # noqa: C901 - one case for each type
+    """Return the words for an executed step that precede the name of its node; empty for a minor step."""
+    match step:
+        case Stop():
+            return "stopped"
+        case Start():
+            return "started"
+        case Restart():
+            return "restarted"
+        case MoveAside():
+            return f"moved {_name_of(step.path)} aside on"
+        case Move():
+            return f"moved {_name_of(step.path)} on"
+        case MoveTorn():
+            return "moved the torn parts of the store aside on"
+        case ChangeOwner():
+            return f"set the owner of {_name_of(step.path)} on"
+        case CopyFiles():
+            content = _name_of(marked_path(step.path)) if step.members in {(), (".",)} else "directories"
+            return f"copied {content} on" if step.node == step.to else f"copied {content} from {step.node} to"
+        case CopyConfiguration():
+            return f"copied the configuration from {step.source} to"
+        case DeriveConfiguration():
+            return f"derived {join_names(damaged.file for damaged in step.files)} on"
+        case Edit() if step.change:
+            return f"changed {step.change.key} in {step.files[0]} on"
+        case _:
+            return ""
+
+
+def _name_of(path: str) -> str:
+    """Return a short name for a path. Those of which a procedure can have thousands share one."""
+    if _IN_STORE.search(path):
+        return "parts of the store"
+    return "account JWTs" if path.endswith(".jwt") else posixpath.basename(path)
 
 
 def _moves_torn_parts(steps: Iterable[Executable]) -> bool:
@@ -424,14 +513,16 @@ async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> s
     if not (replaced or owners or had_torn_store):
         raise RepairRefused("nothing to undo: no file was replaced")
 
-    action_io.began(before)
     nodes = before["nodes"]
+    await require_reachable(nodes, action_io)
+    action_io.began(before)
+    markers = msgspec.convert(before.get("markers", ()), type=tuple[Marker, ...])
     running_before = before["running"]
     results = []
     if replaced:
         endangered = _endangered(step)
         startable = [name for name in running_before if name not in endangered]
-        await restore_paths(replaced, action_io, stop=nodes, start=() if had_torn_store else startable)
+        await _restore(replaced, markers, action_io, stop=nodes, start=() if had_torn_store else startable)
         results.append(f"restored {plural(len(replaced), 'path')} on {', '.join(nodes)}")
         if endangered and not had_torn_store:
             results.append(_explain_endangered(endangered))

@@ -9,7 +9,7 @@ from symphony_doctor.changes.restarter import Restarter, RestartFailed
 from symphony_doctor.changes.session import ChangeSession, GateRefused
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import Operation, doctor_command
+from symphony_doctor.model.command import Operation
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.plan import Outcome, PlannedRestart, PlannedStep, Verdict
 from symphony_doctor.model.report import Report, ReportedFinding
@@ -19,7 +19,7 @@ from symphony_doctor.reports._words import listing
 from symphony_doctor.safety.gate import Consent, Gate
 from symphony_doctor.safety.lost_machines import has_lost_store, peers_to_start_first
 from symphony_doctor.steps.earlier_commands import typed
-from symphony_doctor.workflows.unfinished import missing_store_warning, nodes_awaiting_store
+from symphony_doctor.workflows.unfinished import unmarked_copy_warning
 
 
 def due(
@@ -116,17 +116,14 @@ async def restart_nodes(
 
     After each node the cluster is diagnosed again: it must be healthy before the next one, and may not need it then.
     A node that is not among the ``confirmed`` needs ``--restart`` and a further confirmation.
-    Raises ``RestartFailed`` if a node still waits for the copy of a store.
 
     The ``outcomes`` of repair steps show which nodes have new files to load. ``failed_restarts`` are pairs of a finding
     ID and a node whose restart did not repair it. ``ignored`` are check codes and finding IDs that cause no restart.
     """
     shells = session.shells
     wanted = due(session.report, outcomes, failed_restarts, ignored)
-    awaiting_store = nodes_awaiting_store(session.cluster, session.journal.directory)
-    if any(name in wanted for name in awaiting_store):
-        # the other nodes stay stopped too, because only the store of a stopped node can be copied
-        raise RestartFailed(f"{missing_store_warning(awaiting_store)}: {doctor_command('run')} shows how")
+    if wanted and (warning := unmarked_copy_warning(session.cluster, session.journal.directory)):
+        raise RestartFailed(warning)
     _report_manual_restarts(session, [name for name in wanted if name not in shells])
     pending = _confirm_nodes(session, [name for name in wanted if name in shells], confirmed)
     if not pending:

@@ -22,7 +22,6 @@ from symphony_doctor.workflows.diagnose import with_offered_commands
 from symphony_doctor.workflows.fix.planner import with_permits
 from symphony_doctor.workflows.fix.progress import Progress
 from symphony_doctor.workflows.fix.selection import planner_for
-from symphony_doctor.workflows.unfinished import nodes_awaiting_store, without_start_of
 
 
 class Repaired(Struct, frozen=True):
@@ -81,7 +80,6 @@ def _with_next_commands(
         differences.extend(outcome.differences)
     report = replace(report, differences=tuple(dict.fromkeys(differences)), pending_restart=restart_command)
     options = with_permits(session.options, progress.used_permits)
-    report = without_start_of(nodes_awaiting_store(session.cluster, session.journal.directory), report)
     return with_offered_commands(report, session.cluster, session.request, options, progress.attempted_ids)
 
 

@@ -1,0 +1,38 @@
+"""Remedies for nodes that have the marker of an unfinished copy of a store."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from symphony_doctor.api import Cluster, Node, NodePath, Remedy, Risk, Run, held_streams
+from symphony_doctor.internal_api import held_by
+
+from ..common.wording import listing
+from .paths import marker_of, move_marker_aside
+from .procedures import stored_replicated_streams
+from .replacing import copy_storage
+
+
+def finish_copy(cluster: Cluster, nodes: Sequence[Node], sources: Sequence[str]) -> Iterator[Remedy]:
+    """Yield the remedy that copies a store to some marked nodes again, and one for a store that is complete already.
+
+    ``sources`` are the nodes with data and without a marker, the newest store first.
+    """
+    names = [node.name for node in nodes]
+    if sources:
+        replicated = set(stored_replicated_streams(cluster.nodes))
+        source = max(sources, key=lambda name: len(held_by(cluster, name) & replicated))
+        # the interrupted repair has also stopped the nodes whose copy is complete
+        stopped = [node.name for node in cluster.nodes if node.is_down and node.name in sources and node.name != source]
+        yield copy_storage(cluster, source, names, also_start=stopped)
+    else:
+        yield Remedy(f"Copy the storage of a stopped node with the data to {listing(names)}. The doctor sees none", ())
+    if not sources or any(held_streams(node) for node in nodes):
+        # only a person knows this, and `fix` executes no ``Run``
+        removals = tuple(Run(("rm", "-f", NodePath(marker_of(node))), as_root=True, node=node.name) for node in nodes)
+        yield Remedy("Only if you have completed the copy by hand: remove the marker", removals, Risk.DESTRUCTIVE)
+
+
+def release(node: Node) -> Remedy:
+    """Return the remedy for a marked node that has joined the cluster, and gets its replicas from their leaders."""
+    return Remedy(f"Move the marker on {node.name} aside", (move_marker_aside(node),))

@@ -1,0 +1,136 @@
+"""Examines the links, mount points and room on the nodes, before a procedure stops or changes anything."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+
+from symphony_doctor.model.action import ActionIO, RepairRefused
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.restore_points import PARTIAL_SUFFIX
+from symphony_doctor.model.steps import Aside, CopyFiles, Move, MoveTorn
+from symphony_doctor.operations.places import Place, locate, size_of
+from symphony_doctor.repairs.actions._procedure_steps import Executable, marked_path, shell_of_node
+from symphony_doctor.safety.copy_room import lack_of_room
+from symphony_doctor.safety.server_files import versions_in
+from symphony_doctor.steps.fixed_directories import INCOMING
+
+
+async def require_feasible(steps: Sequence[Executable], action_io: ActionIO, cluster: Cluster) -> None:
+    """Raise ``RepairRefused``, with a way forward, if the moves and copies of a procedure cannot finish."""
+    preflight = _Preflight(action_io, cluster)
+    for step in steps:
+        if isinstance(step, CopyFiles):
+            await preflight.check_copy(step)
+        elif isinstance(step, Move):
+            await preflight.check_move(step)
+        elif isinstance(step, MoveTorn):
+            await preflight.changeable(step.node or "", step.target)
+
+
+async def require_reachable(names: Sequence[str], action_io: ActionIO) -> None:
+    """Raise ``NodeFailed`` unless the files of all these nodes can be reached."""
+    for name in names:
+        await action_io.node(name).run(":", what="reach its files")
+
+
+class _Preflight:
+    """The examination of one procedure. It adds up the room that its steps need."""
+
+    def __init__(self, action_io: ActionIO, cluster: Cluster) -> None:
+        self._action_io = action_io
+        self._cluster = cluster
+        self._places: dict[tuple[str, str], Place] = {}
+        """by node and path"""
+        self._users: dict[tuple[str, str], str] = {}
+        """the node that uses a directory, by host and real path"""
+        self._bytes_on_disk = Counter[tuple[str, str]]()
+        """the bytes that the steps so far add, by host and device; nodes can share a disk"""
+        self._bytes_of_node = Counter[tuple[str, str]]()
+        """the size of the data that they bring, by node and device"""
+
+    async def check_move(self, step: Move) -> None:
+        """Check both ends of a move. One to another disk needs room there, and frees it here."""
+        name = step.node or ""
+        origin = await self.changeable(name, step.path)
+        destination = await self.changeable(name, step.target)
+        if origin.device != destination.device:
+            size = await self._size(name, step.path)
+            self._reserve(name, destination, size)
+            self._bytes_on_disk[self._host(name), origin.device] -= size
+
+    async def check_copy(self, step: CopyFiles) -> None:
+        """Check that the target of a copy belongs to its node alone, and has room."""
+        source = step.node or ""
+        target = self._path(step.to, step.target)
+        # members are written inside the target
+        destination = await self.changeable(step.to, f"{target}/{INCOMING}" if step.members else target)
+        if source != step.to and not step.members:
+            self._claim(source, await self._locate(source, step.path))
+            self._claim(step.to, destination)
+        # members that come back from a backup are still at their target now
+        is_return = isinstance(step.path, Aside) and source == step.to
+        size = await self._size(source, target if is_return else step.path, step.members)
+        if not step.members:
+            # the copy first removes the remains of an interrupted one
+            remains = (target + PARTIAL_SUFFIX, f"{target}/{INCOMING}{PARTIAL_SUFFIX}")
+            freed = await size_of(shell_of_node(self._action_io, step.to), *remains)
+            self._bytes_on_disk[self._host(step.to), destination.device] -= freed
+        self._reserve(step.to, destination, size)
+
+    async def changeable(self, name: str, path: str | Aside) -> Place:
+        """Return the place of a path on a node. Refuse one that cannot be replaced."""
+        place = await self._locate(name, path)
+        if place.unwritable:
+            raise RepairRefused(
+                f"{place.unwritable} on {name} is not writable. Use its owner or sudo, or make its file system writable"
+            )
+        return place
+
+    async def _locate(self, name: str, path: str | Aside) -> Place:
+        """Return the place of a path on a node. Refuse one behind a broken link, whose disk may not be mounted."""
+        full_path = self._path(name, path)
+        if (name, full_path) not in self._places:
+            self._places[name, full_path] = await locate(shell_of_node(self._action_io, name), full_path)
+        place = self._places[name, full_path]
+        if place.broken_link:
+            raise RepairRefused(
+                f"{place.broken_link} on {name} is a link to a missing directory. Mount or create that directory"
+            )
+        return place
+
+    def _claim(self, name: str, place: Place) -> None:
+        """Note that a node uses a directory. Refuse one that another node uses too."""
+        user = self._users.setdefault((self._host(name), place.real_path), name)
+        if user != name:
+            raise RepairRefused(f"{user} and {name} both use {place.real_path}. Give each node its own directory")
+
+    def _reserve(self, name: str, place: Place, size: int) -> None:
+        """Count ``size`` bytes against the room at a place. Refuse if they leave too little for the node's server."""
+        disk = (self._host(name), place.device)
+        self._bytes_of_node[name, place.device] += size
+        node = self._cluster.node(name)
+        versions = set(versions_in(self._cluster))
+        shortage = lack_of_room(
+            size,
+            free_bytes=place.free_bytes - self._bytes_on_disk[disk],
+            store_bytes=self._bytes_of_node[name, place.device],
+            config=node.nats_config.value if node is not None and isinstance(node.nats_config, Seen) else None,
+            version=versions.pop() if len(versions) == 1 else "",
+        )
+        if shortage:
+            raise RepairRefused(f"first make room for {place.real_path} on {name}: {shortage}")
+        self._bytes_on_disk[disk] += size
+
+    async def _size(self, name: str, path: str | Aside, members: Sequence[str] = ()) -> int:
+        """Return the bytes of a path on a node, or only of some ``members`` below it."""
+        full_path = self._path(name, path)
+        paths = [f"{full_path}/{member}" for member in members] or [full_path]
+        return await size_of(shell_of_node(self._action_io, name), *paths)
+
+    def _path(self, name: str, path: str | Aside) -> str:
+        return self._action_io.node(name).path(marked_path(path, self._action_io.mark))
+
+    def _host(self, name: str) -> str:
+        return self._action_io.node(name).host
