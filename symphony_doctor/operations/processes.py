@@ -35,10 +35,10 @@ _OWN_FILE_SIZE: Final = (
 """Prints nothing for another user's file, whose writers are hidden."""
 
 _JOURNAL: Final = (
-    'show() { journalctl -q --no-pager -o cat "$@" 2>/dev/null; }; '
-    'show -n "$1" "_SYSTEMD_INVOCATION_ID=$2" | grep . || show -n "$1" -u "$3" || :'
+    'count=$1; show() { journalctl -q --no-pager -o cat -n "$count" "$@" 2>/dev/null | tail -n "$count" | grep .; }; '
+    'show "_SYSTEMD_INVOCATION_ID=$2" || show -u "$3" || :'
 )
-"""Prints the last lines of one run of a unit. journald cannot always attribute those of a short process to its run."""
+"""Prints the last lines of one run of a unit. If the id of that run is gone, they are those of the unit."""
 
 
 class Footprint(Struct, frozen=True):

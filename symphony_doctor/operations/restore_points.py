@@ -39,7 +39,7 @@ cat > "$part/list"; [ "$(tail -n 1 "$part/list")" = end ]
 paths() { sed -n "s/^$1 //p" "$part/list"; }
 for_all() { kind=$1; shift; paths "$kind" | tr '\n' '\0' | xargs -0 -r "$@"; }
 (cd "$part"; umask 077; for_all directory mkdir -p; for_all directory chown "$owner" || :)
-paths copy | tar -chf - -T - | tar -C "$part" -xpf -
+for_all copy sh -c 'tar -chf - "$@" | tar -C "$0" -xpf -' "$part"
 paths link | while IFS= read -r file; do
   { [ ! -L "$file" ] && ln "$file" "$part/$file" 2>/dev/null; } ||
   { cp -p "$file" "$part/$file" && cmp "$file" "$part/$file"; } || exit

@@ -80,7 +80,7 @@ def test_a_process_that_exits_with_unknown_words_is_quoted(lab):
     failed = lab["node1"].doctor("restart node2 --ssh --yes --timeout 30s")
     lab["node2"].sh(f"rm {override}; systemctl daemon-reload")
     assert lab["node1"].doctor("restart node2 --ssh --yes --timeout 30s").status == 0
-    assert "its process exited. Its last lines:\n    The licence is void" in failed.out, failed.out + failed.err
+    assert "The licence is void" in failed.out.partition("its process exited")[2], failed.out + failed.err
 
 
 def test_no_second_server_starts_beside_one_that_was_started_by_hand(lab):

@@ -119,7 +119,7 @@ def test_nothing_stops_without_consent_the_lock_and_the_right_service(root: Path
         assert "another symphony-doctor is running" in restart(root, other, "--yes").err
     idle = restart(root, other, "--yes", "--run", f"touch {ran}", service="echo {action} {node}")
     assert idle.status == 1
-    assert f"{other} is still up" in idle.out
+    assert f"{other} was not stopped: `echo stop {other}` does not stop it" in idle.out
     assert not ran.exists()
     assert processes(root) == before
 
