@@ -45,20 +45,20 @@ from symphony_doctor.sources.nats.credentials import Credentials, by_account
 from symphony_doctor.sources.nats.info import greet
 from symphony_doctor.sources.request import Request
 
-_POLL: Final = 0.5
-_ANSWERS: Final = 60.0
-_LOAD: Final = 0.05
-_LOADED_BYTES: Final = 20e6
+_POLL_SECONDS: Final = 0.5
+_RESPONSE_SECONDS: Final = 60.0
+_LOAD_SECONDS_PER_STREAM: Final = 0.05
+_LOADED_BYTES_PER_SECOND: Final = 20e6
 """The slowest start that the timeout allows for: seconds for each stream, and bytes a second."""
 
-_RESTART: Final = 45.0
-_AT_ONCE: Final = 8
+_LATE_NODE_SECONDS: Final = 45.0
+_ACCOUNTS_AT_ONCE: Final = 8
 """The number of accounts that are processed concurrently."""
 
-_LOGIN: Final = 24 * 3600.0
+_LOGIN_SECONDS: Final = 24 * 3600.0
 """Lifetime in seconds of a temporary user. Servers disconnect expired users, and large streams take hours to scale."""
 
-_PART: Final = 256
+_STREAMS_PER_BATCH: Final = 256
 """Streams that are recorded, changed and compared together."""
 
 _KEY_RESTART: Final = Consent(planned=frozenset({Ground.QUORUM, Ground.REPLICAS, Ground.SINGLE_COPY, Ground.UNKNOWN}))
@@ -78,8 +78,8 @@ class JoinFailed(NotDoneError):  # noqa: N818 - named by what it is
 def request_for(access: Request, nodes: Sequence[PlannedNode]) -> Request:
     """Return the request for evidence of some nodes, under their names in the plan."""
     return Request(
-        directories=tuple(replace(each.shell.place, name=each.name) for each in nodes),
-        servers=tuple(server_address(f"nats://{each.client}", "--creds") for each in nodes),
+        directories=tuple(replace(node.shell.place, name=node.name) for node in nodes),
+        servers=tuple(server_address(f"nats://{node.client}", "--creds") for node in nodes),
         credentials=access.credentials,
         seconds=access.seconds,
         environment=access.environment,
@@ -109,10 +109,14 @@ async def find_endpoint(client: str, access: Request) -> tuple[Endpoint, Greetin
 
 async def require_tested(nodes: Sequence[PlannedNode], access: Request, recorded: str = "") -> str:
     """Raise ``InputError`` if a node runs an untested version. Return the primary's version, else the ``recorded``."""
-    configured = [each for each in nodes if each.before.config is not None]
-    found = await asyncio.gather(*(find_endpoint(each.before.client, access) for each in configured))
+    configured = [node for node in nodes if node.before.config is not None]
+    endpoints = await asyncio.gather(*(find_endpoint(node.before.client, access) for node in configured))
     versions = {nodes[0].name: recorded} if recorded else {}
-    versions |= {node.name: it[1].version for node, it in zip(configured, found, strict=True) if isinstance(it, tuple)}
+    versions |= {
+        node.name: endpoint[1].version
+        for node, endpoint in zip(configured, endpoints, strict=True)
+        if isinstance(endpoint, tuple)
+    }
     if reason := untested(versions):
         raise InputError(f"{reason}. Nothing was changed")
     return versions.get(nodes[0].name, "")
@@ -140,7 +144,7 @@ class JoinContext:
         """the names that confirm losses found during a resumed join, which has no plan to confirm them in"""
         self._runs: dict[str, bool] = {}
         self._keys = KeyRecord(session.journal)
-        self._accounts = {*record.keys, *(each.account for each in record.streams)}
+        self._accounts = {*record.keys, *(stream.account for stream in record.streams)}
         self._endpoint = Endpoint(self.primary.client)
         self.server_name = self.primary.name
         """the name under which the primary's server runs now"""
@@ -150,13 +154,13 @@ class JoinContext:
             makes_keys=session.options.temporary_keys,
             note=self._keys.added,
             files=self._account_files,
-            lifetime=_LOGIN,
+            lifetime=_LOGIN_SECONDS,
         )
 
     @asynccontextmanager
     async def change(self, question: str, verify: Callable[[], Awaitable[None]] | None = None) -> AsyncIterator[None]:
         """Confirm, lock all nodes that exist, and ``verify`` the plan. Nodes can stop and start only in this block."""
-        existing = [each.shell for each in self.nodes if await each.shell.exists(each.shell.directory)]
+        existing = [node.shell for node in self.nodes if await node.shell.exists(node.shell.directory)]
         async with self.session.change(question, nodes=existing) as self._change:
             if self.file.has_changed():
                 raise Outdated("another join has run")
@@ -172,9 +176,9 @@ class JoinContext:
     @asynccontextmanager
     async def all_directories(self) -> AsyncIterator[None]:
         """Create the directories of new nodes, and lock these too."""
-        shells = [each.shell for each in self.others]
-        for each in shells:
-            await each.run('umask 077; mkdir -p -- "$1"', each.directory, what=f"create {each.directory}")
+        shells = [node.shell for node in self.others]
+        for shell in shells:
+            await shell.run('umask 077; mkdir -p -- "$1"', shell.directory, what=f"create {shell.directory}")
         async with self.session.locks.held(shells):
             yield
 
@@ -189,11 +193,11 @@ class JoinContext:
         self.record.phase = phase
         self.save()
 
-    async def note(self, at: int, path: str, kept: str) -> None:
+    async def note(self, node_index: int, path: str, kept: str) -> None:
         """Record a path and its backup before it is replaced. A repeated attempt keeps the first entry."""
-        if not self.record.is_noted(at, path):
-            is_new = not await self.nodes[at].shell.exists(path)
-            self.record.kept.append(Kept(at, path, kept, is_new))
+        if not self.record.is_noted(node_index, path):
+            is_new = not await self.nodes[node_index].shell.exists(path)
+            self.record.kept.append(Kept(node_index, path, kept, is_new))
             self.save()
 
     def kept(self, path: str) -> str:
@@ -217,18 +221,18 @@ class JoinContext:
 
         Without a ``consent``, the stop is part of the planned outage, which begins right after ``check_stops``.
         """
-        running = [each for each in nodes if self._runs.get(each.name) is not False]
+        running = [node for node in nodes if self._runs.get(node.name) is not False]
 
         async def ready() -> None:
             if verify is not None:
                 await verify()
-            for each in running:
-                self._runs.pop(each.name, None)  # unknown, if the stop fails
-                self.tell(f"Stopping {each.name}")
+            for node in running:
+                self._runs.pop(node.name, None)  # unknown, if the stop fails
+                self.tell(f"Stopping {node.name}")
 
         footprints = {node.name: self._footprint(node, node.before) for node in running}
         await self._change.stop([*map(service_shell, running)], consent, ready=ready, footprints=footprints)
-        self._runs |= {each.name: False for each in running}
+        self._runs |= {node.name: False for node in running}
 
     async def start(self, nodes: Iterable[PlannedNode]) -> None:
         """Start nodes, one after the other."""
@@ -279,8 +283,8 @@ class JoinContext:
             if await read_state(system, node.name) is None:
                 is_safe = self.record.grows or self.record.phase is Phase.PREPARED
             else:
-                own = volatile(await self.streams(system, (node.name,)))
-                is_safe = not any(each.last and each.config["num_replicas"] == 1 for each in own)
+                in_memory = volatile(await self.streams(system, (node.name,)))
+                is_safe = not any(stream.last and stream.config["num_replicas"] == 1 for stream in in_memory)
             if not is_safe:
                 objection = Objection(Ground.MEMORY, "It may have the only copy of a stream in memory")
                 raise GateRefused((node.name,), Operation.STOP, objection)
@@ -309,8 +313,10 @@ class JoinContext:
         if access.credentials is None:
             raise JoinFailed("system-account credentials are missing. Use --creds FILE")
         # it accepts clients only after it has loaded all streams
-        seconds = _ANSWERS + sum(_LOAD + each.size / _LOADED_BYTES for each in self.record.streams)
-        async for attempt in poll(every=_POLL):
+        seconds = _RESPONSE_SECONDS + sum(
+            _LOAD_SECONDS_PER_STREAM + stream.size / _LOADED_BYTES_PER_SECOND for stream in self.record.streams
+        )
+        async for attempt in poll(every=_POLL_SECONDS):
             if isinstance(found := await find_endpoint(self.primary.client, access), tuple):
                 # a single instance can have no name yet
                 self._endpoint = found[0]
@@ -344,7 +350,9 @@ class JoinContext:
 
     async def state(self, system: JetStream, server: str = "") -> ServerState:
         """Return what a server reports of itself, by default the primary."""
-        if state := await until(lambda: read_state(system, server or self.server_name), _ANSWERS, _POLL):
+        if state := await until(
+            lambda: read_state(system, server or self.server_name), _RESPONSE_SECONDS, _POLL_SECONDS
+        ):
             return state
         raise JoinFailed(f"{server or self.primary.name} does not respond to requests of the system account")
 
@@ -364,29 +372,29 @@ class JoinContext:
 
     async def members(self, system: JetStream, wanted: Iterable[str] = ()) -> None:
         """Wait until all nodes, or the ``wanted``, are current in the meta group; restart a new one that is late."""
-        names = {*wanted} or {each.name for each in self.nodes}
+        names = {*wanted} or {node.name for node in self.nodes}
         restarted = False
         leader = None
         missing = names
-        async for attempt in poll(3 * _RESTART, _POLL):
+        async for attempt in poll(3 * _LATE_NODE_SECONDS, _POLL_SECONDS):
             leader = await self.leader(system)
             missing = names - {leader.name, *leader.peers} if leader is not None else names
             if not missing:
                 return
             await self.session.launches.require_running()
-            if attempt.waited > _RESTART and not restarted:
+            if attempt.waited > _LATE_NODE_SECONDS and not restarted:
                 restarted = True
-                for each in self.others:
-                    if each.name in missing and not each.is_member:
-                        await self.restart(system, each, "the meta group does not have it yet")
+                for node in self.others:
+                    if node.name in missing and not node.is_member:
+                        await self.restart(system, node, "the meta group does not have it yet")
         if leader is None:
-            raise JoinFailed(f"no meta leader within {3 * _RESTART:g} s. Check the routes between the nodes")
+            raise JoinFailed(f"no meta leader within {3 * _LATE_NODE_SECONDS:g} s. Check the routes between the nodes")
         raise JoinFailed(f"nodes missing in the meta group: {', '.join(sorted(missing))}. Check their logs")
 
     async def remove(self, system: JetStream, name: str) -> None:
         """Remove a node that is down from the meta group, which gives its replicas to other nodes."""
         self.tell(f"Removing {name} from the cluster")
-        async for _ in poll(_ANSWERS, _POLL):
+        async for _ in poll(_RESPONSE_SECONDS, _POLL_SECONDS):
             leader = await self.leader(system)
             if leader is not None and name not in leader.peers and await _is_removed(system, name):
                 return
@@ -396,19 +404,19 @@ class JoinContext:
 
     async def streams(self, system: JetStream, servers: Iterable[str] | None = None) -> tuple[StreamRecord, ...]:
         """Return the streams of some servers, by default of all nodes."""
-        names = [each.name for each in self.nodes] if servers is None else servers
+        names = [node.name for node in self.nodes] if servers is None else servers
         return with_refills(await read_all_streams(system, names), self.record.refilled)
 
     # --- accounts ----------------------------------------------------------------------------------------------------
 
     async def blocked_accounts(self, system: JetStream, streams: Sequence[StreamRecord]) -> dict[str, str]:
         """Return the accounts that have data but allow no login, each with the reason."""
-        accounts = dict.fromkeys(each.account for each in with_own_data(streams))
-        return {each: why for each in accounts if (why := await self.logins.obstacle(system, each))}
+        accounts = dict.fromkeys(stream.account for stream in with_own_data(streams))
+        return {account: why for account in accounts if (why := await self.logins.obstacle(system, account))}
 
     async def _account_files(self, account: str) -> list[bytes]:
         """Read an account's JWT file on each node, because a stopped node can have the newest."""
-        return [await each.shell.read(f"{each.before.accounts}/{account}.jwt") or b"" for each in self.nodes]
+        return [await node.shell.read(f"{node.before.accounts}/{account}.jwt") or b"" for node in self.nodes]
 
     async def enter_accounts(self, then: Callable[[], Awaitable[None]]) -> None:
         """Test the login to every account before any stop, ``then`` run a last test. A failure leaves no key."""
@@ -441,29 +449,34 @@ class JoinContext:
 
         An account without credentials is an error, unless ``skipped`` is set. Then that gets its streams.
         """
-        grouped = by_key((each.account, each) for each in streams)
+        grouped = by_key((stream.account, stream) for stream in streams)
         self._accounts.update(grouped)
 
-        async def one(account: str) -> None:
-            own = grouped[account]
-            for part in (own[start : start + _PART] for start in range(0, len(own), _PART)):
+        async def in_account(account: str) -> None:
+            of_account = grouped[account]
+            for start in range(0, len(of_account), _STREAMS_PER_BATCH):
+                batch = of_account[start : start + _STREAMS_PER_BATCH]
                 if (login := await self.logins.log_in(system, account, servers)) is not None:
                     renew = self.logins.renewal(system, account, servers)
                     async with self._connected(login, f"account {account}", renew) as client:
-                        await work(client, part)
+                        await work(client, batch)
                 elif skipped is not None:
-                    skipped(part)
+                    skipped(batch)
                 else:
                     raise JoinFailed(
                         f"no credentials for account {account}. Use --temporary-keys or --repair-creds FILE"
                     )
 
-        await for_each(one, grouped, _AT_ONCE)
+        await for_each(in_account, grouped, _ACCOUNTS_AT_ONCE)
 
     async def left_keys(self) -> list[tuple[str, str]]:
         """Return the temporary signing keys in the primary's accounts. The journal also has those of other clusters."""
         files = {*await self.primary.shell.names(self.primary.before.accounts)}
-        return [(it, key) for it, key in self._keys.leftovers() if it in self._accounts or f"{it}.jwt" in files]
+        return [
+            (account, key)
+            for account, key in self._keys.leftovers()
+            if account in self._accounts or f"{account}.jwt" in files
+        ]
 
     async def remove_keys(self, system: JetStream, servers: int) -> None:
         """Remove the temporary signing keys from all accounts. The journal keeps those that may be left."""
@@ -491,15 +504,15 @@ class JoinContext:
                     raise JoinFailed(f"{loss.text}. To confirm that, use {confirmation(loss.name)}")
                 self.tell(f"WARNING: {loss.text}.")
                 self.record.confirmed += (loss.key,)
-        carried = [each for each in volatile(streams) if not obstacle(each, state, cluster)]
-        self.record.carried = tuple(each.key for each in carried)
+        carried = [stream for stream in volatile(streams) if not obstacle(stream, state, cluster)]
+        self.record.carried = tuple(stream.key for stream in carried)
         self.record.is_held = bool(carried)
         self.save()
 
-        async def work(client: JetStream, own: Sequence[StreamRecord]) -> None:
-            await hold(client, own)
-            for each in own:
-                await carry_out(client, each, self.file.backup(self.record, each))
+        async def work(client: JetStream, batch: Sequence[StreamRecord]) -> None:
+            await hold(client, batch)
+            for stream in batch:
+                await carry_out(client, stream, self.file.backup(self.record, stream))
 
         if carried:
             self.tell(f"Backing up {len(carried)} streams in memory")
@@ -513,11 +526,13 @@ class JoinContext:
         """Restore or unfreeze the streams that ``carry_out`` has held."""
         keys = set(self.record.carried)
         # a mirror needs its origin
-        carried = sorted((each for each in self.record.streams if each.key in keys), key=lambda each: each.is_mirror)
+        carried = sorted(
+            (stream for stream in self.record.streams if stream.key in keys), key=lambda stream: stream.is_mirror
+        )
 
-        async def work(client: JetStream, own: Sequence[StreamRecord]) -> None:
-            for each in own:
-                lost = await bring_back(client, each, self.file.backup(self.record, each))
+        async def work(client: JetStream, batch: Sequence[StreamRecord]) -> None:
+            for stream in batch:
+                lost = await bring_back(client, stream, self.file.backup(self.record, stream))
                 if lost and lost not in self.record.lost:
                     self.record.lost.append(lost)
 
@@ -544,4 +559,4 @@ async def _is_removed(system: JetStream, name: str) -> bool:
 
 def with_own_data(streams: Sequence[StreamRecord]) -> list[StreamRecord]:
     """Return all streams except the mirrors in memory that their origins refill."""
-    return [*(each for each in streams if each.is_file), *volatile(streams)]
+    return [*(stream for stream in streams if stream.is_file), *volatile(streams)]
