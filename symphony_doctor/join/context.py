@@ -33,6 +33,7 @@ from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.server import Greeting
+from symphony_doctor.operations.files import make_directories
 from symphony_doctor.operations.processes import Footprint
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.polling import poll
@@ -178,7 +179,7 @@ class JoinContext:
         """Create the directories of new nodes, and lock these too."""
         shells = [node.shell for node in self.others]
         for shell in shells:
-            await shell.run('umask 077; mkdir -p -- "$1"', shell.directory, what=f"create {shell.directory}")
+            await make_directories(shell, shell.directory)
         async with self.session.locks.held(shells):
             yield
 

@@ -35,18 +35,25 @@ from symphony_doctor.join.replicas import without_room
 from symphony_doctor.join.stored_streams import orphan_warning, require_all_served, stored_streams
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import doctor_command
+from symphony_doctor.model.command import doctor_command, repair_advice
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.policy import replicas_wanted
+from symphony_doctor.model.restore_points import UNFINISHED_COPY
 from symphony_doctor.model.server import Greeting
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.safety.room import NodeRoom, Room, StreamUse
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.request import Request
+from symphony_doctor.steps.file_commands import DEFINE_MOUNT_OF
 
 _FORGETS_NUMBERED: Final = re.compile(r"2\.10\.")
 """Versions that restore no message of a stream with first_seq: measured with 2.10.26, and not with 2.11.11."""
+
+_FIRST_MOUNT_POINT: Final = (
+    f'{DEFINE_MOUNT_OF}; for p; do [ ! -L "$p" ] && [ -r "$p/." ] && [ -r "$p/.." ] || continue; '
+    '[ "$(mount_of "$p")" = "$(mount_of "$p/..")" ] || { printf %s "$p"; exit; }; done'
+)
 
 
 class JoinPlan(Struct, frozen=True):
@@ -150,6 +157,7 @@ async def plan_join(
             await _must_be_adoptable(nodes[0], state, streams)
         size = await require_room(nodes if inherits else nodes[:1], streams, state.version)
     await _must_have_certificates(nodes)
+    await require_usable_directories(nodes)
     known = {stream.key for stream in streams} | {*(stream_keys(cluster) if replaced else ())}
     held = {node.name: await _held(node, known, replaced) for node in nodes if not node.is_member}
     held = {name: count for name, count in held.items() if count}
@@ -163,9 +171,10 @@ async def plan_join(
     losses += [] if state.leader else restart_losses(streams, state, nodes[0].network.cluster_name)
     room = await _future_room(cluster, nodes, streams, state, size)
     limited = without_room(room, with_own_data(streams), replicas_wanted(len(nodes)))
-    grows = bool(state.leader)
-    warning = await orphan_warning([node for node in nodes if node.is_member]) if grows or inherits else ""
-    return JoinPlan(nodes, grows, state, streams, held, size, inherits, tuple(losses), limited, replacement, warning)
+    warning = await orphan_warning([node for node in nodes if node.is_member])
+    return JoinPlan(
+        nodes, bool(state.leader), state, streams, held, size, inherits, tuple(losses), limited, replacement, warning
+    )
 
 
 async def _stored_members(files: Sequence[NodeFiles]) -> frozenset[str]:
@@ -296,6 +305,22 @@ async def _must_have_certificates(nodes: Sequence[PlannedNode]) -> None:
                 raise InputError(f"{node.name}: {path} does not exist. Install a certificate for this node first")
 
 
+async def require_usable_directories(nodes: Sequence[PlannedNode]) -> None:
+    """Raise ``InputError`` if a member's store is an unfinished copy, or a new node's directories cannot be moved."""
+    for node in nodes:
+        if node.is_member:
+            if await node.shell.exists(f"{node.before.store}/{UNFINISHED_COPY}"):
+                raise InputError(f"{node.name}: the copy of its store is not complete. {repair_advice()}")
+            continue
+        paths = {node.before.accounts, node.after.accounts}
+        paths.update(f"{layout.store}/jetstream" for layout in (node.before, node.after))
+        if path := await node.shell.run(_FIRST_MOUNT_POINT, *sorted(paths), what="check its mount points"):
+            raise InputError(
+                f"{node.name}: {path.decode('utf-8', 'replace')} is a mount point, which a join cannot move aside. "
+                "In its nats.config, choose a directory inside that volume"
+            )
+
+
 def _must_be_healthy(cluster: Cluster) -> None:
     """Raise ``InputError`` if a restart would lose streams."""
     for name, streams in Prediction(cluster).unassigned.items():
@@ -320,17 +345,12 @@ async def _must_be_adoptable(primary: PlannedNode, state: ServerState, streams: 
     await require_all_served(primary, streams)
 
 
-async def on_disk(node: PlannedNode) -> set[tuple[str, str]]:
-    """Return account and name of each stream in the store of a node."""
-    return await stored_streams(node.before)
-
-
 async def _held(node: PlannedNode, known: Collection[tuple[str, str]], replaced: Sequence[str]) -> int:
     """Count the streams on the disk of a joining node. Raises ``InputError`` for data of the primary's identity.
 
     ``known`` are the streams of the cluster. A node with the name of a ``replaced`` one must not have any of its data.
     """
-    held = await on_disk(node)
+    held = await stored_streams(node.before)
     accounts = {account for account, _ in known}
     own = [key for key in held if key[0] in accounts]
     if node.name in replaced and own:

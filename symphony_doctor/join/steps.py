@@ -21,7 +21,7 @@ from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.join.context import JoinContext, JoinFailed
 from symphony_doctor.join.memory import create_again
 from symphony_doctor.join.new_routes import load_routes
-from symphony_doctor.join.record import Phase
+from symphony_doctor.join.record import Kept, Phase
 from symphony_doctor.join.replacement import key_node
 from symphony_doctor.join.replicas import Replication
 from symphony_doctor.join.state import (
@@ -35,6 +35,7 @@ from symphony_doctor.join.state import (
 )
 from symphony_doctor.join.stops import consent_of_join
 from symphony_doctor.join.stored_streams import require_all_recorded
+from symphony_doctor.model.restore_points import UNFINISHED_COPY
 from symphony_doctor.operations import files
 
 _STOP_ATTEMPTS: Final = 3
@@ -337,10 +338,10 @@ class Join:
         source = f"{self.context.primary.before.store}/jetstream"
         for node in self.context.others:
             path = f"{node.after.store}/jetstream"
-            if await node.shell.exists(path):
-                continue  # only a complete copy gets this name
-            self.context.tell(f"Copying the storage of {self.context.primary.name} to {node.name}")
-            await files.copy_for_new_node(self.context.primary.shell, source, node.shell, path, without=omitted)
+            if not await node.shell.exists(path):  # only a complete copy gets this name
+                self.context.tell(f"Copying the storage of {self.context.primary.name} to {node.name}")
+                await files.copy_for_new_node(self.context.primary.shell, source, node.shell, path, without=omitted)
+            await files.remove(node.shell, _marker_of(node))
 
     # --- files -------------------------------------------------------------------------------------------------------
 
@@ -375,14 +376,34 @@ class Join:
         for path, kept in backup_by_path.items():
             await self.context.note(node_index, path, kept)
             await self._put_aside(node, path, kept)
+        await self._renew_marker(node_index, node)
         primary = self.context.primary
         if await primary.shell.exists(primary.before.accounts):
             target = node.after.accounts
             await files.write_directory(node.shell, target, await _read_jwts(primary), self.context.kept(target))
 
+    async def _renew_marker(self, node_index: int, node: PlannedNode) -> None:
+        """Mark a node if it waits for the primary's store. Keep the marker of its former store for an undo."""
+        path = _marker_of(node)
+        if not self.record.inherits and not await node.shell.exists(path):
+            return
+        kept = self.context.kept(path)
+        await self.context.note(node_index, path, kept)
+        # a repeated step finds its own marker, which an undo must not restore
+        is_own = Kept(node_index, path, kept, is_new=True) in self.record.kept
+        await files.make_directories(node.shell, node.after.store)
+        await files.write(node.shell, path, b"", "" if is_own else kept)
+        if not self.record.inherits:
+            await files.remove(node.shell, path)
+
     async def _put_aside(self, node: PlannedNode, path: str, kept: str) -> None:
         if result := await files.put_aside(node.shell, path, kept):
             self.context.tell(f"{node.name}: {result}")
+
+
+def _marker_of(node: PlannedNode) -> str:
+    """Return the path of the file that prevents the start of a node until the copy of its store is complete."""
+    return f"{node.after.store}/{UNFINISHED_COPY}"
 
 
 async def _read_jwts(node: PlannedNode) -> dict[str, bytes]:

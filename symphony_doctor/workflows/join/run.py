@@ -20,11 +20,13 @@ from symphony_doctor.changes.system_access import lacks_system_account
 from symphony_doctor.derivation.node_files import plan_nodes, read_nodes
 from symphony_doctor.errors import DoctorError, InputError, UsageError
 from symphony_doctor.join.context import JoinContext, JoinFailed, find_endpoint, require_tested
+from symphony_doctor.join.copies import require_room_to_continue
 from symphony_doctor.join.fence import fenced
-from symphony_doctor.join.plan import JoinPlan, on_disk, plan_join
+from symphony_doctor.join.plan import JoinPlan, plan_join
 from symphony_doctor.join.record import VERSION, JoinRecord, Phase, RecordFile
 from symphony_doctor.join.replacement import Replacement
 from symphony_doctor.join.steps import Join
+from symphony_doctor.join.stored_streams import stored_streams
 from symphony_doctor.join.text import file_lines, plan_lines
 from symphony_doctor.model.action import RepairFailed, RepairUncertain
 from symphony_doctor.model.cluster import Cluster
@@ -340,7 +342,7 @@ def _require_resumable(request: JoinRequest, record: JoinRecord) -> None:
 
 
 async def _verify_resumed_join(context: JoinContext) -> None:
-    """Check the NATS versions and the stops again, if the steps that need them are ahead. Raises ``InputError``."""
+    """Check the NATS versions, the room and the stops again for the steps ahead. Raises ``InputError``."""
     record = context.record
     session = context.session
     # the version matters only while the files of a new cluster are still to be written
@@ -351,6 +353,7 @@ async def _verify_resumed_join(context: JoinContext) -> None:
                 f"the NATS version of {context.primary.name} is unknown, because it is down. Nothing was changed. "
                 "Run this command with --undo, which starts it, and then join again"
             )
+        await require_room_to_continue(context)
     if record.phase is Phase.RECORDED:
         # files can have changed since the plan, and the nodes may still run
         await check_stops(context.nodes, session, grows=record.grows)
@@ -430,7 +433,7 @@ async def _write_config_only(context: JoinContext) -> None:
     await Join(context).write_files()
     context.tell("\n")
     # the primary is not yet in a working cluster, and has streams on its disk
-    if not context.record.grows and await on_disk(context.primary):
+    if not context.record.grows and await stored_streams(context.primary.before):
         print_paragraph(
             context,
             f"WARNING: do not start or restart these nodes yet. {context.primary.name} has streams, "

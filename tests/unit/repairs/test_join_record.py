@@ -196,6 +196,13 @@ def test_a_stopped_primary_needs_a_tested_version_in_the_record(joining: Joining
         joining.run()
 
 
+def test_a_join_that_continues_checks_the_room_again(joining: Joining, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("symphony_doctor.join.copies.lack_of_room", lambda *_, **__: "the disk is full")
+    joining.was_at(Phase.SAVED)
+    with pytest.raises(InputError, match="the disk is full"):
+        joining.run()
+
+
 def test_the_record_has_the_version_for_a_join_that_continues(joining: Joining) -> None:
     assert joining.run().server_version == _OLD.version
 

@@ -1,13 +1,18 @@
-"""The undo of a join of version 1, which has moved the directories of sealed streams aside."""
+"""The files after an interrupted join or undo: directories of sealed streams, and markers of unfinished copies."""
 
 import asyncio
+import subprocess
 from pathlib import Path
 
 import pytest
 
 from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.errors import InputError
 from symphony_doctor.join.context import JoinContext
+from symphony_doctor.join.plan import require_usable_directories
 from symphony_doctor.join.record import JoinRecord, Kept, Phase, RecordFile
+from symphony_doctor.join.steps import Join
+from symphony_doctor.model.restore_points import UNFINISHED_COPY
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.join.undo import confirm_and_undo
 from symphony_doctor.workflows.sessions import open_session
@@ -58,3 +63,44 @@ def test_an_interrupted_undo_ends_with_the_right_directory(tmp_path, phase, curr
         undo(Interrupted)
     undo(WithoutServices)
     assert (stream / "meta.inf").read_text() == expected
+
+
+@pytest.mark.parametrize("inherits", [False, True])
+def test_a_marker_leaves_and_returns_with_its_store(tmp_path, inherits):
+    nodes = planned_nodes(tmp_path)
+    stale, new = (Path(node.after.store, UNFINISHED_COPY) for node in nodes[1:])
+    stale.parent.mkdir(parents=True)
+    stale.write_text("/former/store")
+    session = open_session(Request(), RepairOptions(journal=tmp_path))
+    session.is_confirmed = True
+    record = JoinRecord("1", (), Phase.CONFIGURED_ONLY, inherits=inherits)
+    context = WithoutServices(nodes, record, RecordFile(tmp_path, ""), session)
+    for _ in range(2):
+        asyncio.run(Join(context).write_files())
+        assert stale.exists() == new.exists() == inherits
+    context.file.load()
+    asyncio.run(confirm_and_undo(context))
+    assert stale.read_text() == "/former/store"
+    assert not new.exists()
+
+
+def test_an_unfinished_copy_cannot_be_the_primary(tmp_path):
+    nodes = planned_nodes(tmp_path)
+    Path(nodes[0].before.store).mkdir(exist_ok=True)
+    Path(nodes[0].before.store, UNFINISHED_COPY).touch()
+    with pytest.raises(InputError, match="node1: the copy of its store is not complete"):
+        asyncio.run(require_usable_directories(nodes))
+
+
+def test_a_mount_point_that_must_move_is_refused_in_the_plan(tmp_path):
+    nodes = planned_nodes(tmp_path)
+    store = Path(nodes[1].after.store, "jetstream")
+    store.mkdir(parents=True)
+    asyncio.run(require_usable_directories(nodes))
+    if subprocess.run(["/bin/mount", "-t", "tmpfs", "tmpfs", store], check=False).returncode:
+        pytest.skip("needs the right to mount a tmpfs")
+    try:
+        with pytest.raises(InputError, match="jetstream is a mount point"):
+            asyncio.run(require_usable_directories(nodes))
+    finally:
+        subprocess.run(["/bin/umount", store], check=True)
