@@ -8,9 +8,11 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.changes.session import ChangeSession
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.action import Action
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.command import Operation, shell_line
+from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.plan import Permit, Verdict
 from symphony_doctor.model.report import Report
 from symphony_doctor.repairs.executor import SETTLE_SECONDS
@@ -57,17 +59,44 @@ async def report_result(
 
     shown_report = report
     if len(shown) > len(chosen):
-        await session.wait_for(progress.has_settled, SETTLE_SECONDS, shown)
-        shown_report = session.report
-        if not shown_report.is_healthy:
-            # with a wait, findings count only if they last
-            shown_report, _ = await session.diagnose(shown, 0.0)
-        shown_report = _with_next_commands(shown_report, session, progress, actions)
+        shown_report = _with_next_commands(await _settled_report(session, progress, shown), session, progress, actions)
         if report.is_healthy and not shown_report.is_healthy:
             session.dialogue.tell("The selected checks pass, and decide the exit status. The whole cluster:")
+    elif not shown and len(chosen) < len(session.checks) and progress.has_changed and progress.may_restart:
+        await _tell_unselected_errors(session, progress, actions, chosen)
     if progress.outcomes or progress.may_restart:
         session.dialogue.tell(left_text(shown_report, is_shown=bool(shown)))
     return Repaired(report, shown=shown_report, has_failed=has_failed)
+
+
+async def _settled_report(session: ChangeSession, progress: Progress, checks: Sequence[Check]) -> Report:
+    """Return the lasting findings of some checks, once new errors have had the time to pass."""
+    await session.wait_for(progress.has_settled, SETTLE_SECONDS, checks)
+    if not session.report.is_healthy:
+        # with a wait, findings count only if they last
+        await session.diagnose(checks, 0.0)
+    return session.report
+
+
+async def _tell_unselected_errors(
+    session: ChangeSession, progress: Progress, actions: Mapping[str, Action], chosen: Sequence[Check]
+) -> None:
+    """Print the new errors that a report of the ``chosen`` checks omits, and the next command.
+
+    The start of a node can cause them after its step was verified, such as a replica that drops messages.
+    """
+    report = _with_next_commands(await _settled_report(session, progress, session.checks), session, progress, actions)
+    chosen_codes = {check.code for check in chosen}
+    errors = []
+    for reported in report.roots:
+        is_unreported = reported.id not in progress.seen_ids and reported.code not in chosen_codes
+        if is_unreported and reported.severity >= Severity.ERROR:
+            errors.append(reported)
+            session.dialogue.tell(
+                f"New error outside the selection: {reported.code} {one_line(reported.finding.title)}"
+            )
+    if errors:
+        _print_next_command(session, replace(report, findings=tuple(errors)), session.checks)
 
 
 def _with_next_commands(
