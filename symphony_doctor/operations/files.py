@@ -33,9 +33,9 @@ _FUNCTIONS: Final = (
     'move() { refuse_mount "$1"; mkdir -p "$(dirname "$2")"; '
     f'if [ -L "$1" ]; then mv -T "$1" "$2"; else {MOVE_ANYWHERE} || exit; fi; }}; '
     # The server does not run as root, so the tree $1 gets the owner of its parent. If root owns the parent and its
-    # group may write, the server writes through that group.
+    # group may write, the server writes through that group. A sticky parent, such as /tmp, does not mean that.
     'adopt() { chown -hR "$(stat -L -c %u:%g "$1/..")" "$1" || :; '
-    '[ -z "$(find "$1/.." -prune -user 0 -perm -020)" ] || chmod -R g+rwX "$1"; }; '
+    '[ -z "$(find "$1/.." -prune -user 0 -perm -020 ! -perm -1000)" ] || chmod -R g+rwX "$1"; }; '
     'create() ( [ ! -d "$1" ] || exit 0; t=$1; while [ ! -e "$(dirname "$t")" ]; do t=$(dirname "$t"); done; '
     'mkdir -p "$1"; adopt "$t" ); '
 )

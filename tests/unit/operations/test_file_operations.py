@@ -305,3 +305,9 @@ def test_a_printed_copy_of_a_configuration_keeps_the_identity_even_if_pasted_twi
     assert (after["symphony.config"], after["nats.config"]) == ("node1/symphony.config", "node1/nats.config")
     assert after[f"symphony.config.before-{MARK}"] == "node2/symphony.config"
     assert (hosts.root / "node2/symphony.config").stat().st_mode & 0o777 == 0o600
+
+
+def test_a_new_directory_below_a_shared_one_is_private(hosts: Hosts) -> None:
+    hosts.root.chmod(0o1777)
+    asyncio.run(files.make_directories(hosts.shell("node1"), f"{hosts.root}/new"))
+    assert (hosts.root / "new").stat().st_mode & 0o777 == 0o700
