@@ -22,6 +22,7 @@ from symphony_doctor.operations.shell import NodeFailed, NodeShell
 Role = Literal["nats.config", "symphony.config", "include", "tls"]
 
 _TLS_FILE_KEYS: Final = frozenset({"cert_file", "key_file", "ca_file"})
+_STORE_KEYS: Final = ("key", "ek", "encryption_key", "prev_key", "prev_ek", "prev_encryption_key")
 
 
 class ConfigFile(NamedTuple):
@@ -85,6 +86,25 @@ async def read_node_files(node: Node, shell: NodeShell | None) -> NodeFiles:
         to_read = {path: role for path, role in _referenced_files(nats_config, files, shell) if path not in tried}
     resolver_directory = node.account_files.where if isinstance(node.account_files, Seen) else ""
     return NodeFiles(node, directory=shell.directory, resolver=resolver_directory, by_path=files, unread=tuple(unread))
+
+
+async def read_store_keys(shell: NodeShell) -> list[str]:
+    """Return the secrets with which a node's store may be encrypted. Variables have the doctor's values."""
+    files = (await read_node_files(Node(shell.name), shell)).by_path
+
+    def read(path: str) -> bytes:
+        return files[path].content if path in files else b""
+
+    nats_config = shell.path("nats.config")
+    try:
+        tree = parse(
+            read(nats_config), nats_config, read_include=read, environment=shell.environment, keep_unknown=True
+        )
+    except FormatError:
+        return []
+    block = tree.get("jetstream")
+    values = map(block.get, _STORE_KEYS) if isinstance(block, Map) else ()
+    return [str(value.value) for value in values if isinstance(value, Scalar)]
 
 
 def _referenced_files(nats_config: str, files: Mapping[str, ConfigFile], shell: NodeShell) -> list[tuple[str, Role]]:

@@ -146,15 +146,22 @@ def empty_tar(config: Mapping[str, Any], created: str) -> bytes:
     """Return the stream.tar.s2 of a stream without messages and consumers."""
     meta = json.dumps({"Created": created, **config}).encode()
     checksum = highway_hash.checksum(hashlib.sha256(config["name"].encode()).digest(), meta)
-    members = _member("meta.inf", meta) + _member("meta.sum", checksum.hex().encode())
-    return S2_HEAD + chunks_of(members + bytes(2 * tarfile.BLOCKSIZE))
+    return b"".join(tar_of([("meta.inf", meta), ("meta.sum", checksum.hex().encode())]))
+
+
+def tar_of(files: Iterable[tuple[str, bytes]]) -> Iterator[bytes]:
+    """Yield the parts of a stream.tar.s2 with these files, each given as its path and its content."""
+    yield S2_HEAD
+    for path, content in files:
+        yield chunks_of(_member(path, content))
+    yield chunks_of(bytes(2 * tarfile.BLOCKSIZE))
 
 
 def _header(name: str, size: int) -> bytes:
     member = tarfile.TarInfo(name)
     member.size = size
     member.mode = 0o600
-    return member.tobuf(tarfile.USTAR_FORMAT)
+    return member.tobuf(tarfile.PAX_FORMAT)
 
 
 def _padding(size: int) -> bytes:
