@@ -39,7 +39,7 @@ from symphony_doctor.model.lookup import (
 )
 from symphony_doctor.model.names import format_address
 from symphony_doctor.model.oidc import plain_issuer
-from symphony_doctor.model.restore_points import UNFINISHED_COPY
+from symphony_doctor.model.restore_points import SECOND_COPIES, UNFINISHED_COPY
 from symphony_doctor.model.server import ClientLoad
 from symphony_doctor.model.steps import ChangeOwner, MoveTorn, ScaleStream
 from symphony_doctor.model.subjects import covers, overlap, own_subjects, selects_all, stored_subjects, texts
@@ -142,6 +142,7 @@ __all__ = [
     "OWN_NAME",
     "QUOTA",
     "ROUTE_ENDED",
+    "SECOND_COPIES",
     "SLOW_CLIENT",
     "UNFINISHED_COPY",
     "ChangeOwner",

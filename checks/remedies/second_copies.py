@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from symphony_doctor.api import Aside, ByHand, Cluster, MoveAside, Node, Remedy, Risk, Seen, SettingChange, StreamKey
+from symphony_doctor.api import Aside, Cluster, MoveAside, Node, Remedy, Risk, Seen, SettingChange, StreamKey
+from symphony_doctor.internal_api import SECOND_COPIES
 
 from ..common.unread import find_out
 from ..common.wording import listing, verb
-from .commands import PREPARED_START, STOP, edit_file
-from .paths import beside_store
+from .commands import PREPARED_START, STOP, WAIT, edit_file
+from .paths import storage_of
 from .procedures import step
 
 
@@ -28,21 +29,20 @@ def find_second_copies(cluster: Cluster, node: Node, server_name: str) -> Remedy
 def rename_keeping_copies(cluster: Cluster, node: Node, server_name: str, streams: Sequence[StreamKey]) -> Remedy:
     """Return the remedy that moves a node's second copies out of its store, and then sets its ``server_name``.
 
-    It needs a person: only the owner of a stream can merge the messages of the two copies.
+    DL009 then reports the copies. Only the owner of a stream can merge the messages of the two copies.
     """
     names = listing(dict.fromkeys(stream.name for stream in streams))
     if not isinstance(node.store, Seen) or not isinstance(node.stream_directories, Seen):
         return find_out(cluster, (node.name,), f"whether a new name would delete messages of {names}")
 
     store = node.store.value.path
-    destination = f"{beside_store(node, store)}/second-copies"
+    destination = f"{storage_of(node)}/{SECOND_COPIES}"
     moves = []
     for stream in streams:
         directory = f"/{stream.account}/streams/{stream.name}"
         moves.append(MoveAside(store + directory, Aside(destination, directory)))
     copies = verb(len(streams), "copy", "copies")
     rename = edit_file("nats.config", SettingChange("server_name", "set", server_name))
-    merge = f"4. Write the messages of the {copies} again, as the manual describes for two servers with one name"
     return Remedy(
         f"Move the second {copies} of {names} on {node.name} aside, and then set server_name to {server_name}. "
         f"Otherwise its start deletes the messages that only {node.name} has accepted",
@@ -50,7 +50,7 @@ def rename_keeping_copies(cluster: Cluster, node: Node, server_name: str, stream
             *step(f"1. Stop {node.name}", STOP, node=node.name),
             *step(f"2. Move its {copies} aside", *moves, node=node.name),
             *step("3. Rename the server, and start it", rename, PREPARED_START, node=node.name),
-            ByHand(heading=merge),
+            *step("4. Wait until the cluster is healthy", WAIT),
         ),
         Risk.DISRUPTIVE,
     )

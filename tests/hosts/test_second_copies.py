@@ -17,6 +17,8 @@ from .lab import lab_of_hosts, roots
 
 pytestmark = pytest.mark.cluster
 
+REPAIR = "fix --ssh --restart --system-key --temporary-keys --yes --yes-destructive node3 --timeout 30s"
+
 
 def set_name(site, name):
     site["node3"].sh(f"sed -i 's/^server_name.*/server_name: {name}/' /opt/symphony/nats.config")
@@ -49,41 +51,50 @@ async def read_key(server_command, folder, key):
         await server.communicate()
 
 
-def test_the_rename_keeps_what_the_second_copy_has_acknowledged(tmp_path, documented):
+def rename_by_hand(site, screen):
+    here = site["node1"]
+    data = site.data_of("node3")
+    # the rebuild of a lost nats.config would rename the server too
+    site["node3"].sh("mv /opt/symphony/nats.config /run/nats.config")
+    with site.following():
+        rebuilt = here.doctor(REPAIR)
+    assert list(data.glob("storage/jetstream/*/streams/KV_legacy")), rebuilt.out
+    site["node3"].sh("mv /run/nats.config /opt/symphony/nats.config")
+
+    # an operator who corrects the name first is stopped, whether the server runs or not
+    set_name(site, "node3")
+    stopping = here.doctor("ok-to-stop node3 --ssh --timeout 30s")
+    assert (stopping.status, "second copy" in " ".join(stopping.out.split())) == (1, True), stopping.out
+    site.systemctl("node3", "stop")
+    stopped = here.doctor("run --ssh --timeout 30s").out
+    assert "Do not start node3 yet" in stopped
+
+    printed_commands = re.findall(r"^ +sudo (.*)", screen, re.MULTILINE)
+    site["node3"].sh("\n".join(printed_commands))
+    site.follow_services()
+
+
+@pytest.mark.parametrize("by", ["fix", "hand"])
+def test_the_rename_keeps_what_the_second_copy_has_acknowledged(tmp_path, documented, by):
     with lab_of_hosts(tmp_path, base=Site) as site:
         here = site["node1"]
         make_second_copy(site)
         data = site.data_of("node3")
 
         assert "systemctl restart" not in here.doctor("run --select RT004").out
-        repair = "fix --ssh --restart --system-key --temporary-keys --yes --yes-destructive node3 --timeout 30s"
-        with site.following():
-            refused = here.doctor(repair)
-        assert refused.status != 0, refused.out
         screen = here.doctor("run -v --select RT004 --ssh --timeout 30s").out
         assert "Move the second copy of KV_legacy on node3 aside" in screen
 
-        # the rebuild of a lost nats.config would rename the server too
-        site["node3"].sh("mv /opt/symphony/nats.config /run/nats.config")
-        with site.following():
-            rebuilt = here.doctor(repair)
-        assert list(data.glob("storage/jetstream/*/streams/KV_legacy")), rebuilt.out
-        site["node3"].sh("mv /run/nats.config /opt/symphony/nats.config")
-
-        # an operator who corrects the name first is stopped, whether the server runs or not
-        set_name(site, "node3")
-        stopping = here.doctor("ok-to-stop node3 --ssh --timeout 30s")
-        assert (stopping.status, "second copy" in " ".join(stopping.out.split())) == (1, True), stopping.out
-        site.systemctl("node3", "stop")
-        stopped = here.doctor("run --ssh --timeout 30s").out
-        assert "Do not start node3 yet" in stopped
-
-        printed_commands = re.findall(r"^ +sudo (.*)", screen, re.MULTILINE)
-        site["node3"].sh("\n".join(printed_commands))
-        site.follow_services()
+        if by == "hand":
+            rename_by_hand(site, screen)
+        else:
+            with site.following():
+                done = here.doctor(f"{REPAIR} --select RT004")
+            assert done.status == 0, done.out
         asyncio.run(site.wait_healthy())
         restart_all(site)
-        assert roots(here.doctor("run --json --ssh --ignore JS001 --wait 90s")) == []
+        assert roots(here.doctor("run --json --ssh --ignore JS001,DL009 --wait 90s")) == []
+        assert "node3 keeps a second copy of KV_legacy" in here.doctor("run --ssh --timeout 30s").out
         (copy,) = data.glob("storage/second-copies.before-*/*/streams/KV_legacy")
         documented.run("^mkdir", tmp_path)
         documented.run("^cp", tmp_path, names={"second-copies.before-TIME/ACCOUNT/streams/STREAM": copy})
