@@ -47,6 +47,7 @@ def server_name(cluster: Cluster) -> Iterator[Finding | Gap]:
     By hand: give the node the name that it had before: the meta group still has a peer with that name. With another
     name, the node is a new peer and deletes its copy of every stream. If the shared name has streams with one replica,
     both servers accept writes to them. Move the renamed node's copies out of its store first, or it deletes them.
+    `fix` does so, and DL009 then names the copies.
 
     Verify: `nats server list` shows every name once.
     """

@@ -25,6 +25,7 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import gaps_of, node_finding
 
+from ..common.causes import anywhere
 from ..common.wording import listing, verb
 from .data_loss_wording import MAX_EVIDENCE, distinct_streams, stream_evidence, stream_names
 
@@ -32,7 +33,14 @@ _StreamsByPlace = Mapping[tuple[str, str], tuple[StreamKey, ...]]
 """Kept streams, by the name of their node and the path of their directory."""
 
 
-@check("DL009", name="streams-kept", severity=Severity.CRITICAL, needs=(Kind.STORE,), protects_data=True)
+@check(
+    "DL009",
+    name="streams-kept",
+    severity=Severity.CRITICAL,
+    needs=(Kind.STORE,),
+    explained_by=anywhere("DL001"),
+    protects_data=True,
+)
 def streams_kept(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The doctor has kept a copy of streams beside a store, and the cluster may lack their data.
 
@@ -103,7 +111,8 @@ def _lost(cluster: Cluster, lost: _StreamsByPlace) -> Finding:
             f"Restore {plural(len(streams), 'stream')} with {verb(len(streams), 'its', 'their')} consumers",
             (),
             Risk.DISRUPTIVE,
-            action="restore-point.restore",
+            action="stream.restore-kept",
+            needs_system_account=True,
         )
     ]
     if in_use := [key for key in streams if _has_messages(cluster, key)]:
@@ -138,7 +147,7 @@ def _uncompared(points: Sequence[EvidenceEntry]) -> Finding:
         remedies=Remedy(
             "Compare the restore point with the store, and remove it if nothing is missing",
             (),
-            action="restore-point.compare",
+            action="stream.compare-kept",
         ),
         severity=Severity.INFO,
     )
@@ -156,4 +165,5 @@ def _second_copies(node: str, copies: _StreamsByPlace) -> Finding:
             (),
         ),
         severity=Severity.WARNING,
+        is_independent=True,
     )

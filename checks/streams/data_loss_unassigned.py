@@ -77,12 +77,11 @@ def standalone_streams(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     What else it could be: a directory of another cluster was given to --node.
 
-    By hand: stop the node. Start it alone, without its cluster block, and back up every account. Then start the cluster
-    with empty stores and restore the streams. A server that runs alone does not load streams with several replicas:
-    save their directories, create the streams again with one replica, and put the directories back while all nodes are
-    stopped. To turn a single instance into a cluster, use `symphony-doctor join`: it does all of this and keeps all
-    streams. If the nodes have different identities, choose the node whose data stays, and name it first. The data of
-    the others is moved aside.
+    By hand: stop the node, and let `symphony-doctor fix` keep the streams in a restore point and restore them. Or start
+    it alone, without its cluster block, and back up every account. Then start the cluster with empty stores and restore
+    the streams. That does not work for streams with several replicas, which such a server does not load. To turn a
+    single instance into a cluster, use `symphony-doctor join`. If the nodes have different identities, choose the node
+    whose data stays, and name it first. The data of the others is moved aside.
 
     Verify: `nats server report jetstream` lists the streams, and they have replicas on all nodes.
     """
@@ -182,8 +181,8 @@ def _saving_remedies(
     1. system_account was changed: keep the meta group of the previous one.
     2. Only foreign nodes have the streams: give them the identity of the kept nodes.
     3. Foreign nodes and one kept node have streams, and `join` can be used: keep the data of that node.
-    4. A stream is replicated: save the files, create the streams again, and copy the files back.
-    5. Otherwise: back up the streams and restore them.
+    4. A stream is replicated: `fix` keeps its files, and restores them.
+    5. Otherwise: the same, or `join` for a single instance. The printed steps back up the streams and restore them.
     """
     system_account_remedies = keep_system_account(cluster, names)
     if system_account_remedies:
@@ -208,8 +207,12 @@ def _saving_remedies(
             streams = tuple(key for key in streams if key in kept_streams)
     if _is_any_replicated(cluster, streams):
         # a server that runs alone does not load replicated streams, so it cannot back them up
-        return (adopt(cluster, names, streams),)
-    return (_backup_remedy(cluster, names, streams, is_new_cluster=is_new_cluster),)
+        return (adopt(names, streams),)
+    backup = _backup_remedy(cluster, names, streams, is_new_cluster=is_new_cluster)
+    # only the printed steps give other nodes the identity too
+    if backup.action or foreign:
+        return (backup,)
+    return (adopt(names, streams), replace(backup, title=f"Or by hand: {backup.title}"))
 
 
 def _backup_remedy(

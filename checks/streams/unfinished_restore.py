@@ -7,6 +7,8 @@ from symphony_doctor.internal_api import cluster_finding, gaps_of
 
 from ..common.streams import subject_of
 from ..remedies.commands import show
+from .data_loss_kept import lost_streams
+from .data_loss_wording import distinct_streams
 
 _CLOSED = '"_symphony_doctor.closed.'
 """The beginning of the only subject of a closed stream, as JSON."""
@@ -29,7 +31,11 @@ def restore_unfinished(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats stream info STREAM` shows the former subjects.
     """
     yield from gaps_of(cluster, Kind.STREAMS)
+    # DL009 continues the restore of these
+    kept = {(key.account, key.name) for key in distinct_streams(lost_streams(cluster).values())}
     for stream in cluster.streams:
+        if (stream.account, stream.name) in kept:
+            continue
         if not any(path == "subjects.0" and value.startswith(_CLOSED) for path, value in stream.config.settings):
             continue
         yield cluster_finding(

@@ -48,7 +48,7 @@ from symphony_doctor.repairs.batching import (
 )
 from symphony_doctor.repairs.plan import lack_of_room, repair_of
 from symphony_doctor.repairs.scaling_guard import Audit, ScalingGuard
-from symphony_doctor.repairs.step_io import Compose, Join, StepIO
+from symphony_doctor.repairs.step_io import Compose, Join, Restore, StepIO
 from symphony_doctor.repairs.verification import (
     AppliedStep,
     has_unread_files,
@@ -136,6 +136,7 @@ class Executor(Struct, frozen=True):
     """seconds within which a diagnosis must show the effect of a batch"""
     compose: Compose | None = None
     join: Join | None = None
+    restore: Restore | None = None
 
     @property
     def session(self) -> ChangeSession:
@@ -526,6 +527,7 @@ class Executor(Struct, frozen=True):
             stops_are_gated=action.stops_are_gated,
             join=self.join,
             compose=self.compose,
+            restore=self.restore,
         )
 
     def _record(self, planned: PlannedStep) -> StepRecord:

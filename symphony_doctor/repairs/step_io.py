@@ -17,12 +17,13 @@ from symphony_doctor import atomic_files as files
 from symphony_doctor import polling
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.journal import StepRecord
-from symphony_doctor.changes.session import Change
+from symphony_doctor.changes.session import Change, ChangeSession
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.model import timing
-from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
+from symphony_doctor.model.action import ActionIO, RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
+from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.report import Report
 from symphony_doctor.operations import files as node_files
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
@@ -37,6 +38,15 @@ that keep their identity."""
 
 Join = Callable[[Change, Sequence[NodeShell]], Awaitable[str]]
 """A function that makes a cluster of nodes, and returns the result."""
+
+Restore = Callable[[Change, ActionIO, Sequence[str]], Awaitable[str]]
+"""A function that starts the named nodes, restores the streams in all restore points, and returns the result."""
+
+
+def shells_with_points(session: ChangeSession) -> list[NodeShell]:
+    """Return the nodes that have a restore point, and whose files the doctor can change."""
+    stores = {node.name: node.store.value for node in session.cluster.nodes if isinstance(node.store, Seen)}
+    return [shell for name, shell in session.shells.items() if name in stores and stores[name].restore_points]
 
 
 class _Node(NodeShell, frozen=True, kw_only=True):
@@ -76,6 +86,7 @@ class StepIO(ActionRequests):
         stops_are_gated: bool = False,
         join: Join | None = None,
         compose: Compose | None = None,
+        restore: Restore | None = None,
     ) -> None:
         """Prepare one step, which may change only the files and stop only the nodes of ``access``.
 
@@ -92,6 +103,7 @@ class StepIO(ActionRequests):
         self._access = access
         self._record = record
         self._join = join
+        self._restore = restore
         self._compose = compose
         local_resolvers = [Path(location) for location in access.resolvers if not is_remote(location)]
         folders = (*access.directories.values(), record.journal.directory, *local_resolvers)
@@ -183,6 +195,16 @@ class StepIO(ActionRequests):
         if self._join is None:
             raise RepairRefused("nodes cannot be joined here")
         return await self._join(self._change, [self.node(name) for name in nodes])
+
+    async def compare_restore_points(self) -> Collection[str]:
+        """Compare the restore points of all nodes with their stores. Return the nodes on which one stays."""
+        return await self._change.net.settle(shells_with_points(self._change.session))
+
+    async def restore_streams(self, nodes: Sequence[str]) -> str:
+        """Restore the streams in all restore points. First keep the unassigned streams of ``nodes``, and start them."""
+        if self._restore is None:
+            raise RepairRefused("streams cannot be restored here")
+        return await self._restore(self._change, self, nodes)
 
     async def until_healthy(self, codes: Sequence[str], seconds: float, node: str = "") -> None:
         """Wait until the checks with these codes find nothing, or nothing on one ``node``.

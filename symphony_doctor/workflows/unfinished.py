@@ -82,6 +82,7 @@ def _describe_fix(work: Work, report: Report, cluster: Cluster, journal: Path) -
     In order of urgency: nodes that are still down, findings that remain, nodes that still need their restart, and
     findings whose check was skipped in the ``report``.
     """
+    work = _with_restore_points(work, report)
     down = _left_down(work, cluster)
     if down:
         return _describe_stopped_nodes(work, down, cluster, journal)
@@ -103,6 +104,18 @@ def _describe_fix(work: Work, report: Report, cluster: Cluster, journal: Path) -
         state = f"this diagnosis cannot see whether it repaired {join_names(unchecked)}"
         return _unfinished_command(work, state, work.arguments)
     return None
+
+
+def _with_restore_points(work: Work, report: Report) -> Work:
+    """Extend the work of a `fix` that starts nodes by the restore points (DL009) that it has left."""
+    # the findings on single nodes are second copies, which no repair removes
+    kept = (reported for reported in report.findings if reported.finding.subject.kind == "cluster")
+    ids = tuple(reported.id for reported in kept if reported.code == "DL009")
+    if not ids or not work.nodes:
+        return work
+    has_selection = any(argument.startswith("--select") for argument in work.arguments)
+    arguments = (*work.arguments, "--select", "DL009") if has_selection else work.arguments
+    return replace(work, findings=(*work.findings, *ids), arguments=arguments)
 
 
 def _describe_stopped_nodes(work: Work, down: Sequence[str], cluster: Cluster, journal: Path) -> UnfinishedCommand:

@@ -87,6 +87,14 @@ def down_since(started_at: float) -> Cluster:
     return changed(without(CLUSTER, "node2"), "node2", log=Seen((replace(log("node2"), started_at=started_at),), ""))
 
 
+def test_a_repair_continues_with_the_restore_points_that_it_has_left(tmp_path: Path) -> None:
+    abandon(tmp_path, replace(FIX, servers={}))
+    finding = replace(DRIFT.finding, subject=Subject("cluster", "kept streams"))
+    report = replace(NO_FINDINGS, findings=(replace(DRIFT, id="DL009-1", code="DL009", finding=finding),))
+    command = "symphony-doctor fix --select CF008 --ssh --select DL009"
+    assert notices(tmp_path, report=report) == [("DL009 is not repaired", command)]
+
+
 def test_work_is_abandoned_only_when_its_process_is_killed(tmp_path: Path) -> None:
     program = """
 import pathlib, sys

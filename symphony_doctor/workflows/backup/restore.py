@@ -74,7 +74,7 @@ _SLOW_VERIFICATION_BYTES = 2**30
 _MAX_CLIENT_LINES = 9
 _MAX_COMPARED_MESSAGES = 50_000
 _MAX_COMPARED_BYTES = 32 * 2**20
-_READ_SUBJECTS = ("$JS.API.STREAM.INFO.*", "$JS.API.STREAM.MSG.GET.*")
+READ_SUBJECTS = ("$JS.API.STREAM.INFO.*", "$JS.API.STREAM.MSG.GET.*")
 
 
 def require_intact(backup: Backup, files: Iterable[SavedFile]) -> None:
@@ -132,11 +132,11 @@ async def restore(backup: Backup, selection: Selection, session: ChangeSession) 
     try:
         next_step = f"Then restore up to {plural(len(streams), 'stream')} and their accounts from {backup.folder}."
         await get_system_account(session, next_step, [stream.account for stream in streams])
-        has_waited = await _wait_for_meta_group(session)
+        has_waited = await wait_for_meta_group(session)
         has_removed_keys = await session.remove_left_keys()
         if has_removed_keys or has_waited:
             await session.observe()
-        situation = await _read_situation(backup, jwts, session)
+        situation = await read_situation(backup, jwts, session)
         return await _RestoreWorkflow(backup, situation, selection, session).run()
     except RepairRefused as error:
         raise InputError(str(error)) from None
@@ -159,7 +159,7 @@ async def _system_client(session: ChangeSession) -> AsyncIterator[JetStream]:
         yield system
 
 
-async def _wait_for_meta_group(session: ChangeSession) -> bool:
+async def wait_for_meta_group(session: ChangeSession) -> bool:
     """Wait until the meta leader knows every running node. Return whether that took time. Raises ``RequestFailed``."""
     running_peers = [node.peer_name for node in session.cluster.nodes if node.is_up]
     async with _system_client(session) as system:
@@ -179,7 +179,7 @@ async def _wait_for_meta_group(session: ChangeSession) -> bool:
     )
 
 
-async def _read_situation(backup: Backup, jwts: Mapping[str, Jwt], session: ChangeSession) -> Situation:
+async def read_situation(backup: Backup, jwts: Mapping[str, Jwt], session: ChangeSession) -> Situation:
     """Read the evidence for a plan: the existing streams, earlier restores in the journal, and account imports.
 
     ``jwts`` are the saved JWTs of the selected accounts, by public key.
@@ -219,6 +219,26 @@ async def _read_situation(backup: Backup, jwts: Mapping[str, Jwt], session: Chan
         return replace(situation, index=origin_index)
 
 
+async def carry_out(
+    backup: Backup, plan: RestorePlan, history: History, recorder: Recorder, session: ChangeSession
+) -> Result:
+    """Log in, and execute a confirmed plan. The caller holds the locks."""
+    sizes = [upload_size(step.saved) for step in plan.streams if step.action.changes]
+    future_cluster = with_pushed(session.cluster, plan.accounts)
+    async with _system_client(session) as system, session.keys.clients(future_cluster, LOGIN_LASTS) as clients:
+        execution = Restore(
+            backup=backup,
+            plan=plan,
+            cluster=future_cluster,
+            clients=clients,
+            system=system,
+            recorder=recorder,
+            progress=Progress(len(sizes), sum(sizes), tell=session.dialogue.warn),
+            history=history,
+        )
+        return await execution.carry_out()
+
+
 async def _compare_keys(backup: Backup, plan: RestorePlan, session: ChangeSession) -> dict[Key, bool | None]:
     """Return, by account and stream name, whether an existing bucket lacks keys that the backup has.
 
@@ -242,7 +262,7 @@ async def _compare_keys(backup: Backup, plan: RestorePlan, session: ChangeSessio
         for account in accounts:
             account_buckets = [saved for saved in buckets if saved.account == account]
             with suppress(*FAILURES):
-                async with clients.client(Access(account, _READ_SUBJECTS)) as client:
+                async with clients.client(Access(account, READ_SUBJECTS)) as client:
                     for saved in account_buckets:
                         keys = await Comparison(backup, saved).compare(client)
                         lacks_keys[saved.key] = any(key.state in MISSING for key in keys)
@@ -330,7 +350,7 @@ class _RestoreWorkflow:
             confirmed_words = frozenset({RECREATED})
         else:
             self._dialogue.show(plan_lines(self._backup, self._plan, offered_arguments))
-            confirmed_words = _ask_names(self._plan, self._dialogue) if can_ask else frozenset()
+            confirmed_words = ask_names(self._plan, self._dialogue) if can_ask else frozenset()
         if confirmed_words:
             self._selection = _with_confirmed(self._selection, confirmed_words)
             self._update_plan()
@@ -387,24 +407,8 @@ class _RestoreWorkflow:
         try:
             async with session.change(nodes=()):
                 await self._refresh_plan()
-                sizes = [upload_size(step.saved) for step in self._plan.streams if step.action.changes]
-                progress = Progress(len(sizes), sum(sizes), tell=self._dialogue.warn)
-                future_cluster = with_pushed(session.cluster, self._plan.accounts)
-                async with (
-                    _system_client(session) as system,
-                    session.keys.clients(future_cluster, LOGIN_LASTS) as clients,
-                ):
-                    execution = Restore(
-                        backup=self._backup,
-                        plan=self._plan,
-                        cluster=future_cluster,
-                        clients=clients,
-                        system=system,
-                        recorder=self._recorder,
-                        progress=progress,
-                        history=self._situation.history,
-                    )
-                    self._result = await execution.carry_out()
+                history = self._situation.history
+                self._result = await carry_out(self._backup, self._plan, history, self._recorder, session)
             if self._result.restored:
                 self._result.notes.extend(client_lines)
             self._dialogue.show(result_lines(self._backup, self._plan, self._result, session.options.typed))
@@ -419,7 +423,7 @@ class _RestoreWorkflow:
     async def _refresh_plan(self) -> None:
         """Read the cluster and plan again. Raises ``Outdated`` if the new plan does more than the confirmed one."""
         earlier = self._situation
-        current = await _read_situation(self._backup, earlier.jwts, self._session)
+        current = await read_situation(self._backup, earlier.jwts, self._session)
         self._situation = replace(current, lacks_data=earlier.lacks_data, gaps=earlier.gaps)
         fresh_plan = whole_plan(self._situation, self._selection)
         _require_within_confirmed(self._plan, fresh_plan, self._dialogue)
@@ -475,7 +479,7 @@ def _require_within_confirmed(confirmed: RestorePlan, fresh: RestorePlan, dialog
             dialogue.warn(f"Stream {label} was changed since the plan, and stays as it is")
 
 
-def _ask_names(plan: RestorePlan, dialogue: Dialogue) -> frozenset[str]:
+def ask_names(plan: RestorePlan, dialogue: Dialogue) -> frozenset[str]:
     """Ask the operator to type the name of each stream to replace, until an answer is empty. Return those names."""
     confirmed = set()
     for word in dict.fromkeys(step.confirm_with for step in plan.streams if step.action is RestoreAction.UNCONFIRMED):

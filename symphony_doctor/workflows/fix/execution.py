@@ -20,6 +20,7 @@ from symphony_doctor.repairs.executor import Executor
 from symphony_doctor.reports.plan import (
     outcome_text,
 )
+from symphony_doctor.workflows.fix.adoption import restore_for_fix
 from symphony_doctor.workflows.fix.partial_edits import roll_back_partial_edits
 from symphony_doctor.workflows.fix.planner import with_permits
 from symphony_doctor.workflows.fix.restarts import renamed_nodes
@@ -44,6 +45,7 @@ def executor_of(change: Change, access: RepairAccess, actions: Mapping[str, Acti
         tell_outcome=lambda outcome: tell(outcome_text(outcome)),
         join=join_for_fix,
         compose=compose_files,
+        restore=restore_for_fix,
     )
 
 

@@ -64,7 +64,7 @@ def test_dl001_fault_the_meta_group_was_deleted_and_dl006_fault_the_servers_star
     before = finding(report, "DL001")
     assert before["nodes"] == [*NODES]
     assert "Do not start" in before["detail"]
-    assert any("nats stream add" in line for line in before["remedies"][0]["commands"])
+    assert before["remedies"][0]["action"] == "stream.adopt"
     asyncio.run(common.start_all(lab, NODES))
 
     async def gone() -> str | None:
@@ -134,7 +134,7 @@ def test_dl004_fault_store_dir_is_edited_and_js013_fault_the_servers_start(start
 def test_js013_fault_no_node_starts_from_a_former_store_without_a_meta_group(
     start: Callable[..., Lab], *, has_meta_group: bool
 ) -> None:
-    """The steps of DL001 leave such a copy if they are interrupted, and it is then the only one."""
+    """A copy of a store can lack the meta group, and still be the only one."""
     lab = start()
     stop(lab, *NODES)
     former = [lab.node(name).directory / "storage" / "jetstream" for name in NODES]

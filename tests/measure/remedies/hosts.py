@@ -33,6 +33,9 @@ STUBS = ("sudo", "systemctl", "journalctl", "docker", "scp", "ssh", "timedatectl
 WITHIN = 90.0
 """Seconds in which a command must end, beside those that it is told to wait."""
 
+_RESTARTING_FIX_WITHIN = 400.0
+"""Such a repair waits for elections and for the sweep of the servers."""
+
 _WAITS = re.compile(r"--wait (\d+)m\b")
 
 _SYSTEM_ACCOUNT = re.compile(r"^system_account: (\w+)$", re.MULTILINE)
@@ -122,7 +125,8 @@ class Hosts:
                 start_new_session=True,
             )
             waits = _WAITS.search(line)
-            status = self._serve(listener, process, WITHIN + 60 * int(waits[1]) if waits else WITHIN)
+            within = _RESTARTING_FIX_WITHIN if " --restart " in line else WITHIN
+            status = self._serve(listener, process, within + 60 * int(waits[1]) if waits else within)
             output.seek(0)
             return Ran(host, line, status, output.read())
 

@@ -36,7 +36,6 @@ PROOFS: Mapping[str, str] = {
     "CF009 edit": "setting-differs",
     "CF010 edit": "config-pitfall",
     "CF012 edit": "advertise-copied",
-    "DL001 adopt": "meta-group-lost",
     "DL001 back_up_and_restore": "instance-becomes-a-cluster",
     "DL001 keep_system_account": "system-account-changed",
     "DL002 copy_storage": "two-machines-replaced",

@@ -22,7 +22,6 @@ def test_every_remedy_that_changes_something_is_followed_in_a_scenario() -> None
 BY_HAND = {
     "_save_open_files": "it restores a backup, which is the only copy for that time",
     "_try_backup": "it only saves a stream, and may fail",
-    "adopt": "it races with the server's sweep; `fix` has cluster.join where that applies",
     "back_up_and_restore": "it restores backups",
     "share_identity": "only its variant that restores backups has requests",
     "bring_back": "it needs a node that is down or removed; `fix` scales the streams when that node runs",

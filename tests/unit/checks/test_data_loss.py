@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shutil
 import struct
-import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
@@ -15,7 +14,6 @@ from symphony_doctor.api import Cluster, Command, Gap, Missing, Operation, Predi
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.lasting import unconfirmed
 from symphony_doctor.model.cluster import ONE_SAMPLE
-from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.identity import Located
 from symphony_doctor.model.jetstream import (
     Assignment,
@@ -28,7 +26,6 @@ from symphony_doctor.model.jetstream import (
 )
 from symphony_doctor.model.log import NEW_META_GROUP, LogEvent, LogKind
 from symphony_doctor.model.server import Health, Running
-from symphony_doctor.model.steps import CopyFiles
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.testing import (
     NOW,
@@ -128,7 +125,7 @@ def test_dl001_fault_on_two_nodes_both_are_backed_up_before_any_starts_as_a_memb
     """Each start with a leader deletes what the meta group does not know, also on the node whose turn comes later."""
     for name in NODES[1:]:
         write_stream(store(tree, name), USER, f"ALONE-{name}", last=100, replicas=1)
-    (remedy,) = only("DL001", tree.cluster()).remedies
+    _, remedy = only("DL001", tree.cluster()).remedies
     commands = [each for each in remedy.commands if isinstance(each, Command)]
     saved = [at for at, each in enumerate(commands) if each.arguments[:3] == ("nats", "stream", "backup")]
     members = [at for at, each in enumerate(commands) if each.comment.startswith("5.")]
@@ -149,15 +146,14 @@ def test_dl001_near_miss_streams_of_an_account_that_no_node_knows(tree: Tree) ->
 
 
 def test_dl001_fault_the_meta_group_was_deleted_everywhere(tree: Tree) -> None:
-    """One finding for all nodes; one server alone loads no replicated stream, so they are created again."""
+    """One finding for all nodes; one server alone loads no replicated stream, so only the doctor can restore them."""
     lose_meta_group(tree, *NODES)
     finding = only("DL001", tree.cluster())
     assert finding.nodes == NODES
-    (add,) = (line for line in finding.remedies[0].lines if " ORDERS " in line and line.startswith("nats"))
-    assert add.startswith("nats stream add ORDERS --config ")
-    # a new Raft log of several replicas would not have the messages
-    assert add.endswith(" --replicas 1")
-    assert finding.remedies[0].lines[-1].startswith("symphony-doctor fix --select JS001 ")
+    (remedy,) = finding.remedies
+    (line,) = remedy.lines
+    assert remedy.action == "stream.adopt"
+    assert line.startswith("symphony-doctor fix --select DL001,DL009 --restart ")
 
 
 def test_dl001_fault_another_system_account_before_the_start(tree: Tree) -> None:
@@ -194,113 +190,10 @@ def test_dl001_fault_a_bucket_made_while_the_node_ran_alone(tree: Tree) -> None:
     # the server deletes its own copy in between: the backup must be on the host that restores it
     backups = [
         each
-        for each in finding.remedies[0].commands
+        for each in finding.remedies[1].commands
         if isinstance(each, Command) and {"backup", "restore"} & {*each.arguments}
     ]
     assert [each.node for each in backups] == ["node1", "node1"]
-
-
-def test_dl001_fault_a_replicated_stream_beside_a_known_meta_group(tree: Tree) -> None:
-    """Its consumers have acknowledgements: they are created again with it, and no other stream's are."""
-    write_stream(store(tree, "node1"), USER, "ALONE", last=3)
-    for stream in ("ALONE", "ORDERS"):
-        (store(tree, "node1") / USER / "streams" / stream / "obs" / "billing").mkdir(parents=True)
-    lines = only("DL001", tree.cluster()).remedies[0].lines
-    stream, consumer = (line for line in lines if "nats " in line and " add " in line)
-    assert stream.startswith("nats stream add ALONE ")
-    assert consumer.endswith("/ALONE/obs/billing/meta.inf | nats consumer add ALONE --config /dev/stdin")
-    # in the saved store, and on every node
-    assert sum(" -xpf " in line for line in lines) == len(NODES)
-
-
-def test_dl001_fault_a_consumer_is_taken_from_the_only_node_that_has_it(tree: Tree) -> None:
-    """A consumer with one replica need not be on the node whose messages are put back."""
-    lose_meta_group(tree, *NODES)
-    (store(tree, "node3") / USER / "streams" / "ORDERS" / "obs" / "single").mkdir(parents=True)
-    commands = [each for each in only("DL001", tree.cluster()).remedies[0].commands if isinstance(each, Command)]
-    assert [command.node for command in commands if command.pipe[:3] == ("nats", "consumer", "add")] == ["node3"]
-    copies = [
-        command for command in commands if "tar" in command.pipe and command.arguments[-1].endswith("/obs/single")
-    ]
-    assert [command.node for command in copies] == ["node3"] * len(NODES)
-
-
-@pytest.mark.parametrize(("later", "status"), [("seen", 0), ("new", 1)])
-def test_dl001_fault_the_steps_end_at_an_unknown_consumer(tree: Tree, later: str, status: int) -> None:
-    """No step would create a consumer that is newer than the report, so the servers would delete it."""
-    lose_meta_group(tree, *NODES)
-    consumers = store(tree, "node1") / USER / "streams" / "ORDERS" / "obs"
-    (consumers / "seen").mkdir(parents=True)
-    commands = [each for each in only("DL001", tree.cluster()).remedies[0].commands if isinstance(each, Command)]
-    (consumers / later).mkdir(exist_ok=True)
-    first_start = next(index for index, command in enumerate(commands) if "start" in command.arguments)
-    _, *copy, count = [command for command in commands[:first_start] if command.node == "node1"]
-    for command in copy:
-        subprocess.run(command.arguments[1:], check=True)
-    assert subprocess.run(count.arguments[1:], check=False).returncode == status
-
-
-def test_dl001_fault_a_bucket_that_no_server_knows_is_scaled_by_the_doctor(tree: Tree) -> None:
-    """Only meta.inf shows that it had several replicas."""
-    write_stream(store(tree, "node1"), USER, "KV_jobs", last=3)
-    config = store(tree, "node1") / USER / "streams" / "KV_jobs" / "meta.inf"
-    config.write_text(config.read_text().replace("KV_jobs.>", "$KV.jobs.>"))
-    lines = only("DL001", replace(tree.cluster(), streams=())).remedies[0].lines
-    assert not any(" edit " in line for line in lines)
-    assert lines[-1].startswith("symphony-doctor fix --select JS001 ")
-
-
-def reported_adoption(cluster: Cluster) -> Remedy:
-    """Return the remedy of DL001 with the warnings that a report adds."""
-    (reported,) = diagnose([check for check in installed_checks() if check.code == "DL001"], cluster).findings
-    return reported.finding.remedies[0]
-
-
-def copied_from(remedy: Remedy) -> set[str | None]:
-    return {step.node for step in remedy.procedure if isinstance(step, CopyFiles) and step.members}
-
-
-@pytest.mark.parametrize(
-    ("last", "source"), [((100, 500, 200), "node2"), ((0, 0, 7), "node3"), ((100, 100, 100), "node1")]
-)
-def test_dl001_fault_the_longest_copy_is_put_back(tree: Tree, last: tuple[int, ...], source: str) -> None:
-    """A node that was down has missed messages. Of equal copies, the first one is taken."""
-    lose_meta_group(tree, *NODES)
-    remedy = reported_adoption(at_positions(tree, *last))
-    assert copied_from(remedy) == {source}
-    assert remedy.title.startswith("Save 1 stream")
-    assert remedy.risk is Risk.DISRUPTIVE
-
-
-def test_dl001_fault_a_shorter_copy_with_newer_messages_needs_a_decision(tree: Tree) -> None:
-    """Each copy has messages that the other lacks."""
-    lose_meta_group(tree, *NODES)
-    remedy = reported_adoption(at_positions(tree, 100, 500, 500, hours=(9, 1, 1)))
-    assert remedy.title.startswith("First decide whether to give up messages of node1.")
-    assert remedy.risk is Risk.DESTRUCTIVE
-
-
-@pytest.mark.parametrize(("last", "source"), [(100, "node1"), (0, "node2")])
-def test_dl001_fault_an_unreadable_copy_is_preferred_only_to_an_empty_one(tree: Tree, last: int, source: str) -> None:
-    """The remedy warns that the copies were not compared."""
-    lose_meta_group(tree, *NODES)
-    at_positions(tree, last, 100, 100)
-    for name in NODES[1:]:
-        (store(tree, name) / USER / "streams" / "ORDERS" / "msgs" / "1.blk").write_bytes(bytes(range(256)) * 4)
-    remedy = reported_adoption(tree.cluster())
-    assert copied_from(remedy) == {source}
-    assert "all messages of ORDERS. The doctor could not compare them" in remedy.title
-
-
-def test_dl001_fault_streams_beyond_the_sample_come_from_a_node_that_is_not_behind(tree: Tree) -> None:
-    """A node that is behind in the sample is probably behind in the other streams too."""
-    lose_meta_group(tree, *NODES)
-    for name, last in zip(NODES, (5, 9, 9), strict=True):
-        for number in range(60):
-            write_stream(store(tree, name), USER, f"MANY-{number}", last=last)
-    remedy = reported_adoption(tree.cluster())
-    assert copied_from(remedy) == {"node2"}
-    assert "The doctor could not compare them" in remedy.title
 
 
 def test_dl001_absent_in_a_running_cluster() -> None:

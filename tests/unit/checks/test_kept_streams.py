@@ -37,7 +37,7 @@ def test_dl009_fault_the_server_has_deleted_a_kept_stream(tree, name):
     shutil.rmtree(keep(tree, name))
     finding = only("DL009", tree.cluster())
     assert finding.title == "node2 deleted data of 1 stream; the doctor has kept a copy"
-    assert (finding.severity, finding.remedies[0].action) == (None, "restore-point.restore")
+    assert (finding.severity, finding.remedies[0].action) == (None, "stream.restore-kept")
 
 
 def test_dl009_fault_a_second_copy_is_left_to_its_owner(tree):
@@ -57,7 +57,7 @@ def test_dl009_near_miss_a_command_still_waits_for_its_comparison(tree):
     """A problem would count as harm that this command has done."""
     (keep(tree, "restore-point-1") / witness_of("restore-point-1")).touch()
     finding = only("DL009", tree.cluster())
-    assert (finding.severity, finding.remedies[0].action) == (Severity.INFO, "restore-point.compare")
+    assert (finding.severity, finding.remedies[0].action) == (Severity.INFO, "stream.compare-kept")
 
 
 def test_dl009_near_miss_a_copy_that_was_never_complete(tree):

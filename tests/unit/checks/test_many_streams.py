@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
-from symphony_doctor.checks.remedies import adoption, backups, identities, replacing, replicas, stores, vanished
+from symphony_doctor.checks.remedies import backups, identities, replacing, replicas, stores, vanished
 
 from symphony_doctor.api import Cluster, Remedy, StreamKey
 from symphony_doctor.steps.earlier_commands import with_procedure
@@ -61,12 +61,6 @@ def test_every_stream_is_restored_under_the_new_identity(tree: Tree, keys: Keys)
     cluster = tree.cluster()
     remedy = identities.share_identity(cluster, ("node1",), ("node2", "node3"))
     assert_covers(cluster, remedy, keys, "stream restore", "/backup.json")
-
-
-def test_every_stream_is_adopted_with_its_consumer(tree: Tree, keys: Keys) -> None:
-    cluster = tree.cluster()
-    remedy = adoption.adopt(cluster, ("node2",), keys)
-    assert_covers(cluster, remedy, keys, "stream add", "consumer add", "tar -C", "The consumers have changed")
 
 
 def test_every_single_copy_comes_back_from_the_former_store(tree: Tree, keys: Keys) -> None:

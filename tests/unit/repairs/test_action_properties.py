@@ -77,9 +77,9 @@ def executor_with(folder, cluster, report_after=NO_FINDINGS, **properties):
         ("is_batchable", {"account.copy"}),
         ("pushes_jwt", {"account.push", "account.reissue", "account.remove-keys"}),
         ("edits_configuration", {"config.set", "config.copy-identity"}),
-        ("uses_all_accounts", {"cluster.join"}),
-        ("reveals_faults", {"meta.rescue", "nodes.procedure"}),
-        ("stops_are_gated", {"nodes.procedure"}),
+        ("uses_all_accounts", {"cluster.join", "stream.restore-kept", "stream.adopt"}),
+        ("reveals_faults", {"meta.rescue", "nodes.procedure", "stream.restore-kept", "stream.adopt"}),
+        ("stops_are_gated", {"nodes.procedure", "stream.adopt"}),
         ("undo_stops_all_nodes", {"nodes.procedure"}),
     ],
 )

@@ -86,8 +86,9 @@ def test_all_actions_are_loaded() -> None:
     assert sorted(ACTIONS.actions) == [
         "account.copy", "account.delete", "account.purge", "account.push", "account.reissue", "account.remove-keys",
         "cluster.join", "config.copy-identity", "config.set", "meta.remove-peer", "meta.rescue",
-        "nodes.procedure", "stream.add-missing-replicas", "stream.finish-scaling", "stream.move-leader",
-        "stream.refill", "stream.request", "stream.resubmit", "stream.set-replicas",
+        "nodes.procedure", "stream.add-missing-replicas", "stream.adopt", "stream.compare-kept",
+        "stream.finish-scaling", "stream.move-leader", "stream.refill", "stream.request", "stream.restore-kept",
+        "stream.resubmit", "stream.set-replicas",
     ]  # fmt: skip
     assert ACTIONS.broken == ()
     for action in ACTIONS.actions.values():

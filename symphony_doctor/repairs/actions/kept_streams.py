@@ -1,0 +1,142 @@
+"""The actions that bring streams into the cluster through restore points (DL001, DL009)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from itertools import chain
+from typing import Final, cast
+
+from symphony_doctor.model.action import Action, ActionIO, Refusal, RepairFailed, Step
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.command import Operation
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.finding import Risk
+from symphony_doctor.model.words import join_names
+from symphony_doctor.repairs.step_io import StepIO
+from symphony_doctor.safety.gate import Gate
+from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
+from symphony_doctor.safety.prediction import Danger, Loss, Prediction
+from symphony_doctor.safety.refusal import danger_words, refusal
+from symphony_doctor.safety.server_files import untested, versions_in
+
+_RESTORE_CHANGES: Final = (
+    "restore the most complete copy of each deleted stream, with its consumers, and rebuild its mirrors",
+    "an empty stream of that name is replaced; one with other messages only if you confirm its name",
+    "a kept copy is removed once the cluster has its data",
+    "accounts without credentials get a temporary signing key",
+)
+_NO_QUORUM: Final = Refusal("the meta group has no quorum. Start the nodes that are down first")
+
+
+def _nodes_with_points(cluster: Cluster) -> str:
+    stores = {node.name: node.store.value for node in cluster.nodes if isinstance(node.store, Seen)}
+    return ", ".join(name for name, store in stores.items() if store.restore_points)
+
+
+def _plan_comparison(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+    if not Gate(cluster).has_quorum:
+        return _NO_QUORUM
+    changes = ("wait until a server would have deleted unknown streams", "remove the copies whose data is still there")
+    return (Step(compare.name, (), compare.title, _nodes_with_points(cluster), changes, Risk.SAFE),)
+
+
+async def _compare(_: Step, action_io: ActionIO) -> str:
+    action_io.began({})
+    if remaining := await cast("StepIO", action_io).compare_restore_points():
+        raise RepairFailed(f"a restore point stays on {join_names(remaining)}")
+    return "nothing is missing, so the restore points were removed"
+
+
+def _plan_restore(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+    if not Gate(cluster).has_quorum:
+        return _NO_QUORUM
+    if holders := Prediction(cluster).unassigned:
+        return Refusal(f"the store of {join_names(sorted(holders))} can have a more complete copy. Repair DL001 first")
+    return (Step(restore.name, (), restore.title, _nodes_with_points(cluster), _RESTORE_CHANGES, Risk.DISRUPTIVE),)
+
+
+def _plan_adoption(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+    """Plan to restart the nodes with unassigned streams, to start those that are down, and to restore the streams."""
+    prediction = Prediction(cluster)
+    holders = sorted(prediction.unassigned)
+    running = {node.name for node in cluster.nodes if node.is_up}
+    others = [node for node in cluster.nodes if node.name not in holders]
+    names = [*holders, *(node.name for node in others if node.is_down and isinstance(node.nats_config, Seen))]
+    if len(running.union(names)) < cluster.majority:
+        return Refusal("too few nodes can be started from here for a quorum. Use --ssh or --node")
+    if reason := untested(versions_in(cluster)) or _other_danger(prediction, names):
+        return Refusal(reason)
+
+    losses = Holdings(cluster).lost_in_turn([(Operation.STOP, name) for name in holders if name in running])
+    has_quorum_meanwhile = len(running.difference(holders)) >= cluster.majority
+    outage = "" if has_quorum_meanwhile else "; the cluster has no quorum meanwhile"
+    is_destructive = any(isinstance(loss, OnlyCopy) for loss in losses)
+    changes = (
+        f"stop {join_names(holders)}, and check that the streams can be restored{outage}",
+        "copy the streams to a restore point in store_dir",
+        f"start {join_names(names)}; the streams are unavailable for about a minute, and the servers delete them",
+        *_RESTORE_CHANGES,
+        "without credentials, the system account gets a lasting signing key",
+        *(f"loses {loss.words}" if isinstance(loss, OnlyCopy) else danger_words(loss) for loss in losses),
+    )
+    return (
+        Step(
+            action=adopt.name,
+            parameters=(("nodes", ",".join(names)),),
+            title=adopt.title,
+            where=", ".join(names),
+            changes=changes,
+            risk=Risk.DESTRUCTIVE if is_destructive else Risk.DISRUPTIVE,
+            confirm=holders[0] if is_destructive else "",
+        ),
+    )
+
+
+def _other_danger(prediction: Prediction, names: list[str]) -> str:
+    """Return why the start of some nodes would lose more than the unassigned streams; empty if it would not."""
+    restored = set(chain.from_iterable(prediction.unassigned.values()))
+    for risk in prediction.forecast(Operation.START, names).risks:
+        if not isinstance(risk, Loss):
+            continue
+        is_deletion = risk.danger in {Danger.UNASSIGNED, Danger.EMPTY_MAJORITY, Danger.RENAME}
+        if not (is_deletion and restored.issuperset(risk.streams)):
+            return refusal(Operation.START, risk)
+    return ""
+
+
+async def _restore(step: Step, action_io: ActionIO) -> str:
+    action_io.began({})
+    return await cast("StepIO", action_io).restore_streams(step.stops)
+
+
+compare = Action(
+    name="stream.compare-kept",
+    title="Compare the restore points with the stores",
+    plan=_plan_comparison,
+    apply=_compare,
+    why_no_undo="it removes only copies of data that the cluster has",
+    needs_quorum=False,
+)
+
+restore = Action(
+    name="stream.restore-kept",
+    title="Restore the streams that the doctor has kept",
+    plan=_plan_restore,
+    apply=_restore,
+    why_no_undo="an undo would delete the only copy of the streams",
+    needs_quorum=False,
+    uses_all_accounts=True,
+    reveals_faults=True,
+)
+
+adopt = Action(
+    name="stream.adopt",
+    title="Keep the streams that the meta group does not know, and restore them into the cluster",
+    plan=_plan_adoption,
+    apply=_restore,
+    why_no_undo=restore.why_no_undo,
+    needs_quorum=False,
+    uses_all_accounts=True,
+    reveals_faults=True,
+    stops_are_gated=True,
+)

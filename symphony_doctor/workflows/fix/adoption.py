@@ -1,0 +1,169 @@
+"""Brings streams that the meta group does not know into the cluster: check, keep, start, and restore."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import nullcontext
+from itertools import chain
+from typing import Final
+
+from msgspec.structs import replace
+
+from symphony_doctor.backup.kept.export import Place, export_streams
+from symphony_doctor.backup.restore.capacity import fit_streams
+from symphony_doctor.changes.access import missing_credentials
+from symphony_doctor.changes.session import Change, ChangeSession
+from symphony_doctor.changes.system_access import KeyPlan, adding_key, lacks_system_account, plan_key
+from symphony_doctor.errors import DoctorError, NotDoneError
+from symphony_doctor.formats.nats.jwt import untimely
+from symphony_doctor.model.action import ActionIO, Refusal, RepairFailed, RepairRefused
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.command import Operation, repair_advice
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.keys import newest_token, system_account
+from symphony_doctor.model.lookup import account_name
+from symphony_doctor.model.steps import Goal
+from symphony_doctor.model.words import join_names
+from symphony_doctor.safety.node_store import StreamKey, are_stored_streams_known, held_streams
+from symphony_doctor.safety.prediction import Prediction
+from symphony_doctor.safety.room import NodeRoom, Room
+from symphony_doctor.sources.nats.credentials import Credentials
+from symphony_doctor.workflows.backup.kept_streams import restore_kept, snapshot_folder
+
+_START_SECONDS: Final = 300.0
+
+_Unassigned = Mapping[str, Collection[StreamKey]]
+"""The streams that the meta group does not know, by the name of their node."""
+
+
+async def restore_for_fix(change: Change, action_io: ActionIO, names: Sequence[str]) -> str:
+    """Start the named nodes under the net, if any, and restore all kept streams. Return a sentence on the result.
+
+    Raises ``RepairRefused`` before any change, and ``RepairFailed`` after one.
+    """
+    session = change.session
+    unassigned = Prediction(session.cluster).unassigned
+    key = _plan_system_key(session, names)
+    _require_logins(session, {stream.account for stream in chain.from_iterable(unassigned.values())})
+    try:
+        if names:
+            await _keep_and_start(change, action_io, names, unassigned, key)
+        return await restore_kept(change)
+    except (DoctorError, RepairRefused) as error:
+        raise RepairFailed(str(error)) from None
+
+
+def _plan_system_key(session: ChangeSession, starting: Sequence[str]) -> KeyPlan | None:
+    """Return how one of the ``starting`` nodes gives the doctor its system login; ``None`` if it has one."""
+    cluster = session.cluster
+    account = system_account(cluster) or ""
+    if not lacks_system_account(cluster, session.access):
+        return None
+    if session.options.system_key and starting:
+        key = plan_key(cluster, session.access, session.shells, starting)
+        if isinstance(key, Refusal):
+            raise RepairRefused(key.reason)
+        return key
+    if session.access.has_key(account, cluster):
+        return None
+    raise RepairRefused("no access to the system account. Use --system-key, or --creds FILE")
+
+
+def _require_logins(session: ChangeSession, accounts: Collection[str]) -> None:
+    """Raise ``RepairRefused`` unless the doctor can log in to these accounts, once it has the system account."""
+    cluster = session.cluster
+    access = session.access
+    # empty credentials stand in for the future login
+    access = replace(access, given={system_account(cluster) or "": Credentials(), **access.given})
+    for account in sorted(accounts):
+        token = newest_token(account, cluster)
+        if token is None or untimely(token.expires_at, token.not_before, cluster.observed_at):
+            name = account_name(cluster, account) or account
+            raise RepairRefused(f"account {name} has no valid JWT, so its streams cannot be restored. Reissue it first")
+        if not access.can_log_in(account, cluster):
+            raise RepairRefused(missing_credentials(account, cluster))
+
+
+async def _keep_and_start(
+    change: Change, action_io: ActionIO, names: Sequence[str], unassigned: _Unassigned, key: KeyPlan | None
+) -> None:
+    """Stop the nodes with unassigned streams, and start all named nodes once each of these has its restore point."""
+    session = change.session
+    shells = session.shells
+    for name in unassigned:
+        await action_io.node(name).control("stop")
+    unassigned = _after_stop(unassigned, await session.observe())
+    try:
+        await _require_restorable(session, unassigned)
+        for name in unassigned:
+            await change.examine(shells[name], Operation.START)
+        for name in unassigned:
+            await change.keep_streams(shells[name])
+        _require_kept(await session.observe(), unassigned)
+    except DoctorError as error:
+        advice = f"Nothing was deleted. Do not start {join_names(unassigned)} yet; {repair_advice()}"
+        raise NotDoneError(f"{error}. {advice}") from None
+
+    async with adding_key(change, key) if key else nullcontext():
+        for name in names:
+            await action_io.node(name).control("start")
+        for name in names:
+            await action_io.until_healthy(Goal.UP.value.split(","), _START_SECONDS, name)
+
+
+def _after_stop(planned: _Unassigned, cluster: Cluster) -> _Unassigned:
+    """Return the unassigned streams of the stopped nodes. Up to its stop, a server can create and delete some."""
+    predicted = Prediction(cluster).unassigned
+    unassigned = {}
+    for name, planned_streams in planned.items():
+        node = cluster.node(name)
+        streams = {*planned_streams, *predicted.get(name, ())}
+        if node is not None and are_stored_streams_known(node):
+            streams &= held_streams(node)
+        unassigned[name] = streams
+    return unassigned
+
+
+def _require_kept(cluster: Cluster, unassigned: _Unassigned) -> None:
+    """Raise ``NotDoneError`` unless each unassigned stream is in a restore point of its node."""
+    for name, streams in unassigned.items():
+        node = cluster.node(name)
+        points = node.store.value.restore_points if node and isinstance(node.store, Seen) else ()
+        kept = chain.from_iterable(point.streams or () for point in points if not point.is_compared)
+        if lacking := set(streams) - {StreamKey(stream.account, stream.name) for stream in kept}:
+            raise NotDoneError(f"no restore point of {name} has stream {min(lacking).name}")
+
+
+async def _require_restorable(session: ChangeSession, unassigned: _Unassigned) -> None:
+    """Raise ``NotDoneError`` unless each stream makes a snapshot that fits the limits of its account and the nodes."""
+    shells = session.shells
+    places = []
+    for node in session.cluster.nodes:
+        if node.name not in unassigned:
+            continue
+        if not isinstance(node.store, Seen):
+            raise NotDoneError(f"cannot read the store of {node.name}")
+        keys = frozenset((stream.account, stream.name) for stream in unassigned[node.name])
+        places.append(Place(shells[node.name], node.store.value.path, keys))
+    session.dialogue.warn("Checking that the streams can be restored ...")
+    with snapshot_folder(session) as folder:
+        export = await export_streams(places, folder)
+    fits = fit_streams(_room_after_start(session.cluster), list(export.streams.values()))
+    obstacles = export.unreadable | {key: fit.reason for key, fit in fits.items() if not fit.replicas}
+    if obstacles:
+        (_, name), reason = min(obstacles.items())
+        raise NotDoneError(f"stream {name} could not be restored: {reason}")
+
+
+def _room_after_start(cluster: Cluster) -> Room:
+    """Return the limits that the accounts and the configured nodes set for the restored streams alone.
+
+    The usage of other streams is unknown while servers are down. The restore checks again with it.
+    """
+    nodes = []
+    for node in cluster.nodes:
+        if isinstance(node.nats_config, Seen):
+            disk = node.store.value.disk if isinstance(node.store, Seen) else None
+            nodes.append(NodeRoom.configured(node.name, node.nats_config.value, free_disk=disk.free if disk else None))
+    accounts = [replace(account, is_complete=True) for account in Room.of_cluster(cluster).accounts.values()]
+    return Room.of(nodes=nodes, accounts=accounts, streams=())

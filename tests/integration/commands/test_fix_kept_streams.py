@@ -1,0 +1,112 @@
+"""``fix`` restores the streams of a restore point into a running cluster."""
+
+import asyncio
+import shutil
+
+import pytest
+
+from symphony_doctor.lab import buckets
+from symphony_doctor.lab.faults import common
+from tests.measure.remedies import contents
+from tests.support.fixing import Repairer
+from tests.support.servers import NEWEST, OLDEST, server_of
+
+pytestmark = pytest.mark.cluster
+
+NODES = ("node1", "node2", "node3")
+REPAIR = ("--select", "DL009", "--temporary-keys", "--yes")
+POINT = "restore-point-1.compared"
+
+
+async def fill(lab, replicas_by_stream):
+    async with lab.client("alice") as client:
+        for name, replicas in replicas_by_stream.items():
+            config = {**contents.configuration(name, replicas), "compression": "s2", "max_bytes": 100_000}
+            await buckets.create_streams(client, [config])
+            await contents.publish(client, name, 30)
+            await contents.acknowledge(client, name, 10)
+
+
+def keep(lab, streams):
+    """Copy streams of stopped nodes to restore points."""
+    for stream in streams:
+        for folder in list(lab.root.glob(f"*/storage/jetstream/*/streams/{stream}")):
+            store = folder.parents[2]
+            shutil.copytree(folder, store.parent / POINT / folder.relative_to(store))
+
+
+def kept(lab):
+    return {path.name for path in lab.root.glob(f"*/storage/{POINT}/*/streams/*")}
+
+
+async def restart_all(lab, while_stopped):
+    await common.stop_all(lab, NODES)
+    while_stopped()
+    await common.start_all(lab, NODES)
+    await lab.wait_healthy()
+
+
+@pytest.mark.drawn("version", "cipher")
+@pytest.mark.parametrize(("version", "cipher"), [(NEWEST, ""), (NEWEST, "chacha"), (OLDEST, "aes")])
+def test_dl009_fault_only_a_stream_with_other_messages_needs_its_name(start, version, cipher):
+    """A missing or empty stream comes back with its acknowledgements, also from an encrypted store."""
+    lab = start(server=server_of(version))
+    streams = {"GONE": 3, "EMPTY": 1, "OTHER": 3, "LONGER": 3}
+
+    def encrypt():
+        for name in NODES:
+            common.edit_nats_config(lab, name, "jetstream {", f"jetstream {{\n  key: s3cr3t-k3y\n  cipher: {cipher}")
+
+    async def lose_streams():
+        if cipher:
+            await restart_all(lab, encrypt)
+        await fill(lab, streams)
+        await restart_all(lab, lambda: keep(lab, streams))
+        async with lab.client("alice") as client:
+            await contents.publish(client, "LONGER", 5, first=30)
+            recorded = await contents.record(lab)
+            for name in ("GONE", "EMPTY", "OTHER"):
+                await buckets.request(client, f"STREAM.DELETE.{name}")
+            await buckets.create_streams(client, [contents.configuration(name, 3) for name in ("EMPTY", "OTHER")])
+            await contents.publish(client, "OTHER", 40, first=100)
+            await contents.acknowledge(client, "OTHER", 20)
+        return recorded
+
+    before = asyncio.run(lose_streams())
+    doctor = Repairer(lab)
+    first = doctor.fix(*REPAIR)
+    print(first.stdout, first.stderr)  # noqa: T201
+    assert (first.returncode, kept(lab)) == (1, {"OTHER"})
+    assert "--yes-destructive OTHER" in " ".join(first.stderr.split())
+    assert "s3cr3t" not in first.stdout + first.stderr
+
+    second = doctor.fix(*REPAIR, "--yes-destructive", "OTHER")
+    assert (second.returncode, kept(lab)) == (0, set()), second.stdout + second.stderr
+    assert len(list(doctor.journal.glob("replaced/*/manifest.json"))) == 1
+    asyncio.run(restart_all(lab, lambda: None))
+    assert contents.lost(before, asyncio.run(contents.record(lab))) == []
+
+
+@pytest.mark.drawn("version")
+@pytest.mark.parametrize("version", [NEWEST, OLDEST])
+def test_dl009_fault_a_stream_is_assigned_only_to_the_former_name_of_a_node(start, version):
+    """The renamed server has deleted the stream, and its name is still taken."""
+    lab = start(server=server_of(version))
+
+    async def rename():
+        await fill(lab, {"SINGLE": 1})
+        recorded = await contents.record(lab)
+        (folder,) = lab.root.glob("*/storage/jetstream/*/streams/SINGLE")
+        name = folder.relative_to(lab.root).parts[0]
+        await lab.stop_node(name)
+        keep(lab, ["SINGLE"])
+        shutil.rmtree(folder)
+        common.edit_nats_config(lab, name, f"server_name: {name}", "server_name: renamed")
+        await lab.start_node(name)
+        return recorded
+
+    before = asyncio.run(rename())
+    done = Repairer(lab).fix(*REPAIR)
+    print(done.stdout, done.stderr)  # noqa: T201
+    assert (done.returncode, kept(lab)) == (0, set())
+    assert contents.lost(before, asyncio.run(contents.record(lab))) == []

@@ -1,0 +1,83 @@
+"""The repair of a lost meta group by ``fix``, on untidy data and under load, killed and continued."""
+
+import asyncio
+import copy
+import shutil
+import signal
+
+import pytest
+
+from symphony_doctor.jetstream.closing import restoring
+from symphony_doctor.lab.faults import common
+from tests.support.program import lab_service
+from tests.support.servers import NEWEST, OLDEST, server_of
+from tests.untidy import audit, clients, commands, reading, repairing, site
+from tests.untidy.commands import NODES
+
+pytestmark = pytest.mark.cluster
+
+
+async def lose_meta_group(one):
+    await common.stop_all(one.lab, NODES)
+    for folder in list(one.root.glob("*/storage/jetstream/*/_js_")):
+        shutil.rmtree(folder)
+    # only the meta group had the definitions of what is in memory
+    for name, record in list(one.records.items()):
+        if record.config["storage"] == "memory":
+            del one.records[name]
+        for consumer in [name for name, consumer in record.consumers.items() if consumer.config.get("mem_storage")]:
+            del record.consumers[consumer]
+    one.streams = tuple(stream for stream in one.streams if (stream.account, stream.name) in one.records)
+
+
+async def kill_between_starts(one):
+    await repairing.run_until_killed(repairing.fix_with_one_kill(one, "DL001", "start", "node3"))
+
+
+async def kill_during_restore(one):
+    async def has_restored_some():
+        journal = one.root / "journal" / "journal.jsonl"
+        while not journal.exists() or '"complete"' not in journal.read_text():  # noqa: ASYNC110 - of another process
+            await asyncio.sleep(0.1)
+
+    repair = commands.fix(one, "--select", "DL001", "--restart", "--service", lab_service(one.root))
+    assert (await commands.run(repair, stop_when=has_restored_some)).status == -signal.SIGKILL
+
+
+async def consumers_of_closed_streams(one):
+    """Return the consumers of the streams that are half restored, by account, stream and name."""
+    closed = [
+        name
+        for name, held in (await reading.replicas(one.lab)).items()
+        if any(restoring(replica["config"]) for replica in held.values())
+    ]
+    return [(name, consumer) for name in closed for consumer in one.records[name].consumers]
+
+
+KILLS = {"starting": kill_between_starts, "restoring": kill_during_restore}
+
+
+@pytest.mark.safety_case(version=NEWEST, stage="restoring")
+@pytest.mark.drawn("version", "stage")
+@pytest.mark.parametrize("stage", KILLS)
+@pytest.mark.parametrize("version", [NEWEST, OLDEST])
+def test_a_killed_repair_of_a_lost_meta_group_loses_nothing(tmp_path, version, stage):
+    async def scenario():
+        async with site.running(tmp_path / "lab", nodes=3, single=site.AS_JOINED, server=server) as one:
+            await lose_meta_group(one)
+            before = copy.deepcopy(one.records)
+            async with clients.busy(one):
+                await KILLS[stage](one)
+                loaded_twice = await consumers_of_closed_streams(one)
+                done = await commands.run(repairing.offered_command(await repairing.diagnose(one)))
+                assert done.status == 0, done.output
+                await clients.until_acknowledged(one)
+            # the second load of a stream forgets what clients have acknowledged since the first, but nothing older
+            for name, consumer in loaded_twice:
+                record = one.records[name].consumers[consumer]
+                record.repeated = sorted(before[name].consumers[consumer].acknowledged.intersection(record.repeated))
+            assert await audit.after_change(one) == []
+            assert {path.name for path in one.root.glob("*/storage/*")} == {"jetstream"}
+
+    server = server_of(version)
+    asyncio.run(scenario())
