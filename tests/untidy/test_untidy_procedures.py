@@ -1,7 +1,6 @@
 """Repairs by ``fix`` that move or copy whole stores, on untidy data and under load, killed and continued."""
 
 import asyncio
-import json
 import os
 import shutil
 import subprocess
@@ -155,7 +154,7 @@ def test_a_copy_that_is_killed_halfway_is_completed_without_its_journal(tmp_path
                     for name in NODES:
                         await one.lab.start_node(name)
                     await audit.recover(one, "node3")
-                assert "fix --select DL002" in json.dumps(await repairing.diagnose(one, *service))
+                assert "DL002" in {finding["code"] for finding in (await repairing.diagnose(one))["findings"]}
                 assert (await repairing.confirmed(repair)).status == 0
                 await clients.until_acknowledged(one)
             repairing.expect_missed_acknowledgements(one)

@@ -31,7 +31,9 @@ from symphony_doctor.repairs.step_io import StepIO
 from symphony_doctor.reports.plan import outcome_text
 from symphony_doctor.safety.prediction import Danger
 from symphony_doctor.sources.node.directory import NodeDirectory
+from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import NOW, USER, changed, healthy, installed_checks
+from symphony_doctor.workflows.fix.offers import with_fix_commands
 from tests.support.sessions import NO_FINDINGS, FakeSession
 
 from .judging import only
@@ -231,6 +233,16 @@ def test_an_interrupted_copy_forbids_starts_and_is_completed_without_its_journal
     after = data_of(tree)
     assert all(after[name].items() >= data.items() for name, data in repaired(before).items())
     assert marked(tree) == []
+
+
+def test_a_diagnosis_offers_the_command_that_completes_a_copy(tree: Tree) -> None:
+    mark(tree, "node3")
+    cluster = tree.cluster()
+    request = Request(directories=tuple(NodeDirectory(home(tree, name)) for name in NODES))
+    services = {node.directory: "true" for node in cluster.nodes}
+    report = with_fix_commands(diagnose(installed_checks(), cluster), cluster, request, (), services)
+    (reported,) = (found for found in report.roots if found.code == "DL002")
+    assert reported.finding.remedies[0].fix_arguments[1:] == ("fix", "--select", "DL002", "--restart")
 
 
 def test_a_rollback_removes_the_markers(tree: Tree) -> None:
