@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from msgspec import Struct
 
 from symphony_doctor.model.restore_points import UNFINISHED_COPY
 from symphony_doctor.operations import files
 from symphony_doctor.operations.shell import NodeShell
+
+_CREATE: Final = '[ -d "$1" ] || { umask 022; mkdir -p "$1" && { chown "$(stat -Lc %u:%g "$1/..")" "$1" || :; }; }'
+"""Creates a store_dir for the owner of its parent. That can be root, so the server's user may enter it in any case."""
 
 
 class Marker(Struct, frozen=True):
@@ -31,7 +36,7 @@ async def prepare(shell: NodeShell, store_dir: str, replaced_store: str) -> Mark
 
 async def write(shell: NodeShell, marker: Marker) -> None:
     """Write a marker, and create its store_dir if that is absent."""
-    await files.make_directories(shell, marker.store_dir)
+    await shell.run(_CREATE, marker.store_dir, what=f"create {marker.store_dir}")
     await files.write(shell, f"{marker.store_dir}/{UNFINISHED_COPY}", marker.replaced_store.encode(), kept="")
 
 

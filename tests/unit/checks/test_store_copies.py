@@ -245,6 +245,14 @@ def test_a_diagnosis_offers_the_command_that_completes_a_copy(tree: Tree) -> Non
     assert reported.finding.remedies[0].fix_arguments[1:] == ("fix", "--select", "DL002", "--restart")
 
 
+def test_any_user_can_enter_a_store_dir_that_is_created_for_the_marker(tree: Tree) -> None:
+    shutil.rmtree(store(tree, "node3"))
+    repair = Repair(tree, first_copy(tree))
+    store(tree, "node3").parent.rmdir()
+    repair.apply()
+    assert store(tree, "node3").parent.stat().st_mode & 0o777 == 0o755
+
+
 def test_a_rollback_removes_the_markers(tree: Tree) -> None:
     before = data_of(tree)
     repair = Repair(tree, first_copy(tree))
