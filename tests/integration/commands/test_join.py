@@ -336,6 +336,34 @@ def test_a_cluster_that_does_not_come_up_is_undone(tmp_path: Path, fault: str, r
     asyncio.run(scenario())
 
 
+def test_an_account_that_loses_its_jwt_during_an_interruption_is_not_omitted(tmp_path: Path) -> None:
+    """The join is undone, the next plan refuses, and its command lets the join pass. The store is a link."""
+
+    async def scenario() -> None:
+        async with instance.running(tmp_path / "lab", accounts=1) as one:
+            nodes = ("node1", "node2", "node3")
+            account = one.lab.keys.users[0].key
+            store = one.directory("node1") / "storage" / "jetstream"
+            await asyncio.to_thread(one.start_and_kill, "Stopping node2", *nodes)
+            await one.lab.stop_node("node1")
+            (one.directory("node1") / "accounts" / f"{account}.jwt").unlink()
+            store.symlink_to(store.rename(tmp_path / "volume"))
+            stored = {path.name for path in (store / account / "streams").iterdir()}
+
+            done = await asyncio.to_thread(one.join, *nodes)
+            said = " ".join(done.stderr.split())
+            assert (done.returncode, "has not loaded" in said, "The join was undone" in said) == (1, True, True), done
+            done = await asyncio.to_thread(one.join, *nodes)
+            assert (done.returncode, account in done.stderr) == (2, True), done
+            move = await asyncio.create_subprocess_shell(done.stderr.splitlines()[-1])
+            assert await move.wait() == 0
+            done = await asyncio.to_thread(one.join, *nodes)
+            assert (done.returncode, "Healthy." in done.stdout) == (0, True), done
+            assert {path.name for path in store.parent.glob(f"jetstream.{account}/streams/*")} == stored
+
+    asyncio.run(scenario())
+
+
 def _temporary_keys(one: Instance, node: str) -> list[str]:
     """Return the user accounts in whose JWT a signing key is left: the lab gives them none."""
     users = {each.key for each in one.lab.keys.users}
