@@ -45,7 +45,7 @@ paths link | while IFS= read -r file; do
   { cp -p "$file" "$part/$file" && cmp "$file" "$part/$file"; } || exit
 done
 sync -f "$part" 2>/dev/null || sync
-original=$(for_all copy cksum); copy=$(cd "$part" && for_all copy cksum)
+original=$(for_all copy sha256sum); copy=$(cd "$part" && for_all copy sha256sum)
 [ "$original" = "$copy" ] || { echo "the copy differs from the store" >&2; exit 1; }
 for_all witness touch; for_all witness chown -h "$owner" "$part" || :
 rm "$part/list"; mv "$part" "$point"; sync -f "$point" 2>/dev/null || sync

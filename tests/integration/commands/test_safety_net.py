@@ -148,6 +148,15 @@ async def restart(site, *names):
     return await commands.run([sys.executable, "-c", WITHOUT_PREDICTIONS, "restart", *names, *nodes, *access, *options])
 
 
+async def restore_and_read(site):
+    repair = commands.fix(site, "--select=DL009", "--restart", "--service", lab_service(site.root), "--timeout=20s")
+    done = await repairing.confirmed(repair)
+    assert list(site.root.glob("*/storage/restore-point-*")) == [], done.output
+    async with site.lab.client("alice") as client:
+        consumer = await buckets.request(client, "CONSUMER.INFO.ORDERS.billing", within=90)
+    assert (consumer["ack_floor"]["stream_seq"], consumer["num_pending"]) == (ACKNOWLEDGED, MESSAGES - ACKNOWLEDGED)
+
+
 FAULTS = {fault.__name__: fault for fault in (rename, cluster_block, lost_meta_group, expired_account)}
 CASES = [
     *product(FAULTS, (NEWEST, OLDEST), ("plain", "link", "mount")),
@@ -173,6 +182,8 @@ def test_a_loss_that_nothing_predicts_leaves_the_data_on_disk(tmp_path, fault, v
                 assert is_unchanged, copy
             findings = (await repairing.diagnose(site, "--select", "DL009"))["findings"]
             assert {finding["severity"] for finding in findings} == {"critical"}
+            if disk != "encrypted":
+                await restore_and_read(site)
 
     asyncio.run(scenario())
 
