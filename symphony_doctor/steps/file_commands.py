@@ -72,7 +72,7 @@ class Call(Struct, frozen=True):
     words: Words
     feed: Words = ()
     notices_short_input: bool = False
-    """it fails by itself if ``feed`` fails"""
+    """the command fails on incomplete input, so its pipe needs no pipefail"""
 
 
 class CopyCommands(Struct, frozen=True):

@@ -289,12 +289,11 @@ class _Pass:
         kept = ""
         if file_commands.may_replace(step):
             kept = file_commands.kept_by_copy(target, step.members, self._renderer.mark)
-        members = step.members
-        if not members and self._containers.is_mount_point(step.to, target):
-            # it cannot be replaced, and a temporary name beside it would be outside the volume
-            members = file_commands.EVERY_ENTRY
-        copy = file_commands.copy(path, target, members, kept=kept, is_on_one_host=is_local)
-        if not members and self._is_fixed(step.to, target):
+        copy = file_commands.copy(path, target, step.members, kept=kept, is_on_one_host=is_local)
+        if not step.members and self._containers.is_mount_point(step.to, target):
+            # a backup beside it would be outside the volume, so the copy fails unless the volume is empty
+            copy = fixed_directories.copy(path, target, kept="", is_on_one_host=is_local)
+        elif not step.members and self._is_fixed(step.to, target):
             copy = fixed_directories.copy(path, target, kept=kept, is_on_one_host=is_local)
 
         yield from self._containers.before_change(step.to, (target, copy.partial))

@@ -45,11 +45,11 @@ def test_a_copy_between_containers_needs_no_ssh() -> None:
     stop, _, making, copying, *_, start = lines(
         containers(""), STOP, CopyFiles("/data", "node2", "/data", node="node1"), START
     )
-    assert making == "docker exec node2 mkdir -p /data/copy.part"
+    assert making == "docker exec node2 mkdir -p /data/incoming.part"
     assert (stop, start) == ("docker stop node1", "docker start node1")
     assert copying.split("'")[1].split(" | ") == [
         "docker run --rm --network=none --volumes-from=node1 --entrypoint=tar i:1 -C /data -chf - .",
-        "docker exec -i node2 tar -C /data/copy.part -xpf -",
+        "docker exec -i node2 tar -C /data/incoming.part -xpf -",
     ]
 
 
