@@ -28,6 +28,7 @@ from symphony_doctor.lab.identity import (
     sign_operator,
     sign_system,
 )
+from symphony_doctor.model.restore_points import UNFINISHED_COPY
 from tests.support.lab_ui import stop_ui
 
 from . import contents
@@ -62,6 +63,11 @@ async def away(lab: Lab, node: str) -> None:
 async def kill(lab: Lab, node: str) -> None:
     """Kill a node without waiting for the others."""
     await lab.stop_node(node, kill=True)
+
+
+async def awaits_copy(lab: Lab, node: str) -> None:
+    """Leave the marker of an unfinished copy on a node."""
+    (lab.node(node).directory / layout.STORAGE / UNFINISHED_COPY).touch()
 
 
 async def corrupt_snapshot(lab: Lab, node: str) -> None:

@@ -39,6 +39,8 @@ PROOFS: Mapping[str, str] = {
     "DL001 back_up_and_restore": "instance-becomes-a-cluster",
     "DL001 keep_system_account": "system-account-changed",
     "DL002 copy_storage": "two-machines-replaced",
+    "DL002 finish_copy": "copy-completed-by-hand",
+    "DL002 release": "started-with-marker",
     "DL002 start_in_order": "three-of-five-replaced",
     "DL003 _start_without": "one-machine-replaced",
     "DL003 bring_back": "removed-peer-with-data",

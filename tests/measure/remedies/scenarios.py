@@ -138,6 +138,13 @@ _DATA = (
         size=5,
         prepare=faults.share,
     ),
+    Scenario("copy-unfinished", (step(faults.kill, "node3"), step(faults.awaits_copy, "node3"))),
+    Scenario(
+        "copy-completed-by-hand",
+        (step(faults.kill, "node3"), step(faults.awaits_copy, "node3")),
+        remedies={"DL002": "Only if you have"},
+    ),
+    Scenario("started-with-marker", (step(faults.awaits_copy, "node3"),)),
     Scenario("one-machine-replaced", (step(faults.replaced, "node2"),), remedies={"DL003": "Last resort"}),
     Scenario("store-moved-on-all", (step(faults.store_moved, "node1", "node2", "node3"),)),
     Scenario("store-moved-on-one", (step(faults.store_moved, "node2"),)),
