@@ -90,13 +90,6 @@ def store_aside(node: Node) -> Aside:
     return Aside(f"{storage_of(node)}/storage" if base == store_of(node) else base)
 
 
-def keep_store(node: Node) -> CopyFiles:
-    """Return the step that copies the store of a stopped node to ``store_aside``."""
-    return CopyFiles(
-        store_of(node), to=node.name, target=replace(store_aside(node), below="/jetstream"), node=node.name
-    )
-
-
 def move_store_aside(node: Node, discards: Discard | None) -> MoveAside:
     """Return the step that moves the store of a node aside.
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from msgspec import Struct
 
 from symphony_doctor.changes.session import ChangeSession
-from symphony_doctor.model.action import PROCEDURE, Action, Step
+from symphony_doctor.model.action import Action, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.finding import Severity
@@ -90,8 +90,8 @@ def _outcome_of(applied: AppliedStep, action: Action, *, is_finding_gone: bool, 
     if new_errors:
         message = f"{message}; new findings: {new_errors}. {_rollback_advice(planned, action)}"
         return Outcome(planned, Verdict.WORSE, message)
-    # a procedure that fails halfway can remove its finding, and leave nodes down
-    is_half_done = applied.has_failed and action.name == PROCEDURE
+    # a step that stops nodes and fails halfway can remove its finding, and leave nodes down
+    is_half_done = applied.has_failed and bool(planned.step.stops)
     if is_finding_gone and not is_half_done:
         # a server that still runs with the former file is not repaired until it restarts
         needs_restart = planned.step.waits and planned.step.afterwards

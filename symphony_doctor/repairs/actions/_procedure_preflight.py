@@ -111,7 +111,7 @@ class _Preflight:
         disk = (self._host(name), place.device)
         self._bytes_of_node[name, place.device] += size
         node = self._cluster.node(name)
-        versions = set(versions_in(self._cluster))
+        versions = set(versions_in(self._cluster).values())
         shortage = lack_of_room(
             size,
             free_bytes=place.free_bytes - self._bytes_on_disk[disk],

@@ -11,6 +11,7 @@ from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.instance import DeniedData
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.names import is_account_key
+from symphony_doctor.model.restore_points import POINT_PREFIX, UNFINISHED_COPY
 from symphony_doctor.sources.files.file_system import MAX_ENTRIES, FileSystem
 from symphony_doctor.sources.files.links import Entry
 from symphony_doctor.sources.files.tree import Tree
@@ -69,7 +70,9 @@ def _holds_only_store(store_dir: Path, files: FileSystem) -> bool:
     """Tell whether a store_dir is not shared with other programs, as /var/lib is."""
     listing = files.list_directory(store_dir, MAX_ENTRIES)
     names = [name for name in items_of(listing) if name != "lost+found"]
-    return all(name.startswith("jetstream") for name in names) and (bool(names) or store_dir.name == "storage")
+    own_prefixes = ("jetstream", POINT_PREFIX, UNFINISHED_COPY)
+    are_all_own = all(name.startswith(own_prefixes) or ".before-" in name for name in names)
+    return are_all_own and (bool(names) or store_dir.name == "storage")
 
 
 def _summary(directory: Path, tree: Tree, denied: list[str], files: FileSystem) -> DeniedData:

@@ -30,7 +30,9 @@ from symphony_doctor.repairs.actions.procedure import parameters_of, procedure
 from symphony_doctor.repairs.step_io import StepIO
 from symphony_doctor.reports.plan import outcome_text
 from symphony_doctor.safety.prediction import Danger
+from symphony_doctor.sources.files.file_system import LOCAL
 from symphony_doctor.sources.node.directory import NodeDirectory
+from symphony_doctor.sources.node.ownership import denied_in_store
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import NOW, USER, changed, healthy, installed_checks
 from symphony_doctor.workflows.fix.offers import with_fix_commands
@@ -251,6 +253,15 @@ def test_any_user_can_enter_a_store_dir_that_is_created_for_the_marker(tree: Tre
     store(tree, "node3").parent.rmdir()
     repair.apply()
     assert store(tree, "node3").parent.stat().st_mode & 0o777 == 0o755
+
+
+def test_the_files_of_a_repair_do_not_hide_a_wrong_owner_of_store_dir(tree: Tree) -> None:
+    Repair(tree, first_copy(tree)).apply()
+    mark(tree, "node2")
+    store_dir = store(tree, "node2").parent
+    store_dir.chmod(0o700)
+    (denied,) = denied_in_store(store(tree, "node2"), None, os.getuid() + 1, LOCAL)
+    assert denied.directory == str(store_dir)
 
 
 def test_a_rollback_removes_the_markers(tree: Tree) -> None:
