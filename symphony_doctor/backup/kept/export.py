@@ -59,6 +59,8 @@ class Export(Struct):
     """the copies that have, or may have, messages which the snapshot of their stream lacks"""
     unreadable: dict[Key, str] = {}
     """the reason for each stream without a snapshot"""
+    complete_copies: dict[Key, int] = {}
+    """the number of copies of each stream that have the same messages as its snapshot"""
 
 
 async def export_streams(places: Sequence[Place], folder: Path) -> Export:
@@ -143,6 +145,7 @@ def _export_stream(
     best = max(copies.values(), key=lambda copy: (copy.last_sequence, len(copy.sequences)))
     covered = {place: copy for place, copy in copies.items() if copy is best or best.covers(copy)}
     export.second_copies += [(place, key) for place in files if place not in covered]
+    export.complete_copies[key] = sum(copy.sequences == best.sequences for copy in covered.values())
     export.streams[key] = _write_snapshot(best, _consumer_sources(covered.values()), folder, str(len(export.streams)))
 
 

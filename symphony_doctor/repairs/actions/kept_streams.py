@@ -73,7 +73,7 @@ def _plan_adoption(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
     is_destructive = any(isinstance(loss, OnlyCopy) for loss in losses)
     changes = (
         f"stop {join_names(holders)}, and check that the streams can be restored{outage}",
-        "copy the streams to a restore point in store_dir",
+        "copy the streams to a restore point in store_dir; those that differ between the nodes leave the store",
         f"start {join_names(names)}; the streams are unavailable for about a minute, and the servers delete them",
         *_RESTORE_CHANGES,
         "without credentials, the system account gets a lasting signing key",

@@ -9,7 +9,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.backup.kept.export import Place, export_streams
+from symphony_doctor.backup.kept.export import Export, Place, export_streams
 from symphony_doctor.backup.restore.capacity import fit_streams
 from symphony_doctor.changes.access import missing_credentials
 from symphony_doctor.changes.session import Change, ChangeSession
@@ -22,8 +22,10 @@ from symphony_doctor.model.command import Operation, repair_advice
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import newest_token, system_account
 from symphony_doctor.model.lookup import account_name
+from symphony_doctor.model.restore_points import KeptStream
 from symphony_doctor.model.steps import Goal
 from symphony_doctor.model.words import join_names
+from symphony_doctor.operations import restore_points
 from symphony_doctor.safety.node_store import StreamKey, are_stored_streams_known, held_streams
 from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.safety.room import NodeRoom, Room
@@ -94,7 +96,7 @@ async def _keep_and_start(
         await action_io.node(name).control("stop")
     unassigned = _after_stop(unassigned, await session.observe())
     try:
-        await _require_restorable(session, unassigned)
+        export = await _require_restorable(session, unassigned)
         for name in unassigned:
             await change.examine(shells[name], Operation.START)
         for name in unassigned:
@@ -104,6 +106,7 @@ async def _keep_and_start(
         advice = f"Nothing was deleted. Do not start {join_names(unassigned)} yet; {repair_advice()}"
         raise NotDoneError(f"{error}. {advice}") from None
 
+    await _withdraw_uneven_streams(session, unassigned, export)
     async with adding_key(change, key) if key else nullcontext():
         for name in names:
             await action_io.node(name).control("start")
@@ -134,8 +137,20 @@ def _require_kept(cluster: Cluster, unassigned: _Unassigned) -> None:
             raise NotDoneError(f"no restore point of {name} has stream {min(lacking).name}")
 
 
-async def _require_restorable(session: ChangeSession, unassigned: _Unassigned) -> None:
-    """Raise ``NotDoneError`` unless each stream makes a snapshot that fits the limits of its account and the nodes."""
+async def _withdraw_uneven_streams(session: ChangeSession, unassigned: _Unassigned, export: Export) -> None:
+    """Leave a kept stream only in its restore points, unless every node has all its messages.
+
+    A client that creates the stream before the sweep gets the old directories as replicas. Their new Raft group takes
+    them for equal, so a shorter one can lead while no file shows a loss.
+    """
+    for place in _in_stores(session, unassigned):
+        uneven = [KeptStream(*key) for key in place.streams if export.complete_copies[key] < session.cluster.size]
+        if uneven:
+            await restore_points.discard(place.shell, place.path, uneven)
+
+
+def _in_stores(session: ChangeSession, unassigned: _Unassigned) -> list[Place]:
+    """Return where the unassigned streams are. Raises ``NotDoneError`` for an unread store."""
     shells = session.shells
     places = []
     for node in session.cluster.nodes:
@@ -145,14 +160,20 @@ async def _require_restorable(session: ChangeSession, unassigned: _Unassigned) -
             raise NotDoneError(f"cannot read the store of {node.name}")
         keys = frozenset((stream.account, stream.name) for stream in unassigned[node.name])
         places.append(Place(shells[node.name], node.store.value.path, keys))
+    return places
+
+
+async def _require_restorable(session: ChangeSession, unassigned: _Unassigned) -> Export:
+    """Raise ``NotDoneError`` unless each stream makes a snapshot that fits the limits of its account and the nodes."""
     session.dialogue.warn("Checking that the streams can be restored ...")
     with snapshot_folder(session) as folder:
-        export = await export_streams(places, folder)
+        export = await export_streams(_in_stores(session, unassigned), folder)
     fits = fit_streams(_room_after_start(session.cluster), list(export.streams.values()))
     obstacles = export.unreadable | {key: fit.reason for key, fit in fits.items() if not fit.replicas}
     if obstacles:
         (_, name), reason = min(obstacles.items())
         raise NotDoneError(f"stream {name} could not be restored: {reason}")
+    return export
 
 
 def _room_after_start(cluster: Cluster) -> Room:

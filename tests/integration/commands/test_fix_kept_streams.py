@@ -7,6 +7,7 @@ import pytest
 
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.faults import common
+from symphony_doctor.model.restore_points import COMPARED_SUFFIX, witness_of
 from tests.measure.remedies import contents
 from tests.support.fixing import Repairer
 from tests.support.servers import NEWEST, OLDEST, server_of
@@ -75,8 +76,7 @@ def test_dl009_fault_only_a_stream_with_other_messages_needs_its_name(start, ver
     before = asyncio.run(lose_streams())
     doctor = Repairer(lab)
     first = doctor.fix(*REPAIR)
-    print(first.stdout, first.stderr)  # noqa: T201
-    assert (first.returncode, kept(lab)) == (1, {"OTHER"})
+    assert (first.returncode, kept(lab)) == (1, {"OTHER"}), first.stdout + first.stderr
     assert "--yes-destructive OTHER" in " ".join(first.stderr.split())
     assert "s3cr3t" not in first.stdout + first.stderr
 
@@ -107,6 +107,22 @@ def test_dl009_fault_a_stream_is_assigned_only_to_the_former_name_of_a_node(star
 
     before = asyncio.run(rename())
     done = Repairer(lab).fix(*REPAIR)
-    print(done.stdout, done.stderr)  # noqa: T201
-    assert (done.returncode, kept(lab)) == (0, set())
+    assert (done.returncode, kept(lab)) == (0, set()), done.stdout + done.stderr
     assert contents.lost(before, asyncio.run(contents.record(lab))) == []
+
+
+def test_the_restore_point_of_a_killed_command_is_removed_if_nothing_is_lost(start):
+    lab = start()
+
+    def leave_uncompared_points():
+        keep(lab, ["ORDERS"])
+        for point in list(lab.root.glob(f"*/storage/{POINT}")):
+            point.rename(str(point).removesuffix(COMPARED_SUFFIX))
+        for config in list(lab.root.glob("*/storage/jetstream/*/streams/ORDERS/**/meta.inf")):
+            config.with_name(witness_of(POINT)).touch()
+
+    asyncio.run(fill(lab, {"ORDERS": 3}))
+    asyncio.run(restart_all(lab, leave_uncompared_points))
+    done = Repairer(lab).fix("--yes")
+    assert "fixed: Compare the restore points" in done.stdout, done.stdout + done.stderr
+    assert list(lab.root.glob("*/storage/**/*restore-point-*")) == []
