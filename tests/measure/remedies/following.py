@@ -132,8 +132,9 @@ def wait_healthy(lab: Lab, within: float = _HEALTHY_WITHIN) -> str:
 def _run(hosts: Hosts, line: str, node: str | None, credentials: Path) -> Ran:
     if line.startswith(_FIX):
         # to the doctor, all emulated hosts are one machine
-        service = " --service 'HOST={node} systemctl {action} symphony'" if " --restart " in line else ""
-        return hosts.run(f"{line} --yes{service}", node, credentials)
+        names = hosts.everyone if " --restart " in line else ()
+        services = "".join(f" --service '{name}=env HOST={name} systemctl {{action}} symphony'" for name in names)
+        return hosts.run(f"{line} --yes{services}", node, credentials)
     deadline = time.monotonic() + _RETRIED_FOR
     while True:
         ran = hosts.run(line, node, credentials)
