@@ -21,9 +21,12 @@ STRICT_PATHS = (
     "symphony_doctor/assemble/aliases.py",
     "symphony_doctor/backup/",
     "symphony_doctor/changes/",
+    "symphony_doctor/jetstream/",
+    "symphony_doctor/join/",
     "symphony_doctor/operations/",
     "symphony_doctor/repairs/",
     "symphony_doctor/safety/",
+    "symphony_doctor/steps/",
     "symphony_doctor/why/",
     "symphony_doctor/workflows/",
 )

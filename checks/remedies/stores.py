@@ -212,8 +212,11 @@ def mount_volume(cluster: Cluster, places: Mapping[str, tuple[str, str]]) -> Rem
     )
 
 
-_COPY_STORE_IF_ABSENT = '[ -e "$1" ] || { mkdir -p "${1%/*}" && cp -a "$2" "$1"; }'
-"""Copies the store to a disk that has none."""
+_COPY_STORE_IF_ABSENT = (
+    '[ -e "$1" ] || { mkdir -p "${1%/*}" && rm -rf "$1.part" && cp -aL "$2" "$1.part" && sync -f "$1.part" && '
+    'diff -rq "$2" "$1.part" && mv -T "$1.part" "$1"; }'
+)
+"""Copies the store to a disk that has none. Only a compared copy gets the name."""
 
 
 def put_back_single_copies(cluster: Cluster, former_stores: Mapping[str, FormerStore]) -> Remedy:

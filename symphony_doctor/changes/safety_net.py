@@ -31,7 +31,7 @@ from symphony_doctor.operations import restore_points
 from symphony_doctor.operations.restore_points import StreamFiles, list_streams
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.safety import risky_start
-from symphony_doctor.safety.copy_room import lack_of_room
+from symphony_doctor.safety.copy_room import lack_of_room, reserved_on
 from symphony_doctor.safety.next_start import configured_system_account
 from symphony_doctor.safety.node_store import StreamKey, assignments_in, meta_logs, will_be_clustered
 from symphony_doctor.safety.risky_start import LastRun
@@ -137,6 +137,7 @@ class SafetyNet(Struct, frozen=True):
             store_bytes=sum(stream.copy_bytes(links_blocks=False) for stream in stored.values()) if shares_disk else 0,
             config=config if shares_disk else None,
             version=last_run.version,
+            reserved_bytes=reserved_on(node) if shares_disk else 0,
         )
         obstacle = f"Its start can delete {plural(len(streams), 'stream')}, and {shortage}" if shortage else ""
         return AtRisk(store, streams, links_blocks, obstacle)

@@ -2,10 +2,19 @@
 
 from __future__ import annotations
 
+from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.configuration import NatsConfig
+from symphony_doctor.model.lookup import items_of
+from symphony_doctor.model.retention import number
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.safety.preflight import with_headroom
 from symphony_doctor.safety.room import default_file_limit
+
+
+def reserved_on(node: Node | None) -> int:
+    """Return the bytes that the known file streams of a node reserve with ``max_bytes``."""
+    streams = () if node is None else items_of(node.streams)
+    return sum(max(0, number(stream.config, "max_bytes")) for stream in streams if stream.config.is_file)
 
 
 def lack_of_room(

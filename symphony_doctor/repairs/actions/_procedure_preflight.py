@@ -12,7 +12,7 @@ from symphony_doctor.model.restore_points import PARTIAL_SUFFIX
 from symphony_doctor.model.steps import Aside, CopyFiles, Move, MoveTorn
 from symphony_doctor.operations.places import Place, locate, size_of
 from symphony_doctor.repairs.actions._procedure_steps import Executable, marked_path, shell_of_node
-from symphony_doctor.safety.copy_room import lack_of_room
+from symphony_doctor.safety.copy_room import lack_of_room, reserved_on
 from symphony_doctor.safety.server_files import versions_in
 from symphony_doctor.steps.fixed_directories import INCOMING
 
@@ -77,7 +77,9 @@ class _Preflight:
             remains = (target + PARTIAL_SUFFIX, f"{target}/{INCOMING}{PARTIAL_SUFFIX}")
             freed = await size_of(shell_of_node(self._action_io, step.to), *remains)
             self._bytes_on_disk[self._host(step.to), destination.device] -= freed
-        self._reserve(step.to, destination, size)
+        is_whole_store = not step.members and marked_path(step.path).endswith("/jetstream")
+        reserved_bytes = reserved_on(self._cluster.node(source)) if is_whole_store else 0
+        self._reserve(step.to, destination, size, reserved_bytes)
 
     async def changeable(self, name: str, path: str | Aside) -> Place:
         """Return the place of a path on a node. Refuse one that cannot be replaced."""
@@ -106,7 +108,7 @@ class _Preflight:
         if user != name:
             raise RepairRefused(f"{user} and {name} both use {place.real_path}. Give each node its own directory")
 
-    def _reserve(self, name: str, place: Place, size: int) -> None:
+    def _reserve(self, name: str, place: Place, size: int, reserved_bytes: int = 0) -> None:
         """Count ``size`` bytes against the room at a place. Refuse if they leave too little for the node's server."""
         disk = (self._host(name), place.device)
         self._bytes_of_node[name, place.device] += size
@@ -118,6 +120,7 @@ class _Preflight:
             store_bytes=self._bytes_of_node[name, place.device],
             config=node.nats_config.value if node is not None and isinstance(node.nats_config, Seen) else None,
             version=versions.pop() if len(versions) == 1 else "",
+            reserved_bytes=reserved_bytes,
         )
         if shortage:
             raise RepairRefused(f"first make room for {place.real_path} on {name}: {shortage}")

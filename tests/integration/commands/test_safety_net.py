@@ -182,8 +182,7 @@ def test_a_loss_that_nothing_predicts_leaves_the_data_on_disk(tmp_path, fault, v
                 assert is_unchanged, copy
             findings = (await repairing.diagnose(site, "--select", "DL009"))["findings"]
             assert {finding["severity"] for finding in findings} == {"critical"}
-            if disk != "encrypted":
-                await restore_and_read(site)
+            await restore_and_read(site)
 
     asyncio.run(scenario())
 

@@ -281,6 +281,7 @@ def test_the_undo_of_a_completion_brings_the_markers_back(tree: Tree) -> None:
 
 
 def test_dl002_fault_a_node_that_was_started_by_hand_only_loses_its_marker() -> None:
+    """A running member has the marker of an unfinished copy."""
     seen = healthy().node("node3").store
     cluster = changed(healthy(), "node3", store=replace(seen, value=replace(seen.value, awaits_copy=True)))
     (step,) = only("DL002", cluster).remedies[0].procedure
