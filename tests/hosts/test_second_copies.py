@@ -74,28 +74,37 @@ def rename_by_hand(site, screen):
     site.follow_services()
 
 
-@pytest.mark.parametrize("by", ["fix", "hand"])
-def test_the_rename_keeps_what_the_second_copy_has_acknowledged(tmp_path, documented, by):
+def kept_copy(site):
+    """Restart the repaired cluster, and return the directory of the second copy, which must be its only finding."""
+    here = site["node1"]
+    asyncio.run(site.wait_healthy())
+    restart_all(site)
+    assert roots(here.doctor("run --json --ssh --ignore JS001,DL009 --wait 90s")) == []
+    assert "node3 keeps a second copy of KV_legacy" in here.doctor("run --ssh --timeout 30s").out
+    (copy,) = site.data_of("node3").glob("storage/second-copies.before-*/*/streams/KV_legacy")
+    return copy
+
+
+def test_fix_renames_the_server_and_keeps_the_second_copy(tmp_path):
+    with lab_of_hosts(tmp_path, base=Site) as site:
+        make_second_copy(site)
+        with site.following():
+            done = site["node1"].doctor(f"{REPAIR} --select RT004")
+        assert done.status == 0, done.out
+        assert any(b"only-on-node3" in block.read_bytes() for block in kept_copy(site).glob("msgs/*.blk"))
+
+
+def test_the_rename_keeps_what_the_second_copy_has_acknowledged(tmp_path, documented):
     with lab_of_hosts(tmp_path, base=Site) as site:
         here = site["node1"]
         make_second_copy(site)
-        data = site.data_of("node3")
 
         assert "systemctl restart" not in here.doctor("run --select RT004").out
         screen = here.doctor("run -v --select RT004 --ssh --timeout 30s").out
         assert "Move the second copy of KV_legacy on node3 aside" in screen
 
-        if by == "hand":
-            rename_by_hand(site, screen)
-        else:
-            with site.following():
-                done = here.doctor(f"{REPAIR} --select RT004")
-            assert done.status == 0, done.out
-        asyncio.run(site.wait_healthy())
-        restart_all(site)
-        assert roots(here.doctor("run --json --ssh --ignore JS001,DL009 --wait 90s")) == []
-        assert "node3 keeps a second copy of KV_legacy" in here.doctor("run --ssh --timeout 30s").out
-        (copy,) = data.glob("storage/second-copies.before-*/*/streams/KV_legacy")
+        rename_by_hand(site, screen)
+        copy = kept_copy(site)
         documented.run("^mkdir", tmp_path)
         documented.run("^cp", tmp_path, names={"second-copies.before-TIME/ACCOUNT/streams/STREAM": copy})
         on_free_port = documented.take("^nats-server", {"14222": -1}).replace("nats-server", str(site.state.server), 1)

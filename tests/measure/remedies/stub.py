@@ -14,7 +14,7 @@ import socket
 import sys
 from pathlib import Path
 
-_READ_ONLY = {"timedatectl", "chronyc", "df"}
+_READ_ONLY = {"timedatectl", "chronyc"}
 
 
 def main(program: str, arguments: list[str]) -> int:
