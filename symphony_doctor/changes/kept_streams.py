@@ -5,15 +5,22 @@ from __future__ import annotations
 import posixpath
 from collections.abc import Collection
 from contextlib import suppress
+from itertools import chain
+from typing import Final
+
+from msgspec import Struct
 
 from symphony_doctor.formats.nats import raft_state
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing
+from symphony_doctor.model.lookup import reported_consumers, reported_streams
 from symphony_doctor.model.restore_points import KeptStream, witness_of
 from symphony_doctor.operations.restore_points import StreamFiles, list_streams
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.safety.node_store import StreamKey
 from symphony_doctor.sources.node.store import block_names
+
+_ROUNDING_SECONDS: Final = 0.001
 
 
 def store_beside(point: str) -> str:
@@ -26,26 +33,32 @@ async def compare_point(
 ) -> tuple[KeptStream, ...]:
     """Return the streams of a restore point. Each is lost unless there is evidence that its data is still there.
 
-    ``assigned`` are the streams that the meta group knew before the start. Only those can a client have deleted.
+    ``assigned`` are the streams that the meta group knew before the start. Any other must be there unchanged.
     """
     store = store_beside(point)
     witness = witness_of(point)
     kept = await list_streams(shell, point)
     present = await list_streams(shell, store, is_in_use=True)
+    consumers = reported_consumers(*cluster.nodes)
+    served_consumers = {(consumer.account, consumer.stream, consumer.name) for consumer in consumers}
     lost = set()
     for key, files in kept.items():
         files_now = present.get(key, StreamFiles())
         deleted_consumers = {
             name for name in files.lasting_consumers if f"obs/{name}/{witness}" not in files_now.witnesses
         }
-        folder = f"{point}/{key.account}/streams/{key.name}"
-        if witness in files_now.witnesses:
-            has_messages = files_now.extent >= files.extent or await _is_served(shell, folder, files, cluster, key)
-            is_whole = has_messages and not deleted_consumers
+        copy = _KeptCopy(shell, f"{point}/{key.account}/streams/{key.name}", files, key)
+        is_same_directory = witness in files_now.witnesses and not deleted_consumers
+        if is_same_directory and files_now.extent >= files.extent:
+            is_whole = key in assigned or await copy.is_on_all_replicas(cluster)
+        elif key not in assigned:
+            is_whole = False
         else:
-            # a server can delete its replica in order to copy it again
-            can_refill = deleted_consumers <= files.replicated_consumers and await _is_replicated(shell, folder)
-            is_whole = can_refill and await _is_served(shell, folder, files, cluster, key)
+            # a client can purge a stream, and a server can delete its replica in order to copy it again
+            has_consumers = all((key.account, key.name, name) in served_consumers for name in deleted_consumers)
+            can_refill = has_consumers and deleted_consumers <= files.replicated_consumers
+            is_explained = is_same_directory or (can_refill and await copy.is_replicated())
+            is_whole = is_explained and await copy.is_served(cluster)
         if not is_whole:
             lost.add(key)
     if lost:
@@ -56,27 +69,55 @@ async def compare_point(
     return tuple(KeptStream(key.account, key.name, is_lost=key in lost) for key in sorted(kept))
 
 
-async def _is_replicated(shell: NodeShell, folder: str) -> bool:
-    """Tell whether a stream directory is known to be one of several replicas."""
-    config = await shell.read(f"{folder}/meta.inf") or b""
-    return b'"num_replicas":' in config and b'"num_replicas":1' not in config
+class _KeptCopy(Struct, frozen=True):
+    """The directory of one stream in a restore point."""
 
+    shell: NodeShell
+    folder: str
+    files: StreamFiles
+    key: StreamKey
 
-async def _is_served(shell: NodeShell, folder: str, files: StreamFiles, cluster: Cluster, key: StreamKey) -> bool:
-    """Tell whether a leader serves the same stream that ``folder`` has, from its start up to its last message."""
-    stream = cluster.stream(key.account, key.name)
-    if stream is None or stream.state is None or not stream.by_leader:
-        return False
-    for block in reversed(files.blocks):
-        content = await shell.read(f"{folder}/{block}") or b""
-        if not raft_state.is_readable(content):
+    async def is_replicated(self) -> bool:
+        """Tell whether it is known to be one of several replicas."""
+        config = await self.shell.read(f"{self.folder}/meta.inf") or b""
+        return b'"num_replicas":' in config and b'"num_replicas":1' not in config
+
+    async def is_served(self, cluster: Cluster) -> bool:
+        """Tell whether a leader serves this same stream, at least up to the last kept message."""
+        stream = cluster.stream(self.key.account, self.key.name)
+        last = await self._last_message()
+        if stream is None or stream.state is None or not stream.by_leader or last is None:
             return False
-        if last := raft_state.last_record(content):
-            state = stream.state
-            # a stream that began again can reach the same sequence, but only with newer messages
-            began_again = state.first_sequence <= last.sequence and state.first_at > last.at + 0.001
-            return state.created_at <= last.at and state.last_sequence >= last.sequence and not began_again
-    return True
+        state = stream.state
+        # a stream that began again can reach the same sequence, but only with newer messages
+        began_again = state.first_sequence <= last.sequence and state.first_at > last.at + _ROUNDING_SECONDS
+        return state.created_at <= last.at and state.last_sequence >= last.sequence and not began_again
+
+    async def is_on_all_replicas(self, cluster: Cluster) -> bool:
+        """Tell whether no replica of the stream can be shorter than this copy.
+
+        A client that creates an unassigned stream before the sweep gets the old directories as replicas. Their new Raft
+        group takes them for equal, so a shorter one can lead.
+        """
+        stream = cluster.stream(self.key.account, self.key.name)
+        if stream is None or stream.config.num_replicas == 1 or not (stream.listed_by or stream.assigned):
+            return True
+        states = chain.from_iterable(map(reported_streams, cluster.nodes))
+        ends = [state.last_sequence for state in states if StreamKey(state.account, state.config.name) == self.key]
+        if len(ends) < stream.config.num_replicas:
+            return False
+        last = await self._last_message()
+        return min(ends) >= (max(ends) if last is None else last.sequence)
+
+    async def _last_message(self) -> raft_state.Record | None:
+        """Return the last message, with sequence 0 in an empty stream; ``None`` if it cannot be read."""
+        for block in reversed(self.files.blocks):
+            content = await self.shell.read(f"{self.folder}/{block}") or b""
+            if not raft_state.is_readable(content):
+                return None
+            if last := raft_state.last_record(content):
+                return last
+        return raft_state.Record(0, self.files.changed_at + 1.0, b"")
 
 
 async def _deletions_by_clients(shell: NodeShell, store: str, node: Node) -> dict[StreamKey, float]:

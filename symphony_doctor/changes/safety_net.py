@@ -33,7 +33,7 @@ from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.safety import risky_start
 from symphony_doctor.safety.copy_room import lack_of_room, reserved_on
 from symphony_doctor.safety.next_start import configured_system_account
-from symphony_doctor.safety.node_store import StreamKey, assignments_in, meta_logs, will_be_clustered
+from symphony_doctor.safety.node_store import StreamKey, will_be_clustered
 from symphony_doctor.safety.risky_start import LastRun
 
 _SWEEP_SECONDS: Final = timing.ORPHAN_SWEEP + 3.0
@@ -163,7 +163,9 @@ class SafetyNet(Struct, frozen=True):
             self.tell(f"{shell.name}: keep a copy of {plural(len(at_risk.streams), 'stream')} for this start ...")
             await restore_points.keep(shell, at_risk.store, point, at_risk.streams, links_blocks=at_risk.links_blocks)
         if pending := await self._take_over(shell, at_risk.store):
-            pending.assigned = frozenset(assignments_in(*(meta for _, meta in meta_logs(cluster))))
+            # after an earlier risky start, a client can have created a stream again
+            earlier = [other.assigned for other in self.state.pending.values() if other is not pending]
+            pending.assigned = frozenset(risky_start.assigned_streams(cluster)).intersection(*earlier)
 
     async def _take_over(self, shell: NodeShell, store: str) -> _Pending | None:
         """Note all restore points beside a store that await their comparison. Return ``None`` if there are none."""

@@ -109,15 +109,20 @@ def changed_in_place(steps: Iterable[AnyStep]) -> frozenset[str]:
     return frozenset(name for name in changed - replaced if name)
 
 
+def assigned_streams(cluster: Cluster) -> set[StreamKey]:
+    """Return the streams that a meta log has, or that a server runs with a Raft group."""
+    logged = assignments_in(*(meta for _, meta in meta_logs(cluster)))
+    grouped = (stream for stream in cluster.streams if stream.state is not None and stream.state.raft_group)
+    return logged.keys() | {StreamKey(stream.account, stream.name) for stream in grouped}
+
+
 def without_known_assignment(cluster: Cluster, node: Node) -> frozenset[StreamKey] | None:
     """Return the streams that a node will load and that no meta log has; ``None`` without evidence on that.
 
     If no log was read, they are the streams on its disk that its server does not serve.
     """
-    if logs := meta_logs(cluster):
-        known = set(assignments_in(*(meta for _, meta in logs)))
-        grouped = (stream for stream in cluster.streams if stream.state is not None and stream.state.raft_group)
-        known.update(StreamKey(stream.account, stream.name) for stream in grouped)
+    if meta_logs(cluster):
+        known = assigned_streams(cluster)
     elif isinstance(node.jetstream, Seen) and node.jetstream.lacking is None:
         known = {StreamKey(state.account, state.config.name) for state in reported_streams(node)}
     else:

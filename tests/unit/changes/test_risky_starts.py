@@ -5,6 +5,7 @@ import shutil
 import socket
 import struct
 import subprocess
+from contextlib import nullcontext
 
 import pytest
 from msgspec.structs import replace
@@ -26,6 +27,8 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.testing.parts import USER
 from tests.support.sessions import NO_FINDINGS, FakeSession, without
+from tests.unit import held_streams
+from tests.unit.held_streams import NODES, holding
 
 FILES = {
     "meta.inf": '{"num_replicas":1}',
@@ -180,6 +183,19 @@ def test_a_replica_is_kept_unless_the_others_run_the_same_raft_group(node, is_sa
     kept = []
     node.restart(lambda: kept.extend(copy.name for copy in node.kept))
     assert (stream.name in kept) is not is_same_stream
+
+
+@pytest.mark.parametrize("is_one_shorter", [True, False])
+def test_a_stream_that_a_client_creates_over_unequal_directories_stays_kept(node, is_one_shorter):
+    def create():
+        behind = {"node1": 5} if is_one_shorter else {}
+        node.cluster = holding(node.cluster, held_streams.stream("ORDERS", NODES, 1, 10), behind)
+
+    node.add_stream(USER, "ORDERS")
+    node.lose_meta_group()
+    with pytest.raises(NotDoneError, match="data of ORDERS") if is_one_shorter else nullcontext():
+        node.restart(create)
+    assert len(node.kept) == is_one_shorter
 
 
 def test_the_next_start_compares_the_copy_of_an_interrupted_one(node):
