@@ -223,8 +223,14 @@ class Executor(Struct, frozen=True):
         """Return an outcome, by id, for each step that a fresh diagnosis rules out. Write these to the journal."""
         findings = {reported.id: reported for reported in report.findings}
         rejections: dict[str, Outcome] = {}
+        # several findings can need the same edit, which would change nothing the second time
+        first_by_parameters: dict[tuple[tuple[str, str], ...], str] = {}
         for planned in batch:
             rejection = self._plan_again(planned, findings.get(planned.finding), cluster)
+            if rejection is None and self.actions[planned.step.action].edits_configuration:
+                first = first_by_parameters.setdefault(planned.step.parameters, planned.id)
+                if first != planned.id:
+                    rejection = Outcome(planned, Verdict.NOT_NEEDED, f"step {first} makes the same edit")
             if rejection is not None:
                 rejections[planned.id] = rejection
 

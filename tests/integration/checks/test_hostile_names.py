@@ -36,7 +36,7 @@ printf '%s\\0' "${0##*/}" "$@" "$END" >> "$NOTES"
 READ_FILES = {"awk", "tr"}
 """Programs whose input is a file of the cluster, which is not here: the shell does not start them."""
 
-WITHOUT_COMMANDS = {"AC013", "EX002", "JS022", "RT013", "SV018", "SY004"}
+WITHOUT_COMMANDS = {"AC013", "DL009", "EX002", "JS022", "RT013", "SV018", "SY004"}
 """Their repairs are on a machine outside the cluster, only in a plan of `fix`, or at a CA and in the DNS."""
 
 CONSTANT = {

@@ -22,6 +22,7 @@ from symphony_doctor.model.reason import Reason
 from symphony_doctor.repairs.actions._config_edits import edited
 from symphony_doctor.repairs.actions.config import set_key
 from symphony_doctor.testing import changed, healthy, judge
+from tests.support.program import doctor
 from tests.unit.checks.trees import Tree
 
 NATS = "nats.config"
@@ -48,7 +49,8 @@ def repair(code: str, tree: Tree) -> list[bool]:
     """Repair all findings of a check, and return for each whether it was a choice."""
     cluster = tree.cluster()
     remedies = [each.remedies[0] for each in judge(code, cluster).findings]
-    for each in remedies:
+    # as `fix` does, make an edit that several findings need only once
+    for each in {remedy.parameters: remedy for remedy in remedies}.values():
         apply(each, cluster)
     assert not judge(code, tree.cluster()).findings
     return [each.is_choice for each in remedies]
@@ -164,3 +166,13 @@ def test_a_wrong_address_is_put_right(nodes: tuple[str, ...], old: str, new: str
     for finding in judge("RT003", cluster).findings:
         apply(finding.remedies[0], cluster)
     assert [tree.read(name, NATS).replace('"', "") for name in tree.names] == before
+
+
+def test_fix_makes_an_edit_once_if_several_findings_need_it(tmp_path: Path) -> None:
+    tree = Tree(tmp_path)
+    for name in ("node1", "node3"):
+        tree.edit(name, "symphony.config", lambda text: text.replace("{", '{"extra": ["a", "b"],', 1))
+    nodes = [f"--node={tmp_path / name}" for name in ("node1", "node2", "node3")]
+    done = doctor("fix", *nodes, "--offline", "--select=CF008", "--yes", f"--journal={tmp_path / 'journal'}")
+    assert "makes the same edit" in done.out, done.out + done.err
+    assert json.loads(tree.read("node2", "symphony.config"))["extra"] == ["a", "b"]
