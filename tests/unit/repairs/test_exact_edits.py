@@ -170,9 +170,10 @@ def test_a_wrong_address_is_put_right(nodes: tuple[str, ...], old: str, new: str
 
 def test_fix_makes_an_edit_once_if_several_findings_need_it(tmp_path: Path) -> None:
     tree = Tree(tmp_path)
-    for name in ("node1", "node3"):
-        tree.edit(name, "symphony.config", lambda text: text.replace("{", '{"extra": ["a", "b"],', 1))
+    tree.edit("node2", "symphony.config", lambda text: text.replace("{", '{"extra": ["a", "b"],', 1))
     nodes = [f"--node={tmp_path / name}" for name in ("node1", "node2", "node3")]
-    done = doctor("fix", *nodes, "--offline", "--select=CF008", "--yes", f"--journal={tmp_path / 'journal'}")
+    findings = doctor("run", *nodes, "--offline", "--select=CF008", "--format=json").report["findings"]
+    selection = [f"--select={finding['id']}" for finding in findings]
+    done = doctor("fix", *nodes, "--offline", *selection, "--yes", f"--journal={tmp_path / 'journal'}")
     assert "makes the same edit" in done.out, done.out + done.err
-    assert json.loads(tree.read("node2", "symphony.config"))["extra"] == ["a", "b"]
+    assert "extra" not in json.loads(tree.read("node2", "symphony.config"))
