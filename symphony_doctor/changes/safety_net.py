@@ -24,10 +24,12 @@ from symphony_doctor.formats.nats.raft_state import RaftStateError, parse_peers
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import repair_advice
+from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.lookup import reported_consumers
 from symphony_doctor.model.restore_points import COMPARED_SUFFIX, POINT_PREFIX, RestorePoint
 from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.operations import restore_points
+from symphony_doctor.operations.processes import is_container
 from symphony_doctor.operations.restore_points import StreamFiles, list_streams
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.safety import risky_start
@@ -68,6 +70,8 @@ class NetState:
 
     def __init__(self) -> None:
         self.last_runs: dict[str | None, LastRun] = {}
+        self.stores: dict[str | None, str] = {}
+        """the path of each store when it was last read"""
         self.unassigned: dict[str | None, frozenset[StreamKey]] = {}
         """from before a stop, because only a running server shows them in an encrypted store"""
         self.pending: dict[str | None, _Pending] = {}
@@ -79,6 +83,8 @@ class NetState:
         for node in cluster.nodes:
             if node.is_up or node.directory not in self.last_runs:
                 self.last_runs[node.directory] = LastRun.of(node)
+            if isinstance(node.store, Seen):
+                self.stores[node.directory] = node.store.value.path
             pending = self.pending.get(node.directory)
             if pending and pending.sweep_began_at is None and risky_start.has_begun_sweep(cluster, node):
                 pending.sweep_began_at = polling.now()
@@ -97,13 +103,25 @@ class SafetyNet(Struct, frozen=True):
     observe: Callable[[], Awaitable[Cluster]]
     tell: Callable[[str], None]
 
+    async def find_store(self, shell: NodeShell, cluster: Cluster) -> str:
+        """Return the path of a node's store, even if its last read failed; empty if it is unknown or unreachable."""
+        node = node_at(cluster, shell)
+        store = "" if node is None else store_of(shell, node)
+        store = store or self.state.stores.get(shell.place.place, "")
+        if store and is_container(shell) and not (node and node.is_up):
+            try:
+                await shell.exists(store)
+            except NodeFailed:
+                return ""  # this container has a shell only while it runs
+        return store
+
     async def examine(self, shell: NodeShell, cluster: Cluster, *, is_changed: bool = False) -> AtRisk:
         """Return the streams to keep before the next start of a node. Raises ``NodeFailed``.
 
         With ``is_changed``, the command itself changes the node's store or name, whether or not that shows yet.
         """
         node = node_at(cluster, shell)
-        store = "" if node is None else store_of(shell, node)
+        store = await self.find_store(shell, cluster)
         # a server without a cluster deletes no stream
         if node is None or not store or not will_be_clustered(node, cluster):
             return AtRisk()

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.dialogue import APPLY, Dialogue
-from symphony_doctor.changes.footprints import footprint_in, node_at, store_of
+from symphony_doctor.changes.footprints import footprint_in, node_at
 from symphony_doctor.changes.journal import default_directory, open_journal
 from symphony_doctor.changes.launches import Launches
 from symphony_doctor.changes.locks import Locks
@@ -367,7 +367,7 @@ class Change:
         if not consent.is_outage:
             await self._ask_gate([observed.name if observed else node.name], Operation.START, consent)
         footprint = footprint_in(cluster, node)
-        await self._require_whole_store(node, store_of(node, observed) if observed else "")
+        await self._require_whole_store(node, await self.net.find_store(node, cluster))
         if not await sign_of_life(node, footprint):
             await self.keep_streams(node, is_changed=is_changed)
         await self._launch(node, footprint)

@@ -6,6 +6,7 @@ import socket
 import struct
 import subprocess
 from contextlib import nullcontext
+from unittest.mock import AsyncMock
 
 import pytest
 from msgspec.structs import replace
@@ -16,7 +17,7 @@ from symphony_doctor.errors import NotDoneError
 from symphony_doctor.model import timing
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.configuration import Listen, Setting
-from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.identity import Located
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.restore_points import UNFINISHED_COPY
@@ -196,6 +197,21 @@ def test_a_stream_that_a_client_creates_over_unequal_directories_stays_kept(node
     with pytest.raises(NotDoneError, match="data of ORDERS") if is_one_shorter else nullcontext():
         node.restart(create)
     assert len(node.kept) == is_one_shorter
+
+
+def test_a_node_whose_files_were_not_read_in_time_counts_as_changed(node):
+    unread = Missing.of(Reason.READ_TIMED_OUT)
+    node.cluster = changed(node.cluster, "node2", store=unread, nats_config=unread)
+    asyncio.run(Change(node.session).start(node.shell, OUTAGE))
+    assert [content_of(copy) for copy in node.kept] == [FILES]
+
+
+def test_a_container_that_has_no_shell_while_it_is_down_is_started(node, monkeypatch):
+    monkeypatch.setattr(safety_net, "is_container", lambda _: True)
+    monkeypatch.setattr(NodeShell, "exists", AsyncMock(side_effect=NodeFailed("the container is not running")))
+    node.cluster = without(node.cluster, "node2")
+    asyncio.run(Change(node.session).start(node.shell, OUTAGE))
+    assert node.actions == ["start"]
 
 
 def test_the_next_start_compares_the_copy_of_an_interrupted_one(node):
