@@ -244,7 +244,7 @@ def test_a_store_moves_to_another_disk_and_back(hosts: Hosts, other_disk: Path) 
 def test_a_store_stays_if_its_copy_on_another_disk_differs(gnu: Hosts, other_disk: Path, apply: Any) -> None:
     before = gnu.contents()
     gnu.install("sync", DAMAGE)
-    with pytest.raises(NodeFailed, match="differ"):
+    with pytest.raises(NodeFailed, match="Files "):
         apply(gnu, Move("storage", f"{other_disk}/storage", node="node1"))
     assert (gnu.contents(), (other_disk / "storage").exists()) == (before, False)
 
