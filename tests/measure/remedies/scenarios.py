@@ -75,8 +75,8 @@ _SINGLE_COPIES = frozenset(
     }
 )
 _REMEDIES = {"orphan-data": {"AC005": "If the account was deleted"}}
-_BY_OTHERS = {"slow-consumers": ("SV005",)}
-"""What only the owners of the clients can repair."""
+_BY_OTHERS = {"slow-consumers": ("SV005",), "duplicate-server-name": ("DL009",)}
+"""What only the owners of the clients or of a stream can repair."""
 _INFO = ("extra-replicas", "resolver-interval")
 _MIRRORS = frozenset(
     (user, buckets.system_stream(bucket)) for user in ("alice", "bob") for bucket in buckets.SYSTEM_BUCKETS

@@ -108,7 +108,9 @@ def attempt(scenario: Scenario, *, keep: bool = False) -> Outcome:
                 break
         clock.ends("follow")
         report, outcome.left = _settled(lab, report, scenario)
-        warned = [each for each in roots(report) if each["code"].startswith("DL")]
+        warned = [
+            each for each in roots(report) if each["code"].startswith("DL") and each["code"] not in scenario.keeps
+        ]
         if warned:
             # as long as it is not repaired, clients may see nothing, and a restart is what the report warns of
             outcome.notes.append(f"not restarted, as the report warns: {warned[0]['title']}")
