@@ -68,10 +68,10 @@ def empty_majority(cluster: Cluster) -> Iterator[Finding | Gap]:
     What it means: servers with empty stores count toward the quorum. If they are a majority, they elect a leader
     without any streams, and the data of the other nodes is lost. This happens when two of three machines are replaced.
 
-    How it is seen: the stores of a majority of the nodes hold neither streams nor a meta group, another node holds
-    both, and there is no meta leader. Or they have won already: a replica is not current, and has more messages than
-    its leader. If its last message is new, a second sample must show that it receives no further ones. Or a store_dir
-    has the file unfinished-copy, which a repair leaves if it is interrupted while it copies a store.
+    How it is seen: most nodes have empty stores, another node has data, and there is no meta leader. After an
+    election, the sign is a replica that is not current but has more messages than its leader. If its last message is
+    recent, a second sample must confirm that it receives no more. The check also reports the file unfinished-copy,
+    which an interrupted repair leaves in store_dir.
 
     What else it could be: the storage directory is not mounted yet.
 

@@ -66,7 +66,7 @@ class _Pending(Struct):
 
 
 class NetState:
-    """What all sessions of one command know about the starts of nodes. Each mapping is by the node's directory."""
+    """The state of node starts, shared by all sessions of one command. The keys are node directories."""
 
     def __init__(self) -> None:
         self.last_runs: dict[str | None, LastRun] = {}

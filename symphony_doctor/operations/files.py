@@ -168,7 +168,7 @@ async def move_existing(shell: NodeShell, directory: str, target: str, parts: Se
 async def put_aside(shell: NodeShell, path: str, kept: str) -> str:
     """Move a directory to ``kept``, unless it is absent or ``kept`` exists. Refuse a mount point.
 
-    Return the sentence that tells the user where the content is; empty without content.
+    Return a message with the new location of the content, or an empty string if there is no content.
     """
     output = await _run_script(shell, _PUT_ASIDE, path, kept, what=f"move {path}")
     kind, _, destination = output.decode("utf-8", "replace").partition(":")

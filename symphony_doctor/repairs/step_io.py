@@ -115,7 +115,6 @@ class StepIO(ActionRequests):
         self._stopped = set[str]()
         """the nodes that this step has stopped and not started again"""
         self._changed_nodes = set[str]()
-        self.net = change.net
 
     @property
     def now(self) -> float:
