@@ -53,6 +53,13 @@ class AtRisk(Struct, frozen=True):
     streams: Mapping[StreamKey, StreamFiles] = {}
     links_blocks: bool = False
     obstacle: str = ""
+    is_kept_already: bool = False
+    """there are no ``streams`` only because an earlier restore point has them all"""
+
+    @property
+    def needs_point(self) -> bool:
+        """Tell whether the start needs a restore point, be it a new or an earlier one."""
+        return bool(self.streams) or self.is_kept_already
 
 
 class _Pending(Struct):
@@ -141,10 +148,11 @@ class SafetyNet(Struct, frozen=True):
         stored = await list_streams(shell, store, is_in_use=not node.is_down)
         endangered = stored.keys() if is_changed else stored.keys() & unassigned
         safe = self._whole_on_others(cluster, node, stored, set(await shell.names(raft_folder)))
-        safe |= await _kept_already(shell, store, stored)
-        streams = {key: stored[key] for key in endangered - safe}
+        last_copies = endangered - safe
+        kept = await _kept_already(shell, store, stored)
+        streams = {key: stored[key] for key in last_copies - kept}
         if not streams:
-            return AtRisk(store)
+            return AtRisk(store, is_kept_already=bool(last_copies))
 
         shares_disk = await restore_points.shares_disk_with_points(shell, store)
         links_blocks = shares_disk and risky_start.may_link_blocks(config, last_run.version)

@@ -347,7 +347,7 @@ class Change:
             await self._ask_gate([node.name for node in nodes], operation, consent)
         risky = set()
         if operation is Operation.RESTART:
-            risky = {node.name for node in nodes if (await self.examine(node, operation)).streams}
+            risky = {node.name for node in nodes if (await self.examine(node, operation)).needs_point}
         if ready is not None:
             await ready()
         for node in nodes:
@@ -369,6 +369,13 @@ class Change:
         footprint = footprint_in(cluster, node)
         await self._require_whole_store(node, await self.net.find_store(node, cluster))
         if not await sign_of_life(node, footprint):
+            await self.keep_streams(node, is_changed=is_changed)
+        elif (await self.net.examine(node, cluster, is_changed=is_changed)).needs_point:
+            # if this server is shutting down, the next one would start without a restore point
+            if sign := await services.wait_for_end(node, footprint):
+                self.session.dialogue.warn(f"{node.name}: not started, because {sign}")
+                return
+            await self.session.observe()
             await self.keep_streams(node, is_changed=is_changed)
         await self._launch(node, footprint)
 
@@ -429,6 +436,7 @@ class Change:
         signing key to the system account's JWT, which the server reads when it starts.
         """
         launches = self.session.launches
+        # look again, because a copy can have taken hours
         if operation is Operation.START and await sign_of_life(node, footprint):
             is_outside = node.place.place in launches.unstopped or has_no_process(await unit_state(node))
             if is_outside:

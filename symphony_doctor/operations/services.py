@@ -27,6 +27,11 @@ async def control(shell: NodeShell, action: str) -> None:
 async def stop(shell: NodeShell, footprint: Footprint) -> str:
     """Stop a node. Return why its server has not ended; empty if it has. Raises ``NodeFailed``."""
     await control(shell, "stop")
+    return await wait_for_end(shell, footprint)
+
+
+async def wait_for_end(shell: NodeShell, footprint: Footprint) -> str:
+    """Give a server the time to shut down. Return why it has not ended; empty if it has. Raises ``NodeFailed``."""
     sign = ""
     async for _ in poll(ENDING_SECONDS, every=0.5):
         sign = await sign_of_life(shell, footprint)

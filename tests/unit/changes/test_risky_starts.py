@@ -22,6 +22,7 @@ from symphony_doctor.model.identity import Located
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.restore_points import UNFINISHED_COPY
 from symphony_doctor.operations import services
+from symphony_doctor.operations.processes import sign_of_life
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.safety.gate import OUTAGE
 from symphony_doctor.sources.node.directory import NodeDirectory
@@ -229,6 +230,37 @@ def test_the_next_start_compares_the_copy_of_an_interrupted_one(node):
     with pytest.raises(NotDoneError, match="deleted data"):
         asyncio.run(start())
     assert [content_of(copy) for copy in node.kept] == [FILES]
+
+
+def test_the_next_restart_compares_the_copy_of_an_interrupted_one(node):
+    node.lose_meta_group()
+    asyncio.run(Change(node.new_session()).keep_streams(node.shell))
+    with pytest.raises(NotDoneError, match="deleted data"):
+        node.restart(lambda: shutil.rmtree(node.stream))
+    assert [content_of(copy) for copy in node.kept] == [FILES]
+
+
+def test_a_risky_start_keeps_the_last_writes_of_a_server_that_is_shutting_down(node, monkeypatch):
+    async def end_after_the_first_look(shell, footprint):
+        sign = await sign_of_life(shell, footprint)
+        block.close()
+        return sign
+
+    monkeypatch.setattr("symphony_doctor.changes.session.sign_of_life", end_after_the_first_look)
+    node.rename()
+    with (node.stream / "msgs/11.blk").open("w") as block:
+        block.write("buffered messages")
+        asyncio.run(Change(node.session).start(node.shell, OUTAGE))
+    assert node.actions == ["start"]
+    assert [content_of(copy) for copy in node.kept] == [FILES | {"msgs/11.blk": "buffered messages"}]
+
+
+def test_no_risky_start_is_queued_behind_a_server_that_does_not_end(node):
+    node.rename()
+    with (node.stream / "msgs/10.blk").open("a"):
+        asyncio.run(Change(node.session).start(node.shell, OUTAGE))
+    assert (node.actions, node.kept) == ([], [])
+    assert "not started, because process" in node.session.said[-1]
 
 
 def test_the_copy_stays_while_the_sweep_is_still_to_come(node):
