@@ -29,6 +29,7 @@ from symphony_doctor.model.lookup import reported_consumers
 from symphony_doctor.model.restore_points import COMPARED_SUFFIX, POINT_PREFIX, RestorePoint
 from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.operations import restore_points
+from symphony_doctor.operations.places import locate
 from symphony_doctor.operations.processes import is_container
 from symphony_doctor.operations.restore_points import StreamFiles, list_streams
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
@@ -156,10 +157,10 @@ class SafetyNet(Struct, frozen=True):
 
         shares_disk = await restore_points.shares_disk_with_points(shell, store)
         links_blocks = shares_disk and risky_start.may_link_blocks(config, last_run.version)
-        _, free_bytes = await shell.space(f"{posixpath.dirname(store)}/{POINT_PREFIX}")
+        store_dir = await locate(shell, posixpath.dirname(store))
         shortage = lack_of_room(
             sum(stream.copy_bytes(links_blocks=links_blocks) for stream in streams.values()),
-            free_bytes=free_bytes,
+            free_bytes=store_dir.free_bytes,
             store_bytes=sum(stream.copy_bytes(links_blocks=False) for stream in stored.values()) if shares_disk else 0,
             config=config if shares_disk else None,
             version=last_run.version,

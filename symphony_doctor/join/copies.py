@@ -13,13 +13,14 @@ from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.join.context import JoinContext
 from symphony_doctor.join.record import Phase
 from symphony_doctor.model.restore_points import PARTIAL_SUFFIX
+from symphony_doctor.operations.places import locate, size_of
 from symphony_doctor.safety.copy_room import lack_of_room
 
 
 class _Disk(Struct, frozen=True):
     """A file system. Its ``identity`` is the machine and the device, which several nodes can share."""
 
-    identity: tuple[str, int]
+    identity: tuple[str, str]
     free_bytes: int
 
 
@@ -33,7 +34,7 @@ class _Copy(Struct, frozen=True):
 async def require_room(receivers: Sequence[PlannedNode], streams: Iterable[StreamRecord], version: str) -> int:
     """Raise ``InputError`` unless each node has room for a copy of the first one's store. Return the store's size."""
     primary = receivers[0]
-    size = await _size_of(primary.before, f"{primary.before.store}/jetstream")
+    size = await size_of(primary.shell, f"{primary.before.store}/jetstream")
     if shortage := await _shortage([_Copy(node) for node in receivers], primary, size, streams, version):
         raise InputError(shortage)
     return size
@@ -49,7 +50,7 @@ async def require_room_to_continue(context: JoinContext) -> None:
         folder = context.kept_storage(primary.before).rpartition("/")[0]
         partial_bytes = 0
         for attempt in await primary.shell.names(folder):
-            partial_bytes += await _size_of(primary.before, f"{folder}/{attempt}/jetstream{PARTIAL_SUFFIX}")
+            partial_bytes += await size_of(primary.shell, f"{folder}/{attempt}/jetstream{PARTIAL_SUFFIX}")
         copies.append(_Copy(primary, partial_bytes))
     if record.inherits:
         for node in context.others:
@@ -57,8 +58,8 @@ async def require_room_to_continue(context: JoinContext) -> None:
             # before this phase, the directory is the node's former store
             has_copy = record.phase is Phase.CONFIGURED and await node.shell.exists(path)
             if not has_copy:
-                copies.append(_Copy(node, await _size_of(node.after, f"{path}{PARTIAL_SUFFIX}")))
-    size = await _size_of(primary.before, f"{primary.before.store}/jetstream")
+                copies.append(_Copy(node, await size_of(node.shell, f"{path}{PARTIAL_SUFFIX}")))
+    size = await size_of(primary.shell, f"{primary.before.store}/jetstream")
     if shortage := await _shortage(copies, primary, size, record.streams, record.server_version):
         if record.saved and not record.inherits:
             shortage += f". To make room, you can move the earlier copy {record.saved} to another disk"
@@ -78,8 +79,8 @@ async def _shortage(
     """Return why copies of ``size`` bytes each must not be made; empty if they may."""
     reserved_bytes = sum(max(0, stream.config.get("max_bytes") or 0) for stream in streams if stream.is_file)
     disks = [await _disk_of(copy.node.after, copy.node.after.store) for copy in copies]
-    needed = Counter[tuple[str, int]]()
-    released = Counter[tuple[str, int]]()
+    needed = Counter[tuple[str, str]]()
+    released = Counter[tuple[str, str]]()
     for copy, disk in zip(copies, disks, strict=True):
         needed[disk.identity] += size
         released[disk.identity] += copy.partial_bytes
@@ -106,15 +107,5 @@ async def _server_disk(node: PlannedNode, primary: PlannedNode) -> _Disk:
 
 async def _disk_of(node: NodeFiles, path: str) -> _Disk:
     """Return the disk of a directory, or of its nearest parent that exists. Links are followed."""
-    script = (
-        'set -e; d=$1; while [ ! -e "$d" ]; do d=$(dirname -- "$d"); done; '
-        'stat -c %d -- "$d/."; df -Pk -- "$d/." | awk \'END {print $4}\''
-    )
-    device, free_kib = (await node.shell.run(script, path, what=f"measure {path}")).split()
-    return _Disk((node.machine, int(device)), int(free_kib) * 1024)
-
-
-async def _size_of(node: NodeFiles, directory: str) -> int:
-    """Return the bytes in a directory, which can be a link; 0 if it does not exist."""
-    size, _ = await node.shell.space(f"{directory}/.")
-    return size
+    place = await locate(node.shell, path)
+    return _Disk((node.machine, place.device), place.free_bytes)

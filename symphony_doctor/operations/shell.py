@@ -292,20 +292,6 @@ class NodeShell(Struct, frozen=True):
         """Tell whether there is anything at a path."""
         return bool(await self.run('[ ! -e "$1" ] || echo yes', path, what=f"check {path}"))
 
-    async def space(self, path: str) -> tuple[int, int]:
-        """Return the size of a directory and the free space of its file system, in bytes."""
-        script = (
-            "set -e; "
-            # d: the path, or its nearest parent that exists
-            'd=$1; while [ ! -e "$d" ]; do d=$(dirname -- "$d"); done; '
-            # u: the size of the path, 0 if it does not exist
-            'u=0; [ ! -e "$1" ] || u=$(du -skL -- "$1" | cut -f1); '
-            'df -Pk -- "$d" | awk -v u="$u" \'END {print u, $4}\''
-        )
-        output = await self.run(script, path, what=f"measure {path}")
-        used_kib, free_kib = output.split()
-        return int(used_kib) * 1024, int(free_kib) * 1024
-
     async def execute(self, arguments: Sequence[str]) -> None:
         """Run a program in the node's working directory."""
         await self.run(

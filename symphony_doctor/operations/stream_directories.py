@@ -9,22 +9,16 @@ from typing import IO, Final
 from symphony_doctor.model.restore_points import KeptStream
 from symphony_doctor.operations.shell import NodeShell
 
-_SIZE: Final = 'cd -- "$1" && shift && du -skLc -- "$@"'
 _PACK: Final = 'cd -- "$1" && shift && exec tar -chf - "$@"'
 _CHUNK_BYTES: Final = 1024 * 1024
 _MAX_IDLE_SECONDS: Final = 120.0
 
 
-async def size_of(shell: NodeShell, folder: str, streams: Iterable[KeptStream]) -> int:
-    """Return the bytes of some streams in a folder. Raises ``NodeFailed``."""
-    output = await shell.run(_SIZE, folder, *_paths(streams), what=f"measure the streams in {folder}")
-    return int(output.splitlines()[-1].split()[0]) * 1024
-
-
 async def download(shell: NodeShell, folder: str, streams: Iterable[KeptStream], file: IO[bytes]) -> None:
     """Write some streams in a folder to a tar file on this machine. Raises ``NodeFailed`` and ``OSError``."""
     failure = shell.failure(f"cannot read the streams in {folder}")
-    async with shell.started(_PACK, folder, *_paths(streams)) as process:
+    paths = [f"./{stream.directory}" for stream in streams]
+    async with shell.started(_PACK, folder, *paths) as process:
         if process.stdin is None or process.stdout is None:
             raise failure
         process.stdin.close()
@@ -36,7 +30,3 @@ async def download(shell: NodeShell, folder: str, streams: Iterable[KeptStream],
             raise failure from None
         if await process.wait():
             raise failure
-
-
-def _paths(streams: Iterable[KeptStream]) -> list[str]:
-    return [f"./{stream.directory}" for stream in streams]

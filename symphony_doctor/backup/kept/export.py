@@ -30,8 +30,9 @@ from symphony_doctor.formats.nats.store_encryption import DecryptionError
 from symphony_doctor.formats.nats.stream_archive import META, TAR
 from symphony_doctor.model.restore_points import KeptStream
 from symphony_doctor.model.sizes import size_words
+from symphony_doctor.operations.places import size_of
 from symphony_doctor.operations.shell import NodeShell
-from symphony_doctor.operations.stream_directories import download, size_of
+from symphony_doctor.operations.stream_directories import download
 from symphony_doctor.sources.backups import reason_of
 
 _STREAMS_PER_BATCH: Final = 50
@@ -88,12 +89,13 @@ async def _download_batch(
 ) -> dict[Key, dict[Place, Files]]:
     """Fetch all copies of some streams into temporary files, which last as long as ``stack``."""
     streams_by_place = {}
+    size = 0
     for place in places:
         if streams := [KeptStream(*key) for key in batch if key in place.streams]:
             streams_by_place[place] = streams
-    sizes = [await size_of(place.shell, place.path, streams) for place, streams in streams_by_place.items()]
+            size += await size_of(place.shell, *(f"{place.path}/{stream.directory}" for stream in streams))
     # at most, each copy becomes a snapshot
-    needed = 2 * sum(sizes)
+    needed = 2 * size
     if needed > usable_space(folder):
         raise NotDoneError(f"the streams need {size_words(needed)} in {folder}. Use --journal DIR on another disk")
 
