@@ -59,6 +59,13 @@ _PLACE_MEMBERS: Final = (
 )
 """Moves some paths below $1 to the same paths below $2. Those that they replace move below $3."""
 
+_PLACE_FILES: Final = (
+    'set -e; for f in "$1"/*; do o=$2/${f##*/}; [ ! -f "$o" ] || cmp -s "$f" "$o" || cp -p "$o" "$o.$3"; done; '
+    # as a hard link, each file is complete when it appears
+    'cp -alf "$1/." "$2/"'
+)
+"""Adds the files of $1 to $2. One that it replaces with other content is kept with the suffix $3."""
+
 _INSTALL: Final = (
     'set -e; b=$1; shift; for f; do r=$(readlink -f "$f"); o=${r%/*}; if [ -e "$r" ]; then o=$r; '
     '[ -e "$f$b" ] || cp -p "$r" "$f$b"; chmod "$(stat -c %a "$r")" "$f.part"; fi; '
@@ -140,7 +147,8 @@ def copy(path: str, target: str, members: Sequence[str] = (), *, kept: str, is_o
     """Return the commands that copy a directory, or its ``members``, with owners and modes.
 
     Symbolic links are followed, so the copy shares no file with its source. An existing target moves to ``kept``;
-    if that is empty, the copy fails. Members always need ``kept``, but ``EVERY_ENTRY`` overwrites files.
+    if that is empty, the copy fails. Members always need ``kept``. With ``EVERY_ENTRY``, its name becomes the suffix of
+    each replaced file, because a resolver also reads the JWTs in subdirectories.
     """
     if members:
         return _copy_members(path, target, tuple(members), kept)
@@ -154,8 +162,7 @@ def _copy_members(path: str, target: str, members: Words, kept: str) -> CopyComm
     # inside the target, which can be a mount point
     partial = f"{target}/copy{PARTIAL_SUFFIX}"
     if members == EVERY_ENTRY:
-        # as a hard link, each file is complete when it appears
-        place: Words = ("cp", "-alf", f"{partial}/.", f"{target}/")
+        place = _script(_PLACE_FILES, partial, target, posixpath.basename(kept))
     else:
         members = tuple(f"./{posixpath.normpath(member)}" for member in members)
         place = _script(_PLACE_MEMBERS, partial, target, kept, *members)

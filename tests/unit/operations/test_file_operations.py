@@ -173,6 +173,15 @@ def test_a_copy_keeps_the_directory_that_it_replaces(hosts: Hosts, kind: str) ->
     assert [text for path, text in hosts.contents().items() if ".before-" in path] == ["node2", "node2"]
 
 
+def test_a_copy_of_jwts_keeps_those_that_differ_even_if_it_is_repeated(hosts: Hosts) -> None:
+    for node in ("node1", "node2"):
+        hosts.write(f"{node}/accounts/B.jwt", "same")
+    hosts.execute(STEPS["jwts"])
+    hosts.execute(STEPS["jwts"])
+    kept = {f"A.jwt.replaced.before-{MARK}": "node2"}
+    assert hosts.contents("node2/accounts") == hosts.contents("node1/accounts") | kept
+
+
 @BOTH_WAYS
 def test_a_backup_does_not_replace_an_earlier_one(gnu: Hosts, apply: Any) -> None:
     gnu.write(f"node1/storage.before-{MARK}/data", "earlier")
