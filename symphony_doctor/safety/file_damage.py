@@ -64,6 +64,12 @@ def is_unusable(evidence: Seen[NatsConfig] | Seen[SymphonyConfig] | Missing) -> 
     return evidence.state in {State.ABSENT, State.UNREADABLE}
 
 
+def is_not_set_up(node: Node) -> bool:
+    """Tell whether a node is known to have no usable nats.config, and no identity in its symphony.config."""
+    shows_wizard = isinstance(node.symphony_config, Seen) and not node.symphony_config.value.has_identity
+    return is_unusable(node.nats_config) and (shows_wizard or is_unusable(node.symphony_config))
+
+
 def _written_at(peer_and_config: tuple[str, NatsConfig | SymphonyConfig]) -> float:
     """Return the modification time of the file in a pair of a peer's name and its file; 0 if it is unknown."""
     _, config = peer_and_config

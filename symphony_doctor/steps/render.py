@@ -47,7 +47,7 @@ from symphony_doctor.model.steps import (
     Verbatim,
     Wait,
 )
-from symphony_doctor.safety.file_damage import is_unusable
+from symphony_doctor.safety.file_damage import is_not_set_up
 from symphony_doctor.safety.node_store import fixed_paths
 from symphony_doctor.steps import file_commands, fixed_directories
 from symphony_doctor.steps.containers import Containers, pod_of
@@ -352,9 +352,9 @@ class _Pass:
         return Command(("scp", f"{step.source}:{original}", partial))
 
     def _derive_configuration(self, step: DeriveConfiguration) -> Iterator[Command]:
-        """Yield the way by hand: copy both files if the node has neither, else edit the damaged ones."""
+        """Yield the way by hand: copy both files if neither has an identity, else edit the damaged ones."""
         node = self._renderer.cluster.node(step.node or "")
-        if node is not None and is_unusable(node.nats_config) and is_unusable(node.symphony_config):
+        if node is not None and is_not_set_up(node):
             yield from self._copy_configuration(CopyConfiguration(step.files[0].sources[0], node=step.node))
         else:
             yield from self._edit(Edit(tuple(damaged.file for damaged in step.files), node=step.node))

@@ -21,6 +21,7 @@ from symphony_doctor.lab.layout import nats_config
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.steps import DeriveConfiguration
 from symphony_doctor.steps.rebuild import rebuild
+from symphony_doctor.steps.render import Renderer
 from symphony_doctor.testing import installed_checks
 from tests.measure.following.entries import FORMATS, draw_change
 from tests.unit.checks.trees import Tree
@@ -112,6 +113,16 @@ def test_a_blank_node_gets_its_name_and_routes_and_ports_that_are_free(tmp_path,
     assert new_routes == routes
     ports = settings["port",], settings["websocket", "port"], json.loads(files[SYMPHONY].content)["network"]["uiport"]
     assert ports == (("4224", "9224", 8084) if one_host else ("4222", "9222", 8080))
+
+
+@pytest.mark.parametrize("shows_wizard", [True, False])
+def test_the_printed_steps_copy_both_files_only_to_a_node_without_an_identity(tmp_path, shows_wizard):
+    tree = tree_of(tmp_path)
+    (tree.directory("node2") / NATS).unlink()
+    if shows_wizard:
+        tree.write("node2", SYMPHONY, '{"network": {"uiport": 8080}}')
+    commands = Renderer(tree.cluster()).commands([step_for(tree)])
+    assert any(command.configuration_of for command in commands) is shows_wizard
 
 
 def test_own_values_and_comments_stay_in_a_file_that_cannot_be_parsed(tmp_path):
