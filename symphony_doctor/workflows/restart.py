@@ -42,6 +42,7 @@ from symphony_doctor.workflows.access_step import (
 )
 from symphony_doctor.workflows.begun_work import restart_work
 from symphony_doctor.workflows.restart_selection import HOW_TO_REACH, choose_nodes
+from symphony_doctor.workflows.unfinished import unmarked_copy_warning
 
 FAILED = 1
 INCOMPLETE = 3
@@ -147,6 +148,8 @@ class RollingRestart:
         names = choose_nodes(cluster, shells, options.names, options.command)
         schedule = self._make_schedule(cluster, shells, names)
         self._list_nodes(cluster, shells, schedule)
+        if warning := unmarked_copy_warning(cluster, session.journal.directory):
+            return self._result(FAILED, f"{warning}.\nNothing was changed.")
 
         objections = await self._objections(schedule.pending, schedule.begun)
         self._show_plan(shells, objections, self._notes(schedule))

@@ -27,12 +27,16 @@ from symphony_doctor.model.finding import Finding, Remedy, Severity, Subject
 from symphony_doctor.model.jetstream import Store
 from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, Status
 from symphony_doctor.model.steps import Start
+from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.reports import FORMATS
 from symphony_doctor.reports.json_v1 import schema, to_json
+from symphony_doctor.safety.gate import Consent
 from symphony_doctor.safety.recovery import server_id
+from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import NOW, changed, healthy, log
 from symphony_doctor.workflows.begun_work import FixWork, restart_work
 from symphony_doctor.workflows.fix.restarts import restart_nodes
+from symphony_doctor.workflows.restart import RestartOptions, RollingRestart
 from symphony_doctor.workflows.unfinished import with_unfinished
 from tests.support.sessions import NO_FINDINGS, FakeSession, without
 
@@ -234,3 +238,9 @@ def test_a_node_that_lacks_its_copy_of_the_store_gets_no_start(tmp_path: Path, e
     session.journal = Journal(tmp_path, lambda _: ())
     with nullcontext() if has_command else pytest.raises(RestartFailed, match="node3 must not start"):
         asyncio.run(restart_nodes(session, ()))
+
+    session.shells = {"node3": NodeShell("node3", NodeDirectory(tmp_path), {}, "false {action}")}
+    session.options = replace(session.options, dry_run=True)
+    options = RestartOptions(("node3",), "", Consent(), within=0.0, resumes=False)
+    result = asyncio.run(RollingRestart(session, options).run())
+    assert ("node3 must not start" in result.message) != has_command
