@@ -56,6 +56,7 @@ def main() -> None:
                 outcome = attempt(SCENARIOS[name], keep=asked.keep)
             except (LabError, nats.errors.Error, OSError, TimeoutError, AssertionError) as error:
                 _print(f"| {name} | could not be tried: {error!r} | | | |")
+                failed += 1
                 continue
             failed += bool(outcome.failures)
             _print(table(outcome))

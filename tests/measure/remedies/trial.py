@@ -37,6 +37,7 @@ _ROUNDS = 3
 _ONE_STEP = re.compile(r"Make .*Do not restart|Do not restart \S+ yet.* Then: Make |Keep these directories")
 """Remedies that only prepare the repair, which a later report has."""
 
+_RUN_AGAIN = "Then run symphony-doctor again"
 _LAST_RESORTS = ("Last resort", "If you have a backup")
 _GONE_WITHIN = 60.0
 _SAME_WITHIN = 60.0
@@ -168,6 +169,8 @@ def _follow_all(there: Hosts, editor: Editor, report: dict[str, Any], scenario: 
         for remedy in _in_order(finding, scenario):
             if remedy["title"] in used:
                 continue
+            if remedy["title"].endswith(_RUN_AGAIN) and any(each.remedy == remedy["title"] for each in fresh):
+                break  # another finding of this report had the same step
             done = follow(there, finding, remedy, editor)
             if "Add new nodes" in remedy["title"] and not done.problem:
                 _add_nodes(there, editor)
