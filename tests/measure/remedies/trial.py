@@ -34,7 +34,8 @@ from .scenarios import Scenario
 _ROUNDS = 3
 """Reports whose remedies change something, followed one after the other: a repaired cause can uncover another one."""
 
-_ONE_STEP = re.compile(r"Make .*Do not restart|Do not restart \S+ yet.* Then: Make |Keep these directories")
+_KEEP = "Keep these directories"
+_ONE_STEP = re.compile(rf"Make .*Do not restart|Do not restart \S+ yet.* Then: Make |{_KEEP}")
 """Remedies that only prepare the repair, which a later report has."""
 
 _RUN_AGAIN = "Then run symphony-doctor again"
@@ -166,11 +167,11 @@ def _follow_all(there: Hosts, editor: Editor, report: dict[str, Any], scenario: 
         if any(each.problem and each.code == finding["code"] for each in fresh):
             continue  # the same commands would fail again
         used = {each.remedy for each in outcome.followed if each.finding == finding["id"]}
+        # two findings can share the step after which the operator reads a new report
+        used.update(each.remedy for each in fresh if each.remedy.endswith(_RUN_AGAIN))
         for remedy in _in_order(finding, scenario):
             if remedy["title"] in used:
                 continue
-            if remedy["title"].endswith(_RUN_AGAIN) and any(each.remedy == remedy["title"] for each in fresh):
-                break  # another finding of this report had the same step
             done = follow(there, finding, remedy, editor)
             if "Add new nodes" in remedy["title"] and not done.problem:
                 _add_nodes(there, editor)
@@ -225,8 +226,10 @@ def _judge(lab: Lab, fresh: list[Followed], scenario: Scenario) -> None:
     wait_healthy(lab, within=10)
     deadline = time.monotonic() + _GONE_WITHIN
     while True:
-        there = {each["id"] for each in roots(diagnose(lab), info=scenario.info)}
+        there = {each["id"]: each["remedies"] for each in roots(diagnose(lab), info=scenario.info)}
         for each in fresh:
+            if any(remedy["title"].startswith(_KEEP) for remedy in there.get(each.finding, [])[:1]):
+                each.healed = None  # the rest of it waits for another repair, and must be gone in the end
             if each.healed is not None:
                 each.healed = each.finding not in there
         if (
