@@ -12,7 +12,7 @@ import pytest
 from symphony_doctor.lab import sample_data
 from tests.support.program import lab_service
 from tests.support.servers import NEWEST, server_of
-from tests.untidy import audit, clients, commands, repairing, site, variants
+from tests.untidy import audit, clients, commands, site, variants
 from tests.untidy.site import Site
 
 pytestmark = pytest.mark.cluster
@@ -29,7 +29,7 @@ def _damage(directory: Path, *, keeps_data: bool) -> None:
 
 
 async def _rebuild_after_a_kill(one: Site) -> commands.Done:
-    command = commands.fix(one, "--select", "CF001,QU", "--restart", "--service", lab_service(one.root))
+    command = commands.fix(one, "--select", "CF001,QU,JS016", "--restart", "--service", lab_service(one.root))
 
     async def has_written_a_file() -> None:
         while not list((one.root / "node3").glob("nats.config.before-*-1")):  # noqa: ASYNC110
@@ -57,7 +57,6 @@ def test_a_rebuild_loses_nothing(tmp_path: Path, version: str, *, encrypted: boo
                 await sample_data.wait_settled(one.lab, ["node1", "node2"])
                 done = await _rebuild_after_a_kill(one)
             assert done.status == 0, done.output
-            await repairing.refill_interest_replicas(one)
             assert await audit.after_change(one) == []
             assert await audit.replica_counts(one) == before
 

@@ -68,6 +68,15 @@ class Progress(Struct):
             finished_steps = [outcome.planned for outcome in outcomes if not _needs_new_plan(outcome, report)]
         self.tried.update((planned.finding, planned.step.action) for planned in finished_steps)
 
+    @property
+    def started_nodes(self) -> set[str]:
+        """Return the nodes that the steps and the confirmed restarts of the earlier rounds start."""
+        names = {restart.node for restart in self.confirmed_restarts}
+        for outcome in self.outcomes:
+            if outcome.verdict not in _UNTOUCHED:
+                names.update(outcome.planned.step.stops)
+        return names
+
     def nodes_awaiting_restart(self, cluster: Cluster) -> list[str]:
         """Return the nodes that still run with files which this repair has replaced."""
         return sorted(name for name, server in self.servers_with_old_files.items() if still_runs(cluster, name, server))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from msgspec.structs import replace
 
@@ -39,7 +39,8 @@ def plan_selected(
     outdated: tuple[DeclinedStep, ...] = ()
     if options.saved is not None:
         report, outdated = limit_to_saved(report, read_saved(options.saved))
-    report, open_choices = _select_findings(session, report)
+    short_ids = {reported.id for reported in report.findings if _is_short_after_start(reported, progress)}
+    report, open_choices = _select_findings(session, report, decided_ids=short_ids)
 
     # the session's report has all checks, so it also knows the causes that are not selected
     cause_by_id = {reported.id: reported.cause for reported in session.report.findings if reported.cause is not None}
@@ -62,11 +63,27 @@ def plan_selected(
     return whole_plan.with_declined([*whole_plan.plan.declined, *outdated])
 
 
-def _select_findings(session: ChangeSession, report: Report) -> tuple[Report, list[ReportedFinding]]:
+def _is_short_after_start(reported: ReportedFinding, progress: Progress) -> bool:
+    """Tell whether a node that this command has started lacks messages, and has none of its own.
+
+    A server that starts empty can drop the messages of an interest stream, and could then lead without them. So the
+    consent to its start covers the refill of that replica.
+    """
+    finding = reported.finding
+    # JS003 has the same repair, but its replica may still catch up
+    if reported.code != "JS016" or finding.decision:
+        return False
+    return progress.started_nodes.issuperset(finding.nodes)
+
+
+def _select_findings(
+    session: ChangeSession, report: Report, decided_ids: Collection[str]
+) -> tuple[Report, list[ReportedFinding]]:
     """Return a report with the selected findings to plan, and the selected findings that still need a decision."""
     unselected_ids = session.options.unselected_findings(report)
     selected = [reported for reported in report.findings if reported.id not in unselected_ids]
-    open_choices = [reported for reported in selected if _is_open_choice(session, reported)]
+    undecided = [reported for reported in selected if reported.id not in decided_ids]
+    open_choices = [reported for reported in undecided if _is_open_choice(session, reported)]
     open_ids = {choice.id for choice in open_choices}
     findings = tuple(reported for reported in selected if reported.id not in open_ids)
     return replace(report, findings=findings), open_choices

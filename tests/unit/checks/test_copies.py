@@ -16,9 +16,14 @@ from symphony_doctor.engine.safeguard import safeguard
 from symphony_doctor.model.cluster import ONE_SAMPLE
 from symphony_doctor.model.evidence import Missing, State
 from symphony_doctor.model.jetstream import Consumer, StreamState
+from symphony_doctor.model.plan import Permit, PlannedRestart
 from symphony_doctor.model.server import Health
 from symphony_doctor.safety.stopping import stopping
 from symphony_doctor.testing import NOW, SYMPHONY, changed, healthy, installed_checks, judge, rebuilt
+from symphony_doctor.workflows.fix.execution import all_actions
+from symphony_doctor.workflows.fix.progress import Progress
+from symphony_doctor.workflows.fix.selection import plan_selected, planner_for
+from tests.support.sessions import FakeSession
 
 from .judging import found, only, silent, with_streams
 
@@ -465,3 +470,20 @@ def test_more_replicas_give_up_nothing() -> None:
 def test_a_short_copy_is_not_whole_whichever_node_leads(short: str) -> None:
     cluster = with_numbers({FIRST: tuple(SHORT if name == short else WHOLE for name in NODES)})
     assert FIRST in {each.name for each in Prediction(cluster).last_copies({*NODES} - {short})}
+
+
+@pytest.mark.parametrize(
+    ("started", "waiting", "is_planned"),
+    [("node3", 748, True), ("node2", 748, False), ("node3", 798, False)],
+    ids=["started", "another node started", "contested"],
+)
+def test_the_refill_after_a_start_by_fix_needs_no_decision(tmp_path, started, waiting, is_planned) -> None:
+    copies = ((750, 5, 1000), (750, 5, 1000), (450, 551, 1000))
+    cluster = with_worker(written(copies, copies, retention='"interest"'), waiting)
+    report = diagnose([check for check in installed_checks() if check.code == "JS016"], cluster)
+    session = FakeSession(tmp_path, (report, cluster))
+    planner = planner_for(session, all_actions((), session.dialogue.tell))
+    progress = Progress(may_restart=True, confirmed_restarts=[PlannedRestart(started, "start")])
+    plan = plan_selected(session, planner, "plan", report, frozenset(Permit), progress).plan
+    # this cluster has no keys, so a refill that needs no decision gets as far as its login
+    assert any("--repair-creds" in declined.reason for declined in plan.declined) is is_planned
