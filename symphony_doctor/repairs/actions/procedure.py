@@ -31,7 +31,7 @@ from symphony_doctor.model.action import (
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation, doctor_command
 from symphony_doctor.model.finding import Remedy, Risk
-from symphony_doctor.model.lookup import by_key
+from symphony_doctor.model.lookup import by_key, node_of
 from symphony_doctor.model.steps import (
     AnyStep,
     ChangeOwner,
@@ -258,10 +258,13 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
 def _endangered_by_start(names: Sequence[str], cluster: Cluster) -> list[str]:
     """Return the running nodes that would lose data if they started with the files that they have now."""
     prediction = Prediction(cluster)
+    taken_server_names = {node.peer_name for node in cluster.nodes if node.name not in names}
     endangered = []
     for name in names:
+        # under another node's name, it would accept writes to that node's streams
+        has_namesake = node_of(cluster, name).peer_name in taken_server_names
         risks = prediction.forecast(Operation.RESTART, [name]).risks
-        if any(not isinstance(risk, Loss) or risk.danger in _DANGERS_OF_FILES for risk in risks):
+        if has_namesake or any(not isinstance(risk, Loss) or risk.danger in _DANGERS_OF_FILES for risk in risks):
             endangered.append(name)
     return endangered
 

@@ -9,11 +9,12 @@ import pytest
 from symphony_doctor.model.cluster import Cluster, HeldStream, Kind
 from symphony_doctor.model.command import Command, Operation
 from symphony_doctor.model.evidence import Evidence, Missing, Seen, State
-from symphony_doctor.model.finding import EvidenceEntry, Subject
+from symphony_doctor.model.finding import EvidenceEntry, Remedy, Subject
 from symphony_doctor.model.jetstream import Assignment, MetaStore
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.rebuild import Part
 from symphony_doctor.model.steps import DeriveConfiguration, MoveAside, Start, Stop
+from symphony_doctor.repairs.actions.procedure import parameters_of, procedure
 from symphony_doctor.safety.prediction import Danger, Prediction
 from symphony_doctor.safety.refusal import objection
 from symphony_doctor.steps import rebuild
@@ -222,6 +223,13 @@ def test_rt004_moves_a_second_copy_aside_before_the_renamed_server_starts() -> N
     assert move.node == "a"
     assert move.path.endswith("/streams/ONLY")
     assert remedy.action is None
+
+
+@pytest.mark.parametrize(("name", "endangered"), [("a", "a"), ("node1", None)])
+def test_no_undo_starts_a_server_under_the_name_of_another(name, endangered) -> None:
+    remedy = Remedy("Restart it", (), procedure=(Stop(node=name), Start(node=name)))
+    (step,) = procedure.plan(parameters_of(remedy), _with_twins(a="node2"))
+    assert dict(step.parameters).get("endangered") == endangered
 
 
 def test_rt004_renames_a_server_that_has_made_no_second_copy() -> None:
