@@ -6,6 +6,7 @@ import asyncio
 import os
 import signal
 import subprocess
+import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
@@ -15,6 +16,14 @@ from tests.untidy.site import Site
 
 NODES = ("node1", "node2", "node3")
 _WITHIN = 900
+
+_WITHOUT_PREDICTIONS = """
+from symphony_doctor.entry import main
+from symphony_doctor.safety.prediction import Forecast, Prediction
+Prediction.forecast = lambda *_: Forecast()
+Prediction.unassigned = Prediction.renamed = {}
+main()
+"""
 
 
 @dataclass(frozen=True)
@@ -43,6 +52,14 @@ def remove_node(site: Site, name: str, *options: str) -> list[str]:
     nodes = [word for node in site.lab.nodes for word in ("--node", str(node.directory))]
     usual = ["--service", lab_service(site.root), *_access(site), "--timeout=30s", "--allow-pause"]
     return [str(PROGRAM), "remove-node", name, *nodes, *usual, *options]
+
+
+def restart_without_predictions(site: Site, *names: str, service: str = "") -> list[str]:
+    """Return the command line of ``restart``, for a doctor that foresees no loss."""
+    nodes = [f"--node={name}={site.root / name}" for name in NODES]
+    access = [f"--creds={site.lab.system_credentials}", f"--journal={site.root / 'journal'}", "--timeout=20s"]
+    options = ["--service", service or lab_service(site.root), "--yes", "--allow-pause"]
+    return [sys.executable, "-c", _WITHOUT_PREDICTIONS, "restart", *names, *nodes, *access, *options]
 
 
 def _access(site: Site) -> list[str]:

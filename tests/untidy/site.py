@@ -266,3 +266,13 @@ async def lose_node(site: Site, name: str) -> None:
     lab.state.nodes = [node for node in lab.state.nodes if node.address.name != name]
     lab.save()
     shutil.rmtree(site.root / name)
+
+
+def forget_memory(site: Site) -> None:
+    """Expect no longer that the streams and consumers in memory exist."""
+    for name, record in list(site.records.items()):
+        if record.config["storage"] == "memory":
+            del site.records[name]
+        for consumer in [name for name, consumer in record.consumers.items() if consumer.config.get("mem_storage")]:
+            del record.consumers[consumer]
+    site.streams = tuple(stream for stream in site.streams if (stream.account, stream.name) in site.records)

@@ -9,7 +9,7 @@ import pytest
 
 from symphony_doctor.jetstream.closing import restoring
 from symphony_doctor.lab.faults import common
-from tests.support.program import lab_service
+from tests.support.program import killing_service, lab_service
 from tests.support.servers import NEWEST, OLDEST, server_of
 from tests.untidy import audit, clients, commands, reading, repairing, site
 from tests.untidy.commands import NODES
@@ -22,12 +22,7 @@ async def lose_meta_group(one):
     for folder in list(one.root.glob("*/storage/jetstream/*/_js_")):
         shutil.rmtree(folder)
     # only the meta group had the definitions of what is in memory
-    for name, record in list(one.records.items()):
-        if record.config["storage"] == "memory":
-            del one.records[name]
-        for consumer in [name for name, consumer in record.consumers.items() if consumer.config.get("mem_storage")]:
-            del record.consumers[consumer]
-    one.streams = tuple(stream for stream in one.streams if (stream.account, stream.name) in one.records)
+    site.forget_memory(one)
 
 
 async def kill_between_starts(one):
@@ -81,3 +76,39 @@ def test_a_killed_repair_of_a_lost_meta_group_loses_nothing(tmp_path, version, s
 
     server = server_of(version)
     asyncio.run(scenario())
+
+
+def test_the_streams_that_a_killed_restart_has_kept_come_back(tmp_path):
+    async def scenario():
+        async with site.running(tmp_path / "lab", nodes=3, single=site.AS_JOINED) as one:
+            await lose_meta_group(one)
+            service = killing_service(one.root, "start", "node2", f"mkdir {one.root}/killed 2>/dev/null")
+            restart = commands.restart_without_predictions(one, *NODES, service=service)
+            repair = commands.fix(one, "--select", "DL009,QU", "--restart", "--service", service)
+            async with clients.busy(one):
+                await repairing.run_until_killed(restart)
+                failed = await commands.run(restart)
+                assert (failed.status, "deleted data of" in failed.output) == (1, True)
+                assert (await repairing.confirmed(repair)).status == 0
+                await clients.until_acknowledged(one)
+            assert await audit.after_change(one) == []
+            assert {path.name for path in one.root.glob("*/storage/*")} == {"jetstream"}
+
+    asyncio.run(scenario())
+
+
+def test_kept_streams_come_back_over_ssh(tmp_path):
+    """The doctor runs on node2, and the streams with one replica are on node1."""
+
+    async def scenario():
+        await lose_meta_group(one)
+        repair = "fix --select DL001 --ssh --timeout 30s --restart --system-key --temporary-keys --yes"
+        async with clients.busy(one):
+            done = await asyncio.to_thread(one.lab["node2"].doctor, repair)
+            assert done.status == 0, done.out
+            await clients.until_acknowledged(one)
+        assert await audit.after_change(one) == []
+        assert {path.name for path in one.root.glob("*/storage/*")} == {"jetstream"}
+
+    with site.on_hosts(tmp_path, single=site.AS_JOINED) as one:
+        asyncio.run(scenario())

@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import shutil
 import signal
 from collections.abc import Awaitable, Callable
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
@@ -17,6 +19,7 @@ from symphony_doctor.join.record import FOLDER, Phase
 from symphony_doctor.lab import sample_data
 from tests.measure.joining.instance import wait_for_peers
 from tests.support.account_writer import dropping_keys
+from tests.support.disks import mount_tmpfs, resize_tmpfs
 from tests.support.program import killing_service
 from tests.support.servers import NEWEST, OLDEST, server_of
 from tests.untidy import audit, clients, data, draws, repairing, site, variants
@@ -106,6 +109,37 @@ def test_a_memory_stream_under_lowered_limits_is_carried_or_stops_the_join(tmp_p
 
     server = server_of(NEWEST)
     asyncio.run(scenario())
+
+
+def test_join_on_a_small_disk_waits_for_room_also_after_a_kill(tmp_path: Path) -> None:
+    async def refuse_until_enlarged(one: Site, disk: Path) -> None:
+        store_bytes = sum(
+            file.stat().st_size for file in one.root.glob("node1/storage/jetstream/*/streams/*/msgs/*.blk")
+        )
+        resize_tmpfs(disk, shutil.disk_usage(disk).used + store_bytes)
+        refused = await run_join(one)
+        assert (refused.status != 0, "too little room" in " ".join(refused.output.split())) == (True, True)
+        resize_tmpfs(disk, 2 * 1024**3)
+
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=1) as one:
+            await one.lab.stop_node("node1")
+            site.forget_memory(one)
+            disk = one.root / "node1/storage"
+            store = (disk / "jetstream").rename(tmp_path / "jetstream")
+            mount_tmpfs(disk, mounts)
+            shutil.move(store, disk)
+            await one.lab.start_node("node1")
+            async with clients.busy(one):
+                await refuse_until_enlarged(one, disk)
+                await clients.until_acknowledged(one)
+                await _kill(one, killing_service(one.root, "stop", "node1"))
+                await refuse_until_enlarged(one, disk)
+                done = await run_join(one)
+            await _assert_cluster(one, done)
+
+    with ExitStack() as mounts:
+        asyncio.run(scenario())
 
 
 @variants.drawn_server

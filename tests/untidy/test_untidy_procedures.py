@@ -3,16 +3,16 @@
 import asyncio
 import os
 import shutil
-import subprocess
 from contextlib import ExitStack
 
 import pytest
 
 from symphony_doctor.lab import layout
 from symphony_doctor.lab.faults import common
+from tests.support.disks import mount_tmpfs
 from tests.support.program import PROGRAM, lab_service
 from tests.support.servers import NEWEST, OLDEST, server_of
-from tests.untidy import audit, clients, commands, repairing, site
+from tests.untidy import audit, clients, commands, reading, repairing, site
 from tests.untidy.commands import NODES
 
 pytestmark = pytest.mark.cluster
@@ -103,6 +103,30 @@ def test_a_killed_procedure_loses_nothing(tmp_path, code, kill, version):
     asyncio.run(scenario())
 
 
+def test_a_killed_rename_keeps_the_second_copies(tmp_path):
+    async def lacks_second_copy(one):
+        return [] if list(one.root.glob("node3/storage/jetstream/*/streams/NOTES")) else ["NOTES"]
+
+    async def scenario():
+        async with site.running(tmp_path / "lab", nodes=3, single=site.AS_JOINED) as one:
+            common.edit_nats_config(one.lab, "node3", "server_name: node3", "server_name: node1")
+            await one.lab.restart_node("node3")
+            assert await reading.eventually(lambda: lacks_second_copy(one), audit.WITHIN, "node3") == []
+            repair = repairing.fix_with_one_kill(one, "RT004", "start", "node3")
+            await repairing.run_until_killed(repair)
+            # earlier, the second copies would have accepted writes that the audit expects in the first ones
+            async with clients.busy(one):
+                offered = repairing.offered_command(await repairing.diagnose(one))
+                assert (await repairing.confirmed(offered)).status == 0
+                if offered[2] == "undo":
+                    assert (await repairing.confirmed(repair)).status == 0
+                await clients.until_acknowledged(one)
+            assert await audit.after_change(one) == []
+            assert list(one.root.glob("node3/storage/second-copies.before-*/*/streams/NOTES"))
+
+    asyncio.run(scenario())
+
+
 async def move_to_disks(one, mounts):
     """Give node1 and node2 a linked store_dir, and node3 a mounted one. Only that of node1 has data."""
     await two_new_disks(one)
@@ -115,12 +139,6 @@ async def move_to_disks(one, mounts):
     mount_point.mkdir()
     mount_tmpfs(mount_point, mounts)
     await one.lab.start_node("node1")
-
-
-def mount_tmpfs(path, mounts):
-    if subprocess.call(["/bin/mount", "-t", "tmpfs", "-o", "size=20g", "tmpfs", path]):
-        pytest.skip("needs the permission to mount")
-    mounts.callback(subprocess.check_call, ["/bin/umount", "--lazy", path])
 
 
 def kill_in_copy_to_node3(folder, patch):

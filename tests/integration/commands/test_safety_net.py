@@ -2,11 +2,8 @@
 
 import asyncio
 import contextlib
-import os
 import re
 import shutil
-import subprocess
-import sys
 from itertools import product
 
 import pytest
@@ -14,6 +11,7 @@ import pytest
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
+from tests.support.disks import mount_tmpfs
 from tests.support.program import lab_service
 from tests.support.servers import NEWEST, OLDEST, server_of
 from tests.untidy import commands, repairing
@@ -26,14 +24,6 @@ MESSAGES = 40
 ACKNOWLEDGED = 7
 PAYLOAD = b"x" * 300_000
 """With this, the stream has more than one block."""
-
-WITHOUT_PREDICTIONS = """
-from symphony_doctor.entry import main
-from symphony_doctor.safety.prediction import Forecast, Prediction
-Prediction.forecast = lambda *_: Forecast()
-Prediction.unassigned = Prediction.renamed = {}
-main()
-"""
 
 
 async def fill(lab, replicas=1):
@@ -115,8 +105,6 @@ async def expired_account(lab):
 @contextlib.asynccontextmanager
 async def stopped_and_empty(root, version, disk):
     """Yield a site whose nodes are stopped, each with an empty store_dir of the kind ``disk``."""
-    if disk == "mount" and os.geteuid():
-        pytest.skip("a mount needs root")
     lab = await Lab.create(root, user_accounts=1, server=server_of(version), detached=True)
     with contextlib.ExitStack() as mounts:
         try:
@@ -127,7 +115,7 @@ async def stopped_and_empty(root, version, disk):
                 if disk == "link":
                     storage.symlink_to(storage.rename(root.parent / f"disk-of-{name}"))
                 elif disk == "mount":
-                    mount(storage, mounts)
+                    mount_tmpfs(storage, mounts)
                 elif disk == "encrypted":
                     common.edit_nats_config(lab, name, "jetstream {", 'jetstream {\n  key: "a key for the test"')
             yield Site(root)
@@ -135,17 +123,8 @@ async def stopped_and_empty(root, version, disk):
             await Lab.open(root).stop()
 
 
-def mount(folder, stack):
-    command = ["mount", "-t", "tmpfs", "-o", "size=2g", "tmpfs", folder]
-    subprocess.run(command, check=True)
-    stack.callback(subprocess.run, ["umount", "-l", folder], check=True)
-
-
 async def restart(site, *names):
-    nodes = [f"--node={name}={site.root / name}" for name in NODES]
-    access = [f"--creds={site.lab.system_credentials}", f"--journal={site.root / 'journal'}", "--timeout=20s"]
-    options = ["--service", lab_service(site.root), "--yes", "--allow-pause"]
-    return await commands.run([sys.executable, "-c", WITHOUT_PREDICTIONS, "restart", *names, *nodes, *access, *options])
+    return await commands.run(commands.restart_without_predictions(site, *names))
 
 
 async def restore_and_read(site):

@@ -1,0 +1,16 @@
+"""File systems in memory, as separate disks of a node."""
+
+import subprocess
+
+import pytest
+
+
+def mount_tmpfs(path, mounts):
+    """Mount an empty disk until the exit stack ``mounts`` ends."""
+    if subprocess.call(["/bin/mount", "-t", "tmpfs", "-o", "size=20g", "tmpfs", path]):
+        pytest.skip("needs the permission to mount")
+    mounts.callback(subprocess.check_call, ["/bin/umount", "--lazy", path])
+
+
+def resize_tmpfs(path, size_bytes):
+    subprocess.check_call(["/bin/mount", "-o", f"remount,size={size_bytes}", path])
