@@ -66,7 +66,7 @@ def _pauses(one: Site, since: float) -> dict[Name, float]:
 
 
 def test_a_restart_that_is_killed_while_it_adds_the_system_key_continues(tmp_path: Path) -> None:
-    """It is killed after it has written the key, and again after the start, before the push."""
+    """It is killed after the stop, after it has written the key, and after the start, before the push."""
 
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=3, single=_SINGLE) as one:
@@ -81,7 +81,9 @@ def test_a_restart_that_is_killed_while_it_adds_the_system_key_continues(tmp_pat
                 return sum(bool(jwt.decode((node.directory / name).read_bytes()).key_salt) for node in one.lab.nodes)
 
             async with clients.busy(one):
-                for is_reached in (lambda: one.lab.node("node1").pid is None, lambda: one.lab.node("node1").pid):
+                stopped = await commands.run(command, stop_when=partial(_until, lambda: not one.lab.node("node1").pid))
+                assert stopped.status == -signal.SIGKILL
+                for is_reached in (holders, lambda: one.lab.node("node1").pid):
                     killed = await commands.run(command, stop_when=partial(_until, is_reached))
                     assert (killed.status, holders()) == (-signal.SIGKILL, 1)
                 await _until(lambda: len(one.lab.urls()) == 3)
