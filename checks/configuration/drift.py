@@ -19,6 +19,7 @@ from symphony_doctor.api import (
     Setting,
     SettingChange,
     Severity,
+    State,
     Subject,
     check,
     differences,
@@ -32,6 +33,8 @@ from ..common.wording import Settings, comparable_secrets, listing
 from ..remedies.commands import edit
 from .deliberate import first_lacking, is_key, with_directions
 from .false_majority import is_misspelt, with_true_model
+
+_KNOWN_DAMAGE = frozenset({State.ABSENT, State.UNREADABLE})
 
 
 @check(
@@ -196,6 +199,13 @@ def _file_differs(
 ) -> Finding:
     """Return the finding for a difference between files, with the remedy that the evidence supports."""
     difference = with_true_model(cluster, file, by_majority)
+    if unjudged := _with_key_of_unknown_identity(cluster, difference, settings):
+        remedy = Remedy(
+            "Do not replace this key yet: it may belong to a separate identity. First let the doctor read nats.config "
+            f"of {listing(unjudged)}",
+            (),
+        )
+        return _differs(cluster, file, difference, paths, remedy)
     remedy = _align(file, difference, settings)
     if difference.model != by_majority.model:
         # most nodes may have removed the setting on purpose
@@ -207,6 +217,19 @@ def _file_differs(
     if _removes_key(cluster, remedy, settings):
         remedy = Remedy(f"Find out why only {listing(difference.odd)} has {difference.key}. Do not remove it", ())
     return with_directions(cluster, file, _differs(cluster, file, difference, paths, remedy), difference, settings)
+
+
+def _with_key_of_unknown_identity(cluster: Cluster, difference: Difference, settings: Settings) -> list[str]:
+    """Return the odd nodes whose value is a key, and whose nats.config was not read. An edit by hand keeps no copy."""
+    names = []
+    for node in cluster.nodes:
+        config = node.nats_config
+        if node.name not in difference.odd or isinstance(config, Seen) or config.state in _KNOWN_DAMAGE:
+            continue
+        own = (setting for setting in settings.get(node.name, ()) if setting.path == difference.path)
+        if any(is_key(cluster, node.name, setting) for setting in own):
+            names.append(node.name)
+    return names
 
 
 def _removes_key(cluster: Cluster, remedy: Remedy, settings: Settings) -> bool:

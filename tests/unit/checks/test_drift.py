@@ -25,6 +25,19 @@ def test_cf008_absent_on_three_nodes(tmp_path: Path) -> None:
     assert silent("CF008", Tree(tmp_path, one_host=True).cluster())
 
 
+@pytest.mark.parametrize(
+    ("key", "unread", "has_steps"), [("salt", "node3", False), ("salt", "node2", True), ("label", "node3", True)]
+)
+def test_cf008_replaces_no_key_of_a_node_whose_identity_is_unknown(tmp_path, key, unread, has_steps) -> None:
+    tree = Tree(tmp_path)
+    for name in tree.names:
+        config = json.loads(tree.read(name, "symphony.config"))
+        config["storage"][key] = "its own" if name == "node3" else "common"
+        tree.write(name, "symphony.config", json.dumps(config))
+    cluster = changed(tree.cluster(), unread, nats_config=Missing.of(Reason.READ_TIMED_OUT))
+    assert any(remedy.commands for remedy in only("CF008", cluster).remedies) is has_steps
+
+
 def test_cf008_near_miss_another_ui_port(tmp_path: Path) -> None:
     """network.uiport differs by right, also where one node leaves it, or its whole group, to the default."""
     tree = Tree(tmp_path)
