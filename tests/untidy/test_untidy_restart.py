@@ -19,7 +19,7 @@ from symphony_doctor.changes.unfinished_work import abandoned_work
 from symphony_doctor.formats.nats import jwt
 from tests.support.program import PROGRAM, crashing_service, lab_service
 from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
-from tests.untidy import audit, clients, commands, data, site
+from tests.untidy import audit, clients, commands, data, repairing, site
 from tests.untidy.data import Name
 from tests.untidy.site import Site
 
@@ -186,6 +186,7 @@ def test_a_restart_that_is_killed_in_each_phase_continues(tmp_path: Path, versio
             ran = log.read_text().split()
             assert sorted(ran[-3:]) == sorted(before)
             assert ran[:-3] in ([], ran[-3:-2])
+            repairing.expect_missed_acknowledgements(one)
             # with interest retention, a restarted replica can miss an acknowledgement
             one.records["alice", "EVENTS"].may_keep_more = True
             assert await audit.after_change(one) == []
