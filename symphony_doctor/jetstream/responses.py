@@ -5,6 +5,7 @@ A configuration stays the server's own JSON: an update resets omitted keys, and 
 
 from __future__ import annotations
 
+from datetime import datetime
 from typing import Any, Generic, TypeVar
 
 from msgspec import Struct
@@ -110,6 +111,17 @@ class State(Struct, frozen=True):
     consumer_count: int = 0
     num_subjects: int = 0
 
+    @property
+    def span(self) -> float:
+        """Return the seconds between the first and the last message; 0 if that is unknown."""
+        try:
+            first = datetime.fromisoformat(self.first_ts or "").timestamp()
+            last = datetime.fromisoformat(self.last_ts or "").timestamp()
+        except ValueError:
+            return 0.0
+        # a server reports the year 1 or 1970 for a time that it does not know
+        return last - first if self.messages and 0 < first < last else 0.0
+
 
 class StreamInfo(Replicated, frozen=True):
     """STREAM.INFO, or a stream in JSZ. ``mirror`` and ``sources`` have the settings and the state of its origins."""
@@ -148,7 +160,16 @@ class StreamInfo(Replicated, frozen=True):
         """Convert the stream with its durable consumers to the ledger's type."""
         numbers = self.state.messages, self.state.first_seq, self.state.last_seq
         consumers = tuple(consumer.as_copy(sender) for consumer in self.consumer_detail if is_durable(consumer.config))
-        return StreamCopy(self.name, self.config, self.created, *numbers, *self.servers(sender), self.silent, consumers)
+        return StreamCopy(
+            self.name,
+            self.config,
+            self.created,
+            *numbers,
+            *self.servers(sender),
+            self.silent,
+            consumers,
+            self.state.span,
+        )
 
 
 class Confirmation(Struct, frozen=True):

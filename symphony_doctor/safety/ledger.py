@@ -64,10 +64,20 @@ class StreamCopy(Struct, frozen=True):
     members: tuple[str, ...]
     silent: dict[str, float] = {}
     consumers: tuple[ConsumerCopy, ...] = ()
+    span: float = 0.0
+    """the seconds between its first and its last message; 0 if unknown"""
 
-    def on(self, server: str) -> Copy:
-        """Return the message count and the sequences as a ``Copy`` on ``server``, which counts as current."""
-        return Copy(node=server, last=self.last, last_at=0.0, messages=self.messages, first=self.first, is_current=True)
+    @property
+    def expired_below(self) -> int:
+        """Return the first sequence if all earlier messages have expired by now, or do so in a moment; else 0."""
+        max_age = (self.config.get("max_age") or 0) / timing.NANOSECONDS
+        return self.first if 0 < max_age <= self.span + timing.REPLICATION else 0
+
+    def on(self, server: str, since: int = 0) -> Copy:
+        """Return the messages from the sequence ``since`` on as a ``Copy`` on ``server``, which counts as current."""
+        first = max(self.first, since)
+        messages = max(0, self.messages - (first - self.first))
+        return Copy(node=server, last=self.last, last_at=0.0, messages=messages, first=first, is_current=True)
 
 
 class Record(Struct, frozen=True):
@@ -350,8 +360,10 @@ def _compare_followers(
             yield Difference(Kind.UNKNOWN, name, f"{server} does not report its replica of stream {name}", server)
             continue
         pair = (server, current.leader)
-        later_copies = {member: later[member].on(member) for member in pair}
-        earlier_copies = {member: earlier[member].on(member) for member in pair}
+        # each server removes expired messages by its own timer, so the copies of a busy stream may never begin alike
+        since = max(later[member].expired_below for member in pair)
+        later_copies = {member: later[member].on(member, since) for member in pair}
+        earlier_copies = {member: earlier[member].on(member, since) for member in pair}
         # by default, a Comparison assumes that messages can be removed in any way. That is needed here, because a
         # scaling can change the retention between two readings
         comparison = Comparison(later_copies, earlier_copies)

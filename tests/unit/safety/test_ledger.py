@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -91,6 +92,31 @@ def test_a_follower_with_a_gap_is_found_under_load_and_can_be_replaced() -> None
 def test_a_new_replica_that_skipped_the_messages_of_a_stream_with_gaps(leader, follower, holder) -> None:
     every = differences(reading(scaled(**{"last": 150} | leader), node2=scaled(last=150, **follower)))
     assert (bool(every), original_holder(BEFORE, every)) == (True, holder)
+
+
+@pytest.mark.parametrize(
+    ("messages", "first_time", "is_short"),
+    [
+        (96, "2026-01-01T00:09:20.25Z", False),
+        (95, "2026-01-01T00:09:20.25Z", True),
+        (96, "2026-01-01T00:09:30Z", True),
+        (96, "0001-01-01T00:00:00Z", True),
+    ],
+    ids=["expired", "also has a gap", "not expired", "unknown time"],
+)
+def test_a_follower_may_remove_expired_messages_before_its_leader(messages, first_time, is_short) -> None:
+    before = replace(BEFORE, config={**CONFIG, "max_age": 40 * 10**9})
+    state = {
+        "messages": messages,
+        "bytes": 1,
+        "first_seq": 5,
+        "last_seq": 100,
+        "first_ts": first_time,
+        "last_ts": LATER,
+    }
+    reported = msgspec.convert({"config": before.config, "created": CREATED, "state": state}, StreamInfo).as_copy()
+    follower = scaled(before, messages=messages, first=5, span=reported.span)
+    assert ((Kind.MESSAGES, "node2") in found(reading(scaled(before), node2=follower), before=before)) is is_short
 
 
 def test_a_leader_with_a_gap_replaces_no_other_copy() -> None:
