@@ -150,6 +150,8 @@ class Comparison(Struct, frozen=True):
     seconds: float = 0.0
     is_quiet: bool = False
     outstanding: int = 0
+    has_mixed_versions: bool = False
+    """the servers may disagree on who removes acknowledged messages, so that only a starting one does"""
 
     def relation(self, one: Copy, other: Copy) -> Relation:
         """Return how ``one`` relates to the messages of ``other``."""
@@ -305,8 +307,11 @@ class Comparison(Struct, frozen=True):
         # in a bucket each removal comes with a message, and a busy bucket removes more messages than the copy lacks
         if self.removals.denies_delete and self.has_removed_more(one, other) and self.has_removed_more(mine, theirs):
             return not self.removals.is_consumed and is_constant
+        may_be_leftovers = self.has_mixed_versions and self.outstanding > 0
         # the replica of a consumer can lag for long, but not by the same number
-        is_no_lag = is_constant or not self.removals.is_consumed or self._lacked_outstanding(mine)
+        is_no_lag = (
+            (is_constant and not may_be_leftovers) or not self.removals.is_consumed or self._lacked_outstanding(mine)
+        )
         return has_lasted and self.has_removed_more(mine, other) and is_no_lag
 
     def _lacked_outstanding(self, earlier: Copy) -> bool:

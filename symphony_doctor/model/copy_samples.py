@@ -33,6 +33,7 @@ class CopySamples:
         self.node_names = {node.peer_name: node.name for node in nodes}
         self.server_names = {node.name: node.peer_name for node in nodes}
         self.healthy = {node.name for node in nodes if is_healthy(node)}
+        self._versions = {node.version.value for node in nodes if isinstance(node.version, Seen)}
 
     def comparison(self, stream: Stream) -> Comparison:
         """Return the comparison of a stream's copies."""
@@ -48,7 +49,15 @@ class CopySamples:
         before = {name: copy_of(name, each) for name, each in self.earlier.reported(stream.account, stream.name)}
         seconds = self._cluster.observed_at - self._cluster.earlier.get().observed_at
         current = {each.node: replace(each, is_current=True) for each in self._keeping_up(stream, copies, before)}
-        return Comparison(copies | current, before, removals, self._now, seconds, outstanding=outstanding)
+        return Comparison(
+            copies | current,
+            before,
+            removals,
+            self._now,
+            seconds,
+            outstanding=outstanding,
+            has_mixed_versions=len(self._versions) > 1,
+        )
 
     @cached_property
     def _outstanding(self) -> Mapping[tuple[str, str], int]:

@@ -398,6 +398,19 @@ def test_js016_near_miss_two_busy_replicas_apply_acknowledgements_late() -> None
     assert silent("JS016", busy_interest_stream(waiting=448))
 
 
+@pytest.mark.parametrize(
+    ("is_upgrading", "waiting", "is_silent"), [(True, 346, True), (True, 380, False), (False, 346, False)]
+)
+def test_js016_near_miss_only_the_upgraded_server_has_removed_acknowledged_messages(is_upgrading, waiting, is_silent):
+    """Seen between 2.12.8 and 2.15.1. It is a loss if the consumer needs more than the 371 messages of node3."""
+    before = ((347, 5, 412), (347, 5, 412), (329, 5, 412))
+    now = ((389, 5, 454), (389, 5, 454), (371, 5, 454))
+    cluster = with_worker(written(before, now, retention='"interest"'), waiting)
+    if is_upgrading:
+        cluster = changed(cluster, "node2", version=Seen("2.12.8", "VARZ"))
+    assert silent("JS016", cluster) is is_silent
+
+
 def test_a_short_replica_that_responded_last_gets_a_second_sample() -> None:
     copies = ((750, 5, 1000), (750, 5, 1000), (451, 551, 1001))
     cluster = with_worker(with_numbers({FIRST: copies}, ago=0.1, retention='"interest"'), waiting=748)
