@@ -408,7 +408,7 @@ def test_js016_near_miss_only_the_upgraded_server_has_removed_acknowledged_messa
     cluster = with_worker(written(before, now, retention='"interest"'), waiting)
     if is_upgrading:
         cluster = changed(cluster, "node2", version=Seen("2.12.8", "VARZ"))
-    assert silent("JS016", cluster) is is_silent
+    assert len(judge("JS016", cluster).findings) == (0 if is_silent else 1)
 
 
 def test_a_short_replica_that_responded_last_gets_a_second_sample() -> None:
