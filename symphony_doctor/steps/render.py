@@ -354,10 +354,15 @@ class _Pass:
     def _derive_configuration(self, step: DeriveConfiguration) -> Iterator[Command]:
         """Yield the way by hand: copy both files if neither has an identity, else edit the damaged ones."""
         node = self._renderer.cluster.node(step.node or "")
+        source = step.files[0].sources[0]
         if node is not None and is_not_set_up(node):
-            yield from self._copy_configuration(CopyConfiguration(step.files[0].sources[0], node=step.node))
+            commands = self._copy_configuration(CopyConfiguration(source, node=step.node))
+            task = "In the copy, set the node's own network.uiport, server_name, ports and cluster block"
         else:
-            yield from self._edit(Edit(tuple(damaged.file for damaged in step.files), node=step.node))
+            commands = self._edit(Edit(tuple(damaged.file for damaged in step.files), node=step.node))
+            task = f"Take what is missing or damaged from {source}, but not its name and addresses"
+        for command in commands:
+            yield replace(command, comment=task) if command.arguments[:1] == (EDITOR,) else command
 
     def _edit(self, step: Edit) -> Iterator[Command]:
         files = [self._renderer.path(step.node, file) for file in step.files]

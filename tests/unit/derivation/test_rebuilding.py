@@ -123,6 +123,7 @@ def test_the_printed_steps_copy_both_files_only_to_a_node_without_an_identity(tm
         tree.write("node2", SYMPHONY, '{"network": {"uiport": 8080}}')
     commands = Renderer(tree.cluster()).commands([step_for(tree)])
     assert any(command.configuration_of for command in commands) is shows_wizard
+    assert ("own network.uiport, server_name" if shows_wizard else "not its name") in commands[-1].comment
 
 
 def test_own_values_and_comments_stay_in_a_file_that_cannot_be_parsed(tmp_path):
