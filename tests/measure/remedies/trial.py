@@ -31,7 +31,7 @@ from .hosts import Hosts, hosts
 from .proofs import PROOFS
 from .scenarios import Scenario
 
-_ROUNDS = 3
+_ROUNDS = 5
 """Reports whose remedies change something, followed one after the other: a repaired cause can uncover another one."""
 
 _KEEP = "Keep these directories"
