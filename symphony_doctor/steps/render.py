@@ -357,7 +357,7 @@ class _Pass:
         source = step.files[0].sources[0]
         if node is not None and is_not_set_up(node):
             commands = self._copy_configuration(CopyConfiguration(source, node=step.node))
-            task = "In the copy, set the node's own network.uiport, server_name, ports and cluster block"
+            task = "Give this node its own network.uiport, server_name, ports and cluster block"
         else:
             commands = self._edit(Edit(tuple(damaged.file for damaged in step.files), node=step.node))
             task = f"Take what is missing or damaged from {source}, but not its name and addresses"

@@ -265,7 +265,7 @@ _CHANGES: tuple[tuple[str, _Change], ...] = (
         r"(?:set jetstream\.store_dir|change jetstream\.store_dir from \S+) to (\S+)",
         lambda place, match: _with_value(place.text, "jetstream.store_dir", f'"{match[1]}"'),
     ),
-    (r"set the node's own network\.uiport, server_name, ports and cluster block", _own_settings),
+    (r"own network\.uiport, server_name, ports and cluster block", _own_settings),
     (r"set ([\w.]+) to the value of (\w+)", _from_node),
     (r"set cluster\.authorization and the credentials in cluster\.routes to those of (\w+)", _route_credentials),
     (r"set (client_advertise) to the node's own address \((.*?)\)", _advertise),
