@@ -3,6 +3,7 @@
 import asyncio
 import os
 import re
+import shutil
 from pathlib import Path
 
 import pytest
@@ -20,6 +21,7 @@ from symphony_doctor.workflows.sessions import open_session
 from .join_nodes import planned_nodes
 
 MB = 2**20
+STAT = shutil.which("stat")
 
 
 def fill(directory):
@@ -32,8 +34,8 @@ def nodes_with(tmp_path, monkeypatch):
     """Return a function that makes nodes without max_file. The first has a store of 1 MB."""
 
     def make(free_mb):
-        program = tmp_path / "df"
-        program.write_text(f"#!/bin/sh\necho disk 0 0 {free_mb * 1024} 0% /\n")
+        program = tmp_path / "stat"
+        program.write_text(f'#!/bin/sh\nif [ "$1" = -fc ]; then echo {free_mb} {MB}; else exec {STAT} "$@"; fi\n')
         program.chmod(0o755)
         monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
         nodes = []
