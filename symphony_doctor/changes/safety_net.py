@@ -55,7 +55,7 @@ class AtRisk(Struct, frozen=True):
     links_blocks: bool = False
     obstacle: str = ""
     is_kept_already: bool = False
-    """there are no ``streams`` only because an earlier restore point has them all"""
+    """``streams`` is empty only because an earlier restore point has them all"""
 
     @property
     def needs_point(self) -> bool:

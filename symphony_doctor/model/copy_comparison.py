@@ -151,7 +151,7 @@ class Comparison(Struct, frozen=True):
     is_quiet: bool = False
     outstanding: int = 0
     has_mixed_versions: bool = False
-    """the servers may disagree on who removes acknowledged messages, so that only a starting one does"""
+    """the servers may then keep acknowledged messages, except for one that has just started"""
 
     def relation(self, one: Copy, other: Copy) -> Relation:
         """Return how ``one`` relates to the messages of ``other``."""

@@ -64,7 +64,7 @@ def plan_selected(
 
 
 def _is_short_after_start(reported: ReportedFinding, progress: Progress) -> bool:
-    """Tell whether a node that this command has started lacks messages, and has none of its own.
+    """Tell whether a node that this command has started lacks messages, and has no additional ones.
 
     A server that starts empty can drop the messages of an interest stream, and could then lead without them. So the
     consent to its start covers the refill of that replica.
