@@ -19,12 +19,11 @@ from symphony_doctor.api import (
     Setting,
     SettingChange,
     Severity,
-    State,
     Subject,
     check,
     differences,
 )
-from symphony_doctor.internal_api import node_finding
+from symphony_doctor.internal_api import is_unusable, node_finding
 
 from ..common.causes import IDENTITY, of_subject_on_node, on_same_node
 from ..common.terminating import require_staying, terminating
@@ -33,8 +32,6 @@ from ..common.wording import Settings, comparable_secrets, listing
 from ..remedies.commands import edit
 from .deliberate import first_lacking, is_key, with_directions
 from .false_majority import is_misspelt, with_true_model
-
-_KNOWN_DAMAGE = frozenset({State.ABSENT, State.UNREADABLE})
 
 
 @check(
@@ -224,7 +221,7 @@ def _with_key_of_unknown_identity(cluster: Cluster, difference: Difference, sett
     names = []
     for node in cluster.nodes:
         config = node.nats_config
-        if node.name not in difference.odd or isinstance(config, Seen) or config.state in _KNOWN_DAMAGE:
+        if node.name not in difference.odd or isinstance(config, Seen) or is_unusable(config):
             continue
         own = (setting for setting in settings.get(node.name, ()) if setting.path == difference.path)
         if any(is_key(cluster, node.name, setting) for setting in own):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 
 from msgspec.structs import replace
 
@@ -39,8 +39,7 @@ def plan_selected(
     outdated: tuple[DeclinedStep, ...] = ()
     if options.saved is not None:
         report, outdated = limit_to_saved(report, read_saved(options.saved))
-    short_ids = {reported.id for reported in report.findings if _is_short_after_start(reported, progress)}
-    report, open_choices = _select_findings(session, report, decided_ids=short_ids)
+    report, open_choices = _select_findings(session, report, progress)
 
     # the session's report has all checks, so it also knows the causes that are not selected
     cause_by_id = {reported.id: reported.cause for reported in session.report.findings if reported.cause is not None}
@@ -77,24 +76,23 @@ def _is_short_after_start(reported: ReportedFinding, progress: Progress) -> bool
 
 
 def _select_findings(
-    session: ChangeSession, report: Report, decided_ids: Collection[str]
+    session: ChangeSession, report: Report, progress: Progress
 ) -> tuple[Report, list[ReportedFinding]]:
     """Return a report with the selected findings to plan, and the selected findings that still need a decision."""
     unselected_ids = session.options.unselected_findings(report)
     selected = [reported for reported in report.findings if reported.id not in unselected_ids]
-    undecided = [reported for reported in selected if reported.id not in decided_ids]
-    open_choices = [reported for reported in undecided if _is_open_choice(session, reported)]
+    open_choices = [reported for reported in selected if _is_open_choice(session, reported, progress)]
     open_ids = {choice.id for choice in open_choices}
     findings = tuple(reported for reported in selected if reported.id not in open_ids)
     return replace(report, findings=findings), open_choices
 
 
-def _is_open_choice(session: ChangeSession, reported: ReportedFinding) -> bool:
+def _is_open_choice(session: ChangeSession, reported: ReportedFinding, progress: Progress) -> bool:
     """Tell whether a repair needs a decision that neither the options nor a yes to the plan can make.
 
     A yes counts only from a person at a terminal, and only for a warning or worse.
     """
-    if session.options.chooses(reported) or not is_choice(reported):
+    if session.options.chooses(reported) or not is_choice(reported) or _is_short_after_start(reported, progress):
         return False
     if not session.dialogue.can_ask or reported.severity <= Severity.INFO:
         return True

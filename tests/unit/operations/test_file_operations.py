@@ -218,7 +218,8 @@ def test_a_copy_that_differs_does_not_get_its_name(gnu: Hosts, kind: str, apply:
 def test_a_source_that_changes_meanwhile_is_copied_again(gnu: Hosts) -> None:
     gnu.install("sync", f"printf pushed > {gnu.root}/node1/accounts/B.jwt")
     gnu.execute(STEPS["jwts"])
-    assert gnu.contents("node2/accounts").items() >= {"A.jwt": "node1", "B.jwt": "pushed"}.items()
+    kept = {f"A.jwt.replaced.before-{MARK}": "node2"}
+    assert gnu.contents("node2/accounts") == {"A.jwt": "node1", "B.jwt": "pushed"} | kept
 
 
 @AS_ROOT
