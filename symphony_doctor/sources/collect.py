@@ -80,10 +80,10 @@ async def collect(
     do = request.control.do
     await _start_debug_pods(request, nodes, hosts)
     pacer = Pacer(is_gentle=request.is_gentle, jwts=read_token.count if request.extends_timeout else None)
-    deadlines = {node.place: pacer.deadline(request.seconds_to_read(node)) for node in nodes}
-    deadline = max(deadlines.values(), key=lambda own: own.seconds, default=pacer.deadline(request.seconds))
+    timeouts = {node.place: request.seconds_to_read(node) for node in nodes}
+    longest = max(timeouts.values(), default=request.seconds)
     here = LocalMachine()
-    waits = asyncio.create_task(_local_pressure(nodes, here, deadline))
+    waits = asyncio.create_task(_local_pressure(nodes, here, pacer.deadline(longest)))
     describing = asyncio.create_task(_pods(nodes, request))
     readers = [
         NodeReader(
@@ -101,11 +101,11 @@ async def collect(
     files = await asyncio.gather(
         *(
             # after an interrupt, keep the files read so far
-            do(place, "reading files", own.seconds, partial(reader.collect, own), reader.found)
-            for reader, (place, own) in zip(readers, deadlines.items(), strict=True)
+            do(place, "reading files", seconds, partial(_read_node, reader, pacer, seconds), reader.found)
+            for reader, (place, seconds) in zip(readers, timeouts.items(), strict=True)
         )
     )
-    extended = replace(request, seconds=deadline.total)
+    extended = replace(request, seconds=longest + pacer.extension)
     if learn is not None:
         learn(files)
     await _prepare_tunnels(request, nodes, files, hosts)
@@ -116,7 +116,7 @@ async def collect(
                 f"reading {path}",
                 request.seconds,
                 # the nodes' files may have taken all of their time
-                partial(load_balancer.collect, path, fingerprint, Deadline.after(request.seconds)),
+                partial(load_balancer.collect, path, fingerprint, request.deadline()),
                 partial(load_balancer.unread, path),
             )
             for path in request.load_balancers
@@ -129,15 +129,15 @@ async def collect(
     files, given = await do(
         "logs",
         "reading",
-        deadline.seconds,
+        longest,
         partial(with_logs, extended, nodes, files, hosts, mask),
         partial(without_logs, files),
     )
     there = await do(
         "hosts",
         "reading disk waits and limits",
-        deadline.remaining,
-        partial(_remote_pressure, nodes, hosts, deadline),
+        longest,
+        partial(_remote_pressure, nodes, hosts, Deadline.after(longest)),
         partial(_no_remote_pressure, nodes),
     )
     waiting = await waits | there
@@ -154,14 +154,14 @@ async def collect(
         for each in files
     ]
     systems = {each.place: hosts.files(each) for each in nodes}
-    files = await store_state.with_unused(files, systems, deadline)
+    files = await store_state.with_unused(files, systems, extended.deadline())
     # a timeout while the messages are verified would end the connection to a slow host
-    verifying = replace(request, seconds=deadline.seconds)
+    verifying = replace(request, seconds=longest)
     rest: list[Observation] = [*given, *balancers, *_claims(request), *await _backups(request)]
     if not request.network:
         files = await _with_states(files, systems, extended, None)
         return with_trust([*await with_stored_copies(verifying, files, (), hosts, mask), *rest], request.tls.authority)
-    signers = await find_signers(files, systems, Deadline.after(deadline.seconds)) if request.uses_seeds else Signers()
+    signers = await find_signers(files, systems, extended.deadline()) if request.uses_seeds else Signers()
     reading = Reading(
         read_token,
         read_config,
@@ -183,6 +183,11 @@ async def collect(
         files = await _with_states(files, systems, extended, read_config if is_unlisted else None, seen)
     every = [*await with_stored_copies(verifying, files, seen, hosts, mask), *rest, *seen]
     return with_trust(every, request.tls.authority)
+
+
+async def _read_node(reader: NodeReader, pacer: Pacer, seconds: float) -> NodeFiles:
+    """Read the configuration of a node and then its store, each with a deadline of its own."""
+    return await reader.collect(pacer.deadline(seconds), partial(pacer.deadline, seconds))
 
 
 async def _query_servers(
@@ -229,7 +234,7 @@ async def _pods(nodes: tuple[NodeDirectory, ...], request: Request) -> dict[str,
 
     try:
         reading = partial(pods_of, nodes, request.environment, offline=not request.network)
-        return await run_in_thread(reading, Deadline.after(request.seconds))
+        return await run_in_thread(reading, request.deadline())
     except TimeoutError:
         return dict.fromkeys(places, Missing.of(Reason.TIMED_OUT, detail="while reading the state of its container"))
 
@@ -269,7 +274,7 @@ async def _with_states(
     read_config: StreamConfigReader | None,
     seen: Sequence[Observation] = (),
 ) -> list[NodeFiles]:
-    deadline = Deadline.after(request.seconds)
+    deadline = request.deadline()
     reading = partial(
         store_state.with_states,
         files,

@@ -9,8 +9,9 @@ import socket
 import ssl
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import asynccontextmanager, suppress
 from typing import Final, ParamSpec, TypeVar
 
 from msgspec import Struct
@@ -85,8 +86,15 @@ T = TypeVar("T")
 P = ParamSpec("P")
 
 
-class Deadline(Struct, frozen=True):
-    """A point in time, in seconds of ``clock``, by which work must be done.
+LONGEST_READ: Final = 60.0
+"""Seconds after which a read ends although it makes progress."""
+
+_PROGRESS_INTERVAL: Final = 0.5
+"""Seconds between two looks at the CPU time of a thread."""
+
+
+class Deadline(Struct):
+    """A point in time, in seconds of ``clock``, by which work must be done or have made progress.
 
     ``seconds`` is the original timeout, or 0 if the deadline was created from a point in time.
     """
@@ -95,22 +103,79 @@ class Deadline(Struct, frozen=True):
     seconds: float = 0.0
     clock: Callable[[], float] = time.monotonic
     extension: Callable[[], float] = float
-    """returns the seconds by which the deadline has moved"""
+    """returns the seconds that a large cluster gets in addition"""
+    bound: float = 0.0
+    """the most seconds in total for work that makes progress; 0 if progress does not move the deadline"""
+    _earned: float = 0.0
 
     @classmethod
     def after(cls, seconds: float) -> Deadline:
         """Return the deadline so many seconds from now."""
         return cls(time.monotonic() + seconds, seconds)
 
+    @classmethod
+    def when_stalled(cls, seconds: float, bound: float = LONGEST_READ) -> Deadline:
+        """Return a deadline that passes after ``seconds`` without progress, or after ``bound`` seconds in total."""
+        return cls(time.monotonic() + seconds, seconds, bound=bound)
+
+    def note_progress(self) -> None:
+        """Grant the whole timeout again from now on, as far as the bound allows."""
+        self._earned = self.clock() + self.seconds - self.at
+
     @property
     def remaining(self) -> float:
-        """Return the seconds left, never negative."""
-        return max(0.0, self.at + self.extension() - self.clock())
+        """Return the seconds left without further progress, never negative."""
+        return max(0.0, self.at + self._delay() - self.clock())
 
     @property
     def total(self) -> float:
-        """Return the timeout with its extension."""
-        return self.seconds + self.extension()
+        """Return the timeout, with all the time that was added to it."""
+        return self.seconds + round(self._delay())
+
+    def _delay(self) -> float:
+        extension = self.extension()
+        return max(extension, min(extension + self._earned, self.bound - self.seconds))
+
+    @asynccontextmanager
+    async def enforced(self) -> AsyncIterator[None]:
+        """Raise ``TimeoutError`` if the deadline passes during the block. It may move meanwhile."""
+        loop = asyncio.get_running_loop()
+
+        def check() -> None:
+            nonlocal timer
+            if left := self.remaining:
+                timer = loop.call_later(left, check)
+            else:
+                timeout.reschedule(loop.time())
+
+        async with asyncio.timeout(None) as timeout:
+            timer = loop.call_later(self.remaining, check)
+            try:
+                yield
+            finally:
+                timer.cancel()
+
+
+class _ThreadActivity:
+    """The CPU time of a thread. It grows during a slow read, and stands still during one that hangs."""
+
+    def __init__(self) -> None:
+        self._clock: int | None = None
+        self._used: float | None = None
+
+    def run(self, work: Callable[[], T]) -> T:
+        """Run ``work`` in the current thread, which becomes the observed one."""
+        if hasattr(time, "pthread_getcpuclockid"):  # macOS lacks it
+            self._clock = time.pthread_getcpuclockid(threading.get_ident())
+        return work()
+
+    def has_advanced(self) -> bool:
+        """Tell whether the thread has run since the previous call. Its mere start does not count."""
+        before = self._used
+        if self._clock is not None:
+            with suppress(OSError):  # the thread has just ended
+                self._used = time.clock_gettime(self._clock)
+        return before is not None and self._used != before
 
 
 class _DaemonThreads(ThreadPoolExecutor):
@@ -155,10 +220,13 @@ async def run_in_thread(work: Callable[[], T], deadline: Deadline) -> T:
     """
     if not deadline.remaining:
         raise TimeoutError
-    future = asyncio.wrap_future(_DaemonThreads(1).submit(work))
+    activity = _ThreadActivity()
+    future = asyncio.wrap_future(_DaemonThreads(1).submit(activity.run, work))
     try:
-        while deadline.remaining and not future.done():  # the work can move the deadline
-            await asyncio.wait({future}, timeout=deadline.remaining)
+        while deadline.remaining and not future.done():
+            await asyncio.wait({future}, timeout=min(deadline.remaining, _PROGRESS_INTERVAL))
+            if future.done() or activity.has_advanced():
+                deadline.note_progress()
         return await asyncio.wait_for(future, 0)
     finally:
         future.cancel()

@@ -120,6 +120,8 @@ class NodeHosts:
         """Return what the host of a node reports of its server processes, also while its files cannot be read."""
         if node.place not in self._sessions:
             return Missing.of(Reason.NOT_GIVEN, node.place, "connection to its host")
+        if not self.is_connected(node.place):
+            deadline = Deadline.after(0)  # the host has had its time
         report = await self._sessions[node.place].processes(deadline)
         if report is not None:
             return Seen(report, node.place)
@@ -149,6 +151,13 @@ class NodeHosts:
             del self._remote[place]
         await asyncio.gather(*(each.close() for each in (*lost.values(), *self._ended)))
         self._ended.clear()
+
+    async def abandon_read(self, place: str) -> None:
+        """Replace a connection on which a read has timed out, so that other files of the node can still be read."""
+        files = self._remote[place]
+        if files.lost is not None and files.lost.reason is Reason.TIMED_OUT:
+            await self._sessions[place].reset()
+            files.resume()
 
     def is_connected(self, place: str) -> bool:
         """Tell whether the connection to the host of a node still works."""

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Callable, Hashable
 from contextlib import asynccontextmanager
 from typing import Final
 
-from symphony_doctor.sources.deadline import Deadline
+from symphony_doctor.sources.deadline import LONGEST_READ, Deadline
 
 _PAUSE_FACTOR: Final = 300
 """Length of a pause, as a multiple of the preceding round."""
@@ -26,7 +26,10 @@ _MAX_EXTENSION: Final = 55
 
 
 class Pacer:
-    """The rounds and deadlines of one diagnosis. Unless it ``is_gentle``, no request waits."""
+    """The rounds and deadlines of one diagnosis. Unless it ``is_gentle``, no request waits.
+
+    Without ``jwts``, the user has set the timeout: neither the size of the cluster nor progress adds to it.
+    """
 
     def __init__(self, *, is_gentle: bool = False, jwts: Callable[[], int] | None = None) -> None:
         self.is_gentle = is_gentle
@@ -40,8 +43,9 @@ class Pacer:
         self._paused_at: float | None = None
 
     def deadline(self, seconds: float) -> Deadline:
-        """Return a deadline for which pauses do not count, and which moves by ``extension`` seconds."""
-        return Deadline(self._clock() + seconds, seconds, self._clock, lambda: self.extension)
+        """Return a deadline for which pauses do not count, and which moves with progress and by ``extension``."""
+        bound = LONGEST_READ if self._jwts else 0.0
+        return Deadline(self._clock() + seconds, seconds, self._clock, lambda: self.extension, bound)
 
     @property
     def extension(self) -> int:

@@ -50,7 +50,9 @@ async def prepare_tunnels(
         return
 
     async def read_certificates(node: NodeDirectory) -> None:
-        if content := await _certificates(files_by_place[node.place], hosts.files(node), Deadline.after(seconds)):
+        if content := await _certificates(
+            files_by_place[node.place], hosts.files(node), Deadline.when_stalled(seconds)
+        ):
             tunnels.certificates[node.place] = content
 
     await asyncio.gather(tunnels.start(), *(read_certificates(node) for node in nodes if tunnels.reaches(node.place)))

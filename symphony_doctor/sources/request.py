@@ -11,8 +11,10 @@ from symphony_doctor.model.client_path import Endpoint
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.judging import DEFAULT_JUDGING, Judging
 from symphony_doctor.model.log import Log
+from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import LogFiles
 from symphony_doctor.sources.logs.files import LogFile
+from symphony_doctor.sources.logs.limits import SlowLog
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
 from symphony_doctor.sources.nats.profiles import Profiles
 from symphony_doctor.sources.nats.session import Session
@@ -90,7 +92,7 @@ class Request(Struct, frozen=True):
     backups: Path | None = None
     """the inventory's backup directory; ``None`` also if the command line selects the cluster"""
     extends_timeout: bool = False
-    """the user has set no timeout, so a large cluster gets more than ``seconds``"""
+    """the user has set no timeout, so a large cluster and a read that makes progress get more than ``seconds``"""
     walks_paths: bool = True
     """connect as clients do; only a diagnosis needs that"""
     outline: Callable[[Sequence[Observation]], Cluster] | None = None
@@ -105,6 +107,12 @@ class Request(Struct, frozen=True):
     """name or key of the account whose imports and subjects are verified; empty for a sample of all"""
     slow_reads: SlowReads | None = None
     """gives more time to nodes whose files time out; only a command that changes the cluster has it"""
+    slow_logs: dict[str, SlowLog] = field(default_factory=dict)
+    """the logs that were slow earlier in this command, by the place of their node"""
+
+    def deadline(self) -> Deadline:
+        """Return the deadline of a read that begins now."""
+        return Deadline.when_stalled(self.seconds) if self.extends_timeout else Deadline.after(self.seconds)
 
     def seconds_to_read(self, node: NodeDirectory) -> float:
         """Return the timeout for the files of a node."""

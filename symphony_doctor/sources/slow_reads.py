@@ -52,9 +52,9 @@ class SlowReads:
 
 
 def timeout_in(files: NodeFiles) -> Missing | None:
-    """Return the first timeout among the files of a node; ``None`` if nothing timed out."""
+    """Return the first timeout among the files of a node; ``None`` without one. No change waits for a log."""
     parts: list[Evidence[object]] = [files.nats_config, files.symphony_config, files.account_files]
-    parts += (files.stream_directories, files.store, files.log)
+    parts += (files.stream_directories, files.store)
     if isinstance(files.store, Seen):
         parts.append(files.store.value.meta)
     return _first_timeout(part.lacking if isinstance(part, Seen) else part for part in parts)

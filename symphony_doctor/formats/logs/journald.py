@@ -13,6 +13,9 @@ DAYS: Final = 30
 MAX_ENTRIES: Final = 10_000
 MAX_BYTES: Final = 8 * 1024 * 1024
 
+CUT_OFF: Final = b"{cut off}"
+"""The line that follows the output of a journalctl that was stopped."""
+
 _COMMON: Final = (
     # the newest come first: whichever limit ends the output, only old entries are missing
     "--reverse",
@@ -31,13 +34,16 @@ class Selection(msgspec.Struct, frozen=True):
     verb: str
     options: tuple[str, ...]
     most_bytes: int
-    seconds: int
+    silent_seconds: int
+    """for how long journalctl may print nothing"""
+    output_seconds: int
+    """for how long it may print"""
 
 
-RECENT: Final = Selection("J", (*_COMMON, f"--lines={MAX_ENTRIES}"), MAX_BYTES, 3)
-LONG: Final = Selection("T", (*_COMMON, f"--lines={10 * MAX_ENTRIES}"), 4 * MAX_BYTES, 30)
+RECENT: Final = Selection("J", (*_COMMON, f"--lines={MAX_ENTRIES}"), MAX_BYTES, 5, 20)
+LONG: Final = Selection("T", (*_COMMON, f"--lines={10 * MAX_ENTRIES}"), 4 * MAX_BYTES, 30, 30)
 KERNEL: Final = Selection(
-    "K", (*_COMMON, f"--lines={MAX_ENTRIES}", "--priority=err", "_TRANSPORT=kernel"), MAX_BYTES, 10
+    "K", (*_COMMON, f"--lines={MAX_ENTRIES}", "--priority=err", "_TRANSPORT=kernel"), MAX_BYTES, 10, 10
 )
 """The errors of the kernel in all boots, for the processes that it has killed. It takes no unit."""
 

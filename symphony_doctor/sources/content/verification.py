@@ -98,7 +98,7 @@ def _block_files(node: NodeDirectory, hosts: NodeHosts, effort: Effort, seconds:
             return Missing.of(Reason.NOT_READ, node.place, "has no shell. Use --node with the directory of its volume")
         effort.spend("", 0)
         try:
-            answer = asyncio.run_coroutine_threadsafe(remote.exchange(lines, Deadline.after(seconds)), loop)
+            answer = asyncio.run_coroutine_threadsafe(remote.exchange(lines, Deadline.when_stalled(seconds)), loop)
             return Seen(answer.result(), node.place)
         except UnreachedError as error:
             return error.missing

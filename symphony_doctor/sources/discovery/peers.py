@@ -205,7 +205,7 @@ class _PeerSearch:
             return []
         files = self._hosts.remote(host, host.host)
         try:
-            paths = await files.settle(partial(self._directories, files), Deadline.after(self._seconds))
+            paths = await files.settle(partial(self._directories, files), Deadline.when_stalled(self._seconds))
         except (UnreachedError, TimeoutError) as error:
             node = replace(host, directory=self._likely[0])
             late = Missing.of(Reason.TIMED_OUT, detail="while searching for the node")

@@ -32,7 +32,7 @@ async def read_nats_config(
     node: NodeDirectory, files: FileSystem, hosts: NodeHosts, seconds: float
 ) -> NatsConfig | None:
     """Return the nats.config of a node, if it can be read."""
-    found = (await _reader(node, files, hosts, read_data=False).collect(Deadline.after(seconds))).nats_config
+    found = (await _reader(node, files, hosts, read_data=False).collect(Deadline.when_stalled(seconds))).nats_config
     return found.value if isinstance(found, Seen) else None
 
 
@@ -54,11 +54,11 @@ async def former_routes(node: NodeDirectory, hosts: NodeHosts, seconds: float) -
         return []
     files = hosts.files(node)
     try:
-        if written := await files.settle(partial(_routes_in_remains, node, files), Deadline.after(seconds)):
+        if written := await files.settle(partial(_routes_in_remains, node, files), Deadline.when_stalled(seconds)):
             return written
-        found = await _reader(node, files, hosts, read_data=True).collect(Deadline.after(seconds))
+        found = await _reader(node, files, hosts, read_data=True).collect(Deadline.when_stalled(seconds))
         host_name = node.host.host if node.host else socket.gethostname()
-        names = await files.settle(partial(_stored_peers, found, host_name, files), Deadline.after(seconds))
+        names = await files.settle(partial(_stored_peers, found, host_name, files), Deadline.when_stalled(seconds))
     except (UnreachedError, TimeoutError):
         return []
     # a server name need not be a host name

@@ -96,6 +96,9 @@ async def settle(part: PartialRead, deadline: Deadline) -> None:
             done, readers = await asyncio.wait(readers, timeout=patience / 2, return_when=asyncio.FIRST_COMPLETED)
             await asyncio.gather(*done)
             if done and part.is_complete:
+                if readers and deadline.bound:
+                    # a file that was skipped may only be slow
+                    await asyncio.wait(readers, timeout=deadline.remaining / 2)
                 return
             if part.waits > patience or not readers:
                 readers.add(asyncio.create_task(part.files.settle(part.read, deadline)))

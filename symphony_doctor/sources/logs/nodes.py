@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
 from msgspec.structs import replace
 
-from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
+from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
 from symphony_doctor.model.log import Log
 from symphony_doctor.model.log_history import EntryKind, History
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.logs import files as log_files
 from symphony_doctor.sources.logs.corrections import with_corrections
+from symphony_doctor.sources.logs.limits import LogLimits, SlowLog, log_limits
 from symphony_doctor.sources.logs.outputs import Outputs
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts
@@ -38,16 +40,16 @@ async def with_logs(
     if not request.read_logs:
         return [replace(each, log=_NO_LOGS) for each in files], []
     past = request.history_since
-    deadline = Deadline.after(request.seconds if past is None else max(request.seconds, _HISTORY_SECONDS))
+    reading = request if past is None else replace(request, seconds=max(request.seconds, _HISTORY_SECONDS))
     own, given = await asyncio.gather(
         asyncio.gather(
-            *(_own_log(request, node, each, hosts, mask, deadline) for node, each in zip(nodes, files, strict=True))
+            *(_timed_log(reading, node, each, hosts, mask) for node, each in zip(nodes, files, strict=True))
         ),
-        asyncio.gather(*(log_files.collect_given(each, mask, deadline, since=past) for each in request.logs)),
+        asyncio.gather(*(log_files.collect_given(each, mask, reading.deadline(), since=past) for each in request.logs)),
     )
     marked = await asyncio.gather(
         *(
-            with_corrections(log, node, node_files, hosts, Deadline.after(request.seconds))
+            with_corrections(log, node, node_files, hosts, request.deadline())
             for node, node_files, (log, _) in zip(nodes, files, own, strict=True)
         )
     )
@@ -60,17 +62,38 @@ async def with_logs(
     return read, [replace(each, logs=_recent(each.logs, since)) for each in given]
 
 
+async def _timed_log(
+    request: Request, node: NodeDirectory, files: NodeFiles, hosts: NodeHosts, mask: Callable[[str], str]
+) -> tuple[Evidence[tuple[Log, ...]], Outputs]:
+    """Read the logs of a node so that slow ones cost neither its connection, nor the time of later diagnoses."""
+    earlier = request.slow_logs.get(node.place)
+    if earlier is not None and (not earlier.is_recent or request.history_since is not None):
+        earlier = None
+    limits = log_limits(request.seconds, earlier, extends_timeout=request.extends_timeout)
+    was_connected = hosts.is_connected(node.place)
+    began = time.monotonic()
+    logs, outputs = await _own_log(request, node, files, hosts, mask, limits)
+    if earlier is None and time.monotonic() - began >= limits.silent:
+        failure = logs if isinstance(logs, Missing) else logs.lacking
+        has_timed_out = failure is not None and failure.state is State.TIMED_OUT
+        request.slow_logs[node.place] = SlowLog(time.monotonic(), has_timed_out)
+    if was_connected:
+        await hosts.abandon_read(node.place)
+    return logs, outputs
+
+
 async def _own_log(
     request: Request,
     node: NodeDirectory,
     files: NodeFiles,
     hosts: NodeHosts,
     mask: Callable[[str], str],
-    deadline: Deadline,
+    limits: LogLimits,
 ) -> tuple[Evidence[tuple[Log, ...]], Outputs]:
     """Return the logs of a node, and the text of those that are not files: from journald, or a container's output."""
     config = files.nats_config
     outputs = Outputs({})
+    deadline = Deadline.when_stalled(limits.silent, request.seconds + limits.output)
     since = request.history_since
     has_file = isinstance(config, Seen) and config.value.log_file is not None and config.value.log_file.value
     host = docker_host(node.container.output_of) if node.container and node.container.output_of else node.host
@@ -90,10 +113,18 @@ async def _own_log(
 
     remote = hosts.remote(node, node.host) if node.host is not None else None
     journald = partial(
-        collect_journald, remote=remote, mask=mask, deadline=deadline, environment=request.environment, since=since
+        collect_journald,
+        remote=remote,
+        mask=mask,
+        limits=limits,
+        seconds=request.seconds,
+        environment=request.environment,
+        since=since,
     )
     if unit:
-        file, entries = await asyncio.gather(reading, journald(unit, outputs=outputs))
+        # one after the other: in a common round on another host, the file would wait for a slow journal
+        file = await reading
+        entries = await journald(unit, outputs=outputs)
         logs = _joined(file, entries) if has_file else entries
     else:
         logs = await reading
@@ -112,7 +143,8 @@ def _kills_of(kernel: Log) -> Log:
 def _joined(file: Evidence[tuple[Log, ...]], journald: Evidence[tuple[Log, ...]]) -> Evidence[tuple[Log, ...]]:
     """Return the ``logfile`` and the log in journald, which has the lines of Symphony itself and those of systemd."""
     if isinstance(journald, Missing):
-        return file
+        is_late = journald.state is State.TIMED_OUT
+        return replace(file, lacking=journald) if is_late and isinstance(file, Seen) else file
     if isinstance(file, Missing):
         return replace(journald, lacking=file)
     # the start and the stop of the server are in its own file

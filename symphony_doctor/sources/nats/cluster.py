@@ -274,7 +274,7 @@ class Inquiry:
         def on_answers(heard: ServerAnswers) -> None:
             # after VARZ, which has the size of the cluster: the pack blocks all later requests of this connection
             if self._pack is None:
-                within = Deadline.after(deadline.remaining)
+                within = Deadline.when_stalled(deadline.remaining, deadline.bound)
                 self._pack = self._tasks.begin("pack", fetch_pack(connection, self._reading, within))
             self._hear(server_id, replace(heard, address=greeted.address, directory=greeted.directory))
 

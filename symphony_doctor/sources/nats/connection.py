@@ -53,6 +53,9 @@ _PING_VARZ = "$SYS.REQ.SERVER.PING.VARZ"
 _SLOWER = 4
 """How many times longer than the others a server may need for the same request."""
 
+_NO_TIMEOUT = 86_400
+"""Seconds for nats-py, which requires a timeout, where the caller enforces the deadline."""
+
 _PING_SHARE = 0.2
 """Share of the remaining time to wait for a PONG, before a reused connection is replaced."""
 
@@ -188,7 +191,7 @@ async def _open(
         if credentials.nkey_file is not None:
             # nats-py reads only a bare seed, but a file may have BEGIN and END lines around it
             options["nkeys_seed_str"] = nkey_seed(credentials.nkey_file)
-        async with asyncio.timeout(deadline.remaining):
+        async with deadline.enforced():
             await wait_for_turn(credentials)
             await client.connect(
                 **options,
@@ -199,6 +202,7 @@ async def _open(
                 error_cb=client.notice,
             )
             client.forget_seed()
+            deadline.note_progress()
             return await _introduce(client, address, credentials, client.greeting(tls_first=greeting.tls_first))
     except TimeoutError:
         raise RefusedError(Missing.of(Reason.TIMED_OUT, address, "during the login")) from None
@@ -213,7 +217,7 @@ async def _introduce(client: _Client, address: str, credentials: Credentials, gr
     known = Connection(client, address, greeting, credentials.account, credentials)
     if not known.permits(USER_INFO):
         return known
-    asking = asyncio.ensure_future(client.request(USER_INFO, b"", timeout=3600))
+    asking = asyncio.ensure_future(client.request(USER_INFO, b"", timeout=_NO_TIMEOUT))
     denied = asyncio.ensure_future(client.denied.wait())
     try:
         await asyncio.wait({asking, denied}, return_when=asyncio.FIRST_COMPLETED)
@@ -339,8 +343,7 @@ class Connection:
             # every monitoring user may ask for VARZ
             return Missing.of(Reason.NOT_ALLOWED, endpoint) if self.permits(_PING_VARZ) else self._not_system()
         try:
-            # no minimum timeout: after the deadline, a fast server could otherwise deliver pages forever
-            reply = (await self._client.request(subject, body, timeout=deadline.remaining)).data
+            reply = await self._request(subject, body, deadline)
             if self.names is not None and _sender(reply) != server_id:
                 reply = await self._reply_of(server_id, subject, body, deadline)
             if self.record is not None and is_recorded:
@@ -360,6 +363,16 @@ class Connection:
                 return Seen(understand(envelope.data), endpoint, read_at=time.time())
             text = f"an error: {envelope.error.description}" if envelope.error else "no data"
             return Missing.of(Reason.UNEXPECTED_RESPONSE, endpoint, text)
+
+    async def _request(self, subject: str, body: bytes, deadline: Deadline) -> bytes:
+        """Return the reply to a request. It is progress for all requests with that deadline, which queue behind it."""
+        if not deadline.remaining:
+            # a fast server could otherwise deliver pages forever
+            raise TimeoutError
+        async with deadline.enforced():
+            reply = await self._client.request(subject, body, timeout=_NO_TIMEOUT)
+        deadline.note_progress()
+        return reply.data
 
     def _not_system(self) -> Missing:
         account = f"account {self.account}" if self.account else "an account"
@@ -433,5 +446,6 @@ class Connection:
                     if message.headers and message.headers.get("Status") == "503":
                         break
                     replies.append(message.data)
+                    deadline.note_progress()
             await subscription.unsubscribe()
         return replies

@@ -155,7 +155,7 @@ async def _ask_all(
     """
     found: dict[str, T] = {}
     alive = answering(asked).difference(known)
-    deadline = Deadline.after(seconds)
+    deadline = Deadline.when_stalled(seconds)
     # a server behind a broken route does not respond, so leave time to query it on its own connection
     wait = max(_SHORTEST_WAIT, seconds * _WAIT_SHARE)
 

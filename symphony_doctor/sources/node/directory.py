@@ -157,18 +157,22 @@ class NodeReader:
         self._deadline = Deadline(0.0)
         self._may_be_public = False
 
-    async def collect(self, deadline: Deadline) -> NodeFiles:
-        """Read all that can be read by the deadline."""
+    async def collect(self, deadline: Deadline, store_deadline: Callable[[], Deadline] | None = None) -> NodeFiles:
+        """Read all that can be read by the deadline. ``store_deadline`` starts another one after nats.config."""
         self._deadline = deadline
-        await asyncio.gather(self._settle(self._read_symphony_config, deadline), self._read_from_nats_config(deadline))
+        await asyncio.gather(
+            self._settle(self._read_symphony_config, deadline), self._read_from_nats_config(deadline, store_deadline)
+        )
         if self._may_be_public:
-            await self._settle(self._read_access, deadline)
+            await self._settle(self._read_access, self._deadline)
         if self._is_newer_than_instance():
-            await self._settle(self._find_kept_copy, deadline)
+            await self._settle(self._find_kept_copy, self._deadline)
         return self.found()
 
-    async def _read_from_nats_config(self, deadline: Deadline) -> None:
+    async def _read_from_nats_config(self, deadline: Deadline, store_deadline: Callable[[], Deadline] | None) -> None:
         if await self._settle(self._read_nats_config, deadline) and self._read_data:
+            if store_deadline is not None:
+                self._deadline = deadline = store_deadline()
             parts = [each for each in (self._store, self._accounts) if isinstance(each, PartialRead)]
             others = (self._read_certificates, self._read_unused_stores)
             await asyncio.gather(*(self._settle(each, deadline) for each in (*others, *parts)))

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
+import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -207,7 +208,7 @@ class RemoteFiles(FileSystem):
 
     def journald(self, unit: str, selection: Selection = RECENT) -> bytes:
         """Return the newest entries of a unit, or of the kernel, from journald on the host."""
-        return self._text(Query(selection.verb, unit))
+        return self._text(Query(selection.verb, unit, seconds=(selection.silent_seconds, selection.output_seconds)))
 
     def lists_all_processes(self) -> bool:
         """Tell whether ``processes`` is complete: the shell runs as root, and the list was not cut off."""
@@ -287,6 +288,7 @@ class RemoteFiles(FileSystem):
         async with self._fetching:
             if self.lost is not None:
                 raise UnreachedError(self.lost)
+            deadline.note_progress()  # the host has answered the readers that were ahead
             if self._open.keys().isdisjoint(wanted):
                 return  # another reader's batch included them
             async with self._reading:
@@ -295,11 +297,12 @@ class RemoteFiles(FileSystem):
             left = deadline.remaining
             if left < deadline.seconds * _LAST:
                 raise TimeoutError
+            began = time.monotonic()
             await self._ask(asks, deadline)
             for each in asks:
                 del self._open[each]
             if len(asks) == self._most:
-                faster = left * _MOMENT / max(left - deadline.remaining, 0.001)
+                faster = left * _MOMENT / max(time.monotonic() - began, 0.001)
                 self._most = max(FIRST_ASKED // 4, int(self._most * min(4.0, faster)))
 
     def _refuse_no_directory(self) -> None:
@@ -316,6 +319,11 @@ class RemoteFiles(FileSystem):
         self._is_watched = False
         self._links.clear()
         self._listed_links.clear()
+
+    def resume(self) -> None:
+        """Drop the unanswered queries, and accept new ones. The session must have been reset."""
+        self.lost = None
+        self._open.clear()
 
     async def close(self) -> None:
         """End the connection."""

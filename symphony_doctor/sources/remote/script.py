@@ -20,7 +20,8 @@ queries ends with a line that has only a dot. The answers come in the same order
     E path      the strings of a file in /proc, on one line
     I path      its device and inode, which are the same under all its names
     U dir       the unit files and drop-ins in a directory that mention Symphony
-    J unit      the newest entries of the unit in journald, a line of JSON each
+    Z n m       the seconds for which the next journalctl may be silent, and for which it may print
+    J unit      the newest entries of the unit in journald, a line of JSON each; then CUT_OFF if time ran out
     T unit      the same, ten times as many
     K           the same for the errors of the kernel
     B bytes dir the lines of ls for the blocks of the streams in dir that follow, then the SHA-256 of those below bytes
@@ -29,6 +30,8 @@ queries ends with a line that has only a dot. The answers come in the same order
     F bytes     the size that the next file is cut at
     f path      its content and a plus sign, which is missing after an error; alone in its round
     W           nothing; the processes of servers follow later
+
+A round is compressed, so its output comes late. Meanwhile, bytes on standard error show that it makes progress.
 
 The answer to W goes to standard error, between two marks, from a background job. A hung disk therefore delays only the
 files. It has, for each process: the PID, the number of threads, the number of those that have waited for a disk for
@@ -64,11 +67,16 @@ MAX_PROCESSES: Final = 50
 
 GREETING: Final = b"symphony-doctor 1"
 
+PROGRESS: Final = b"\x06"
+"""What the function ``tick`` of the script writes to standard error."""
+
 _SCRIPT: Final = r"""
 s=$1; LC_ALL=C; export LC_ALL; unset TAR_OPTIONS GZIP CDPATH; set -f
 n='
 '
 listens='s/^ *[0-9]*: [0-9A-F]*:\([0-9A-F]*\) [0-9A-F]*:[0-9A-F]* 0A .*/\1/p'
+exec 4>&2
+tick() { printf '\006' >&4; }
 what() {
   r=-; h=-; [ -r "$1" ] && r=r; [ -h "$1" ] && h=l
   if [ -d "$1" ]; then k=d; elif [ -f "$1" ]; then k=f; elif [ -p "$1" ]; then k=p
@@ -120,18 +128,27 @@ blocks() {
   find "$@" -type f -name '*.blk' -size -"$left"c -exec sha256sum {} +
 }
 tree() {
-  t=; command -v timeout >/dev/null 2>&1 && t="timeout 5"; QUOTING_STYLE=literal; export QUOTING_STYLE
+  t=; command -v timeout >/dev/null 2>&1 && t="timeout 20"; QUOTING_STYLE=literal; export QUOTING_STYLE
   set -- \( -name lost+found -o -name "*$n*" \) -prune -o
-  $t find . -maxdepth 2 "$@" -exec ls -ldn {} +; $t find . "$@" -path './*/*/*' -exec ls -ldn {} + && echo +
+  l='printf "\006" >&4; exec ls -ldn "$@"'
+  $t find . -maxdepth 2 "$@" -exec ls -ldn {} +; $t find . "$@" -path './*/*/*' -exec sh -c "$l" sh {} + && echo +
 }
 units() {
   find -L . -maxdepth 2 \( -name '*.wants' -o -name "*$n*" \) -prune -o \
     -type f \( -name '*.service' -o -name '*.conf' \) -exec grep -lis symphony {} +
 }
-entries() {
-  t=; command -v timeout >/dev/null 2>&1 && t="timeout $1"; c=$2; shift 2
-  $t journalctl "$@" 2>/dev/null | head -c "$c" | grep '^{'; echo .
+watchdog() {
+  read -r p; i=0
+  while [ "$i" -lt "$2" ] && timeout "$1" head -c 1; do tick; timeout 1 cat && return; i=$((i+1)); done
+  kill "$p"; cat
 }
+watched() {
+  command -v timeout >/dev/null || { "$@"; return; }
+  { { sh -c 'echo $$; exec "$@"' sh timeout $((${waits% *}+${waits#* })) "$@"
+      case $? in 124|143) printf '\n%s\n' 'CUT_OFF';; esac
+    } | tee /dev/fd/5 | watchdog $waits >/dev/null; } 5>&1
+}
+entries() { c=$1; shift; watched journalctl "$@" 2>/dev/null | head -c "$c" | grep '^{'; echo .; }
 answer() {
   case $1 in
   P) what "$2"; echo "$k$r$h" >&3;;
@@ -145,6 +162,7 @@ answer() {
   D) line "$(df -Pk "$2" 2>/dev/null | tail -n 1) $(stat -f -c '%c %d %T' "$2" 2>/dev/null)|$(
     stat -Lc '%i %Z %z' "$2" 2>/dev/null)" >&3;;
   N) echo $(sed -n "$listens" /proc/net/tcp /proc/net/tcp6 2>/dev/null) >&3;;
+  Z) waits=$2;;
   G|F) left=$2;;
   g) what "$2"; log "$2" >&3;;
   V) listed 2>/dev/null >&3; echo >&3; echo . >&3;;
@@ -193,14 +211,14 @@ runs="h;s/symphony-doctor$x/-$x/g;${word}[Ss]ymphony$end;${word}nats-server$end"
 running() {
   set +f
   for p in $(grep -ls -e '[Ss]ymphony' -e nats-server /proc/[0-9]*/cmdline | sed 's|/cmdline$||;s|.*/||'); do
-    printf '%s %s%s%s\n' "$p" "$x" "$(tr '\000\n' '\002 ' </proc/"$p"/cmdline)" "$x"
+    tick; printf '%s %s%s%s\n' "$p" "$x" "$(tr '\000\n' '\002 ' </proc/"$p"/cmdline)" "$x"
   done | sed -n "$runs" | head -n MAX_PROCESSES
 }
 working() { d=$(ls -ld /proc/"$1"/cwd); case $d in *' -> '*) d=${d#*' -> '};; *) d=;; esac; }
 listed() {
   boot=$(sed -n 's/^btime //p' /proc/stat)
   running | while IFS= read -r words; do
-    p=${words%% *}; working "$p"; g=; IFS= read -r g </proc/"$p"/stat; set -- ${g##*) }
+    tick; p=${words%% *}; working "$p"; g=; IFS= read -r g </proc/"$p"/stat; set -- ${g##*) }
     g=; while IFS= read -r a; do g=$g$a$x; done </proc/"$p"/cgroup
     printf '%s 0 0 %s %s\n%s\n%s\n%.100000s\n' "$p" "$boot" "${20}" "$g" "$d" "${words#* "$x"}"
   done
@@ -224,9 +242,17 @@ servers() {
   done
 }
 quoted() { sed 's/[^A-Za-z0-9/._-]/\\&/g'; }
+answers() {
+  asked=0
+  while IFS= read -r a && [ "$a" != . ]; do
+    case $a in [PRL]*) [ $((asked%16)) != 0 ] || tick;; *) tick;; esac
+    answer "${a%% *}" "${a#* }" </dev/null; asked=$((asked+1))
+  done
+  tick
+}
 round() {
   exec 3>&1
-  f=$(while IFS= read -r a && [ "$a" != . ]; do answer "${a%% *}" "${a#* }" </dev/null; done)
+  f=$(answers)
   [ -z "$f" ] || printf '%s\n' "$f" | quoted | xargs sh -c 'find -L "$@" -prune -type f -size -LIMITc' sh 2>/dev/null |
     quoted | xargs sh -c '[ $# -eq 0 ] || tar -c -h -f - "$@"' sh 2>/dev/null
 }
@@ -246,16 +272,19 @@ WATCH: Final = b"W \n"
 
 
 class Query(Struct, frozen=True):
-    """One query to the script. ``paths`` and ``budget`` apply only to logs."""
+    """One query to the script. ``paths`` and ``budget`` apply only to logs, ``seconds`` to journald."""
 
     verb: str
     path: str = ""
     paths: tuple[str, ...] = ()
     budget: int = 0
+    seconds: tuple[int, int] | None = None
 
     @property
     def lines(self) -> Iterator[str]:
         """Yield the lines to send."""
+        if self.seconds is not None:
+            yield f"Z {self.seconds[0]} {self.seconds[1]}"
         if self.verb == "G":
             yield f"G {self.budget}"
             yield from (f"g {path}" for path in self.paths)
@@ -324,9 +353,9 @@ class AnswerError(ValueError):
 
 def script(mark: str) -> bytes:
     """Return the script, which writes a mark behind each answer."""
-    text = _SCRIPT
+    text = _SCRIPT.replace("CUT_OFF", journald.CUT_OFF.decode())
     for each in (journald.RECENT, journald.LONG, journald.KERNEL):
-        text = text.replace(f"JOURNAL_{each.verb}", " ".join((str(each.seconds), str(each.most_bytes), *each.options)))
+        text = text.replace(f"JOURNAL_{each.verb}", " ".join((str(each.most_bytes), *each.options)))
     text = text.replace("MAX_IN_TREE", str(MAX_IN_TREE)).replace("MAX_PROCESSES", str(MAX_PROCESSES))
     return text.replace("MARK", mark).replace("LIMIT", str(FILE_LIMIT + 1)).encode()
 

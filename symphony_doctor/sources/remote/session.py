@@ -28,7 +28,7 @@ from symphony_doctor.sources.remote.remote_sudo import (
     sudo_obstacle,
     unlock_sudo,
 )
-from symphony_doctor.sources.remote.script import GREETING, WATCH, script
+from symphony_doctor.sources.remote.script import GREETING, PROGRESS, WATCH, script
 from symphony_doctor.sources.remote.ssh_client import choose_login, ssh_command, ssh_environment
 
 
@@ -117,7 +117,9 @@ class _Ends(asyncio.SubprocessProtocol):
 
     def pipe_data_received(self, fd: int, data: bytes) -> None:
         if fd == _ERRORS:
-            self.errors += data
+            if PROGRESS in data:
+                self.changed.set()
+            self.errors += data.replace(PROGRESS, b"")
             self._take_report()
             del self.errors[:-_MAX_STDERR_BYTES]
             return
@@ -202,6 +204,14 @@ class RemoteSession:
             await self._ends.ended.wait()
         transport.close()
 
+    async def reset(self) -> None:
+        """Close the session, so that the next query connects again. The report on the processes is kept."""
+        await self.close()
+        processes = self._ends.processes
+        self._transport = None
+        self._ends = _Ends(self._mark.encode())
+        self._ends.processes = processes
+
     async def _connect(self, deadline: Deadline) -> None:
         name = self.host.program
         program = shutil.which(name, path=self.environment.get("PATH"))
@@ -236,7 +246,11 @@ class RemoteSession:
             await self._start(words, child_environment(self.environment))
             return
         await choose_login(host, self.environment, deadline.remaining)
-        await unlock_sudo((host,), self.environment, deadline.remaining, may_ask=False)
+        # each of these steps can be a login of its own
+        if deadline.remaining:
+            deadline.note_progress()
+        if await unlock_sudo((host,), self.environment, deadline.remaining, may_ask=False):
+            deadline.note_progress()
         command = _command(host, size)
         password = password_lines(host)
         words = ssh_command(host, self.environment, command, connect_seconds=deadline.remaining)
@@ -267,10 +281,11 @@ class RemoteSession:
     async def _answer(self, deadline: Deadline) -> bytes:
         """Return the output up to the next mark. Raises ``TimeoutError`` or ``UnreachedError``."""
         ends = self._ends
-        async with asyncio.timeout(deadline.remaining):
+        async with deadline.enforced():
             while not ends.is_complete:
                 ends.changed.clear()
                 await ends.changed.wait()
+                deadline.note_progress()
             if ends.received > LIMIT:
                 raise UnreachedError(self._too_large())
             if not ends.output.endswith(ends.mark):

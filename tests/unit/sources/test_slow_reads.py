@@ -57,7 +57,7 @@ def test_only_a_timeout_is_a_reason_to_read_again() -> None:
     denied = Missing.of(Reason.REMOTE_PERMISSION_DENIED, PLACE)
     files = NodeFiles(None, PLACE, denied, denied, NOT_ASKED, NOT_ASKED)
     assert timeout_in(files) is None
-    assert timeout_in(replace(files, log=LATE)) == LATE
+    assert timeout_in(replace(files, log=LATE)) is None
     assert timeout_in(replace(files, account_files=Seen((), PLACE, lacking=LATE))) == LATE
 
 
