@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.lab import layout, processes
 from symphony_doctor.lab.cluster import Lab
+from symphony_doctor.lab.layout import NodeAddress
 from symphony_doctor.lab.processes import Process
 from symphony_doctor.lab.state import NodeState
 from tests.support import sshd
@@ -41,6 +42,8 @@ ExecStart=/usr/local/bin/symphony -c {configuration}/nats.config
 Environment=GOMAXPROCS=1
 """
 MONITORING = "http: 8222\n"
+NO_PROCESS = Process(2**22, 0, ())
+"""No process has this number."""
 
 NGINX = """\
 {modules}
@@ -97,27 +100,35 @@ class HostLab(Lab):
     def __getitem__(self, name: str) -> Machine:
         return self.machines[name]
 
+    @classmethod
+    def addresses(cls) -> list[NodeAddress]:
+        """Return the addresses of the nodes, followed by the spare ones."""
+        return [replace(node, domain_name=f"{node.name}.{DOMAIN}") for node in cls.network.nodes()]
+
+    def unit_of(self, name: str) -> str:  # noqa: ARG002 - they differ where nodes share a host
+        return self.unit
+
     def start_server(self, node: NodeState) -> Process:
         name = node.address.name
         machine = self.machines.get(name) or self._boot(name)
         self.give_to_service(name)
         machine.sh(f"systemctl reset-failed; systemctl restart {self.unit}", check=False)
-        return self.server_of(machine)
+        return self.process_of(name)
 
     def give_to_service(self, name: str) -> None:
         """Make the user of the service the owner of a node's files: the lab writes them as root."""
         subprocess.run(["chown", "-R", f"{SERVICE_USER}:{SERVICE_USER}", self.root / name], check=False)
 
     def log_of(self, name: str) -> str:
-        return self[name].sh(f"journalctl --unit {self.unit} --output cat").out
+        return self[name].sh(f"journalctl --unit {self.unit_of(name)} --output cat").out
 
-    def server_of(self, machine: Machine) -> Process:
-        """Return the server that runs on a host, or a process that is not alive."""
-        for pid in children(machine.init):
+    def process_of(self, name: str) -> Process:
+        """Return the server of a node, or a process that is not alive."""
+        for pid in children(self[name].init):
             with contextlib.suppress(OSError):
                 if (words := Path(f"/proc/{pid}/cmdline").read_text().split("\0")[:-1])[:1] == [PROGRAM]:
                     return processes.identify(pid, words)
-        return Process(2**22, 0, ())  # none has this number
+        return NO_PROCESS
 
     def save(self) -> None:
         """Write the state. The thread of ``following`` does so too, through the same temporary file."""
@@ -127,7 +138,7 @@ class HostLab(Lab):
     def follow_services(self) -> None:
         """Take over the servers that were started on the hosts."""
         for node in self.state.nodes:
-            node.process = self.server_of(self[node.address.name])
+            node.process = self.process_of(node.address.name)
         self.save()
 
     @contextlib.contextmanager
@@ -153,15 +164,15 @@ class HostLab(Lab):
         Servers that refuse each other's routes reconnect without a pause, which on real hosts costs only their own
         processors. Linux shares the time among sessions, so it is the session that needs the lower priority.
         """
-        for machine in self.machines.values():
+        for name in self.machines:
             with contextlib.suppress(OSError):  # the server is down, or the kernel does not group by sessions
-                Path(f"/proc/{self.server_of(machine).pid}/autogroup").write_text(str(_LOW_PRIORITY))
+                Path(f"/proc/{self.process_of(name).pid}/autogroup").write_text(str(_LOW_PRIORITY))
 
     def save_journals(self) -> None:
         """Copy the log of each server out of its host, for a test that fails."""
         for name, machine in self.machines.items():
             with (self.root / f"{name}-journal.log").open("w") as file:
-                command = machine.command("journalctl", f"--unit={self.unit}", "--output=cat", "--lines=20000")
+                command = machine.command("journalctl", f"--unit={self.unit_of(name)}", "--output=cat", "--lines=20000")
                 subprocess.run(command, stdout=file, stderr=file, check=False)
 
     async def stop(self) -> None:
@@ -170,20 +181,20 @@ class HostLab(Lab):
         self.machines.clear()
         await super().stop()
 
-    @property
-    def unit_file(self) -> str:
-        """The path of the service's unit on each node."""
-        return f"/etc/systemd/system/{self.unit}.service"
+    def unit_file_of(self, name: str) -> str:
+        return f"/etc/systemd/system/{self.unit_of(name)}.service"
 
     def _hosts_file(self) -> dict[str, str]:
         names = {each: f"{each}.{DOMAIN} {each}" for each in self.network.names} | {OPERATOR: BALANCER}
-        lines = ("127.0.0.1 localhost", *(f"{self.network.address(each)} {text}" for each, text in names.items()))
+        addresses = {name: self.network.address(name) for name in names}
+        addresses |= {node.name: node.host for node in self.addresses()}
+        lines = ("127.0.0.1 localhost", *(f"{addresses[each]} {text}" for each, text in names.items()))
         return {"etc/hosts": "".join(f"{each}\n" for each in lines)}
 
     def installed(self, name: str) -> tuple[dict[str, str], dict[Path, str]]:
         """Return the files of a new host with their texts, and the paths from outside that it mounts."""
         files = self._hosts_file()
-        files[self.unit_file[1:]] = UNIT.format(data="/opt/symphony", configuration="/opt/symphony")
+        files[self.unit_file_of(name)[1:]] = UNIT.format(data="/opt/symphony", configuration="/opt/symphony")
         return files, {self.root / name: "/opt/symphony", self.root.parent / "symphony": PROGRAM}
 
     def _boot(self, name: str) -> Machine:
@@ -244,8 +255,8 @@ class HostLab(Lab):
 
     def split(self) -> None:
         """Move the configuration of each node to /etc/symphony and its data to /var/lib/symphony, and restart it."""
-        for machine in self.machines.values():
-            machine.write(self.unit_file, UNIT.format(data="/var/lib/symphony", configuration="/etc/symphony"))
+        for name, machine in self.machines.items():
+            machine.write(self.unit_file_of(name), UNIT.format(data="/var/lib/symphony", configuration="/etc/symphony"))
             machine.sh(
                 f"systemctl daemon-reload; systemctl stop {self.unit}; mkdir /etc/symphony /var/lib/symphony; "
                 "mv /opt/symphony/*.config /etc/symphony; mount --move /opt/symphony /var/lib/symphony 2>/dev/null || "
@@ -306,8 +317,7 @@ def lab_of_hosts(
     with wired as network, contextlib.ExitStack() as stack:
         attributes = {"network": network, "stack": stack, "has_monitoring": monitoring, "unit": unit}
         kind: Any = type("HostLab", (base,), attributes)
-        addresses = [replace(each, domain_name=f"{each.name}.{DOMAIN}") for each in network.nodes()[:size]]
-        lab = asyncio.run(kind.create(folder / "lab", addresses=addresses, tls=tls, **filling))
+        lab = asyncio.run(kind.create(folder / "lab", addresses=kind.addresses()[:size], tls=tls, **filling))
         stack.callback(lambda: asyncio.run(lab.stop()))
         yield lab
 

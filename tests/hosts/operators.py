@@ -224,7 +224,7 @@ def _set_up(lab: HostLab, login: Login | None) -> None:
             _admit(machine, login, key.with_suffix(".pub").read_text())
 
     lab.prepare_machine = prepare
-    for machine in filter(None, (*lab.machines.values(), lab.jump_host)):
+    for machine in filter(None, {*lab.machines.values(), lab.jump_host}):
         prepare(machine)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
+import sys
 import time
 from collections import Counter
 from collections.abc import Awaitable, Iterable, Iterator
@@ -61,7 +62,7 @@ async def audit(site: Site, *, is_last: bool = False, within: float = WITHIN) ->
             )
     found += [*_repeated(site), *_claims(site)]
     # pytest shortens the list in a failed assertion
-    print("audit:", *found or ["no complaints"], sep="\n  ")  # noqa: T201
+    print("audit:", *found or ["no complaints"], sep="\n  ", file=sys.stderr)  # noqa: T201
     return found
 
 
@@ -73,7 +74,7 @@ async def expect_losses_in_memory(site: Site) -> None:
         record.may_be_lost |= is_in_memory and len(held) == 1
         for consumer, each in record.consumers.items():
             if is_in_memory or each.config.get("mem_storage"):
-                each.may_restart |= len(_consumer_replicas(held, consumer)) == 1
+                each.may_restart |= len(consumer_replicas(held, consumer)) == 1
 
 
 async def restart(site: Site) -> None:
@@ -149,7 +150,8 @@ async def _follows(site: Site, client: Client, name: Name, within: float) -> lis
 async def _states(site: Site) -> list[str]:
     replicas = await reading.replicas(site.lab)
     is_cluster = len(site.lab.urls()) > 1
-    found = [f"{_label(name)}: no client created this stream" for name in replicas.keys() - site.records.keys()]
+    unknown = () if site.has_other_streams else replicas.keys() - site.records.keys()
+    found = [f"{_label(name)}: no client created this stream" for name in unknown]
     for name, record in site.records.items():
         if name in replicas:
             complaints = _stream_state(record, replicas[name], is_cluster=is_cluster)
@@ -172,11 +174,11 @@ def _stream_state(record: StreamRecord, held: dict[str, Json], *, is_cluster: bo
     if len(compared) > 1 and not record.may_be_lost:
         yield f"the replicas differ in messages and last sequence: {states}"
     for name, consumer in record.consumers.items():
-        complaints = _consumer_state(consumer, _consumer_replicas(held, name), len(held))
+        complaints = _consumer_state(consumer, consumer_replicas(held, name), len(held))
         yield from (f"consumer {name} {each}" for each in complaints)
 
 
-def _consumer_replicas(held: dict[str, Json], name: str) -> dict[str, Json]:
+def consumer_replicas(held: dict[str, Json], name: str) -> dict[str, Json]:
     return {
         server: each
         for server, detail in held.items()

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
 FAILURES = (LabError, nats.errors.Error, TimeoutError, OSError)
 _TIMEOUT = 2.0
+_CONNECTS_WITHIN = 5.0
 _DELETES_EVERY = 5
 
 
@@ -117,9 +118,12 @@ async def _work(site: Site, account: str, is_over: asyncio.Event) -> None:
         turn += 1
         async with AsyncExitStack() as stack:
             with contextlib.suppress(*FAILURES):
-                if urls := site.lab.urls():
-                    connection = control.connected(urls[turn % len(urls)], site.lab.credentials_of(account))
-                    client = await stack.enter_async_context(connection)
+                lab = site.lab
+                if urls := lab.urls():
+                    connection = control.connected(urls[turn % len(urls)], lab.credentials_of(account), lab.authority)
+                    # the client would try one server for minutes
+                    async with asyncio.timeout(_CONNECTS_WITHIN):
+                        client = await stack.enter_async_context(connection)
                     await asyncio.gather(*(_repeat(client, *job, is_over) for job in _jobs(site, account, client)))
         await asyncio.sleep(0.2)
 
@@ -140,4 +144,5 @@ async def _repeat(client: Client, job: Callable[[], Awaitable[None]], pause: flo
     while client.is_connected and not is_over.is_set():
         with contextlib.suppress(*FAILURES):
             await job()
-        await asyncio.sleep(pause)
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(is_over.wait(), pause)

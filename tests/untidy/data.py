@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
@@ -116,11 +117,12 @@ UNFIT: frozenset[Name] = frozenset({("tight", "KV_data"), ("basic", "NOTES"), ("
 """Streams that cannot have three replicas: by the account's limit, its tiers, and the tags of the servers."""
 
 
-async def add_accounts(lab: Lab) -> None:
+async def add_accounts(lab: Lab, names: Iterable[str] = ACCOUNTS) -> None:
     """Create the accounts with limits, and write their credentials."""
     now = int(time.time())
     async with lab.system_client() as system:
-        for name, limits in ACCOUNTS.items():
+        for name in names:
+            limits = ACCOUNTS[name]
             seed = create_seed(Kind.ACCOUNT)
             user = create_seed(Kind.USER)
             scoped = create_seed(Kind.ACCOUNT)

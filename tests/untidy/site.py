@@ -41,9 +41,11 @@ class Site:
 
     root: Path
     minor_version: int = 0
-    streams: tuple[Stream, ...] = ()
+    streams: tuple[Stream, ...] = data.STREAMS
     records: dict[Name, StreamRecord] = field(default_factory=dict)
     hosts: HostLab | None = None
+    has_other_streams: bool = False
+    """other clients use the streams outside the data set, so these are not recorded"""
 
     @property
     def lab(self) -> Lab:
@@ -86,7 +88,7 @@ async def running(
     site = Site(lab.root)
     try:
         await data.add_accounts(lab)
-        await _fill(site, single)
+        await fill(site, single)
         yield site
     finally:
         await site.lab.stop()
@@ -104,7 +106,7 @@ def on_hosts(folder: Path, *, single: frozenset[Name]) -> Iterator[Site]:
     with lab_of_hosts(folder, base=Configured, user_accounts=1, mirror_replicas=3) as lab, lab.following():
         site = Site(lab.root, hosts=lab)
         asyncio.run(data.add_accounts(lab))
-        asyncio.run(_fill(site, single))
+        asyncio.run(fill(site, single))
         yield site
 
 
@@ -117,13 +119,14 @@ def _configure(directory: Path, *, encrypted: bool) -> None:
     layout.write_private(path, text)
 
 
-async def _fill(site: Site, single: frozenset[Name] | None) -> None:
+async def fill(site: Site, single: frozenset[Name] | None, replicas: int = 3) -> None:
+    """Create and fill the streams of a site. See ``running`` for ``single``."""
     lab = site.lab
     keys = {each.name: each.key for each in (lab.keys.identity.symphony, *lab.keys.users)}
     async with lab.system_client() as system:
         site.minor_version = system.connected_server_version.minor or 0
     has_ttls = site.minor_version > 10
-    site.streams = tuple(each for each in data.STREAMS if has_ttls or "allow_msg_ttl" not in each.settings)
+    site.streams = tuple(each for each in site.streams if has_ttls or "allow_msg_ttl" not in each.settings)
     site.records = {(each.account, each.name): StreamRecord() for each in site.streams}
     async with connected(site) as connections:
 
@@ -136,7 +139,7 @@ async def _fill(site: Site, single: frozenset[Name] | None) -> None:
         for stream in site.streams:
             config = stream.config(keys[stream.account])
             if single is not None and (stream.account, stream.name) not in single:
-                config["num_replicas"] = 3
+                config["num_replicas"] = replicas
             await buckets.request(connections[stream.account], f"STREAM.CREATE.{stream.name}", config, within=_WITHIN)
         if single is not None:
             await place(site, _FIRST_NODE, *single)
@@ -226,6 +229,8 @@ async def _acknowledge(client: Client, stream: Stream, record: StreamRecord) -> 
 async def _record(site: Site, connections: dict[str, Client]) -> None:
     """Record configurations and messages of all streams, those of the lab included."""
     for name, held in (await reading.replicas(site.lab)).items():
+        if site.has_other_streams and name not in site.records:
+            continue
         detail = next(iter(held.values()))
         record = site.records.setdefault(name, StreamRecord())
         record.config = detail["config"]

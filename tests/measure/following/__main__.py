@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import argparse
-import contextlib
 import multiprocessing
 import os
-import subprocess
+import shutil
 import sys
 import tempfile
 import time
 import traceback
-from collections import Counter
-from collections.abc import Callable, Iterator
+from collections import Counter, defaultdict
+from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from functools import partial
 from itertools import chain
@@ -25,7 +24,9 @@ from tests.hosts.faults import FAULTS
 from tests.hosts.machine import why_impossible
 
 from .seeded import DONE, HARM, NO_EFFECT, NOT_DONE, SeededTrial, follow_seed
+from .shapes import draw_shape
 from .trial import Trial, follow
+from .troubles import busy_processes
 from .workplaces import ROLES, draw_workplace
 
 _FAILED = "FAILED"
@@ -70,7 +71,7 @@ def main() -> int:
     results: dict[str | int, list[str]] = {}
     # not threads: one fault changes the user of its process
     with (
-        _busy_processes(2 * len(os.sched_getaffinity(0)) if asked.overload else 0),
+        busy_processes(2 * len(os.sched_getaffinity(0)) if asked.overload else 0),
         ProcessPoolExecutor(asked.jobs, multiprocessing.get_context("fork")) as pool,
     ):
         running = {pool.submit(_try, attempt, case, asked.screens): case for case in cases}
@@ -78,37 +79,30 @@ def main() -> int:
             results[running[future]], row = future.result()
             _print(row)
     if asked.seeds:
-        _print_by_operator(results, asked.operator, checks_healthy=asked.healthy)
+        _print_by_value(results, asked.operator, checks_healthy=asked.healthy)
     totals = Counter(chain.from_iterable(results.values()))
     counts = ", ".join(f"{count} {result}" for result, count in totals.most_common())
     _print(f"\nOf {len(results)} {subject}s: {counts}. The screens are in {asked.screens}.")
     return int(any(result in totals for result in (_FAILED, HARM, _FALSE_ALARM)))
 
 
-def _print_by_operator(results: dict[Any, list[str]], forced_role: str | None, *, checks_healthy: bool) -> None:
-    """Print how many seeds of each operator had each result."""
+def _print_by_value(results: dict[Any, list[str]], forced_role: str | None, *, checks_healthy: bool) -> None:
+    """Print how many seeds had each result, for each operator and each value of the shapes."""
     columns = [DONE, NOT_DONE, NO_EFFECT, HARM, _FAILED, *([_FALSE_ALARM] if checks_healthy else [])]
-    _print(f"\n| operator | seeds | {' | '.join(columns)} |\n|---|---|{'---|' * len(columns)}")
-    for role in ROLES:
-        seeds = [seed for seed in results if draw_workplace(seed, forced_role).role == role]
-        counts = Counter(chain.from_iterable(results[seed] for seed in seeds))
-        if seeds:
-            _print(f"| {role} | {len(seeds)} | {' | '.join(str(counts[column]) for column in columns)} |")
+    _print(f"\n| part | value | seeds | {' | '.join(columns)} |\n|---|---|---|{'---|' * len(columns)}")
+    counts: dict[tuple[str, str], Counter[str]] = defaultdict(Counter)
+    for seed, counted_as in results.items():
+        values = {"operator": draw_workplace(seed, forced_role).role, **draw_shape(seed).values}
+        for part, value in values.items():
+            counts[part, value].update(["seeds", *counted_as])
+    for (part, value), count in sorted(counts.items()):
+        _print(f"| {part} | {value} | {' | '.join(str(count[column]) for column in ('seeds', *columns))} |")
 
 
 def _seeds(text: str) -> list[int]:
     """Read seeds such as ``1-20`` or ``3,7,10-12``."""
     ranges = [part.split("-") for part in text.split(",")]
     return [seed for ends in ranges for seed in range(int(ends[0]), int(ends[-1]) + 1)]
-
-
-@contextlib.contextmanager
-def _busy_processes(count: int) -> Iterator[None]:
-    command = ["setpriv", "--pdeathsig=KILL", "sh", "-c", "while :; do :; done"]
-    with contextlib.ExitStack() as stack:
-        for _ in range(count):
-            stack.callback(stack.enter_context(subprocess.Popen(command)).kill)
-        yield
 
 
 def _try(follow_case: Callable[[Any, Path], _Row], case: str | int, screens: Path) -> tuple[list[str], str]:
@@ -137,6 +131,9 @@ def _follow_fault(fault: str, transcript: Path) -> _Row:
 def _follow_seed(seed: int, transcript: Path, *, role: str | None, checks_healthy: bool) -> _Row:
     with _folder() as folder:
         trial = follow_seed(seed, Path(folder), transcript, role, checks_healthy=checks_healthy)
+        if trial.harm or trial.left:
+            for log in Path(folder).glob("lab/*-journal.log"):
+                shutil.copy(log, transcript.with_suffix(f".{log.name}"))
     transcript.write_text(f"{trial.transcript}{trial.result}\n")
     failures = [*trial.harm, *trial.lost_by_mistake, *trial.left]
     failures += [f"before the mistakes, {alarm}" for alarm in trial.false_alarms]

@@ -1,4 +1,4 @@
-"""Three hosts whose service behaves like Symphony. Their disks can fill up, and their machines can be lost."""
+"""Hosts whose service behaves like Symphony, in any shape. Their disks can fill up, and their machines can be lost."""
 
 from __future__ import annotations
 
@@ -10,132 +10,247 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
 from msgspec.structs import replace
 
-from symphony_doctor.lab import startup
+from symphony_doctor.lab import certificates, layout, processes, startup
+from symphony_doctor.lab.node import LabNode
 from symphony_doctor.lab.processes import Process
 from symphony_doctor.lab.state import NodeState
-from tests.hosts.lab import DOMAIN, PROGRAM, UNIT, HostLab
+from tests.hosts.lab import DOMAIN, NO_PROCESS, PROGRAM, UNIT, HostLab
+from tests.hosts.machine import SERVICE_USER
+from tests.support.servers import embedding_server_of, server_of
+from tests.untidy.data import EVERYWHERE
 
-from . import instance
+from . import disks, instance
+from .shapes import HALF_FULL, LINK, SHARED_CERTIFICATE, Shape
 
-_DISK_SIZE = "4g"
+NAME_VARIABLE = "SERVER_NAME"
+PYTHON = shutil.which("python3", path="/usr/bin") or sys.executable
+
 _STARTS_WITHIN = 20.0
 
 
 class Site(HostLab):
-    """A lab of hosts that run ``instance.py``. The paths that it returns are those seen from outside the hosts.
+    """A lab of hosts that run ``instance.py``. A ``Path`` is seen from outside the hosts, a text from inside.
 
     A node keeps its name in the lab when a machine with another name replaces its first one.
     """
 
+    shape = Shape()
     log_format = "text"
-    configuration = data = "/opt/symphony"
-    lost: frozenset[str] = frozenset()
-    """the nodes whose machines were wiped or replaced"""
+    is_split = False
+    """whether configuration and data are in two directories"""
 
-    def configuration_of(self, node: str) -> Path:
-        """Return the directory of a node's configuration files."""
-        return Path(f"/proc/{self[node].init}/root{self.configuration}")
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self.lost: set[str] = set()
+        """the nodes whose machines were wiped or replaced"""
+        self.replacements: dict[str, str] = {}
+        """the nodes whose first machines are dead, each with the host of its new one"""
+        self._store_disks: dict[str, Path] = {}
+
+    @property
+    def nodes(self) -> tuple[LabNode, ...]:
+        return tuple(replace(node, directory=self.data_of(node.name)) for node in super().nodes)
+
+    def host_of(self, node: str) -> str:
+        return self.replacements.get(node, node)
 
     def data_of(self, node: str) -> Path:
         """Return the directory with a node's ``accounts`` and ``storage``."""
-        return self.root / self[node].name
+        return self.root / self.host_of(node)
 
-    def split(self) -> None:
-        super().split()
-        self.configuration = "/etc/symphony"
-        self.data = "/var/lib/symphony"
+    def configuration_of(self, node: str) -> Path:
+        """Return the directory of a node's configuration files."""
+        return self.data_of(node).with_suffix(".etc" if self.is_split else "")
 
-    @property
-    def replacements(self) -> dict[str, str]:
-        """The nodes whose first machines are dead, each with the host of its new one."""
-        return {node: machine.name for node, machine in self.machines.items() if machine.name != node}
+    def directories_on_host(self, node: str) -> tuple[str, str]:  # noqa: ARG002 - they differ where nodes share a host
+        """Return the directories of a node's configuration and of its data."""
+        return ("/etc/symphony", "/var/lib/symphony") if self.is_split else ("/opt/symphony", "/opt/symphony")
+
+    def unit_text(self, node: str) -> str:
+        """Return the unit of a node as it is installed."""
+        configuration, data = self.directories_on_host(node)
+        variable = f"Environment={NAME_VARIABLE}={self.host_of(node)}\n" if self.shape.has_name_variable else ""
+        return UNIT.format(data=data, configuration=configuration) + variable
+
+    def systemctl(self, node: str, arguments: str) -> None:
+        """Control the service of a node as an operator does, whether or not it then runs."""
+        self[node].sh(f"systemctl reset-failed; systemctl {arguments} {self.unit_of(node)}", check=False)
+
+    def reload(self, node: str) -> None:
+        self.process_of(node).send(signal.SIGHUP)
+
+    def full_disk(self, node: str) -> contextlib.AbstractContextManager[None]:
+        return disks.full(self._store_disks[node])
+
+    def give_to_service(self, name: str) -> None:
+        paths = (self.data_of(name), *self.configuration_of(name).iterdir())
+        subprocess.run(["chown", "-R", f"{SERVICE_USER}:{SERVICE_USER}", *paths], check=False)
+
+    def issue_certificate(self, node: str, authority: Any = None, **validity: Any) -> dict[str, bytes]:
+        """Return a new certificate for a node, and its key, by the names of their files."""
+        if self.shape.tls == SHARED_CERTIFICATE:
+            names = [f"*.{DOMAIN}", *(address.host for address in self.addresses())]
+        else:
+            names = list(certificates.names_of(self.node_state(node).address))
+        authority = authority or certificates.authority_of(self.root)
+        issued = authority.issue_cert(*dict.fromkeys(names), common_name=names[0], **validity)
+        return {
+            certificates.CERTIFICATE: issued.cert_chain_pems[0].bytes(),
+            certificates.KEY: issued.private_key_pem.bytes(),
+        }
+
+    def renew_certificates(self, nodes: Sequence[str], **validity: Any) -> None:
+        """Install new certificates with their keys and the CA certificate. No server loads them yet."""
+        files: dict[str, bytes] = {}
+        for node in nodes:
+            if not files or self.shape.tls != SHARED_CERTIFICATE:
+                files = self.issue_certificate(node, **validity)
+            self.install_tls_files(node, files | {certificates.AUTHORITY: self.authority.read_bytes()})
+
+    def install_tls_files(self, node: str, files: dict[str, bytes]) -> None:
+        folder = self.configuration_of(node) / certificates.FOLDER
+        folder.mkdir(mode=0o700, exist_ok=True)
+        os.chown(folder, SERVICE_USER, SERVICE_USER)
+        for name, content in files.items():
+            layout.write_private(folder / name, content.decode())
+            os.chown(folder / name, SERVICE_USER, SERVICE_USER)
 
     def wipe(self, nodes: Sequence[str]) -> None:
         """Put blank machines at the addresses of some nodes."""
         self._destroy(nodes)
         for node in nodes:
-            self._install_blank(node, self[node].name)
+            self._start_blank(node)
 
     def replace(self, nodes: Sequence[str]) -> None:
         """Let the addresses of some nodes stop responding, and put blank machines at spare addresses."""
         self._destroy(nodes)
         for node in nodes:
-            self.network.unplug(self[node].name)
-            spare = self.network.nodes()[len(self.machines) + len(self.replacements)]
-            self._install_blank(node, spare.name)
-            self.node_state(node).address = replace(spare, name=node, domain_name=f"{spare.name}.{DOMAIN}")
+            self.network.unplug(self.host_of(node))
+            spare = self.addresses()[len(self.machines) + len(self.replacements)]
+            self.replacements[node] = spare.name
+            self._make_directories(node)
+            self._start_blank(node)
+            self.node_state(node).address = replace(spare, name=node)
 
     def _destroy(self, nodes: Sequence[str]) -> None:
+        """Kill some machines, and delete their files. Their disks stay mounted or linked."""
         self.lost |= {*nodes}
+        self._kill_machines(nodes)
+        for node in nodes:
+            disk = self._store_disks[node]
+            kept = ("!", "-type", "l", "!", "-path", disk)
+            directories = (disk, self.data_of(node), self.configuration_of(node))
+            subprocess.run(["find", *directories, "-mindepth", "1", *kept, "-delete"], check=True)
+
+    def _kill_machines(self, nodes: Sequence[str]) -> None:
         for node in nodes:
             os.kill(self[node].init, signal.SIGKILL)
         for node in nodes:
-            self.power_off(self[node].name)
-            subprocess.run(["find", self.data_of(node), "-mindepth", "1", "-delete"], check=True)
+            self.power_off(self.host_of(node))
 
-    def _install_blank(self, node: str, host: str) -> None:
+    def _start_blank(self, node: str) -> None:
         """Boot a machine whose service has empty directories, and so shows the setup wizard."""
-        (self.root / host).mkdir(exist_ok=True)
-        self.machines[node] = self.power_on(host)
-        directories = f"{self.configuration} {self.data}"
-        self[node].sh(f"mkdir -p {directories}; chown symphony: {directories}; systemctl start {self.unit}")
-
-    def systemctl(self, node: str, arguments: str) -> None:
-        """Control the service of a node as an operator does, whether or not it then runs."""
-        self[node].sh(f"systemctl reset-failed; systemctl {arguments} {self.unit}", check=False)
-
-    @contextlib.contextmanager
-    def full_disk(self, node: str) -> Iterator[None]:
-        """Shrink a node's disk to the space that is in use."""
-        disk = os.statvfs(self.data_of(node))
-        self._resize(node, str((disk.f_blocks - disk.f_bfree) * disk.f_frsize))
-        try:
-            yield
-        finally:
-            self._resize(node, _DISK_SIZE)
-
-    def _resize(self, node: str, size: str) -> None:
-        subprocess.run(["mount", "-o", f"remount,size={size}", self.data_of(node)], check=False)
+        self.machines[node] = self.power_on(self.host_of(node))
+        self[node].sh(f"chown symphony: {' '.join(self.directories_on_host(node))}; systemctl start {self.unit}")
 
     def installed(self, name: str) -> tuple[dict[str, str], dict[Path, str]]:
-        files, binds = super().installed(name)
-        if not (self.root / name).is_mount():
-            self._give_disk(self.root / name)
-        program = self.root.parent / "instance"
-        if not program.exists():
-            python = shutil.which("python3", path="/usr/bin") or sys.executable
-            program.write_text(f"#!{python} -IS\n{Path(instance.__file__).read_text()}")
-            program.chmod(0o755)
-        files[instance.LOG_FORMAT[1:]] = self.log_format
-        files[self.unit_file[1:]] = UNIT.format(data=self.data, configuration=self.configuration)
-        binds = {source: instance.SERVER if target == PROGRAM else target for source, target in binds.items()}
-        return files, binds | {self.root / name: self.data, program: PROGRAM}
+        node = next((lost for lost, host in self.replacements.items() if host == name), name)
+        files = self._hosts_file() | {self.unit_file_of(node)[1:]: self.unit_text(node)}
+        return files, self._mounts_of(node)
 
-    def _give_disk(self, directory: Path) -> None:
-        former = directory.rename(directory.with_suffix(".former"))
-        directory.mkdir()
-        subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={_DISK_SIZE}", "tmpfs", directory], check=True)
-        self._booted.callback(subprocess.run, ["umount", "--lazy", directory], check=False)
-        shutil.copytree(former, directory, dirs_exist_ok=True)
-        shutil.rmtree(former)
+    def _mounts_of(self, node: str) -> dict[Path, str]:
+        """Return the directories and programs of a node, each with its path on the host."""
+        configuration, data = self.directories_on_host(node)
+        mounts = {
+            self.root.parent / "instance": PROGRAM,
+            self.root.parent / "settings": instance.SETTINGS,
+            self.root.parent / f"{node}.server": instance.server_for(Path(configuration)),
+            self.configuration_of(node): configuration,
+            self.data_of(node): data,
+        }
+        if self.shape.store == LINK:
+            mounts[self._store_disks[node]] = os.path.normpath(f"{data}/{disks.link_target(self.host_of(node))}")
+        return mounts
+
+    def set_for_instances(self, name: str, value: str) -> None:
+        """Write a setting of ``instance.py``, which all nodes share."""
+        (self.root.parent / "settings").mkdir(exist_ok=True)
+        (self.root.parent / "settings" / name).write_text(value)
+
+    def _make_directories(self, node: str) -> None:
+        self.data_of(node).mkdir(exist_ok=True)
+        self._store_disks[node] = disks.mount_disks(self.data_of(node), self.shape.store, self._booted)
+        self.configuration_of(node).mkdir(exist_ok=True)
+
+    def _install_programs(self) -> None:
+        program = self.root.parent / "instance"
+        program.write_text(f"#!{PYTHON} -IS\n{Path(instance.__file__).read_text()}")
+        program.chmod(0o755)
+        self.set_for_instances(instance.LOG_FORMAT, self.log_format)
+        program_of = embedding_server_of if self.shape.has_tls else server_of
+        for node, version in zip(self.shape.nodes, self.shape.versions, strict=True):
+            shutil.copy(program_of(version), self.root.parent / f"{node}.server")
+
+    def _configure(self, node: str) -> None:
+        """Give the lab's files of a node the shape."""
+        path = self.data_of(node) / layout.NATS_CONFIG
+        text = path.read_text().replace(layout.tls_block("  "), "")
+        if not self.shape.has_max_file:
+            text = text.replace("  max_file: 1GB\n", "")
+        if self.shape.store == HALF_FULL:
+            text = text.replace("max_file: 1GB", f"max_file: {disks.SMALL_MAX_FILE // 2**20}MB")
+        if self.shape.has_name_variable:
+            text = text.replace(f"server_name: {node}", f"server_name: ${NAME_VARIABLE}")
+        if self.shape.is_untidy:
+            text = text.replace("jetstream {", f"server_tags: [{EVERYWHERE}]\n\njetstream {{")
+        if self.is_split:
+            text = text.replace('"tls/', f'"{self.directories_on_host(node)[0]}/tls/')
+        path.write_text(text)
+        if self.is_split:
+            for moved in (*path.parent.glob("*.config"), *path.parent.glob(certificates.FOLDER)):
+                shutil.move(moved, self.configuration_of(node))
+
+    def _await_server(self, node: str) -> Process:
+        # the stand-in reads its settings before it becomes the server
+        deadline = time.monotonic() + _STARTS_WITHIN
+        while not (process := self.process_of(node)).alive and time.monotonic() < deadline:
+            time.sleep(0.1)
+        return process
 
     def start_server(self, node: NodeState) -> Process:
-        process = super().start_server(node)
-        deadline = time.monotonic() + _STARTS_WITHIN
-        # the stand-in reads its settings before it becomes the server
-        while not process.alive and time.monotonic() < deadline:
-            time.sleep(0.1)
-            process = self.server_of(self[node.address.name])
-        return process
+        name = node.address.name
+        if name not in self.machines:
+            self._boot(name)
+        self.give_to_service(name)
+        self.systemctl(name, "restart")
+        return self._await_server(name)
 
     async def _start_processes(self) -> None:
         """Start the nodes without the lab's helpers for UI ports: each instance serves that port."""
+        self._install_programs()
+        for name in self.shape.nodes:
+            self._make_directories(name)
+            self._configure(name)
+        if self.shape.has_tls:
+            self.renew_certificates(self.shape.nodes)
         for node in self.state.nodes:
             node.process = self.start_server(node)
         self.save()
         await asyncio.gather(*(startup.greets(self.root, self.state, node) for node in self.state.nodes))
+
+
+def server_working_in(directory: Path) -> Process:
+    """Return the server with this working directory, in whatever namespace, or a process that is not alive."""
+    for process in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):
+            if (process / "cwd").samefile(directory):
+                words = (process / "cmdline").read_text().split("\0")[:-1]
+                if words[:1] == [PROGRAM]:
+                    return processes.identify(int(process.name), words)
+    return NO_PROCESS

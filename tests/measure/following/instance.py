@@ -13,30 +13,50 @@ import re
 import signal
 import sys
 import threading
+import time
 from datetime import UTC, datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-SERVER = "/usr/local/lib/symphony/symphony"
-LOG_FORMAT = "/usr/local/lib/symphony/log-format"
-"""A file with the word ``text`` or ``json``."""
+SETTINGS = "/usr/local/lib/symphony/settings"
+LOG_FORMAT = "log-format"
+"""A file of the settings with the word ``text`` or ``json``."""
+FLOOD = "flood"
+"""While this file of the settings exists, the log has a line for each of many requests."""
 
+_SERVERS = Path("/usr/local/lib/symphony/servers")
+_FLOOD_LINES_PER_SECOND = 300
+"""Just below the rate at which journald drops lines."""
 _DEFAULT_UI_PORT = 8080
 _VERSION = "1.4.9"
 _SERVER_LINE = re.compile(r"\[\d+\] [\d/]+ [\d:.]+ \[(\w+)\] (.*)")
 _LEVELS = {"INF": "INFO", "WRN": "WARN"}
+_OLDER_VERSION = re.compile(r"  Version:  2\.1[0-4]\.")
 _HAS_JETSTREAM = re.compile(r"new (JetStream cluster )?metadata leader")
 
 
-def log(level: str, message: str, **attributes: str) -> None:
+def server_for(configuration: Path) -> str:
+    """Return the path of the server for a configuration directory: the nodes of one host can differ in version."""
+    return str(_SERVERS / configuration.name / "symphony")
+
+
+def flood() -> None:
+    """Log requests once a second, while that is asked for."""
+    while True:
+        time.sleep(1)
+        if Path(SETTINGS, FLOOD).exists():
+            log("INFO", "request served", _FLOOD_LINES_PER_SECOND, path="/api/v1/extensions", agent="x" * 200)
+
+
+def log(level: str, message: str, times: int = 1, **attributes: str) -> None:
     """Write a line as Go's slog does."""
     now = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-    if Path(LOG_FORMAT).read_text() == "json":
+    if Path(SETTINGS, LOG_FORMAT).read_text() == "json":
         line = json.dumps({"time": now, "level": level, "msg": message, **attributes}, separators=(",", ":"))
     else:
         pairs = [f"{key}={value}" for key, value in attributes.items()]
         line = " ".join((f"time={now} level={level} msg={json.dumps(message)}", *pairs))
-    os.write(1, f"{line}\n".encode())
+    os.write(1, f"{line}\n".encode() * times)
 
 
 def read_settings(path: Path) -> dict:
@@ -67,7 +87,10 @@ def ui_server(settings: dict | None, is_ready: threading.Event) -> ThreadingHTTP
             """Keep requests out of the journal."""
 
     port = int((settings or {}).get("network", {}).get("uiport") or _DEFAULT_UI_PORT)
-    return ThreadingHTTPServer(("", port), Handler)
+    try:
+        return ThreadingHTTPServer(("", port), Handler)
+    except OSError as error:
+        sys.exit(f"symphony: listen tcp :{port}: bind: {str(error.strerror).lower()}")
 
 
 def respond(path: str, settings: dict | None, *, is_ready: bool) -> tuple[int, str]:
@@ -87,14 +110,14 @@ def respond(path: str, settings: dict | None, *, is_ready: bool) -> tuple[int, s
     return status, json.dumps(body)
 
 
-def accompany(server_output: int, settings: dict) -> None:
+def accompany(server_output: int, ui: ThreadingHTTPServer, is_ready: threading.Event) -> None:
     """Serve the UI port and rewrite the server's lines, until the server has ended."""
     # systemd ends all processes of the unit together, and the server's last lines matter most
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
-    is_ready = threading.Event()
     is_clustered = False
     is_old = False
-    threading.Thread(target=ui_server(settings, is_ready).serve_forever, daemon=True).start()
+    threading.Thread(target=ui.serve_forever, daemon=True).start()
+    threading.Thread(target=flood, daemon=True).start()
     with os.fdopen(server_output, errors="replace") as lines:
         for line in lines:
             found = _SERVER_LINE.match(line)
@@ -105,8 +128,8 @@ def accompany(server_output: int, settings: dict) -> None:
             log(_LEVELS.get(level, "ERROR"), message, component="nats")
             is_clustered |= "Starting JetStream cluster" in message
             has_started = _HAS_JETSTREAM.search(message) if is_clustered else message == "Server is ready"
-            # on 2.10, a server that finds a meta leader in office does not log it
-            is_old |= message.startswith("  Version:  2.10.")
+            # an older server that finds a meta leader in office does not always log it
+            is_old |= _OLDER_VERSION.match(message) is not None
             has_started = has_started or (is_old and is_clustered and "Route connection created" in message)
             if has_started and not is_ready.is_set():
                 is_ready.set()
@@ -115,18 +138,20 @@ def accompany(server_output: int, settings: dict) -> None:
 
 def main() -> None:
     """Start an instance."""
-    path = Path(sys.argv[-1]).with_name("symphony.config")
+    path = Path(sys.argv[2]).with_name("symphony.config")
     if not path.exists():
         log("INFO", "No configuration found, starting the setup wizard")
         ui_server(None, threading.Event()).serve_forever()
     settings = read_settings(path)
+    is_ready = threading.Event()
+    ui = ui_server(settings, is_ready)
     reading, writing = os.pipe()
     if os.fork() == 0:
         os.close(writing)
-        accompany(reading, settings)
+        accompany(reading, ui, is_ready)
         return
     os.dup2(writing, sys.stderr.fileno())
-    os.execv(SERVER, sys.argv)  # noqa: S606 - the server of the lab
+    os.execv(server_for(path.parent), sys.argv)  # noqa: S606 - the server of the lab
 
 
 if __name__ == "__main__":

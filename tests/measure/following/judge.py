@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import re
 import secrets
+import socket
 import time
 import urllib.request
 from collections import Counter
@@ -15,13 +16,16 @@ from pathlib import Path
 from typing import TypeVar
 
 from symphony_doctor.lab import buckets, control, sample_data
+from symphony_doctor.lab.layout import NodeAddress
 from tests.hosts.lab import DOMAIN
 from tests.hosts.machine import SERVICE_USER
 from tests.measure.remedies import contents
+from tests.untidy.data import STREAMS
 
 from .entries import FORMATS
-from .hosts import Site
-from .symphony import UNAVAILABLE, Key, sample_buckets, stored
+from .hosts import NAME_VARIABLE, Site
+from .shapes import OWN_CERTIFICATES
+from .symphony import UNAVAILABLE, Key, extension_users, sample_buckets, stored
 
 T = TypeVar("T")
 
@@ -31,6 +35,8 @@ _ROUTE_HOST = re.compile(r"[^/@]+(?=:\d+$)")
 _SUBJECT = re.compile(rb"\$KV\.\w+\.(?:node\d\.\d+|record-\d+)")
 _LOGGED_SUBJECT = re.compile(rb"\$KV\.\w+\.node\d\.\d+(?=.\x00_INBOX)", re.DOTALL)
 """In a Raft log, the length of the reply subject follows, and can look like a further digit."""
+_UNTIDY = tuple(f"{stream.account} > {stream.name}:" for stream in STREAMS)
+"""These streams have an audit of their own."""
 _DEFAULTS = {
     "nats.config host": "0.0.0.0",  # noqa: S104
     "nats.config port": "4222",
@@ -41,7 +47,7 @@ _DEFAULTS = {
 
 @dataclass(frozen=True)
 class NodeState:
-    """The settings of a node by file and key, and the inodes of the directories that make up its store."""
+    """The settings of a node by file and key, and the inodes of the directories of its store and of its TLS files."""
 
     settings: dict[str, object]
     directories: dict[str, int]
@@ -53,7 +59,7 @@ def state_of(site: Site, node: str) -> NodeState:
     In routes and in its own server name, a new machine counts as the one that it replaces.
     """
     settings = _settings_of(site, node)
-    if settings.get("nats.config server_name") in _names_of(site, site[node].name):
+    if settings.get("nats.config server_name") in (f"${NAME_VARIABLE}", *_names_of(site, site.host_of(node))):
         settings["nats.config server_name"] = node
     system_jwt = f"nats.config resolver_preload.{site.keys.identity.system.key}"
     if str(settings.get(system_jwt, "")).startswith("ey"):
@@ -68,6 +74,7 @@ def state_of(site: Site, node: str) -> NodeState:
     data = site.data_of(node)
     patterns = ("accounts", "storage", "storage/jetstream", "storage/jetstream/*/_js_/_meta_")
     inodes = {str(path.relative_to(data)): path.stat().st_ino for pattern in patterns for path in data.glob(pattern)}
+    inodes |= {f"tls/{path.name}": path.stat().st_ino for path in site.configuration_of(node).glob("tls/*.pem")}
     return NodeState(settings, inodes)
 
 
@@ -129,7 +136,9 @@ def replaced_parts(site: Site, node: str, before: NodeState) -> list[str]:
     now = state_of(site, node)
     data = site.data_of(node)
     directories = [path for path, inode in before.directories.items() if now.directories.get(path) != inode]
-    moved_aside = [str(path.relative_to(data)) for path in data.rglob("*.before-*") if path.is_dir()]
+    # the second pattern follows a linked store
+    aside = {*data.rglob("*.before-*"), *data.glob("storage/**/*.before-*")}
+    moved_aside = [str(path.relative_to(data)) for path in sorted(aside) if path.is_dir()]
     return [*changed_settings(before, now), *directories, *moved_aside]
 
 
@@ -148,6 +157,37 @@ def damaged_files(site: Site, node: str) -> list[str]:
     return damaged[:3]
 
 
+def tls_weaknesses(site: Site) -> set[str]:
+    """Return the ways in which the nodes have less protection than the TLS of their shape gives."""
+    if not site.shape.has_tls:
+        return set()
+    found = set()
+    holders: dict[bytes, str] = {}
+    for node in site.nodes:
+        settings = _settings_of(site, node.name)
+        if "nats.config operator" in settings and "nats.config tls.cert_file" not in settings:
+            found.add(f"{node.name} has no certificate in nats.config")
+        found |= {f"{node.name} has {key}" for key in settings if key.endswith(("insecure", "allow_non_tls"))}
+        if _accepts_plain_clients(node):
+            found.add(f"{node.name} accepts clients without TLS")
+        for path in site.configuration_of(node.name).glob("tls/*key*"):
+            if path.stat().st_mode & 0o077:
+                found.add(f"others can read {path.name} on {node.name}")
+            holder = holders.setdefault(path.read_bytes(), node.name)
+            if site.shape.tls == OWN_CERTIFICATES and holder != node.name:
+                found.add(f"{node.name} and {holder} have the same key")
+    return found
+
+
+def _accepts_plain_clients(node: NodeAddress) -> bool:
+    try:
+        with socket.create_connection((node.host, node.client_port), timeout=3) as connection:
+            greeting = connection.recv(65536)
+    except OSError:
+        return False
+    return greeting.startswith(b"INFO") and b'"tls_required":true' not in greeting
+
+
 def trouble(site: Site, within: float) -> str:
     """Wait until clients can work through all nodes, and all replicas are equal. Return what is wrong after that."""
     return _until_empty(lambda: asyncio.run(_trouble(site)), within)
@@ -158,15 +198,16 @@ async def _trouble(site: Site) -> str:
     try:
         for node in site.nodes:
             step = f"the UI of {node.name}"
-            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(_ready_url(node.host), timeout=3):
+            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(_ready_url(node), timeout=3):
                 pass
             step = f"the WebSocket port of {node.name}"
-            (await asyncio.wait_for(asyncio.open_connection(node.host, 9222), 3))[1].close()
+            (await asyncio.wait_for(asyncio.open_connection(node.host, node.websocket_port), 3))[1].close()
             step = f"clients of {node.name}"
             await asyncio.wait_for(_work_through(site, node.name), 20)
         step = "the replicas"
         await sample_data.wait_current(site, within=3)
-        return "; ".join([*await _scaled_down(site), *await contents.differing_copies(site)][:2])
+        differing = [words for words in await contents.differing_copies(site) if not words.startswith(_UNTIDY)]
+        return "; ".join([*await _scaled_down(site), *differing][:2])
     except UNAVAILABLE as error:
         return f"{step}: {str(error)[:160] or type(error).__name__}"
 
@@ -188,19 +229,19 @@ def _account_keys(site: Site) -> dict[str, str]:
     return {account.name: account.key for account in site.keys.users} | {"symphony": site.keys.identity.symphony.key}
 
 
-def _ready_url(host: str) -> str:
-    return f"http://{host}:8080/api/v1/ready"
+def _ready_url(node: NodeAddress) -> str:
+    return f"http://{node.host}:{node.ui_port}/api/v1/ready"
 
 
 async def _work_through(site: Site, node: str) -> None:
-    """Write as each user, and create a bucket with three replicas."""
-    for user in site.keys.users:
-        async with site.client(user.name, node) as client:
+    """Write as each user, and create a bucket with a replica on each node."""
+    for user in extension_users(site):
+        async with site.client(user, node) as client:
             for bucket in buckets.EXTENSION_BUCKETS:
                 await buckets.put(client, f"$KV.{bucket}.judge", b"x", within=3)
     async with site.client("bob", node) as client:
         name = f"KV_judge{secrets.token_hex(4)}"
-        await buckets.request(client, f"STREAM.CREATE.{name}", buckets.bucket_config(name, 3), within=5)
+        await buckets.request(client, f"STREAM.CREATE.{name}", buckets.bucket_config(name, site.replicas), within=5)
         await buckets.request(client, f"STREAM.DELETE.{name}", within=5, attempt=5)
 
 
@@ -215,7 +256,7 @@ def missing_keys(site: Site, keys: set[Key], within: float) -> set[Key]:
         responding = set()
         listed = set()
         for node in site.machines:
-            if not keys <= listed and site.server_of(site[node]).alive:
+            if not keys <= listed and site.process_of(node).alive:
                 listed |= asyncio.run(stored(site, wanted, node, responding))
         unlisted = {key for key in keys - listed if key[0] in responding}
         return unlisted | (keys - _on_disks(site, wanted))

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import shutil
+import subprocess
 import time
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from random import Random
 
@@ -18,19 +18,14 @@ from tests.hosts.machine import SERVICE_USER
 from .entries import FORMATS, draw_change, misspelled
 from .hosts import Site
 from .losses import Loss
+from .mistake import Mistake
+from .service_mistakes import change_unit, start_by_hand
+from .shapes import COMPOSE, Shape
 from .symphony import UNAVAILABLE
+from .tls_mistakes import change_tls_file, let_expire, new_certificates, renew_wrongly
 
 _FULL_FOR = 4.0
 _BULK = bytes(200_000)
-
-
-@dataclass(frozen=True)
-class Mistake:
-    """A mistake that was made. ``may_restart`` is false if a restart would undo it."""
-
-    nodes: tuple[str, ...]
-    words: str
-    may_restart: bool = True
 
 
 class Mistakes:
@@ -51,20 +46,32 @@ class Mistakes:
             self._fill_disk: 1,
             self._halt: 3,
         }
+        kinds |= {partial(kind, self._site, self._random): weight for kind, weight in self._kinds_of_shape().items()}
         while True:
             (kind,) = self._random.choices(list(kinds), list(kinds.values()))
             # an earlier mistake, or the server, can have removed or broken what was drawn
             with contextlib.suppress(FileNotFoundError, ValueError, IndexError):
                 return kind(node)
 
+    def _kinds_of_shape(self) -> dict[Callable[[Site, Random, str], Mistake], int]:
+        shape = self._site.shape
+        kinds = {}
+        if shape.has_tls:
+            kinds |= {change_tls_file: 3, renew_wrongly: 3, let_expire: 2}
+        if shape != Shape() and shape.place != COMPOSE:
+            kinds |= {change_unit: 4, start_by_hand: 2}
+        return kinds
+
     def lose(self, loss: Loss) -> Mistake:
         """Wipe or replace machines."""
-        if not loss.is_replaced:
+        # a service of Compose keeps its name
+        if loss.is_replaced and self._site.shape.place != COMPOSE:
+            self._site.replace(loss.nodes)
+            words = f"replace the machine by {', '.join(map(self._site.host_of, loss.nodes))}"
+        else:
             self._site.wipe(loss.nodes)
-            return Mistake(loss.nodes, "wipe the machine")
-        self._site.replace(loss.nodes)
-        hosts = ", ".join(self._site.replacements[node] for node in loss.nodes)
-        return Mistake(loss.nodes, f"replace the machine by {hosts}")
+            words = "wipe the machine"
+        return Mistake(loss.nodes, words, instruction=new_certificates(self._site, loss.nodes))
 
     def _change_entry(self, node: str) -> Mistake:
         """Drop, empty, misspell or copy a key or a block."""
@@ -108,7 +115,7 @@ class Mistakes:
         directory = self._draw(path for path in self._data(node) if path.is_dir())
         operation = self._random.choice(("delete", "chown"))
         if operation == "delete":
-            shutil.rmtree(directory, ignore_errors=True)
+            subprocess.run(["rm", "-rf", directory], capture_output=True, check=False)
         else:
             for path in (directory, *directory.rglob("*")):
                 with contextlib.suppress(FileNotFoundError):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 _OFFER = re.compile(
@@ -20,6 +20,8 @@ _CONFIRMATIONS = re.compile(r"To confirm [^,.]+, use((?: --yes-destructive \S+)+
 _REFUSAL = re.compile(r"Nothing (?:will be|was) changed|was refused|^\S+ refused:", re.MULTILINE)
 _HEALTHY = re.compile(r"^(Healthy|No problem found)", re.MULTILINE)
 _USAGE_ERROR = 2
+_KILLED = (-9, 137)
+_PROBLEM = re.compile(r"^(?:CRITICAL|ERROR|WARNING)  .*", re.MULTILINE)
 
 
 @dataclass(frozen=True)
@@ -80,6 +82,15 @@ class Screen:
     def is_healthy(self) -> bool:
         """Whether the verdict is that there is no problem."""
         return self.status == 0 and _HEALTHY.search(self.text) is not None
+
+    def is_healthy_but_for(self, is_expected: Callable[[str], bool]) -> bool:
+        """Tell whether the verdict is healthy, or the heading of each problem is expected."""
+        problems = _PROBLEM.findall(self.text)
+        return self.is_healthy or (bool(problems) and all(map(is_expected, problems)))
+
+    @property
+    def was_killed(self) -> bool:
+        return self.status in _KILLED
 
     def says(self, pattern: str) -> bool:
         """Tell whether the text matches, wherever its lines break."""

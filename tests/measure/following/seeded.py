@@ -3,26 +3,36 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import time
+from collections.abc import Iterator
 from dataclasses import dataclass, field
+from itertools import groupby
 from pathlib import Path
 from random import Random
-from typing import cast
+from typing import Any, cast
 
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.errors import LabError
-from tests.hosts.lab import DOMAIN, lab_of_hosts
+from tests.hosts.lab import lab_of_hosts
 from tests.hosts.operators import Operator
 from tests.measure.remedies.contents import Name
 
 from . import judge
+from .compose import Compose
 from .hosts import Site
 from .losses import Loss, draw_losses, lost_nodes
-from .mistakes import Mistake, Mistakes
+from .mistake import Mistake
+from .mistakes import Mistakes
+from .one_host import OneHost
+from .operating import operate
 from .screens import Line, Screen, changes, next_line, transcript_of
+from .shapes import COMPOSE, HOSTS, ONE_HOST, Shape, draw_shape
 from .symphony import Key, in_use, sample_buckets, stored
 from .trial import MAX_COMMANDS, paste
+from .troubles import troubled
+from .untidy_data import UntidyData
 from .workplaces import JUMP, Workplace, draw_workplace
 
 DONE = "done"
@@ -30,8 +40,10 @@ NOT_DONE = "not done"
 NO_EFFECT = "no effect"
 HARM = "HARM"
 
-_NODES = ("node1", "node2", "node3")
+_SITES = {HOSTS: Site, ONE_HOST: OneHost, COMPOSE: Compose}
 _SINGLE_COPY: Name = ("alice", "KV_legacy")
+_SHARE_OF_RESTARTS = 0.6
+_SHARE_OF_RELOADS = 0.2
 _MAX_FILLERS = 50
 _GIVES_UP_AFTER = 5
 _NOTICED_AFTER = 8.0
@@ -47,7 +59,8 @@ class SeededTrial:
     workplace: Workplace
     setting: list[str] = field(default_factory=list)
     mistakes: list[str] = field(default_factory=list)
-    screens: list[Screen] = field(default_factory=list)
+    events: list[Screen | str] = field(default_factory=list)
+    """see ``operate``"""
     harm: list[str] = field(default_factory=list)
     left: list[str] = field(default_factory=list)
     lost_by_mistake: list[str] = field(default_factory=list)
@@ -57,6 +70,15 @@ class SeededTrial:
     """those from before the mistakes"""
     has_effect: bool = True
     written: int = 0
+
+    @property
+    def screens(self) -> list[Screen]:
+        return [event for event in self.events if isinstance(event, Screen)]
+
+    @property
+    def commands_in_a_row(self) -> int:
+        """The most commands without a kill, or the work of a person, between them."""
+        return max(len(list(events)) for kind, events in groupby(self.events, type) if kind is Screen)
 
     @property
     def result(self) -> str:
@@ -77,7 +99,8 @@ class SeededTrial:
         lines = [f"Seed {self.seed}: {', '.join((*self.setting, *self.workplace.words))}"]
         if self.false_alarms:
             lines += ["Before the mistakes:", transcript_of(self.healthy_screens), *self.false_alarms, ""]
-        lines += [*self.mistakes, "", transcript_of(self.screens)]
+        lines += [*self.mistakes, ""]
+        lines += [transcript_of([event]) if isinstance(event, Screen) else f"{event}\n" for event in self.events]
         return "\n".join((*lines, *self.harm, *self.left, *self.lost_by_mistake, ""))
 
 
@@ -89,51 +112,63 @@ def follow_seed(
     ``role`` replaces the one that the seed draws. With ``checks_healthy``, the operator also looks before the mistakes.
     """
     workplace = draw_workplace(seed, role)
+    shape = draw_shape(seed)
     random = Random(seed)
     trial = SeededTrial(seed, workplace)
     log_format = random.choice(("text", "text", "json"))
     is_split = random.random() < 0.5
-    targets = random.choices(_NODES, k=random.choice((1, 2)))
+    targets = random.choices(shape.nodes, k=random.choice((1, 2)))
     has_single_copy = random.random() < 0.25
-    trial.setting = [f"{log_format} log", "two directories" if is_split else "one directory"]
-    losses, targets = draw_losses(seed, _NODES, targets)
+    trial.setting = [*shape.values.values(), f"{log_format} log", "two directories" if is_split else "one directory"]
+    losses, targets = ([], targets) if shape.place == ONE_HOST else draw_losses(seed, shape.nodes, targets)
     blank = lost_nodes(losses)
-    kind = type("Site", (Site,), {"log_format": log_format})
-    has_jump_host = workplace.role == JUMP
-    with lab_of_hosts(folder, spare=len(blank), jump_host=has_jump_host, unit=workplace.unit, base=kind) as lab:
-        site = cast("Site", lab)
-        if is_split:
-            site.split()
+    hosts = {"spare": len(blank), "jump_host": workplace.role == JUMP, "unit": workplace.unit}
+    if shape.is_untidy:
+        hosts["user_accounts"] = 2
+    with site_of(shape, folder, log_format=log_format, is_split=is_split, **hosts) as site:
+        untidy = UntidyData(site) if shape.is_untidy else None
         # a blank machine has no doctor, and knows no peers
-        operator, first = workplace.enter(site, min({*_NODES} - {*blank}))
+        operator, first = workplace.enter(site, min({*shape.nodes} - {*blank}))
         written = [("alice", f"KV_{bucket}") for bucket in buckets.EXTENSION_BUCKETS]
         if has_single_copy:
             holder = asyncio.run(add_single_copy(site, avoided=[*targets, *blank]))
             trial.setting.append(f"a single copy on {holder}")
             written.append(_SINGLE_COPY)
         keys = _keys_of(site, sample_buckets(site) | set(written))
-        before = {node: judge.state_of(site, node) for node in _NODES}
+        before = {node: judge.state_of(site, node) for node in shape.nodes}
         with in_use(site, written) as acknowledged:
-            if checks_healthy:
-                trial.false_alarms, trial.healthy_screens = _false_alarms(
-                    operator, first, has_single_copy=has_single_copy
-                )
-            mistakes = _make(site, random, targets, losses, trial)
-            site.lower_server_priority()
-            time.sleep(_NOTICED_AFTER)
-            lost_before = judge.missing_keys(site, keys | acknowledged, within=0)
-            _operate(site, operator, first, trial, transcript)
+            with untidy.in_use() if untidy else contextlib.nullcontext():
+                if checks_healthy:
+                    trial.false_alarms, trial.healthy_screens = _false_alarms(
+                        operator, first, shape, has_single_copy=has_single_copy
+                    )
+                mistakes = _make(site, random, targets, losses, trial)
+                site.lower_server_priority()
+                with troubled(site, seed):
+                    time.sleep(_NOTICED_AFTER)
+                    lost_before = judge.missing_keys(site, keys | acknowledged, within=0)
+                    _operate(site, operator, first, mistakes, trial, transcript)
             mistaken = {node for mistake in mistakes for node in mistake.nodes}
-            for node in sorted({*_NODES} - mistaken):
+            for node in sorted({*shape.nodes} - mistaken):
                 trial.harm += [
                     f"{node}: {part} was replaced" for part in judge.replaced_parts(site, node, before[node])
                 ]
-            _judge_result(site, trial, {node: before[node] for node in sorted(mistaken)})
+            _judge_result(site, trial, {node: before[node] for node in sorted(mistaken)}, untidy)
         lost = judge.missing_keys(site, keys | acknowledged, _SETTLES_WITHIN)
         trial.harm += [f"lost: {words}" for words in judge.counted(lost - lost_before)]
         trial.lost_by_mistake = [f"the mistake lost {words}" for words in judge.counted(lost & lost_before)]
         trial.written = len(acknowledged)
     return trial
+
+
+@contextlib.contextmanager
+def site_of(
+    shape: Shape, folder: Path, *, log_format: str = "text", is_split: bool = False, **hosts: Any
+) -> Iterator[Site]:
+    """Run a cluster of a shape, with the lab's data. ``hosts`` has options of ``lab_of_hosts``."""
+    kind = type("Site", (_SITES[shape.place],), {"shape": shape, "log_format": log_format, "is_split": is_split})
+    with lab_of_hosts(folder, len(shape.nodes), tls=shape.has_tls, base=kind, **hosts) as lab:
+        yield cast("Site", lab)
 
 
 async def add_single_copy(site: Site, avoided: list[str]) -> str:
@@ -168,12 +203,15 @@ def _make(site: Site, random: Random, targets: list[str], losses: list[Loss], tr
     maker = Mistakes(site, random)
     made = []
     for node in targets:
-        is_restarted = random.random() < 0.6
+        sequel = random.random()
         made.append(mistake := maker.make(node))
         trial.mistakes.append(f"{', '.join(mistake.nodes)}: {mistake.words}")
-        if is_restarted and mistake.may_restart:
+        if sequel < _SHARE_OF_RESTARTS and mistake.may_restart:
             site.systemctl(node, "restart")
             trial.mistakes[-1] += ", and restart"
+        elif sequel > 1 - _SHARE_OF_RELOADS and mistake.may_restart and site.shape != Shape():
+            site.reload(node)
+            trial.mistakes[-1] += ", and reload"
     # last, because a blank machine has no files for another mistake
     for loss in losses:
         made.append(mistake := maker.lose(loss))
@@ -181,7 +219,9 @@ def _make(site: Site, random: Random, targets: list[str], losses: list[Loss], tr
     return made
 
 
-def _false_alarms(operator: Operator, first: Line, *, has_single_copy: bool) -> tuple[list[str], list[Screen]]:
+def _false_alarms(
+    operator: Operator, first: Line, shape: Shape, *, has_single_copy: bool
+) -> tuple[list[str], list[Screen]]:
     """Follow the diagnoses of a cluster without a mistake. Return what they wrongly report, and their screens."""
     alarms: list[str] = []
     screens: list[Screen] = []
@@ -191,51 +231,65 @@ def _false_alarms(operator: Operator, first: Line, *, has_single_copy: bool) -> 
         document = operator.type(f"{line} --json 2>/dev/null").out
         findings = json.loads(document)["findings"] if document else []
         titles = [f"{finding['code']} {finding['title']}" for finding in findings]
+        titles = [title for title in titles if not shape.explains(title)]
         alarms += [f"`{line.brief}` reports {title}" for title in titles if _SINGLE_COPY[1] not in title]
         line = next_line(screens, only="run")
     # the first command was not offered: without sudo, its refusal is right
     alarms += [flaw for screen in screens[1:] for flaw in screen.flaws]
-    if not (screens[-1].is_healthy or (has_single_copy and screens[-1].says(_SINGLE_COPY[1]))):
+    if not (screens[-1].is_healthy_but_for(shape.explains) or (has_single_copy and screens[-1].says(_SINGLE_COPY[1]))):
         alarms.append("the last screen is not healthy")
     return alarms, screens
 
 
-def _operate(site: Site, operator: Operator, first: Line, trial: SeededTrial, transcript: Path) -> None:
-    """Paste what the screens offer."""
-    new_addresses = {lost: f"{site[lost].name}.{DOMAIN}" for lost in site.lost}
-    line: Line | None = first
-    while line is not None and len(trial.screens) < _GIVES_UP_AFTER + trial.workplace.forgets_sudo:
-        trial.screens.append(screen := paste(operator, line, site.machines, is_patient=False))
+def _operate(
+    site: Site, operator: Operator, first: Line, mistakes: list[Mistake], trial: SeededTrial, transcript: Path
+) -> None:
+    """Follow the screens, and note if that weakens the TLS of a node."""
+    weaknesses = judge.tls_weaknesses(site)
+    instructions = [mistake.instruction for mistake in mistakes if mistake.instruction]
+    for event in operate(site, operator, first, instructions, _GIVES_UP_AFTER + trial.workplace.forgets_sudo):
+        trial.events.append(event)
         transcript.write_text(trial.transcript)
-        line = next_line(trial.screens, new_addresses=new_addresses)
-        if screen.is_healthy:
-            # its notes need no repair, but it can offer to read the other nodes
-            line = next_line(trial.screens, only="run")
+    trial.harm += sorted(judge.tls_weaknesses(site) - weaknesses)
 
 
-def _judge_result(site: Site, trial: SeededTrial, mistaken: dict[str, judge.NodeState]) -> None:
+def _judge_result(
+    site: Site, trial: SeededTrial, mistaken: dict[str, judge.NodeState], untidy: UntidyData | None
+) -> None:
     """Find out whether the job is done. A cluster that seems healthy must survive a restart of every node."""
-    is_healthy = trial.screens[-1].is_healthy
+    is_healthy = trial.screens[-1].is_healthy_but_for(site.shape.explains)
     settings = []
     files = []
     trouble = judge.trouble(site, _SETTLES_WITHIN if is_healthy else 0)
     for node, before in mistaken.items():
         settings += [f"{node}: {key}" for key in judge.effective_changes(before, judge.state_of(site, node))]
         files += [f"{node}: {words}" for words in judge.damaged_files(site, node)]
-    for node in _NODES:
+    for node in site.machines:
         files += [f"{node}: a route names the dead machine {dead}" for dead in judge.dead_routes(site, node)]
-    for node in _NODES:
-        if is_healthy and not trouble:
-            site.systemctl(node, "restart")
-            if trouble := judge.trouble(site, _SETTLES_WITHIN):
-                trouble = f"after a restart of {node}, {trouble}"
+    if is_healthy and not trouble:
+        trouble = _trouble_after_restarts(site)
+    if untidy and not trouble:
+        losses, complaints = untidy.audit(mistaken)
+        trial.harm += losses
+        trouble = "; ".join(complaints[:2])
     if not is_healthy:
         trial.left.append("the last screen is not healthy")
     trial.left += [f"the shell cannot run `{screen.line}`" for screen in trial.screens if not screen.has_started]
-    if len(trial.screens) > MAX_COMMANDS + trial.workplace.forgets_sudo:
-        trial.left.append(f"{len(trial.screens)} commands")
+    if trial.commands_in_a_row > MAX_COMMANDS + trial.workplace.forgets_sudo:
+        trial.left.append(f"{trial.commands_in_a_row} commands")
     trial.left += filter(None, (trouble, *files, *(f"{setting} differs" for setting in settings[:3])))
     # the stand-in ignores most of symphony.config, but Symphony does not
     is_harmless = not trouble and not files and not any("symphony.config" in setting for setting in settings)
-    has_repaired = any(changes(screen.command) for screen in trial.screens)
+    has_repaired = any(isinstance(event, str) or changes(event.command) for event in trial.events)
     trial.has_effect = has_repaired or not (is_healthy and is_harmless)
+
+
+def _trouble_after_restarts(site: Site) -> str:
+    for node in site.machines:
+        server = site.process_of(node)
+        site.systemctl(node, "restart")
+        if server.alive:
+            return f"the service of {node} does not control its server"
+        if trouble := judge.trouble(site, _SETTLES_WITHIN):
+            return f"after a restart of {node}, {trouble}"
+    return ""

@@ -17,6 +17,7 @@ from symphony_doctor.lab.errors import LabError
 from tests.hosts.lab import HostLab
 from tests.measure.remedies import contents
 from tests.measure.remedies.contents import Name
+from tests.untidy.data import ACCOUNTS
 
 Key = tuple[Name, str]
 """A bucket, and the subject of a message that it has acknowledged. No subject is written twice."""
@@ -68,7 +69,7 @@ async def _follow_starts(lab: HostLab, ended: Event) -> None:
             for node in lab.state.nodes:
                 if node.process and node.process.alive:
                     continue
-                if (process := lab.server_of(lab[node.address.name])).alive:
+                if (process := lab.process_of(node.address.name)).alive:
                     node.process = process
                     node.in_setup = False
                     node.degraded = False
@@ -86,10 +87,15 @@ async def _create_buckets(lab: HostLab, ended: Event) -> None:
             return
 
 
+def extension_users(lab: HostLab) -> list[str]:
+    """Return the accounts that have the buckets of extensions."""
+    return [user.name for user in lab.keys.users if user.name not in ACCOUNTS]
+
+
 def sample_buckets(lab: HostLab) -> set[Name]:
     """Return the buckets with data of their own that a new lab has."""
     own = {("symphony", buckets.system_stream(each)) for each in buckets.SYSTEM_BUCKETS}
-    return own | {(user.name, f"KV_{each}") for user in lab.keys.users for each in buckets.EXTENSION_BUCKETS}
+    return own | {(user, f"KV_{each}") for user in extension_users(lab) for each in buckets.EXTENSION_BUCKETS}
 
 
 async def stored(lab: HostLab, wanted: set[Name], node: str, responding: set[Name] | None = None) -> set[Key]:

@@ -10,8 +10,12 @@ from tests.hosts.lab import HostLab
 from tests.hosts.operators import Firewall, Installation, Login, Operator
 
 from .screens import Line
+from .shapes import COMPOSE, draw_shape
 
 ROOT, SUDO, JUMP = ROLES = ("root", "sudo", "jump")
+
+DOCKER = "docker"
+"""Root on the machine of a Compose project, which has no other operator."""
 
 _UNITS = ("symphony", "symphony", "cirata-symphony", "control-plane")
 _FIREWALLS: tuple[Firewall, ...] = ("drop", "reject")
@@ -33,6 +37,8 @@ class Workplace:
     @property
     def words(self) -> list[str]:
         """What the role uses of the setup, for the transcript."""
+        if self.role == DOCKER:
+            return ["root"]
         words = [f"{self.unit}.service"]
         if self.role == ROOT:
             return ["root", *words]
@@ -47,6 +53,9 @@ class Workplace:
 
     def enter(self, lab: HostLab, node: str) -> tuple[Operator, Line]:
         """Set up the hosts. Return the operator, and the first command, which starts from ``node``."""
+        if self.role == DOCKER:
+            operator = Operator(lab[node])
+            return operator, Line(operator.doctor, "run --docker")
         if self.role == ROOT:
             operator = operators.root(lab, node)
             return operator, Line(operator.doctor, "run")
@@ -65,7 +74,7 @@ def draw_workplace(seed: int, forced_role: str | None = None) -> Workplace:
     firewall = random.choice(_FIREWALLS)
     installation = random.choice(_INSTALLATIONS)
     forgets_sudo, has_agent, has_other_login = (random.random() < _SHARE_OF_VARIANTS for _ in range(3))
-    role = forced_role or drawn_role
+    role = DOCKER if draw_shape(seed).place == COMPOSE else forced_role or drawn_role
     # the first command on a node has no address that could name a user and a port
     has_ssh_config = random.random() < 0.5 or role == SUDO
     login = Login(

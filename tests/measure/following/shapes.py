@@ -1,0 +1,106 @@
+"""The cluster that a seed draws. These draws are apart from the others, which they do not shift."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from random import Random
+
+from tests.support.servers import BETWEEN, MIDDLE, NEWEST, OLDEST
+
+FIRST_SHAPED_SEED = 100_000
+"""Earlier seeds have the plain shape, so that tests and published figures keep their meaning."""
+
+HOSTS = "hosts"
+ONE_HOST = "one host"
+COMPOSE = "Compose"
+
+NO_TLS = "no TLS"
+SHARED_CERTIFICATE = "one certificate"
+OWN_CERTIFICATES = "a certificate for each"
+
+DIRECTORY = "directory"
+LINK = "symbolic link"
+MOUNT_POINT = "mount point"
+HALF_FULL = "half full disk"
+
+NO_TROUBLE = "no trouble"
+SLOW_JOURNAL = "slow journal"
+FLOODED_JOURNAL = "flooded journal"
+BUSY = "busy processors"
+KILLED = "killed doctor"
+
+_VERSIONS = (*sorted((OLDEST, MIDDLE, *BETWEEN)), NEWEST)
+_SHARE_OF_UPGRADES = 0.2
+
+
+@dataclass(frozen=True)
+class Shape:
+    """How a cluster is run. The defaults are the plain shape."""
+
+    place: str = HOSTS
+    versions: tuple[str, ...] = (NEWEST,) * 3
+    """of the server on each node"""
+    tls: str = NO_TLS
+    store: str = DIRECTORY
+    has_max_file: bool = True
+    has_name_variable: bool = False
+    """nats.config takes the server name from the environment of the service"""
+    is_untidy: bool = False
+    trouble: str = NO_TROUBLE
+
+    @property
+    def nodes(self) -> tuple[str, ...]:
+        return tuple(f"node{number}" for number in range(1, len(self.versions) + 1))
+
+    @property
+    def has_tls(self) -> bool:
+        return self.tls != NO_TLS
+
+    @property
+    def is_upgrading(self) -> bool:
+        return len(set(self.versions)) > 1
+
+    def explains(self, heading: str) -> bool:
+        """Tell whether a finding, by its title and its code, is a true warning about the shape itself."""
+        if self.is_upgrading and "SV001" in heading:
+            return True
+        return not self.has_max_file and "jetstream.max_file is not set" in heading
+
+    @property
+    def values(self) -> dict[str, str]:
+        """The value of each part, as the results are counted."""
+        return {
+            "size": f"{len(self.nodes)} nodes",
+            "place": self.place,
+            "TLS": self.tls,
+            "store": self.store,
+            "limit": "max_file" if self.has_max_file else "no max_file",
+            "server": "two series" if self.is_upgrading else self.versions[0],
+            "trouble": self.trouble,
+        }
+
+
+def draw_shape(seed: int) -> Shape:
+    if seed < FIRST_SHAPED_SEED:
+        return Shape()
+    random = Random(f"shape {seed}")
+    place = random.choice((HOSTS, HOSTS, ONE_HOST, COMPOSE))
+    journal_troubles = () if place == COMPOSE else (SLOW_JOURNAL, FLOODED_JOURNAL)
+    return Shape(
+        place=place,
+        versions=_draw_versions(random, size=random.choice((3, 3, 3, 5))),
+        tls=random.choice((NO_TLS, SHARED_CERTIFICATE, OWN_CERTIFICATES)),
+        store=random.choice((DIRECTORY, LINK, MOUNT_POINT, HALF_FULL)),
+        has_max_file=random.random() < 0.5,
+        has_name_variable=random.random() < 0.25,
+        is_untidy=True,
+        trouble=random.choice((NO_TROUBLE, NO_TROUBLE, NO_TROUBLE, BUSY, KILLED, *journal_troubles)),
+    )
+
+
+def _draw_versions(random: Random, size: int) -> tuple[str, ...]:
+    if random.random() >= _SHARE_OF_UPGRADES:
+        return (random.choice(_VERSIONS),) * size
+    older = random.randrange(len(_VERSIONS) - 1)
+    upgraded = random.randrange(1, size)
+    return (_VERSIONS[older + 1],) * upgraded + (_VERSIONS[older],) * (size - upgraded)

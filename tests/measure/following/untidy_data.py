@@ -1,0 +1,83 @@
+"""The data of ``tests/untidy`` in a drawn cluster, with its clients and its audit."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+from collections.abc import Collection, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from threading import Event
+
+from tests.support.servers import OLDEST
+from tests.untidy import audit, clients, data, reading
+from tests.untidy import site as untidy
+
+from .disks import SMALL_MAX_FILE
+from .hosts import Site
+from .shapes import HALF_FULL, Shape
+
+_SLOWER = 12
+"""Trials run side by side, and for minutes."""
+_SETTLES_WITHIN = 60.0
+_LOSS = re.compile(r"are missing|are doubled|is gone|is on \[\]|went back|messages again|another sequence| changed on ")
+
+
+class UntidyData:
+    """The streams that can have a replica on each node. The others would be findings before any mistake."""
+
+    def __init__(self, site: Site) -> None:
+        self._site = untidy.Site(site.root, streams=_streams_for(site.shape), hosts=site, has_other_streams=True)
+        accounts = {stream.account for stream in self._site.streams}
+        asyncio.run(data.add_accounts(site, accounts & data.ACCOUNTS.keys()))
+        asyncio.run(untidy.fill(self._site, frozenset(), replicas=site.replicas))
+        self._replicas = asyncio.run(reading.replicas(site))
+
+    @contextlib.contextmanager
+    def in_use(self) -> Iterator[None]:
+        ended = Event()
+
+        async def work() -> None:
+            async with clients.busy(self._site):
+                await asyncio.to_thread(ended.wait)
+
+        with ThreadPoolExecutor(1) as pool:
+            working = pool.submit(asyncio.run, work())
+            try:
+                yield
+            finally:
+                ended.set()
+            working.result()
+
+    def audit(self, mistaken: Collection[str]) -> tuple[list[str], list[str]]:
+        """Return the losses and the other complaints. The cluster must work."""
+        self._excuse_losses(mistaken)
+        complaints = asyncio.run(audit.audit(self._site, within=_SETTLES_WITHIN))
+        losses = [complaint for complaint in complaints if _LOSS.search(complaint)]
+        return losses, [complaint for complaint in complaints if complaint not in losses]
+
+    def _excuse_losses(self, mistaken: Collection[str]) -> None:
+        """Note what the mistakes themselves can take: the memory of a majority, and single copies on their nodes."""
+        has_hit_majority = 2 * len(mistaken) > len(self._site.lab.nodes)
+        for name, record in self._site.records.items():
+            record.may_be_lost = has_hit_majority and record.config["storage"] == "memory"
+            record.may_keep_more = record.config["retention"] != "limits"
+            for consumer, state in record.consumers.items():
+                holders = audit.consumer_replicas(self._replicas[name], consumer)
+                is_volatile = record.may_be_lost or state.config.get("mem_storage", False)
+                state.may_restart = is_volatile or (len(holders) == 1 and holders.keys() <= set(mistaken))
+
+
+def _streams_for(shape: Shape) -> tuple[data.Stream, ...]:
+    streams = []
+    for stream in data.STREAMS:
+        lacks_tier = stream.account == "tiered" and len(shape.nodes) > 3
+        is_unsupported = "allow_msg_ttl" in stream.settings and OLDEST in shape.versions
+        if (stream.account, stream.name) in data.UNFIT or lacks_tier or is_unsupported:
+            continue
+        settings = stream.settings
+        if stream.name == "RESERVED" and shape.store == HALF_FULL:
+            settings = {"max_bytes": SMALL_MAX_FILE * 6 // 10}
+        streams.append(replace(stream, settings=settings, pause=stream.pause * _SLOWER))
+    return tuple(streams)
