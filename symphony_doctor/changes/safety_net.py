@@ -103,13 +103,10 @@ class NetState:
             pending.sweep_began_at = None
 
 
-class SafetyNet(Struct, frozen=True):
-    """The restore points of a change. ``observe`` reads the cluster again, and ``tell`` prints a line of progress."""
+class StartRisks(Struct, frozen=True):
+    """The examination of a node before its start. It only reads."""
 
     state: NetState
-    launches: Launches
-    observe: Callable[[], Awaitable[Cluster]]
-    tell: Callable[[str], None]
 
     async def find_store(self, shell: NodeShell, cluster: Cluster) -> str:
         """Return the path of a node's store, even if its last read failed; empty if it is unknown or unreachable."""
@@ -181,6 +178,14 @@ class SafetyNet(Struct, frozen=True):
             if all((key.account, key.name, consumer) in served for consumer in doubtful):
                 whole.add(key)
         return whole
+
+
+class SafetyNet(StartRisks, frozen=True):
+    """The restore points of a change. ``observe`` reads the cluster again, and ``tell`` prints a line of progress."""
+
+    launches: Launches
+    observe: Callable[[], Awaitable[Cluster]]
+    tell: Callable[[str], None]
 
     async def keep(self, shell: NodeShell, at_risk: AtRisk, cluster: Cluster) -> None:
         """Make a restore point on a stopped node, and take over those of earlier commands. Raises ``NodeFailed``."""

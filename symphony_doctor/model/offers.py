@@ -138,6 +138,11 @@ def ssh_options(given: Sequence[str]) -> tuple[str, ...]:
     return ("--ssh", "--sudo") if _Current.launcher.is_under_sudo and "--sudo" not in given else ("--ssh",)
 
 
+def node_options(usual: str = "--ssh or --node") -> str:
+    """Name the options that could reach an unread node: the ``usual`` ones, unless this call has ``--ssh``."""
+    return "--node ssh://HOST/DIR" if "--ssh" in _Current.carried.cluster else usual
+
+
 def with_carried_options(words: Sequence[str]) -> tuple[str, ...]:
     """Return the arguments of a command, followed by the options that lead it to the cluster of this call."""
     carried = _Current.carried

@@ -64,6 +64,11 @@ class ReportedFinding(Struct, frozen=True):
     is_summary: bool = False
     """it stands for its related findings, and exists only in a written report"""
 
+    @property
+    def is_offered(self) -> bool:
+        """Tell whether a remedy has a command of `fix`."""
+        return any(remedy.fix_arguments for remedy in self.finding.remedies)
+
     def with_remedies(self, remedies: Iterable[Remedy]) -> ReportedFinding:
         """Return the same finding with other remedies."""
         others = tuple(remedies)

@@ -49,6 +49,18 @@ def shells_with_points(session: ChangeSession) -> list[NodeShell]:
     return [shell for name, shell in session.shells.items() if name in stores and stores[name].restore_points]
 
 
+async def configuration_like(
+    source: str, node: str, replaced: Collection[str], shells: Mapping[str, NodeShell], compose: Compose
+) -> Mapping[str, bytes]:
+    """Return the files of ``node`` by path, if it and the other ``replaced`` nodes get the identity of ``source``."""
+    others = [name for name in shells if name != source and name not in replaced]
+    keeping_identity = [source, *others]
+    names = [*keeping_identity, *sorted(replaced)]
+    # the number is that of the nodes at the start of the list that keep their identity
+    files_of_nodes = await compose([shells[name] for name in names], len(keeping_identity))
+    return files_of_nodes[names.index(node)]
+
+
 class _Node(NodeShell, frozen=True, kw_only=True):
     """A node as an action sees it (see ``model.action.NodeControl``)."""
 
@@ -182,12 +194,8 @@ class StepIO(ActionRequests):
         """
         if self._compose is None:
             raise RepairRefused("the configuration of a node cannot be composed here")
-        others = [name for name in self._access.shells if name != source and name not in replaced]
-        keeping_identity = [source, *others]
-        names = [*keeping_identity, *sorted(replaced)]
-        # the number is that of the nodes at the start of the list that keep their identity
-        files_of_nodes = await self._compose([self.node(name) for name in names], len(keeping_identity))
-        return files_of_nodes[names.index(node)]
+        shells = {name: self.node(name) for name in (*self._access.shells, source, *replaced)}
+        return await configuration_like(source, node, replaced, shells, self._compose)
 
     async def join(self, nodes: Sequence[str]) -> str:
         """Make a cluster of nodes that keeps the data of the first one."""

@@ -6,7 +6,7 @@ import asyncio
 import shutil
 import sys
 import time
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 from secrets import token_bytes
 from typing import TYPE_CHECKING, Any
@@ -71,7 +71,25 @@ async def diagnose_cluster(
         from symphony_doctor.workflows.unfinished import with_unfinished
 
         report = with_unfinished(report, cluster, journal)
-    return with_offered_commands(report, cluster, request)
+    return await with_feasible_commands(report, cluster, request)
+
+
+async def with_feasible_commands(
+    report: Report,
+    cluster: Cluster,
+    request: Request,
+    given: RepairOptions | None = None,
+    attempted: Collection[str] = (),
+) -> Report:
+    """Return the report of ``with_offered_commands``, without the repairs that a rehearsal on the nodes refuses."""
+    offered = with_offered_commands(report, cluster, request, given, attempted)
+    is_live = request.network and not request.bundles and not report.is_interrupted
+    if not is_live or not any(root.is_offered for root in offered.roots):
+        return offered
+    from symphony_doctor.workflows.fix.obstacles import find_obstacles
+
+    obstacles = await find_obstacles(offered, cluster, request)
+    return with_offered_commands(report, cluster, request, given, attempted, obstacles) if obstacles else offered
 
 
 def with_offered_commands(
@@ -80,10 +98,12 @@ def with_offered_commands(
     request: Request,
     given: RepairOptions | None = None,
     attempted: Collection[str] = (),
+    obstacles: Mapping[str, str] | None = None,
 ) -> Report:
     """Return the report with a command that collects missing evidence, and the `fix` commands for its findings.
 
     After a call of `fix`, ``given`` are its options and ``attempted`` the findings that it has tried to repair.
+    ``obstacles`` are the known reasons why repairs cannot finish, by finding ID.
     """
     report = with_next_command(report, cluster, request)
     if request.bundles:
@@ -101,7 +121,9 @@ def with_offered_commands(
     if given is not None:
         # the choice of a node's value was for that call only, so the offers do not repeat it
         given = replace(given, value_of="")
-    report = with_fix_commands(report, cluster, request, options, services, given=given, attempted=attempted)
+    report = with_fix_commands(
+        report, cluster, request, options, services, given=given, attempted=attempted, obstacles=obstacles
+    )
     return with_direction_commands(report, cluster, request, options, services, given)
 
 

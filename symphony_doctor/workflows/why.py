@@ -38,7 +38,7 @@ from symphony_doctor.why.patch_release import old_patch_release
 from symphony_doctor.why.report import Result
 from symphony_doctor.why.responses import LiveEvidence
 from symphony_doctor.why.settings import in_effect
-from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, surroundings_of, with_offered_commands
+from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, surroundings_of, with_feasible_commands
 from symphony_doctor.workflows.gather import observe, until_stopped
 from symphony_doctor.workflows.next_command import with_next_command
 
@@ -113,7 +113,7 @@ async def find_cause(
             report = replace(report, is_interrupted=True)
             live = LiveEvidence(lacking=Missing.of(Reason.INTERRUPTED))
     context = RequestContext(complaint, error, cluster, report, live)
-    return _result(context, request, replace(given, error=secrets.redact(given.error)), user)
+    return await _result(context, request, replace(given, error=secrets.redact(given.error)), user)
 
 
 def _reason_for_no_live_evidence(request: Request) -> Missing:
@@ -182,7 +182,7 @@ def _resolved(complaint: Complaint, user: Credentials | None, cluster: Cluster) 
     return replace(complaint, account=matching_keys[0] if matching_keys else name).resolved(cluster)
 
 
-def _result(context: RequestContext, request: Request, given: Complaint, user: Credentials | None) -> Result:
+async def _result(context: RequestContext, request: Request, given: Complaint, user: Credentials | None) -> Result:
     """Find the causes of a complaint, and return the result with a report of only these and their root causes.
 
     ``given`` is the complaint as it was typed, and ``user`` the login from ``--as``. Offered commands repeat both.
@@ -194,7 +194,7 @@ def _result(context: RequestContext, request: Request, given: Complaint, user: C
     ]
     if any(cause.code for cause in causes):
         # plan before the report is reduced: all findings decide how `fix` selects one of them
-        report = with_offered_commands(
+        report = await with_feasible_commands(
             _with_own_restarts(context.report, context.cluster, request), context.cluster, request
         )
     else:

@@ -35,6 +35,14 @@ async def require_reachable(names: Sequence[str], action_io: ActionIO) -> None:
         await action_io.node(name).run(":", what="reach its files")
 
 
+def require_writable(place: Place, name: str) -> None:
+    """Raise ``RepairRefused`` if a path on the node ``name`` cannot be replaced."""
+    if place.unwritable:
+        raise RepairRefused(
+            f"{place.unwritable} on {name} is not writable. Use its owner or sudo, or make its file system writable"
+        )
+
+
 class _Preflight:
     """The examination of one procedure. It adds up the room that its steps need."""
 
@@ -84,10 +92,7 @@ class _Preflight:
     async def changeable(self, name: str, path: str | Aside) -> Place:
         """Return the place of a path on a node. Refuse one that cannot be replaced."""
         place = await self._locate(name, path)
-        if place.unwritable:
-            raise RepairRefused(
-                f"{place.unwritable} on {name} is not writable. Use its owner or sudo, or make its file system writable"
-            )
+        require_writable(place, name)
         return place
 
     async def _locate(self, name: str, path: str | Aside) -> Place:

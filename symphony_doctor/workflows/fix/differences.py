@@ -1,38 +1,57 @@
-"""Derives the files of a rebuild while it is planned, so that the plan shows their difference or the refusal."""
+"""Rehearses the procedures of a plan, so that it shows the differences of their files, or their refusals."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
 
 from symphony_doctor.derivation.rebuilding import DerivedFile, derive_files
+from symphony_doctor.errors import DoctorError
 from symphony_doctor.model.action import RepairRefused
-from symphony_doctor.model.plan import PlannedStep
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.offers import node_options
+from symphony_doctor.model.plan import DeclinedStep, PlannedStep
 from symphony_doctor.model.steps import DeriveConfiguration
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.repairs.actions.procedure import steps_in
 from symphony_doctor.repairs.plan import decline_step
+from symphony_doctor.repairs.rehearsal import Rehearsal
 from symphony_doctor.workflows.fix.planner import WholePlan
 
 _MAX_LINES: Final = 40
 
 
-async def with_differences(whole_plan: WholePlan, shells: Mapping[str, NodeShell]) -> WholePlan:
+async def with_differences(whole_plan: WholePlan, cluster: Cluster, shells: Mapping[str, NodeShell]) -> WholePlan:
     """Return the plan with a diff of each configuration file that a step rebuilds from those of other nodes.
 
-    A step whose files cannot be derived is declined. ``shells`` read the files, by node name.
+    A step that cannot finish is declined, with the steps that need it. ``shells`` read the files, by node name.
     """
+    rehearsal = Rehearsal(cluster, shells)
+    key = whole_plan.key
     steps = []
-    declined = list(whole_plan.plan.declined)
+    declined: list[DeclinedStep] = []
     for planned in whole_plan.plan.steps:
+        if any(refusal.finding == planned.cause for refusal in declined):
+            continue
         try:
             difference = await _difference(planned, shells)
+            # the step itself examines a node that has no shell yet
+            with suppress(NodeFailed):
+                await rehearsal.procedure(planned.step)
             steps.append(replace(planned, difference=difference))
-        except (RepairRefused, NodeFailed) as error:
+        except (RepairRefused, DoctorError) as error:
             declined.append(decline_step(planned, str(error)))
-    return replace(whole_plan, plan=replace(whole_plan.plan, steps=tuple(steps), declined=tuple(declined)))
+            if key is not None and not key.is_extra and key.node in planned.step.stops:
+                # the key of the system account was to come with this start
+                key = None
+    if key is not whole_plan.key:
+        steps = [planned for planned in steps if planned.id not in whole_plan.waiting]
+        whole_plan = replace(whole_plan, key=None, waiting=frozenset(), deferred=())
+    plan = replace(whole_plan.plan, steps=tuple(steps), declined=(*whole_plan.plan.declined, *declined))
+    return replace(whole_plan, plan=plan)
 
 
 async def _difference(planned: PlannedStep, shells: Mapping[str, NodeShell]) -> tuple[str, ...]:
@@ -40,7 +59,7 @@ async def _difference(planned: PlannedStep, shells: Mapping[str, NodeShell]) -> 
 
     def shell_of(name: str) -> NodeShell:
         if name not in shells:
-            raise RepairRefused(f"the files of {name} cannot be read from here. Use --ssh or --node")
+            raise RepairRefused(f"the files of {name} cannot be read from here. Use {node_options()}")
         return shells[name]
 
     lines: list[str] = []

@@ -45,6 +45,7 @@ def with_fix_commands(
     *,
     given: RepairOptions | None = None,
     attempted: Collection[str] = (),
+    obstacles: Mapping[str, str] | None = None,
 ) -> Report:
     """Return the report with the commands of `fix` to offer, which trial plans have shown to be possible.
 
@@ -53,17 +54,19 @@ def with_fix_commands(
 
     ``options`` are the command-line arguments that reach the cluster. ``services`` are the commands that control its
     nodes, by directory. After a repair, ``given`` are its options and ``attempted`` the IDs of the findings that it
-    dealt with. These get a command again only if it has more permits.
+    dealt with. These get a command again only if it has more permits. A finding whose ID is in ``obstacles`` gets
+    that reason instead of a command.
     """
+    obstacles = obstacles or {}
     given = given or RepairOptions(credentials=request.repair_credentials)
     planner = Planner(cluster, request, given, load_actions([BUILT_IN_ACTIONS]).actions, services)
     common_options = (*_verify_options(cluster, request), *given.service_options, *_lost_options(given), *options)
     sample_size = _sample_size(cluster)
 
-    offered_by_id: dict[str, ReportedFinding] = {}
+    offered_by_id = {root.id: _with_obstacle(root, obstacles[root.id]) for root in report.roots if root.id in obstacles}
     # the plans that a `fix` without --select would apply too
     default_plans: list[WholePlan] = []
-    for selection, findings in _selections(report, max_choices=sample_size):
+    for selection, findings in _selections(report, obstacles, max_choices=sample_size):
         sample = _sample(findings, sample_size)
         whole_plan = _try_plan(planner, report, sample)
         if whole_plan is None:
@@ -94,7 +97,9 @@ def _is_default_repair(reported: ReportedFinding) -> bool:
     return reported.severity > Severity.INFO and not is_choice(reported)
 
 
-def _selections(report: Report, max_choices: int) -> Iterator[tuple[str, Sequence[ReportedFinding]]]:
+def _selections(
+    report: Report, omitted_ids: Collection[str], max_choices: int
+) -> Iterator[tuple[str, Sequence[ReportedFinding]]]:
     """Yield each value of ``--select`` with its root findings, for the built-in checks.
 
     A choice of the operator is always selected by its ID, up to ``max_choices`` for a check. Other findings are
@@ -106,7 +111,9 @@ def _selections(report: Report, max_choices: int) -> Iterator[tuple[str, Sequenc
     finding_counts = Counter(reported.code for reported in report.findings)
     roots = [reported for reported in report.roots if reported.code in built_in_codes and reported.finding.remedies]
     findings_by_selection: dict[str, Sequence[ReportedFinding]] = {}
-    for code, findings in by_key((reported.code, reported) for reported in roots).items():
+    for code, findings in by_key(
+        (reported.code, reported) for reported in roots if reported.id not in omitted_ids
+    ).items():
         choices = [reported for reported in findings if is_choice(reported)]
         for choice in choices[:max_choices]:
             yield choice.id, [choice]
@@ -244,6 +251,12 @@ def _with_refusal(remedy: Remedy, reason: str) -> Remedy:
     return replace(remedy, title=f"{remedy.title}. The doctor cannot do this yet: {reason}")
 
 
+def _with_obstacle(reported: ReportedFinding, reason: str) -> ReportedFinding:
+    """Put the removal of an obstacle before the remedies of a finding. Their manual steps would fail as well."""
+    first = Remedy(f"The repair is not possible yet: {reason}. Then diagnose again", ())
+    return reported.with_remedies((first, *reported.finding.remedies))
+
+
 def _permits_for_all(report: Report, plans: Sequence[WholePlan], planner: Planner) -> frozenset[Permit]:
     """Return the permits of some plans. If their repairs can reveal or unblock others, add the permits for those."""
     permits: set[Permit] = set()
@@ -261,7 +274,8 @@ def _permits_for_all(report: Report, plans: Sequence[WholePlan], planner: Planne
     has_node_down = any(node.is_down for node in planner.cluster.nodes)
     # a finding that counts as the symptom of a repaired one can have a second cause, which shows after the restart
     hides_faults = Permit.RESTART in permits and any(reported.cause in repaired_ids for reported in report.findings)
-    may_reveal_more = has_node_down or hides_faults or Permit.SYSTEM_KEY in permits
+    # many checks skip a node until its configuration can be read
+    may_reveal_more = has_node_down or hides_faults or report.has_unread_config or Permit.SYSTEM_KEY in permits
     if has_blocked_repair or has_blocked_restart or may_reveal_more:
         permits.update(planner.later_permits)
     return frozenset(permits)

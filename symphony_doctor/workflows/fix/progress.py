@@ -29,12 +29,18 @@ class Progress(Struct):
     """the findings that existed when any of the plans was made"""
     attempted_ids: set[str] = field(default_factory=set)
     """the findings that a confirmed plan has dealt with"""
+    refused_ids: set[str] = field(default_factory=set)
+    """the findings that the last plan was asked to repair, if it had no work at all"""
     tried: set[tuple[str, str]] = field(default_factory=set)
     """pairs of a finding and an action or a restarted node, which later plans must not repeat"""
     used_permits: set[Permit] = field(default_factory=set)
     confirmed_restarts: list[PlannedRestart] = field(default_factory=list)
     servers_with_old_files: dict[str, str] = field(default_factory=dict)
     """by node, the id of the server that ran when its files were replaced"""
+
+    def note_planned(self, whole_plan: WholePlan, asked_ids: set[str]) -> None:
+        """Remember a plan without work, because the same command would end in the same way."""
+        self.refused_ids = set() if whole_plan.has_work or self.has_changed else asked_ids
 
     def note_confirmed(self, whole_plan: WholePlan) -> None:
         """Remember the findings and permits of a confirmed plan. If it has restarts, later rounds may restart too."""

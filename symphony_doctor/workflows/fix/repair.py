@@ -21,6 +21,7 @@ from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.plan import Outcome, Permit, Verdict
 from symphony_doctor.model.report import Report
 from symphony_doctor.repairs.executor import SETTLE_SECONDS
+from symphony_doctor.repairs.plan import is_choice
 from symphony_doctor.reports.plan import (
     afterwards_text,
 )
@@ -81,6 +82,16 @@ async def _diagnose(session: ChangeSession, checks: Sequence[Check], wait: float
     return report
 
 
+def _asked_ids(session: ChangeSession, report: Report) -> set[str]:
+    """Return the findings that this command was to repair: selected root causes that need no further decision."""
+    options = session.options
+    if options.saved is not None:
+        # a finding that has changed since the saved report is left to a command without it
+        return set()
+    asked = {reported.id for reported in report.roots if options.chooses(reported) or not is_choice(reported)}
+    return asked.difference(options.unselected_findings(report))
+
+
 class Repair:
     """The repairs of one call. A person at a terminal is offered every permit; otherwise the options decide."""
 
@@ -132,6 +143,7 @@ class Repair:
 
         whole_plan = await self._plan(planner, report, unchosen)
         self._display.show(whole_plan, is_after_changes=progress.has_changed)
+        progress.note_planned(whole_plan, _asked_ids(session, report))
         if session.options.dry_run:
             return False
 
@@ -178,7 +190,7 @@ class Repair:
             session.report = judge(session.request, session.checks, session.cluster)
         self.progress.seen_ids.update(reported.id for reported in (*report.findings, *session.report.findings))
         whole_plan = plan_selected(session, planner, name, report, self._permits, self.progress)
-        return await with_differences(whole_plan, session.shells)
+        return await with_differences(whole_plan, session.cluster, session.shells)
 
     async def _get_access(self, stack: AsyncExitStack, key: KeyPlan) -> None:
         """Give the system account a signing key, which later plans do not repeat. The locks last as long as ``stack``.

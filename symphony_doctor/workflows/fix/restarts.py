@@ -11,6 +11,7 @@ from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.plan import Outcome, PlannedRestart, PlannedStep, Verdict
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import AnyStep, OkToStop, Wait
@@ -171,7 +172,7 @@ def _report_manual_restarts(session: ChangeSession, names: list[str]) -> None:
     if not names:
         return
     lacks_directory = any(node.directory is None for node in session.cluster.nodes if node.name in names)
-    alternative = ", or use --ssh or --node" if lacks_directory else ""
+    alternative = f", or use {node_options()}" if lacks_directory else ""
     session.dialogue.tell(f"Restart {listing(names)} by hand{alternative}")
 
 

@@ -20,7 +20,7 @@ from symphony_doctor.reports.plan import (
     left_text,
     next_text,
 )
-from symphony_doctor.workflows.diagnose import with_offered_commands
+from symphony_doctor.workflows.diagnose import with_feasible_commands
 from symphony_doctor.workflows.fix.planner import with_permits
 from symphony_doctor.workflows.fix.progress import Progress
 from symphony_doctor.workflows.fix.selection import planner_for
@@ -51,7 +51,7 @@ async def report_result(
 
     ``report`` is the last one of the ``chosen`` checks. If more checks are ``shown``, the cluster is diagnosed again.
     """
-    report = _with_next_commands(report, session, progress, actions)
+    report = await _with_next_commands(report, session, progress, actions)
     has_failed = was_aborted or _has_failed(progress, report)
     if shown and not progress.has_changed:
         _print_next_command(session, report, chosen)
@@ -59,7 +59,9 @@ async def report_result(
 
     shown_report = report
     if len(shown) > len(chosen):
-        shown_report = _with_next_commands(await _settled_report(session, progress, shown), session, progress, actions)
+        shown_report = await _with_next_commands(
+            await _settled_report(session, progress, shown), session, progress, actions
+        )
         if report.is_healthy and not shown_report.is_healthy:
             session.dialogue.tell("The selected checks pass, and decide the exit status. The whole cluster:")
     elif not shown and len(chosen) < len(session.checks) and progress.has_changed and progress.may_restart:
@@ -85,7 +87,9 @@ async def _tell_unselected_errors(
 
     The start of a node can cause them after its step was verified, such as a replica that drops messages.
     """
-    report = _with_next_commands(await _settled_report(session, progress, session.checks), session, progress, actions)
+    report = await _with_next_commands(
+        await _settled_report(session, progress, session.checks), session, progress, actions
+    )
     chosen_codes = {check.code for check in chosen}
     errors = []
     for reported in report.roots:
@@ -99,7 +103,7 @@ async def _tell_unselected_errors(
         _print_next_command(session, replace(report, findings=tuple(errors)), session.checks)
 
 
-def _with_next_commands(
+async def _with_next_commands(
     report: Report, session: ChangeSession, progress: Progress, actions: Mapping[str, Action]
 ) -> Report:
     """Add the next commands to a report, and what only the repair knows: pending restarts, differences in streams."""
@@ -109,7 +113,8 @@ def _with_next_commands(
         differences.extend(outcome.differences)
     report = replace(report, differences=tuple(dict.fromkeys(differences)), pending_restart=restart_command)
     options = with_permits(session.options, progress.used_permits)
-    return with_offered_commands(report, session.cluster, session.request, options, progress.attempted_ids)
+    attempted = progress.attempted_ids | progress.refused_ids
+    return await with_feasible_commands(report, session.cluster, session.request, options, attempted)
 
 
 def _restart_command(session: ChangeSession, nodes: Sequence[str], actions: Mapping[str, Action]) -> tuple[str, ...]:

@@ -16,11 +16,13 @@ from msgspec.structs import replace
 
 from symphony_doctor.api import Operation, Prediction
 from symphony_doctor.changes.access import RepairAccess
+from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.changes.session import Change
+from symphony_doctor.changes.system_access import KeyPlan
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.action import RepairFailed, RepairRefused
 from symphony_doctor.model.finding import Remedy
-from symphony_doctor.model.plan import Outcome, PlannedStep, Verdict
+from symphony_doctor.model.plan import Outcome, Plan, PlannedStep, Verdict
 from symphony_doctor.model.restore_points import UNFINISHED_COPY
 from symphony_doctor.model.steps import CopyFiles, MoveAside
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
@@ -35,7 +37,10 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node.ownership import denied_in_store
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import NOW, USER, changed, healthy, installed_checks
+from symphony_doctor.workflows.diagnose import with_feasible_commands
+from symphony_doctor.workflows.fix.differences import with_differences
 from symphony_doctor.workflows.fix.offers import with_fix_commands
+from symphony_doctor.workflows.fix.planner import WholePlan
 from tests.support.sessions import NO_FINDINGS, FakeSession
 
 from .judging import only
@@ -245,6 +250,35 @@ def test_a_diagnosis_offers_the_command_that_completes_a_copy(tree: Tree) -> Non
     report = with_fix_commands(diagnose(installed_checks(), cluster), cluster, request, (), services)
     (reported,) = (found for found in report.roots if found.code == "DL002")
     assert reported.finding.remedies[0].fix_arguments[1:] == ("fix", "--select", "DL002", "--restart")
+
+
+@pytest.mark.parametrize(("size", "is_offered"), [("8k", False), ("2g", True)])
+def test_a_copy_is_offered_only_if_it_has_room(tree: Tree, relocate: Relocate, size: str, *, is_offered: bool) -> None:
+    mark(tree, "node3")
+    relocate(home(tree, "node3") / "storage", "mount", size=size)
+    before = content(home(tree, "node3"))
+    cluster = tree.cluster()
+    request = Request(directories=tuple(NodeDirectory(home(tree, name)) for name in NODES), environment=os.environ)
+    given = RepairOptions(services={"": "true"})
+
+    report = asyncio.run(with_feasible_commands(diagnose(installed_checks(), cluster), cluster, request, given))
+
+    (reported,) = (found for found in report.roots if found.code == "DL002")
+    assert reported.is_offered is is_offered
+    assert ("first make room" in reported.finding.remedies[0].title) is not is_offered
+    assert content(home(tree, "node3")) == before
+
+
+def test_a_plan_declines_a_copy_without_room(tree: Tree, relocate: Relocate) -> None:
+    repair = Repair(tree, first_copy(tree))
+    relocate(home(tree, "node3") / "storage", "mount", size="8k")
+    planned = PlannedStep("s-1", "DL002-1", "DL002", "", repair.step)
+    key = KeyPlan("node3", is_extra=False, lines=())
+
+    result = asyncio.run(with_differences(WholePlan(Plan("s", (planned,), ()), key=key), tree.cluster(), repair.shells))
+
+    assert not result.has_work
+    assert "first make room" in result.plan.declined[0].reason
 
 
 def test_any_user_can_enter_a_store_dir_that_is_created_for_the_marker(tree: Tree) -> None:

@@ -1,0 +1,90 @@
+"""The refusals of a repair that only the nodes' files show, such as a lack of room. Nothing here changes a node.
+
+A rehearsal runs the code with which a step begins, so that a plan or an offer cannot disagree with the step.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import cast
+
+from symphony_doctor.changes.safety_net import NetState, StartRisks
+from symphony_doctor.derivation.node_files import compose_files
+from symphony_doctor.model.action import ActionIO, RepairRefused, Step
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.plan import UNNUMBERED
+from symphony_doctor.operations.places import locate
+from symphony_doctor.operations.processes import is_container
+from symphony_doctor.operations.shell import NodeFailed, NodeShell
+from symphony_doctor.repairs.actions._config_edits import read_and_edit
+from symphony_doctor.repairs.actions._procedure_preflight import require_feasible, require_writable
+from symphony_doctor.repairs.actions._procedure_steps import compose_contents
+from symphony_doctor.repairs.actions.procedure import steps_in
+from symphony_doctor.repairs.step_io import configuration_like
+from symphony_doctor.safety.risky_start import changed_in_place
+from symphony_doctor.sources.remote.host import split_location
+
+
+class Rehearsal:
+    """The rehearsals on one snapshot. Each raises the step's refusal, or ``NodeFailed`` if a node cannot be read."""
+
+    def __init__(self, cluster: Cluster, shells: Mapping[str, NodeShell]) -> None:
+        self._cluster = cluster
+        self._nodes = _ReadingIO(shells, running={node.name for node in cluster.nodes if node.is_up})
+        self._action_io = cast("ActionIO", self._nodes)
+        self._risks = StartRisks(NetState())
+        self._risks.state.note(cluster)
+
+    async def procedure(self, step: Step) -> None:
+        """Compose the files of a procedure, and check the room for its copies. Other steps pass."""
+        steps = steps_in(step)
+        await compose_contents(steps, self._action_io)
+        await require_feasible(steps, self._action_io, self._cluster)
+        for name in sorted(changed_in_place(steps)):
+            await self.start(name, is_changed=True)
+
+    async def edit(self, step: Step) -> None:
+        """Compute the edit of a configuration file, and check that the file can be replaced."""
+        await read_and_edit(step, self._action_io)
+        shell = self._nodes.node(step["node"])
+        # the planner has judged the volumes of a container
+        if not is_container(shell):
+            _, path = split_location(step["path"])
+            file = await locate(shell, path)
+            require_writable(await locate(shell, file.real_path), shell.name)
+
+    async def start(self, name: str, *, is_changed: bool = False) -> None:
+        """Check the room for a copy of the streams that the next start of a node endangers."""
+        at_risk = await self._risks.examine(self._nodes.node(name), self._cluster, is_changed=is_changed)
+        if at_risk.obstacle:
+            raise RepairRefused(f"first make room on {name}. {at_risk.obstacle}")
+
+
+class _ReadingIO:
+    """The part of ``ActionIO`` that a step uses before its first change."""
+
+    mark = UNNUMBERED
+
+    def __init__(self, shells: Mapping[str, NodeShell], running: Collection[str]) -> None:
+        self._shells = shells
+        self._running = running
+
+    def node(self, name: str) -> NodeShell:
+        """Return the shell of a node, unless it would start a second container to reach the volumes."""
+        shell = self._shells.get(name)
+        if shell is None or (is_container(shell) and name not in self._running):
+            raise NodeFailed(f"{name} has no shell")
+        return shell
+
+    async def read(self, location: str) -> bytes | None:
+        """Return the content of a local or remote file; ``None`` if it does not exist."""
+        host, path = split_location(location)
+        for name, shell in self._shells.items():
+            if split_location(shell.place.place)[0] == host:
+                return await self.node(name).read(path)
+        raise NodeFailed(f"{location} is not on a node")
+
+    async def configuration(self, node: str, source: str, replaced: Collection[str]) -> Mapping[str, bytes]:
+        """Return the configuration files, by path, that give ``node`` the identity of ``source``."""
+        shells = {name: self.node(name) for name in (*self._shells, source, *replaced)}
+        return await configuration_like(source, node, replaced, shells, compose_files)
