@@ -206,6 +206,9 @@ def _expected(
     absent_peers: frozenset[str],
 ) -> Iterable[tuple[str, str | None]]:
     lists = [listed for listed in own.values() if listed]
+    placed_peers: set[str] = set()
+    # by absent peer, the addresses on a host of its name that just half of the nodes list
+    disputed: dict[str, list[str]] = {}
     for address in addresses:
         if address in targets:
             continue
@@ -216,10 +219,25 @@ def _expected(
             continue
         host = split(address)[0]
         listers = sum(address in each for each in lists)
-        is_peer = not absent_peers.isdisjoint(map(peer_id, (host, host.partition(".")[0])))
-        # one lost route must not make a peer that is down look removed
-        if 2 * listers > len(lists) or (is_peer and 2 * listers == len(lists)):
+        peers = absent_peers.intersection(map(peer_id, (host, host.partition(".")[0])))
+        if 2 * listers > len(lists):
+            placed_peers.update(peers)
             yield address, None
+        elif peers and 2 * listers == len(lists):
+            disputed.setdefault(min(peers), []).append(address)
+    # one lost route must not make a peer that is down look removed, and a misspelt one must not make it two nodes
+    for peer, spellings in disputed.items():
+        if peer not in placed_peers:
+            yield max(spellings, key=lambda address: _likeness(address, targets)), None
+
+
+def _likeness(address: str, known: Iterable[str]) -> int:
+    """Count the ports and the domains that an address shares with the ``known`` addresses of nodes."""
+    host, port = split(address)
+    matches = 0
+    for known_host, known_port in map(split, known):
+        matches += (known_port == port) + (known_host.partition(".")[2] == host.partition(".")[2])
+    return matches
 
 
 def _absent_peers(members: list[NodeDraft]) -> frozenset[str]:
