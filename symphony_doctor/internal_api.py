@@ -52,7 +52,14 @@ from symphony_doctor.safety.file_damage import (
     unusable_listeners,
     valid_key_paths,
 )
-from symphony_doctor.safety.lost_machines import has_moved, is_host_unreachable, name_of, stored_peers, voters
+from symphony_doctor.safety.lost_machines import (
+    can_take_store_of,
+    has_moved,
+    is_host_unreachable,
+    name_of,
+    stored_peers,
+    voters,
+)
 from symphony_doctor.safety.next_start import store_in_use
 from symphony_doctor.safety.node_identity import meta_peers
 from symphony_doctor.safety.node_store import (
@@ -164,6 +171,7 @@ __all__ = [
     "assignments_in",
     "awaits_copy",
     "by_key",
+    "can_take_store_of",
     "cluster_finding",
     "covers",
     "denied_data",

@@ -6,7 +6,15 @@ import re
 from collections.abc import Collection, Iterable
 
 from symphony_doctor.api import Cluster, Doctor, Node, Prediction, Remedy, Risk, Seen, peer_id, pod_of
-from symphony_doctor.internal_api import has_moved, is_host_unreachable, is_unusable, name_of, stored_peers, voters
+from symphony_doctor.internal_api import (
+    can_take_store_of,
+    has_moved,
+    is_host_unreachable,
+    is_unusable,
+    name_of,
+    stored_peers,
+    voters,
+)
 
 from ..common.wording import listing, verb
 from .commands import option
@@ -34,7 +42,10 @@ def replace_machines(cluster: Cluster, emptied: Collection[str] = (), loss: str 
     non_members = [node for node in cluster.nodes if node not in members]
     unreachable = [node for node in non_members if node.directory is not None and is_host_unreachable(cluster, node)]
     successors = [node for node in non_members if node not in unreachable]
-    if not all(_can_be_successor(node, peers, emptied, is_any_unreachable=bool(unreachable)) for node in successors):
+    last = members[0] if unreachable and len(members) == 1 else None
+    torn = [node for node in successors if last and _is_on_host(node) and can_take_store_of(node, last)]
+    blank = [node for node in successors if node not in torn]
+    if not all(_can_be_successor(node, peers, emptied, is_any_unreachable=bool(unreachable)) for node in blank):
         return ()
     vacancies = len(missing_peers) - len(successors)
     if vacancies < 0:

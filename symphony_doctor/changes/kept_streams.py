@@ -85,7 +85,7 @@ class _KeptCopy(Struct, frozen=True):
     async def is_served(self, cluster: Cluster) -> bool:
         """Tell whether a leader serves this same stream, at least up to the last kept message."""
         stream = cluster.stream(self.key.account, self.key.name)
-        last = await self._last_message()
+        last = await last_message(self.shell, self.folder, self.files)
         if stream is None or stream.state is None or not stream.by_leader or last is None:
             return False
         state = stream.state
@@ -106,18 +106,19 @@ class _KeptCopy(Struct, frozen=True):
         ends = [state.last_sequence for state in states if StreamKey(state.account, state.config.name) == self.key]
         if len(ends) < stream.config.num_replicas:
             return False
-        last = await self._last_message()
+        last = await last_message(self.shell, self.folder, self.files)
         return min(ends) >= (max(ends) if last is None else last.sequence)
 
-    async def _last_message(self) -> raft_state.Record | None:
-        """Return the last message, with sequence 0 in an empty stream; ``None`` if it cannot be read."""
-        for block in reversed(self.files.blocks):
-            content = await self.shell.read(f"{self.folder}/{block}") or b""
-            if not raft_state.is_readable(content):
-                return None
-            if last := raft_state.last_record(content):
-                return last
-        return raft_state.Record(0, self.files.changed_at + 1.0, b"")
+
+async def last_message(shell: NodeShell, folder: str, files: StreamFiles) -> raft_state.Record | None:
+    """Return the last message in a stream's folder, with sequence 0 if it is empty; ``None`` if it cannot be read."""
+    for block in reversed(files.blocks):
+        content = await shell.read(f"{folder}/{block}") or b""
+        if not raft_state.is_readable(content):
+            return None
+        if last := raft_state.last_record(content):
+            return last
+    return raft_state.Record(0, files.changed_at + 1.0, b"")
 
 
 async def _deletions_by_clients(shell: NodeShell, store: str, node: Node) -> dict[StreamKey, float]:

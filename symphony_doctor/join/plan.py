@@ -33,6 +33,7 @@ from symphony_doctor.join.replacement import (
 )
 from symphony_doctor.join.replicas import without_room
 from symphony_doctor.join.stored_streams import orphan_warning, require_all_served, stored_streams
+from symphony_doctor.join.torn_members import has_meta_group, require_nothing_newer
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import doctor_command, repair_advice
@@ -159,7 +160,7 @@ async def plan_join(
     await _must_have_certificates(nodes)
     await require_usable_directories(nodes)
     known = {stream.key for stream in streams} | {*(stream_keys(cluster) if replaced else ())}
-    held = {node.name: await _held(node, known, replaced) for node in nodes if not node.is_member}
+    held = {node.name: await _held(node, files[0], known, replaced) for node in nodes if not node.is_member}
     held = {name: count for name, count in held.items() if count}
     replacement = None
     losses = list[NamedLoss]()
@@ -345,15 +346,20 @@ async def _must_be_adoptable(primary: PlannedNode, state: ServerState, streams: 
     await require_all_served(primary, streams)
 
 
-async def _held(node: PlannedNode, known: Collection[tuple[str, str]], replaced: Sequence[str]) -> int:
+async def _held(
+    node: PlannedNode, primary: NodeFiles, known: Collection[tuple[str, str]], replaced: Sequence[str]
+) -> int:
     """Count the streams on the disk of a joining node. Raises ``InputError`` for data of the primary's identity.
 
-    ``known`` are the streams of the cluster. A node with the name of a ``replaced`` one must not have any of its data.
+    ``known`` are the streams of the cluster. A node with the name of a ``replaced`` one must not have any of its data,
+    unless it has lost its Raft state and the primary has all that data too.
     """
     held = await stored_streams(node.before)
     accounts = {account for account, _ in known}
     own = [key for key in held if key[0] in accounts]
-    if node.name in replaced and own:
+    if node.name in replaced and own and not await has_meta_group(node.before):
+        await require_nothing_newer(node.before, primary)
+    elif node.name in replaced and own:
         raise InputError(
             f"{node.name}: {node.before.store} has {len(own)} streams of this cluster, so its disk is not lost. Start "
             "this node, or move the directory away if it is not needed"

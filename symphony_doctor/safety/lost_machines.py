@@ -6,7 +6,8 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.raft import name_of_peer, peer_id
-from symphony_doctor.safety.node_store import meta_store
+from symphony_doctor.safety.node_store import meta_store, stream_directories
+from symphony_doctor.safety.store_damage import META_GROUP
 
 _HOST_UNREACHABLE = frozenset({Reason.NO_ROUTE, Reason.UNREACHABLE, Reason.UNRESOLVED, Reason.CONNECT_TIMED_OUT})
 
@@ -25,10 +26,24 @@ def voters(cluster: Cluster) -> list[Node]:
     """Return the running peers of the meta group, without those that have lost their stores.
 
     Such a node must not count toward a quorum: with one new node, it would outvote the last one that has the data.
+    Beside one last intact node, those that have lost only their Raft state do not count either: nothing can refill it.
     """
     peers = stored_peers(cluster)
     running = (node for node in cluster.nodes if node.is_up and peer_id(node.peer_name) in peers)
-    return [node for node in running if not has_lost_store(node)]
+    with_store = [node for node in running if not has_lost_store(node)]
+    intact = [node for node in with_store if not has_lost_raft_state(node)]
+    return intact if len(intact) == 1 else with_store
+
+
+def has_lost_raft_state(node: Node) -> bool:
+    """Tell whether a node has stream directories, but lacks a directory of the meta group."""
+    layout = node.store.value.layout if isinstance(node.store, Seen) else None
+    return layout is not None and META_GROUP not in layout.raft_groups and bool(items_of(node.stream_directories))
+
+
+def can_take_store_of(node: Node, last: Node) -> bool:
+    """Tell whether a node has lost its Raft state, and has no stream that the ``last`` intact node lacks."""
+    return has_lost_raft_state(node) and stream_directories(node) <= stream_directories(last)
 
 
 def has_lost_store(node: Node) -> bool:
