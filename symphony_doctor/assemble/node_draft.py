@@ -14,6 +14,7 @@ from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.lookup import items_of
+from symphony_doctor.model.offers import node_options
 from symphony_doctor.sources.observation import SYSTEM_ANSWERS, NodeFiles, PortProbe
 
 _OF_FILES = ("symphony_config", "nats_config", "account_files", "stream_directories", "store", "stored_copies")
@@ -79,7 +80,7 @@ def empty_draft(name: str, known_from: tuple[str, ...], scope: Scope) -> Node:
         Node(name, known_from),
         ui=scope.why(Reason.NO_DIRECTORY),
         greeting=scope.no_greeting,
-        log=Missing.of(Reason.NOT_GIVEN, detail="log (--ssh, --node, --log)"),
+        log=Missing.of(Reason.NOT_GIVEN, detail=f"log ({node_options('--ssh, --node')}, --log)"),
         **dict.fromkeys(_OF_HOST, Missing.of(Reason.NO_DIRECTORY)),
         **dict.fromkeys(SYSTEM_ANSWERS, scope.no_answers),
     )

@@ -22,6 +22,7 @@ from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.log import FatalLine
 from symphony_doctor.model.lookup import node_of
+from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.steps import Goal
 from symphony_doctor.model.words import first_few, plural
@@ -315,7 +316,8 @@ class Restarter:
         """Return the shell of a node. Raises ``RestartFailed`` if the doctor cannot reach its host."""
         shell = self._session.shells.get(name)
         if shell is None:
-            raise RestartFailed(f"{name} cannot be restarted from here. Use --ssh, or --node for its directory")
+            options = node_options("--ssh, or --node for its directory")
+            raise RestartFailed(f"{name} cannot be restarted from here. Use {options}")
         return shell
 
 

@@ -25,6 +25,7 @@ from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.keys import newest_token, system_account, trusted_signers
 from symphony_doctor.model.lookup import items_of
+from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.polling import poll
@@ -239,7 +240,7 @@ def _refusal_advice(
     """
     alternatives = [name for name in unread_key_candidates(gate.cluster, access) if name not in lost_nodes]
     if alternatives:
-        return f"With --ssh or --node, the doctor could use {join_names(alternatives)}"
+        return f"With {node_options()}, the doctor could use {join_names(alternatives)}"
     if not candidates:
         return "Use --service for the command that restarts a node"
     for name, candidate in candidates.items():

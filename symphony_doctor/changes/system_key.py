@@ -41,6 +41,7 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import doctor_command, repair_advice
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import operator_keys, system_account, trusted_signers
+from symphony_doctor.model.offers import node_options
 from symphony_doctor.operations import files as node_files
 from symphony_doctor.polling import poll
 from symphony_doctor.sources.nats.credentials import Credentials
@@ -202,7 +203,9 @@ class SystemKey(Struct, frozen=True):
         if entry.phase != journals.DONE:
             written_on = entry.parameters["node"]
             if written_on != self.node.name:
-                raise RepairRefused(f"the key was written on {written_on}, whose files were not read. Use --ssh")
+                raise RepairRefused(
+                    f"the key was written on {written_on}, whose files were not read. Use {node_options('--ssh')}"
+                )
         if self.seed is None:
             return  # the JWT does not list the key
         # only the servers that are up have an endpoint

@@ -5,6 +5,8 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import Self
 
+from symphony_doctor.model.offers import node_options
+
 
 class State(StrEnum):
     """Conclusion from a piece of missing evidence.
@@ -190,7 +192,7 @@ class Reason(StrEnum):
     NOT_FORWARDED = "not forwarded", State.NOT_ASKED, "{detail}, and this machine cannot reach the ports"
     """The doctor runs outside the cluster, where a firewall may block it. The detail is why SSH does not help."""
     NO_CREDENTIALS = "no credentials", State.NOT_ASKED, "no access to the system account"
-    NO_DIRECTORY = "no directory given", State.NOT_ASKED, "its files were not read (--ssh, --node)"
+    NO_DIRECTORY = "no directory given", State.NOT_ASKED, "its files were not read ({options})"
     NOT_GIVEN = "not given", State.NOT_ASKED, "no {detail}"
     """The detail is the missing input, with its option."""
     SUPPRESSED = "suppressed", State.TOO_LARGE, "journald suppressed log lines; raise LogRateLimitBurst of the unit"
@@ -237,7 +239,8 @@ class Reason(StrEnum):
 
 def sentence(reason: Reason, where: str, detail: str = "", name: str = "") -> str:
     """Return the sentence for a reason. Without ``where`` it has no subject, as in "refuses connections"."""
-    found = reason.pattern.format(where=where, detail=detail, name=name).lstrip(" :")
+    options = node_options("--ssh, --node")
+    found = reason.pattern.format(where=where, detail=detail, name=name, options=options).lstrip(" :")
     return f"{found} ({detail})" if detail and "{detail}" not in reason.pattern else found
 
 

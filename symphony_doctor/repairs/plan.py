@@ -16,6 +16,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.keys import push_cost
 from symphony_doctor.model.lookup import by_key
+from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.plan import DeclinedStep, Plan, PlannedStep
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import AnyStep, Edit
@@ -389,7 +390,7 @@ def _why_files_unreachable(name: str, cluster: Cluster) -> str:
     """Return the refusal for a node whose files the doctor cannot change, with the next thing to do."""
     node = cluster.node(name)
     if node is None or node.directory is None:
-        return f"the files of {name} are not on this machine. Use --ssh or --node, or run the doctor there"
+        return f"the files of {name} are not on this machine. Use {node_options()}, or run the doctor there"
     reason = f"the doctor does not change the files of {name} at {node.directory}"
     return f"{reason}. On that machine, run the commands of the finding, or the doctor"
 
@@ -427,7 +428,7 @@ def _why_cannot_stop(names: list[str], repair_access: RepairAccess) -> str:
     # without --restart no node has a shell; with it, only a node whose directory is known has one
     if not repair_access.shells:
         return "the repair stops nodes or their replicas. Use --restart"
-    return f"the directory of {', '.join(sorted(names))} is missing. Use --ssh or --node"
+    return f"the directory of {', '.join(sorted(names))} is missing. Use {node_options()}"
 
 
 def _with_costs(step: Step, prediction: Prediction, procedure: Iterable[AnyStep]) -> Step | Refusal:

@@ -16,6 +16,7 @@ from symphony_doctor.model.check import is_of_family
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.lookup import by_key
+from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.overview import CopyState, NodeState, Overview
 from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, Status
 from symphony_doctor.reports._coverage import counts
@@ -41,7 +42,7 @@ _CONNECTIONS: Final = {"LB005": "HTTP", "LB006": "WebSocket", "LB007": "NATS"}
 _NOT_TRIED: Final = frozenset({Reason.NOT_GIVEN, Reason.OFFLINE, Reason.NOT_REQUESTED})
 
 _WITHOUT_NODE: Final = {
-    Reason.NO_DIRECTORY: "files were not read (--ssh, --node)",
+    Reason.NO_DIRECTORY: "files were not read ({options})",
     Reason.SERVER_DOWN: "a server is down",
 }
 """Texts for the reasons whose usual sentence begins with "its", and so needs the name of a node before it."""
@@ -214,7 +215,7 @@ def _without_node(missing: Missing) -> str:
     if missing.reason is None:
         return missing.why
     if missing.reason in _WITHOUT_NODE and not missing.detail:
-        return _WITHOUT_NODE[missing.reason]
+        return _WITHOUT_NODE[missing.reason].format(options=node_options("--ssh, --node"))
     return replace(missing, where="").why
 
 

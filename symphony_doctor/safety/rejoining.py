@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from symphony_doctor.model.certificate import PortCertificate
 from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.chains import incomplete_chains, route_certificates, route_trust
 
@@ -28,7 +29,8 @@ def route_certificate_flaw(cluster: Cluster, node: Node) -> str:
         if incomplete.entry in in_files:
             return f"the certificate chain in {incomplete.entry.file or incomplete.entry.where} is incomplete"
         if not in_files and incomplete.entry in certificates:
-            return "its certificate chain is incomplete, unless its file was corrected (use --node or --ssh to read it)"
+            options = node_options("--node or --ssh")
+            return f"its certificate chain is incomplete, unless its file was corrected (use {options} to read it)"
     return _ca_mismatch(cluster, node)
 
 
@@ -84,4 +86,5 @@ def route_certificate_doubt(cluster: Cluster, node: Node) -> str:
     are_all_ca_files_read = all(route_trust(member) is not None for member in cluster.nodes)
     if are_all_ca_files_read:
         return ""
-    return f"whether the other nodes accept {trust.certificate}, which its own CA file rejects. Use --ssh"
+    option = node_options("--ssh")
+    return f"whether the other nodes accept {trust.certificate}, which its own CA file rejects. Use {option}"

@@ -21,6 +21,7 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.log import Log
 from symphony_doctor.model.log_history import OF_HOST, EntryKind, HistoryEntry
+from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.timeline import Lane
 
 _ZONE_STEP: Final = 900.0
@@ -71,7 +72,7 @@ def clock_offset(node: Node) -> float | None:
 
 def _history(node: Node, now: float) -> NodeHistory:
     if isinstance(node.log, Missing):
-        why = "use --ssh, or --log NAME=FILE" if node.directory is None else node.log.why
+        why = f"use {node_options('--ssh')}, or --log NAME=FILE" if node.directory is None else node.log.why
         return NodeHistory(node, Lane(node.name, None, why))
     logs = [log for log in node.log.value if log.history is not None and log.last_at is not None]
     if not logs:

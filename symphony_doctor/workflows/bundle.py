@@ -47,7 +47,7 @@ from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.judging import Judging
 from symphony_doctor.model.log import Log
-from symphony_doctor.model.offers import for_another_machine, launcher
+from symphony_doctor.model.offers import for_another_machine, launcher, node_options
 from symphony_doctor.model.report import Report
 from symphony_doctor.reports import FORMATS
 from symphony_doctor.reports._summary import lacking_lines
@@ -470,7 +470,8 @@ def _not_collected(cluster: Cluster, request: Request) -> Iterator[str]:
         return
     unread = [node.name for node in cluster.nodes if node.directory is None]
     if unread:
-        yield f"Missing: the files and logs of {listing(unread)}. Use --ssh, or collect a bundle on each node"
+        option = node_options("--ssh")
+        yield f"Missing: the files and logs of {listing(unread)}. Use {option}, or collect a bundle on each node"
     for node in cluster.nodes:
         if isinstance(node.log, Missing) and node.log.reason is Reason.NO_LOG:
             yield f"Missing: the log of {node.name}: {node.log.why}"

@@ -27,6 +27,7 @@ from symphony_doctor.model.action import Action, Refusal, RepairFailed, RepairRe
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation, confirmation, doctor_command
 from symphony_doctor.model.keys import system_account
+from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.polling import poll
@@ -359,7 +360,10 @@ class NodeRemoval:
             if removal.node not in self._stoppable_shells(removal):
                 return (
                     f"All data of {removal.node} is on other nodes now, but it cannot be stopped from here.",
-                    "Use --ssh, or stop it and keep it from starting again. In Kubernetes, scale the StatefulSet down.",
+                    (
+                        f"Use {node_options('--ssh')}, or stop it and keep it from starting again. "
+                        "In Kubernetes, scale the StatefulSet down."
+                    ),
                 )
             removal = await self._stop(removal)
         removal = await self._remove_peer(removal)
@@ -557,7 +561,9 @@ class NodeRemoval:
             manual_steps.append(f"Restart {join_names(skipped)}, one at a time, after the route is out of nats.config.")
         shells = self._session.shells
         if any(name not in shells for name in skipped):
-            manual_steps.append("The doctor does this if you use --ssh, or run the command on each of these hosts.")
+            manual_steps.append(
+                f"The doctor does this if you use {node_options('--ssh')}, or run the command on each of these hosts."
+            )
         return manual_steps
 
     def _note_restart(self, name: str, phase: Phase) -> None:

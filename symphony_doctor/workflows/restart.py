@@ -41,7 +41,7 @@ from symphony_doctor.workflows.access_step import (
     ssh_option,
 )
 from symphony_doctor.workflows.begun_work import restart_work
-from symphony_doctor.workflows.restart_selection import HOW_TO_REACH, choose_nodes
+from symphony_doctor.workflows.restart_selection import choose_nodes, how_to_reach
 from symphony_doctor.workflows.unfinished import unmarked_copy_warning
 
 FAILED = 1
@@ -389,7 +389,7 @@ class RollingRestart:
             yield f"An earlier call has stopped {listing(stopped)}{and_command}. Use --no-resume to repeat that."
         unreachable = self._in_state(State.UNREACHABLE)
         if unreachable:
-            yield f"{listing(unreachable)} cannot be restarted from here. {HOW_TO_REACH}."
+            yield f"{listing(unreachable)} cannot be restarted from here. {how_to_reach()}."
 
         if self._key_plan:
             yield from self._key_plan.lines

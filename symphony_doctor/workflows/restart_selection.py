@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Final
 
 from symphony_doctor.errors import UsageError
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.offers import node_options
 from symphony_doctor.operations.shell import NodeShell
 
-HOW_TO_REACH: Final = "Use --ssh or --node, or run this command on each host in turn"
+
+def how_to_reach() -> str:
+    """Return the advice for nodes that cannot be restarted from here."""
+    return f"Use {node_options()}, or run this command on each host in turn"
 
 
 def choose_nodes(cluster: Cluster, shells: Mapping[str, NodeShell], named: Sequence[str], command: str) -> list[str]:
@@ -22,10 +25,10 @@ def choose_nodes(cluster: Cluster, shells: Mapping[str, NodeShell], named: Seque
             nodes = ", ".join(node.name for node in cluster.nodes) or "none"
             raise UsageError(f"The cluster has no node {name}. Its nodes: {nodes}")
         if name not in shells:
-            raise UsageError(f"{name} cannot be restarted from here. {HOW_TO_REACH}")
+            raise UsageError(f"{name} cannot be restarted from here. {how_to_reach()}")
     names = list(dict.fromkeys(named)) if named else list(shells)
     if not names:
-        raise UsageError(f"No node can be restarted from here. {HOW_TO_REACH}")
+        raise UsageError(f"No node can be restarted from here. {how_to_reach()}")
     for name in names:
         _require_control(name, shells, command)
     return names

@@ -22,6 +22,7 @@ from symphony_doctor.model.configuration import NatsConfig, Setting
 from symphony_doctor.model.edits import COPY_IDENTITY, IDENTITY, SET, changes_of
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
+from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.steps import Restart
 from symphony_doctor.repairs.actions._config_edits import (
@@ -195,7 +196,7 @@ def _describe_nats_edit(key: str, operation: str, old_value: str, value: str) ->
 
 
 def _refuse_unread(node: Node, file: str) -> Refusal:
-    reason = "was not read. Use --ssh or --node" if node.directory is None else "could not be read"
+    reason = f"was not read. Use {node_options()}" if node.directory is None else "could not be read"
     return Refusal(f"{file} on {node.name} {reason}")
 
 

@@ -11,6 +11,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
+from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.words import join_names
 from symphony_doctor.repairs.step_io import StepIO
 from symphony_doctor.safety.gate import Gate
@@ -63,7 +64,7 @@ def _plan_adoption(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
     others = [node for node in cluster.nodes if node.name not in holders]
     names = [*holders, *(node.name for node in others if node.is_down and isinstance(node.nats_config, Seen))]
     if len(running.union(names)) < cluster.majority:
-        return Refusal("too few nodes can be started from here for a quorum. Use --ssh or --node")
+        return Refusal(f"too few nodes can be started from here for a quorum. Use {node_options()}")
     if reason := untested(versions_in(cluster)) or _other_danger(prediction, names):
         return Refusal(reason)
 

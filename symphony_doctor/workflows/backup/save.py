@@ -43,6 +43,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import doctor_command, doctor_line
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import operators_of, system_account
+from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.reports.stream_progress import Progress
@@ -301,7 +302,7 @@ def _identity_warnings(nodes: Sequence[NodeFiles], encryption: Encryption | None
     if encryption is None:
         yield "The identity is not included. Use --recipient or --passphrase-file, or keep symphony.config elsewhere"
     if unread_nodes := [files.node.name for files in nodes if not files.by_path]:
-        yield f"The configuration of {first_few(unread_nodes, 5)} is not included. Use --ssh or --node"
+        yield f"The configuration of {first_few(unread_nodes, 5)} is not included. Use {node_options()}"
     for files in nodes:
         if files.by_path and files.unread:
             yield f"Cannot read {first_few(files.unread, 3)} on {files.node.name}"
