@@ -101,7 +101,9 @@ class _Network:
         self._finder = ServerFinder(together, greeter, reading.control, request.seconds)
         self._routes = route_addresses(files, outside)
         blocks = [each.cluster for each in self._configs if each.cluster is not None]
-        self._has_plain_routes = bool(blocks) and not any(each.has_tls for each in blocks)
+        # Symphony applies the TLS of the client port to routes
+        has_tls = any(block.has_tls for block in blocks) or any(config.has_client_tls for config in self._configs)
+        self._has_plain_routes = bool(blocks) and not has_tls
         most = max((len(each.routes) for each in blocks), default=0)
         self._lacks_nodes = len(self._configs) <= most or not self._configs
         self._users: list[tuple[Credentials, Means]] = []

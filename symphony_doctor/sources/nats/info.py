@@ -130,7 +130,10 @@ async def _read(
 ) -> PortGreeting[T]:
     async def after_silence() -> PortGreeting[T] | None:
         await asyncio.wait({plain}, timeout=min(patience, deadline.remaining / 2))
-        return None if plain.done() else await _tls_first(host, port, deadline, understand, own)
+        # a port that waits for a handshake closes the connection after its TLS timeout
+        result = plain.result().greeting if plain.done() else None
+        may_await_tls = result is None or (isinstance(result, Missing) and result.reason is Reason.CLOSED)
+        return await _tls_first(host, port, deadline, understand, own) if may_await_tls else None
 
     plain = asyncio.create_task(_plain(host, port, deadline, understand))
     hidden = asyncio.create_task(after_silence())
