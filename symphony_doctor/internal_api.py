@@ -49,6 +49,7 @@ from symphony_doctor.safety.file_damage import (
     is_unusable,
     nats_models,
     reserved_ui_port,
+    tls_protections,
     unusable_listeners,
     valid_key_paths,
 )
@@ -60,7 +61,7 @@ from symphony_doctor.safety.lost_machines import (
     stored_peers,
     voters,
 )
-from symphony_doctor.safety.next_start import store_in_use
+from symphony_doctor.safety.next_start import route_tls_key, store_in_use
 from symphony_doctor.safety.node_identity import meta_peers
 from symphony_doctor.safety.node_store import (
     aside_base,
@@ -76,6 +77,7 @@ from symphony_doctor.safety.only_copies import OnlyCopy
 from symphony_doctor.safety.scaling import is_single_by_rule
 from symphony_doctor.safety.second_copies import second_copies
 from symphony_doctor.safety.store_damage import StoreDamage, StoreDamages
+from symphony_doctor.safety.tls_nodes import with_wrong_name
 from symphony_doctor.safety.vanished_stores import CATCH_UP_SECONDS, VanishedStores
 from symphony_doctor.steps.nats_versions import has_newer_settings, keeping_settings
 from symphony_doctor.steps.rebuild import rebuild
@@ -220,6 +222,7 @@ __all__ = [
     "reserved_ui_port",
     "retention",
     "route_addresses",
+    "route_tls_key",
     "routes_between",
     "second_copies",
     "selects_all",
@@ -229,9 +232,11 @@ __all__ = [
     "stored_subjects",
     "texts",
     "timing",
+    "tls_protections",
     "unit_of",
     "unusable_listeners",
     "valid_key_paths",
     "voters",
     "with_condition",
+    "with_wrong_name",
 ]

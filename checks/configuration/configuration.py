@@ -407,7 +407,7 @@ def _changed_since(cluster: Cluster, node: Node, entry: EvidenceEntry) -> Findin
     block = node.nats_config.get().cluster
     running = node.route_tls
     is_changed = block is not None and isinstance(running, Seen) and block.has_tls != running.value
-    first = read_first(cluster, Kind.NATS_CONFIG, "whether cluster.tls is the same there") if is_changed else ()
+    first = read_first(cluster, Kind.NATS_CONFIG, "whether TLS is the same there") if is_changed else ()
     return node_finding(
         title=f"The server of {node.name} does not use the present nats.config yet",
         detail="The file has changed since the server loaded it. The change has no effect until Symphony restarts.",

@@ -7,7 +7,7 @@ from difflib import get_close_matches
 
 from msgspec.structs import replace
 from symphony_doctor.api import Cluster, Difference, Seen, cannot_start
-from symphony_doctor.internal_api import node_of, valid_key_paths
+from symphony_doctor.internal_api import node_of, tls_protections, valid_key_paths
 
 from ..common.file_times import written_by_own_clock
 from ..common.wording import Settings
@@ -50,6 +50,11 @@ def with_true_model(cluster: Cluster, file: str, difference: Difference) -> Diff
     holders = [name for name, (shown, where) in values.items() if where and shown.strip() not in EMPTY]
     lacking = tuple(sorted(values.keys() - set(holders)))
     is_lost = len(holders) == 1 and difference.model in lacking and are_all_newer(cluster, file, lacking, holders[0])
+    protected = _protected_nodes(cluster, difference) if file == "nats.config" else []
+    if protected and difference.model not in protected:
+        # no majority is a reason to weaken TLS
+        weaker = tuple(sorted(values.keys() - set(protected)))
+        return replace(difference, usual=values[protected[0]][0], model=protected[0], odd=weaker)
     if is_lost:
         return replace(difference, usual=values[holders[0]][0], model=holders[0], odd=lacking)
     valid = _nodes_with_valid_key(cluster, difference) if file == "symphony.config" else []
@@ -60,6 +65,13 @@ def with_true_model(cluster: Cluster, file: str, difference: Difference) -> Diff
     if file == "nats.config" and all(cannot_start(node_of(cluster, name)) for name in majority):
         return replace(difference, usual="the same on all nodes", model=None, odd=tuple(sorted(values)))
     return difference
+
+
+def _protected_nodes(cluster: Cluster, difference: Difference) -> list[str]:
+    """Return the nodes whose TLS depends on the setting that differs."""
+    nodes = [node_of(cluster, name) for name in sorted(difference.values)]
+    working = [node for node in nodes if node.is_up or not cannot_start(node)]
+    return [node.name for node in working if difference.key in tls_protections(node.nats_config.get())]
 
 
 def _nodes_with_valid_key(cluster: Cluster, difference: Difference) -> list[str]:

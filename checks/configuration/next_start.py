@@ -19,7 +19,7 @@ from symphony_doctor.api import (
     check,
     separating_settings,
 )
-from symphony_doctor.internal_api import gaps_of, node_finding, one_sample
+from symphony_doctor.internal_api import gaps_of, node_finding, one_sample, route_tls_key
 
 from ..common.causes import DIVIDED, on_same_node
 from ..common.settings import setting_of
@@ -34,6 +34,7 @@ _CONSEQUENCES = {
     "cluster.name": "The other nodes refuse routes from a server with a different cluster name, and existing streams "
     "can get no further replicas.",
     "cluster.tls": "Servers with TLS and servers without TLS refuse each other's routes.",
+    "tls": "Routes use the TLS of the client port, and the other nodes refuse routes without TLS.",
     "jetstream.store_dir": "Without store_dir it starts with an empty store in a temporary directory.",
     "operator": _OTHER_IDENTITY,
     "system_account": _OTHER_IDENTITY,
@@ -56,7 +57,7 @@ def next_start_separates(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     How it is seen: server_name, cluster.name, cluster.tls, operator or system_account in nats.config differs from VARZ
     of the running server. The file was written after the server loaded its configuration. A change of TLS or of the
-    identity is reported if the files of other nodes still have the former value. So is a store_dir that
+    identity is reported if the files of other nodes still have the former value. So is a store_dir or tls that
     was removed from the file, while the server or its log shows that it is in use.
 
     What else it could be: you are changing the value on all nodes. The names of a cluster and of its servers must never
@@ -96,9 +97,13 @@ def _restore(cluster: Cluster, node: Node, changed: SeparatingSetting) -> Remedy
     """Restore the former value, which the server still uses."""
     if changed.key == "jetstream.store_dir":
         return _restore_store_dir(cluster, node, changed.running)
-    if changed.key not in {*_IDENTITY, "cluster.tls"}:
+    if changed.key not in {*_IDENTITY, "cluster.tls", "tls"}:
         return restore_setting(node, changed.key, changed.running)
     others = [each for each in cluster.nodes if each is not node and isinstance(each.nats_config, Seen)]
+    if changed.running == "TLS":
+        others = [other for other in others if route_tls_key(other) == changed.key]
+        if not others:
+            return restore_in_file(node, "the tls block", "the former value")
     model = next((each.name for each in others if not separating_settings(cluster, each)), None)
     if changed.key in _IDENTITY:
         former = f"the values of {model}" if model else "the former values"

@@ -34,7 +34,15 @@ from symphony_doctor.api import (
     known,
     on_each,
 )
-from symphony_doctor.internal_api import items_of, node_finding, one_sample, require
+from symphony_doctor.internal_api import (
+    items_of,
+    node_finding,
+    node_of,
+    one_sample,
+    require,
+    route_tls_key,
+    with_wrong_name,
+)
 
 from ..common.causes import of_same_subject, on_same_node
 from ..common.chains import by_issuer, chain_finding, nodes_of
@@ -44,7 +52,7 @@ from ..common.route_targets import host_of, is_connected, nodes_apart
 from ..common.trust import renew, validity
 from ..common.unread import find_out, read_first
 from ..common.wording import listing, side_by_side, verb
-from ..remedies.commands import RESTART, copy_key, edit
+from ..remedies.commands import RESTART, copy_key, edit, restart
 
 _Routes = dict[str, Seen[tuple[ConfiguredRoute, ...]]]
 
@@ -55,7 +63,7 @@ _Routes = dict[str, Seen[tuple[ConfiguredRoute, ...]]]
     name="route-tls",
     severity=Severity.ERROR,
     needs=(Kind.ROUTE_TLS, Kind.CONFIGURED_ROUTES),
-    explained_by=(*of_same_subject("SV003"), *on_same_node("CF006")),
+    explained_by=(*of_same_subject("SV003"), *on_same_node("CF006", "CF001")),
     compares=True,
     repairs_start=True,
 )
@@ -87,8 +95,9 @@ def route_tls(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from _unseen(sides, routes)
     incomplete = [each for each in incomplete_chains(cluster) if each.on_routes and cluster.size > 1]
     found = [
-        *_one_sided(sides),
+        *_one_sided(cluster, sides),
         *_wrong_host(cluster, routes),
+        *_wrong_host_in_file(cluster),
         *_out_of_time(cluster, routes),
         *_wrong_usage(cluster, sides),
         *(chain_finding(cluster, chains, _effect(cluster, nodes_of(chains))) for chains in by_issuer(incomplete)),
@@ -123,7 +132,7 @@ def _logged(cluster: Cluster) -> Iterator[Finding]:
         )
 
 
-def _one_sided(sides: dict[str, Seen[bool]]) -> Iterator[Finding]:
+def _one_sided(cluster: Cluster, sides: dict[str, Seen[bool]]) -> Iterator[Finding]:
     counted = Counter(seen.value for seen in sides.values())
     if len(counted) < 2:  # noqa: PLR2004 - with and without
         return
@@ -131,21 +140,18 @@ def _one_sided(sides: dict[str, Seen[bool]]) -> Iterator[Finding]:
     usual = counted[True] >= counted[False]
     shown = {node: "TLS" if seen.value else "no TLS" for node, seen in sides.items()}
     without = tuple(sorted(node for node, seen in sides.items() if not seen.value))
+    # then the nodes without TLS are those to repair, even if they are the majority
+    has_tls_block = any(route_tls_key(node) == "tls" for node in cluster.nodes)
     yield node_finding(
         title=f"{listing(without)} {verb(len(without), 'does', 'do')} not use TLS for routes, but the other nodes do"
         if usual
         else f"{listing(odd)} {verb(len(odd), 'uses', 'use')} TLS for routes, but the other nodes do not",
         detail="Servers with TLS and servers without TLS refuse each other's routes.",
         subject=Subject("cluster", "route TLS"),
-        nodes=odd,
+        nodes=tuple(sorted({*odd, *without})) if has_tls_block else odd,
         evidence=side_by_side(sides, shown, "TLS" if usual else "no TLS"),
         remedies=(
-            copy_key(
-                without,
-                "set the tls blocks as on the other nodes",
-                key="cluster.tls",
-                model=next((node for node, seen in sorted(sides.items()) if seen.value), None),
-            ),
+            _enable_tls(cluster, without),
             Remedy(
                 "Alternatively, disable TLS for routes on all nodes. Their traffic is then not encrypted",
                 (),
@@ -153,6 +159,36 @@ def _one_sided(sides: dict[str, Seen[bool]]) -> Iterator[Finding]:
             ),
         ),
     )
+
+
+def _enable_tls(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
+    """Return the remedy that gives some nodes the block with which the others encrypt their routes."""
+    change = "set the tls blocks as on the other nodes"
+    for model in cluster.nodes:
+        key = route_tls_key(model)
+        if model.name in names or not key:
+            continue
+        lacking = tuple(node.name for node in cluster.nodes if node.name in names and route_tls_key(node) != key)
+        if not lacking:
+            return restart(names, "it then loads its tls block")
+        return copy_key(lacking, change, key=key, model=model.name)
+    reading = read_first(cluster, Kind.NATS_CONFIG, "their tls blocks")
+    return reading[0] if reading else edit("nats.config", names, change)
+
+
+def _wrong_host_in_file(cluster: Cluster) -> Iterator[Finding]:
+    """Report certificate files for another host that no port presents yet."""
+    for name, node in with_wrong_name(cluster).items():
+        path = node.files.certificate.path
+        if any(entry.live and entry.file == path for entry in items_of(node_of(cluster, name).certificates)):
+            continue
+        yield node_finding(
+            title=f"The certificate file of {name} is not valid for {node.host}, the host in its route",
+            detail=f"Clients and the other nodes refuse {name} after its next start.",
+            subject=Subject("file", f"{name}/cert_file"),
+            evidence=EvidenceEntry(name, path, f"a certificate valid for {node.host}", "one for other hosts"),
+            remedies=Remedy(f"Reissue the certificate of {name} for {node.host}, and install it as {path}", ()),
+        )
 
 
 def _untrusted(cluster: Cluster, sides: dict[str, Seen[bool]], incomplete: tuple[str, ...]) -> Iterator[Finding]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import codecs
 from collections.abc import Callable, Sequence
-from typing import Protocol
+from typing import Protocol, cast
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -13,10 +13,14 @@ from symphony_doctor.derivation.difference import difference
 from symphony_doctor.derivation.nats_merge import mended_config
 from symphony_doctor.derivation.nats_model import PeerFile, model_config, settings_of
 from symphony_doctor.derivation.symphony_merge import mended_settings
+from symphony_doctor.derivation.tls_files import ConfiguredNode, tls_copies
+from symphony_doctor.formats.nats.salvage import readable_part
 from symphony_doctor.formats.position import FormatError
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.steps import DamagedFile, DeriveConfiguration
-from symphony_doctor.safety.file_damage import NATS
+from symphony_doctor.operations.files import FileCopy
+from symphony_doctor.operations.shell import NodeShell
+from symphony_doctor.safety.file_damage import NATS, tls_protections
 
 
 class NodeReader(Protocol):
@@ -39,7 +43,7 @@ class DerivedFile(Struct, frozen=True):
     """The new content of a file, and the lines that show its difference without secrets."""
 
     path: str
-    content: bytes
+    content: bytes | FileCopy
     difference: tuple[str, ...]
 
     def __repr__(self) -> str:
@@ -51,6 +55,7 @@ async def derive_files(step: DeriveConfiguration, reader_of: Callable[[str], Nod
     """Return the files that a step changes. Raises ``RepairRefused`` if they cannot be derived, or none changes."""
     node = reader_of(step.node or "")
     derived = []
+    config = None
     if step.store and not await node.exists(node.data_path(f"{step.store}/jetstream")):
         # the store has been moved since the log named it
         step = replace(step, store="")
@@ -64,9 +69,12 @@ async def derive_files(step: DeriveConfiguration, reader_of: Callable[[str], Nod
         except (FormatError, ValueError) as error:
             raise RepairRefused(f"cannot derive {damaged.file} of {step.node}: {error}. Edit it by hand") from None
         if damaged.file == NATS:
-            await _require_certificates(step, text, node)
+            _refuse_weaker_tls(step, own, text)
+            config = text
         if text.encode() != raw:
             derived.append(DerivedFile(path, text.encode(), tuple(difference(damaged.file, own, text))))
+    copies = await _tls_copies(step, config, reader_of)
+    derived += [DerivedFile(copy.path, copy, (copy.description,)) for copy in copies]
     if not derived:
         raise RepairRefused(f"the peers of {step.node} have nothing that its files lack")
     return derived
@@ -95,8 +103,21 @@ def _decoded(raw: bytes) -> str:
     return raw.decode("utf-16" if is_wide else "utf-8-sig", "replace").replace("\0", "")
 
 
-async def _require_certificates(step: DeriveConfiguration, text: str, node: NodeReader) -> None:
-    for certificate in settings_of(text).certificate_files:
-        path = node.data_path(certificate.path)
-        if not await node.exists(path):
-            raise RepairRefused(f"{path} does not exist on {step.node}. Install a certificate for this node first")
+def _refuse_weaker_tls(step: DeriveConfiguration, own: str, derived: str) -> None:
+    lost = tls_protections(settings_of(readable_part(own))) - tls_protections(settings_of(derived))
+    if lost:
+        raise RepairRefused(f"{step.node} would lose {min(lost)}, which its peers lack. Correct its {NATS} by hand")
+
+
+async def _tls_copies(
+    step: DeriveConfiguration, derived: str | None, reader_of: Callable[[str], NodeReader]
+) -> list[FileCopy]:
+    """Return the TLS files that the node needs for its ``derived`` nats.config, or else for its present one."""
+
+    async def configured(name: str, host: str) -> ConfiguredNode:
+        shell = cast("NodeShell", reader_of(name))
+        return ConfiguredNode(name, shell, _decoded(await shell.read(shell.path(NATS)) or b""), host)
+
+    node = await configured(step.node or "", step.address.rpartition(":")[0].strip("[]"))
+    peers = [await configured(name, host) for name, host in step.tls_peers]
+    return await tls_copies(replace(node, config=derived or node.config, user=step.user), peers)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from symphony_doctor.engine.tls_remedies import with_tls_remedies
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.finding import Remedy, Severity
@@ -32,7 +33,8 @@ def with_rebuilds(findings: Sequence[ReportedFinding], cluster: Cluster) -> tupl
         if own and _needs_rebuild(cluster, node, own) and (remedy := rebuild(cluster, node)) is not None:
             for found in own:
                 remedies.setdefault(found.id, remedy)
-    return tuple(_with_remedy(found, remedies[found.id]) if found.id in remedies else found for found in findings)
+    rebuilt = [_with_remedy(found, remedies[found.id]) if found.id in remedies else found for found in findings]
+    return with_tls_remedies(rebuilt, cluster)
 
 
 def _needs_rebuild(cluster: Cluster, node: Node, findings: Sequence[ReportedFinding]) -> bool:

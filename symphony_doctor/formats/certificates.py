@@ -30,6 +30,12 @@ _BEGIN = b"-----BEGIN CERTIFICATE-----"
 _END = b"-----END CERTIFICATE-----"
 _KEY = lazy_pattern(rb"-----BEGIN ((?:[A-Z]+ )?PRIVATE KEY)-----.*?-----END \1-----", re.DOTALL)
 
+_PUBLIC_KEY = b"-----BEGIN PUBLIC KEY-----"
+
+MISMATCH = "key_file does not belong to the certificate in cert_file"
+DERIVED = b"derived\n"
+"""Precedes a public key that stands for the private key from which another host has derived it."""
+
 _MAX_SIGNERS = 10
 """Maximum length of a chain to follow."""
 
@@ -83,6 +89,11 @@ def find_signer(data: bytes, wanted: Signer) -> Signer | None:
     key = bytes.fromhex(wanted.key_id)
     candidates = _readable(der for der in _blocks(data) if key in der)
     return max((signer for signer, _ in candidates if signer.matches(wanted)), key=_expiry, default=None)
+
+
+def complete_certificates(data: bytes) -> bytes:
+    """Return a PEM file with only its complete certificates."""
+    return b"\n".join(block[0] for block in _BLOCK.finditer(data))
 
 
 def _expiry(signer: Signer) -> float:
@@ -181,7 +192,7 @@ def pair_flaw(certificate: bytes, key: bytes) -> str | None:
     if start < 0 or end < start:
         return "cert_file contains no certificate"
     block = _KEY.search(key)
-    if block is None:
+    if block is None and not key.startswith(DERIVED + _PUBLIC_KEY):
         return "key_file contains no private key"
     try:
         of_certificate = x509.load_pem_x509_certificate(certificate[start : end + len(_END)]).public_key()
@@ -190,7 +201,11 @@ def pair_flaw(certificate: bytes, key: bytes) -> str | None:
     except UnsupportedAlgorithm:
         return None
     try:
-        of_key = serialization.load_pem_private_key(block[0], None, unsafe_skip_rsa_key_validation=True).public_key()
+        if block is None:
+            of_key = serialization.load_pem_public_key(key.removeprefix(DERIVED))
+        else:
+            private_key = serialization.load_pem_private_key(block[0], None, unsafe_skip_rsa_key_validation=True)
+            of_key = private_key.public_key()
     except TypeError:
         return "key_file is encrypted; the server cannot ask for its password"
     except ValueError:
@@ -199,7 +214,7 @@ def pair_flaw(certificate: bytes, key: bytes) -> str | None:
         return None
     form = serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     same = of_certificate.public_bytes(*form) == of_key.public_bytes(*form)
-    return None if same else "key_file does not belong to the certificate in cert_file"
+    return None if same else MISMATCH
 
 
 def _content(found: x509.Certificate, digest: str) -> Certificate:

@@ -19,6 +19,7 @@ from symphony_doctor.derivation.route_hosts import resolve
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.jetstream.login import Endpoint, connect
 from symphony_doctor.jetstream.server_reports import ServerState, StreamRecord, read_all_streams, read_state
+from symphony_doctor.join.certificates import certificate_copies
 from symphony_doctor.join.context import find_endpoint, request_for, require_tested, with_own_data
 from symphony_doctor.join.copies import free_beside_copy, require_room
 from symphony_doctor.join.fence import fenced
@@ -41,6 +42,7 @@ from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.model.restore_points import UNFINISHED_COPY
 from symphony_doctor.model.server import Greeting
+from symphony_doctor.operations.files import FileCopy
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.safety.room import NodeRoom, Room, StreamUse
@@ -75,6 +77,8 @@ class JoinPlan(Struct, frozen=True):
     replacement: Replacement | None = None
     warning: str = ""
     """names the streams of an existing cluster that the join cannot reach"""
+    tls_files: Mapping[str, Sequence[FileCopy]] = field(default_factory=dict)
+    """the TLS files that each node gets"""
 
     @property
     def accounts(self) -> set[str]:
@@ -157,7 +161,7 @@ async def plan_join(
         else:
             await _must_be_adoptable(nodes[0], state, streams)
         size = await require_room(nodes if inherits else nodes[:1], streams, state.version)
-    await _must_have_certificates(nodes)
+    tls_files = {node.name: await certificate_copies(node, nodes) for node in nodes}
     await require_usable_directories(nodes)
     known = {stream.key for stream in streams} | {*(stream_keys(cluster) if replaced else ())}
     held = {node.name: await _held(node, files[0], known, replaced) for node in nodes if not node.is_member}
@@ -174,8 +178,9 @@ async def plan_join(
     limited = without_room(room, with_own_data(streams), replicas_wanted(len(nodes)))
     warning = await orphan_warning([node for node in nodes if node.is_member])
     return JoinPlan(
-        nodes, bool(state.leader), state, streams, held, size, inherits, tuple(losses), limited, replacement, warning
-    )
+        nodes, bool(state.leader), state, streams, held, size, inherits, tuple(losses), limited, replacement, warning,
+        tls_files,
+    )  # fmt: skip
 
 
 async def _stored_members(files: Sequence[NodeFiles]) -> frozenset[str]:
@@ -293,17 +298,6 @@ def _must_have_all_members(files: Sequence[NodeFiles], leader: ServerState, repl
             f"{down} {'more ' if replaced else ''}of the {leader.size} nodes of the cluster "
             f"{'is' if down == 1 else 'are'} down. Start each, or add --replace NAME if its machine is lost"
         )
-
-
-async def _must_have_certificates(nodes: Sequence[PlannedNode]) -> None:
-    """Raise ``InputError`` if a certificate that nats.config names is not on its node."""
-    for node in nodes:
-        if node.is_member or node.after.config is None:
-            continue
-        for certificate in node.after.config.certificate_files:
-            path = node.shell.data_path(certificate.path)
-            if not await node.shell.exists(path):
-                raise InputError(f"{node.name}: {path} does not exist. Install a certificate for this node first")
 
 
 async def require_usable_directories(nodes: Sequence[PlannedNode]) -> None:

@@ -18,6 +18,7 @@ from symphony_doctor.derivation.node_files import NATS, PlannedNode
 from symphony_doctor.formats.nats.first_meta_state import first_meta_state
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.server_reports import StreamRecord
+from symphony_doctor.join.certificates import certificate_copies
 from symphony_doctor.join.context import JoinContext, JoinFailed
 from symphony_doctor.join.memory import create_again
 from symphony_doctor.join.new_routes import load_routes
@@ -359,6 +360,11 @@ class Join:
             await self._write(node_index, node)
 
     async def _write(self, node_index: int, node: PlannedNode) -> None:
+        for file in await certificate_copies(node, self.context.nodes):
+            kept = self.context.kept(file.path)
+            await self.context.note(node_index, file.path, kept)
+            await files.install(node.shell, file, kept)
+            self.context.tell(f"{node.name}: wrote {file.path}")
         for path, content in node.changes():
             kept = self.context.kept(path)
             await self.context.note(node_index, path, kept)

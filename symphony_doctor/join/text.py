@@ -53,6 +53,8 @@ def plan_lines(plan: JoinPlan, mark: str) -> Iterator[str]:
         changed = [path.rpartition("/")[2] for path, _ in node.changes()]
         if changed:
             yield f"      changes {' and '.join(changed)}"
+        for file in plan.tls_files.get(node.name, ()):
+            yield from wrapped(file.description, "      ")
         if node.name in plan.held:
             yield from wrapped(f"has {plan.held[node.name]} streams of its own, which are kept but not used", "      ")
     if plan.replacement is not None:

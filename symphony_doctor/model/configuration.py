@@ -14,6 +14,7 @@ from symphony_doctor.model.file_access import FileAccess
 from symphony_doctor.model.identity import Flaw, Located, Preloaded, SeedReference, Token
 from symphony_doctor.model.names import format_address
 from symphony_doctor.model.oidc import Oidc
+from symphony_doctor.model.tls_files import TlsFiles
 
 T = TypeVar("T")
 
@@ -243,6 +244,8 @@ class NatsConfig(Struct, frozen=True):
     monitoring: MonitoringListen | None = None
     client_tls: ClientTls | None = None
     """``None`` without TLS, or if the certificate and its key share a file"""
+    tls_files: TlsFiles | None = None
+    """the condition of these files; also ``None`` if the doctor cannot locate them"""
 
     def lacking(self, *keys: str) -> Missing | None:
         """Return the reason why one of the settings, such as ``cluster.name``, is unknown; ``None`` if all are known.

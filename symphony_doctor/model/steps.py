@@ -195,6 +195,15 @@ class DeriveConfiguration(RemedyStep, frozen=True):
     address: str
     routes: tuple[str, ...]
     store: str = ""
+    tls_peers: tuple[tuple[str, str], ...] = ()
+    """the name and the route host of each peer with TLS files. The node gets those that it needs and that they share"""
+    user: int | None = None
+    """the user that runs the server, and must be able to read its TLS files"""
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """Return the names of the things that the step repairs."""
+        return tuple(damaged.file for damaged in self.files) or ("the TLS files",)
 
     @property
     def shares_machine(self) -> bool:

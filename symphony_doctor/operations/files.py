@@ -13,8 +13,11 @@ import tarfile
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
+from msgspec import Struct
+
 from symphony_doctor.model.restore_points import PARTIAL_SUFFIX
 from symphony_doctor.operations.shell import COPY_SECONDS, NodeFailed, NodeShell
+from symphony_doctor.sources.node.ownership import cannot_read
 from symphony_doctor.steps import file_commands, fixed_directories
 from symphony_doctor.steps.file_commands import MOVE_ANYWHERE, Call, CopyCommands, Words
 
@@ -41,25 +44,45 @@ _FUNCTIONS: Final = (
 )
 """The start of the scripts below. They are single lines, which every login shell passes on."""
 
-_WRITE: Final = (
+_BACK_UP: Final = (
     # f: the file behind any symbolic link, t: its temporary replacement, d: its directory
     'f=$(readlink -f -- "$1" || printf %s "$1"); t="$f.symphony-doctor"; d=$(dirname -- "$f"); '
     'mkdir -p -- "$d" "$(dirname -- "${2:-$f}")"; '
-    # an existing file is backed up, and passes its owner and mode on
-    'if [ -e "$f" ]; then '
-    '[ -z "$2" ] || [ -e "$2" ] || '
+    '[ ! -e "$f" ] || [ -z "$2" ] || [ -e "$2" ] || '
     '{ cp -p -- "$f" "$2.part"; sync -- "$2.part" 2>/dev/null || :; mv -- "$2.part" "$2"; }; '
-    'cp -p -- "$f" "$t"; cat > "$t"; '
-    # a new file gets the owner of its directory; if that is root, as in /etc, that of the working directory
-    'else cat > "$t"; '
-    '[ -z "$3" ] || [ "$(stat -L -c %u -- "$d")" != 0 ] || d=$3; '
-    'chown "$(stat -L -c %u:%g -- "$d")" "$t" || :; fi; '
+)
+"""Copies the file $1, if it exists, to $2."""
+
+_COMPARE_AND_RENAME: Final = (
     'sync -- "$t" 2>/dev/null || :; '
     # the input also ends early if the doctor is killed or its connection is lost
     's=$(sha256sum < "$t"); [ "$s" = "$4  -" ] || { rm -f -- "$t"; fail "the written content differs"; }; '
     'mv -f -- "$t" "$f"'
 )
+
+_WRITE: Final = (
+    # an existing file passes its owner and mode on
+    f'{_BACK_UP}if [ -e "$f" ]; then '
+    'cp -p -- "$f" "$t"; cat > "$t"; '
+    # a new file gets the owner of its directory; if that is root, as in /etc, that of the working directory
+    'else cat > "$t"; '
+    '[ -z "$3" ] || [ "$(stat -L -c %u -- "$d")" != 0 ] || d=$3; '
+    'chown "$(stat -L -c %u:%g -- "$d")" "$t" || :; fi; '
+    f"{_COMPARE_AND_RENAME}"
+)
 """Writes its input to $1, with the backup $2. $3 is the server's working directory, and $4 the input's SHA-256."""
+
+_INSTALL: Final = (
+    f'd=$(dirname -- "$1"); [ -d "$d" ] || ( umask 022; create "$d" ); {_BACK_UP}'
+    'rm -f -- "$t"; set -C; cat > "$t"; chmod "$3" "$t"; '
+    # a name can have another number on this host, or not exist
+    'chown -h "$5" "$t" 2>/dev/null || chown -h "$6" "$t"; '
+    f'chgrp -h "$7" "$t" 2>/dev/null || chgrp -h "$8" "$t"; {_COMPARE_AND_RENAME}'
+)
+"""As ``_WRITE``, but with the mode $3, the owner $5 or else $6, and the group $7 or else $8."""
+
+_GIVE: Final = f'{_BACK_UP}rm -f -- "$t"; cp -p -- "$f" "$t"; chmod u+r "$t"; chown -h "$3" "$t"; mv -f -- "$t" "$f"'
+"""Replaces $1 with a copy that the user $3 owns and can read. $2 is the backup."""
 
 _UNPACK: Final = 'rm -rf "$1"; create "$1"; [ "$2" = 0 ] || tar -C "$1" -xmof -; adopt "$1"; sync -f "$1"'
 """Creates the directory $1 from its input, an archive of $2 files."""
@@ -100,6 +123,19 @@ If $1 is a link or a mount point, it moves nothing, and prints the suffix of the
 """
 
 
+class FileCopy(Struct, frozen=True):
+    """A file of the node ``source`` to copy to ``path``. Without a source, the file there only goes to ``user``.
+
+    ``user`` runs the receiving server; ``None`` if unknown. ``description`` is a line for a plan.
+    """
+
+    path: str
+    source: NodeShell | None
+    source_path: str
+    user: int | None
+    description: str
+
+
 async def make_directories(shell: NodeShell, *paths: str) -> None:
     """Create private directories and their parents, for the owner of the nearest directory that exists."""
     await _run_script(shell, 'for d; do create "$d"; done', *paths, what=f"create {', '.join(paths)}")
@@ -115,6 +151,24 @@ async def write(shell: NodeShell, path: str, content: bytes, kept: str) -> None:
     working_directory = str(shell.place.working_directory or "")
     checksum = hashlib.sha256(content).hexdigest()
     await shell.run(_FUNCTIONS + _WRITE, path, kept, working_directory, checksum, what=f"write {path}", data=content)
+
+
+async def install(shell: NodeShell, file: FileCopy, kept: str) -> None:
+    """Replace a file atomically with a copy that has the owner and the mode of its source. See ``write``."""
+    what = f"write {file.path}"
+    if file.source is None:
+        await _run_script(shell, _GIVE, file.path, kept, str(file.user), what=what)
+        return
+    script = 'stat -L -c %a:%U:%u:%G:%g -- "$1" && cat -- "$1"'
+    output = await file.source.run(script, file.source_path, what=f"read {file.source_path}")
+    status, _, content = output.partition(b"\n")
+    mode, owner, owner_id, *group = status.decode().split(":")
+    # the servers may run as different users, and the source may be closed to its own server
+    if file.user and (owner_id != "0" or cannot_read(file.user, 0, int(mode, 8))):
+        owner = str(file.user)
+    checksum = hashlib.sha256(content).hexdigest()
+    arguments = (file.path, kept, mode, checksum, owner, owner_id, *group)
+    await _run_script(shell, _INSTALL, *arguments, what=what, data=content)
 
 
 def unfinished(path: str) -> str:

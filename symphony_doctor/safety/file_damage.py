@@ -17,6 +17,7 @@ from symphony_doctor.model.evidence import Missing, Seen, State
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.listeners import FIRST_FREE_PORT
 from symphony_doctor.model.steps import DamagedFile
+from symphony_doctor.model.tls_files import Condition
 from symphony_doctor.safety.next_start import cannot_start, first_problem
 
 NATS: Final = "nats.config"
@@ -33,6 +34,7 @@ OF_ONE_MACHINE: Final = frozenset({"server_tags", "server_metadata"})
 """Settings that describe a machine, so that no other node's value fits."""
 
 _EMPTY: Final = frozenset({"", '""', "null", "[]", "{}", "secret:empty"})
+_TLS_PROTECTIONS: Final = frozenset({"tls.cert_file", "tls.key_file", "tls.ca_file", "tls.verify"})
 _NUMERIC_HOST: Final = re.compile(r"[0-9.]+")
 _LINE: Final = re.compile(r":(\d+):\d+$")
 _MIN_PEERS_TO_OVERRULE: Final = 2
@@ -82,15 +84,21 @@ def _written_at(peer_and_config: tuple[str, NatsConfig | SymphonyConfig]) -> flo
 def nats_models(cluster: Cluster, node: Node) -> list[tuple[str, NatsConfig]]:
     """Return the name and the nats.config of each other node whose file is intact, and so can serve as a model.
 
-    The oldest file is first, since it was edited least.
+    The oldest file is first, since it was edited least. A file with weaker TLS than another peer's is not a model.
     """
+    peers = [peer for peer in cluster.nodes if peer is not node and isinstance(peer.nats_config, Seen)]
+    protections = [tls_protections(peer.nats_config.get()) for peer in peers]
     models = []
-    for peer in cluster.nodes:
-        if peer is node or not isinstance(peer.nats_config, Seen):
-            continue
-        if _is_intact(peer, peer.nats_config.value):
-            models.append((peer.name, peer.nats_config.value))
+    for peer, own in zip(peers, protections, strict=True):
+        if _is_intact(peer, peer.nats_config.get()) and not any(own < other for other in protections):
+            models.append((peer.name, peer.nats_config.get()))
     return sorted(models, key=_written_at)
+
+
+def tls_protections(config: NatsConfig) -> set[str]:
+    """Return the settings of the tls block that a repair must not remove."""
+    enabled = (setting for setting in config.settings if not is_empty(setting) and setting.shown.lower() != "false")
+    return {setting.key for setting in enabled} & _TLS_PROTECTIONS
 
 
 def _is_intact(node: Node, config: NatsConfig) -> bool:
@@ -206,7 +214,7 @@ def _paths_with_blocks(settings: Iterable[Setting]) -> set[KeyPath]:
 def _refused_lines(node: Node, config: NatsConfig, model: NatsConfig) -> Iterator[int]:
     """Yield the line numbers of the first setting that prevents a start, if the peer's file ``model`` can correct it.
 
-    It cannot if it has the same value, or if the setting concerns TLS.
+    It cannot if it has the same value, or if the setting names a TLS file that exists.
     """
     problem = first_problem(node, config)
     if problem is None:
@@ -214,8 +222,7 @@ def _refused_lines(node: Node, config: NatsConfig, model: NatsConfig) -> Iterato
     line = _line_of(problem.where)
     model_values = {(setting.path, setting.shown) for setting in model.settings}
     settings_on_line = [setting for setting in config.settings if _line_of(setting.where) == line]
-    # each node has its own certificate, so the file name of a peer's does not help
-    if any("tls" in setting.path for setting in settings_on_line):
+    if any(_names_own_tls_file(config, setting) for setting in settings_on_line):
         return
     if any((setting.path, setting.shown) in model_values for setting in settings_on_line):
         return
@@ -224,6 +231,14 @@ def _refused_lines(node: Node, config: NatsConfig, model: NatsConfig) -> Iterato
     else:
         # no setting is on that line, so the problem concerns a block that begins there
         yield from _differing_lines_of_block(config, model, line)
+
+
+def _names_own_tls_file(config: NatsConfig, setting: Setting) -> bool:
+    """Tell whether a setting names a TLS file whose path may differ from that of a peer on purpose."""
+    if setting.path[0] != "tls":
+        return "tls" in setting.path
+    file = config.tls_files.by_setting.get(setting.path[-1]) if config.tls_files else None
+    return file is not None and file.condition is not Condition.ABSENT
 
 
 def _differing_lines_of_block(config: NatsConfig, model: NatsConfig, line: int) -> Iterator[int]:

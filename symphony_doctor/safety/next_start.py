@@ -99,7 +99,7 @@ def separating_settings(cluster: Cluster, node: Node) -> tuple[SeparatingSetting
     Changes in the files of all nodes are omitted, because they apply to the whole cluster. The exceptions are the
     cluster name and the server names: after they change, existing streams cannot be scaled (nats-server, PR 7418).
     """
-    return (*_changed_settings(cluster, node), *_dropped_store_dir(cluster, node))
+    return (*_changed_settings(cluster, node), *_dropped_store_dir(cluster, node), *_dropped_tls(cluster, node))
 
 
 def store_in_use(node: Node) -> str:
@@ -131,6 +131,26 @@ def _dropped_store_dir(cluster: Cluster, node: Node) -> Iterator[SeparatingSetti
         yield SeparatingSetting(
             STORE_DIR, running=store.removesuffix("/jetstream"), written="not set", where=jetstream_block.where
         )
+
+
+def _dropped_tls(cluster: Cluster, node: Node) -> Iterator[SeparatingSetting]:
+    """Yield the tls block if the routes of a server use it, a peer has it, and the node's nats.config does not."""
+    config = node.configured("tls", ROUTE_TLS)
+    runs_with_tls = node.is_up and isinstance(node.route_tls, Seen) and node.route_tls.value
+    if not runs_with_tls or not isinstance(config, Seen) or route_tls_key(node):
+        return
+    if any(route_tls_key(other) == "tls" for other in cluster.nodes):
+        yield SeparatingSetting("tls", running="TLS", written="no TLS", where=config.where)
+
+
+def route_tls_key(node: Node) -> str:
+    """Return the block of a node's nats.config from which Symphony takes the TLS of routes; empty if none is known."""
+    if not isinstance(node.nats_config, Seen):
+        return ""
+    config = node.nats_config.value
+    if config.cluster is not None and config.cluster.has_tls:
+        return ROUTE_TLS
+    return "tls" if config.has_client_tls else ""
 
 
 def _changed_settings(cluster: Cluster, node: Node) -> tuple[SeparatingSetting, ...]:

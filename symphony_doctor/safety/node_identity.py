@@ -198,6 +198,12 @@ def route_plan(cluster: Cluster, node: Node) -> RoutePlan | None:
     return RoutePlan(own=own_addresses[0], others=tuple(other_addresses))
 
 
+def route_host(cluster: Cluster, node: Node) -> str:
+    """Return the host under which most routes reach a node; empty if it is unknown."""
+    addresses = _addresses(cluster, node.name, reader=node)
+    return addresses[0].rpartition(":")[0].strip("[]") if addresses else ""
+
+
 def _addresses(cluster: Cluster, name: str, reader: Node) -> list[str]:
     """Return the ``host:port`` addresses under which routes reach the node ``name``, the best first.
 

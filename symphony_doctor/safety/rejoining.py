@@ -7,12 +7,13 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.chains import incomplete_chains, route_certificates, route_trust
+from symphony_doctor.safety.tls_nodes import with_wrong_name
 
 
 def route_certificate_flaw(cluster: Cluster, node: Node) -> str:
     """Return why too few other nodes would accept the routes of a node after its next start; empty if they would.
 
-    The first flaw is returned: an expired certificate file, an incomplete chain, or CA files that do not match.
+    The first flaw is returned: an expired certificate file, an incomplete chain, a wrong name, or another CA.
     """
     if cluster.size == 1:
         return ""
@@ -31,6 +32,8 @@ def route_certificate_flaw(cluster: Cluster, node: Node) -> str:
         if not in_files and incomplete.entry in certificates:
             options = node_options("--node or --ssh")
             return f"its certificate chain is incomplete, unless its file was corrected (use {options} to read it)"
+    if misnamed := with_wrong_name(cluster).get(node.name):
+        return f"its certificate {misnamed.files.certificate.path} is not valid for {misnamed.host}"
     return _ca_mismatch(cluster, node)
 
 

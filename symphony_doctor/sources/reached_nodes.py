@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+from symphony_doctor.formats.certificates import complete_certificates
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.sources.connecting import open_tunnels
@@ -46,8 +47,6 @@ async def prepare_tunnels(
             loopback_ports = _loopback_ports(files_by_place[place])
             reached.append(ReachedNode(place, host, frozenset(map(str.lower, names)), loopback_ports))
     tunnels.update(reached, elsewhere.keys() - {node.place for node in reached}, seconds)
-    if not tunnels.is_outside:
-        return
 
     async def read_certificates(node: NodeDirectory) -> None:
         if content := await _certificates(
@@ -55,7 +54,10 @@ async def prepare_tunnels(
         ):
             tunnels.certificates[node.place] = content
 
-    await asyncio.gather(tunnels.start(), *(read_certificates(node) for node in nodes if tunnels.reaches(node.place)))
+    # a node needs the CA files of its peers too, because its own may be the damaged one
+    places = {node.place for node in reached}
+    readings = [read_certificates(node) for node in nodes if node.place in places]
+    await asyncio.gather(*readings, *([tunnels.start()] if tunnels.is_outside else []))
 
 
 def _loopback_ports(node: NodeFiles) -> Mapping[int, str]:
@@ -80,4 +82,5 @@ async def _certificates(node: NodeFiles, files: FileSystem, deadline: Deadline) 
         found = await files.settle(lambda: [files.read_file(path, _CERTIFICATE_LIMIT) for path in paths], deadline)
     except (UnreachedError, TimeoutError):
         return b""
-    return b"\n".join(content.value for content in found if isinstance(content, Seen))
+    # one block that is cut short would make the TLS library refuse the others
+    return b"\n".join(complete_certificates(content.value) for content in found if isinstance(content, Seen))

@@ -11,7 +11,9 @@ from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.rebuild import Part
 from symphony_doctor.model.steps import AnyStep, DeriveConfiguration, Start, Stop, Wait
 from symphony_doctor.model.words import first_few, join_names
+from symphony_doctor.safety.file_damage import damage_of
 from symphony_doctor.safety.lost_machines import is_needed_for_replacement, needs_replacement, peers_to_start_first
+from symphony_doctor.safety.next_start import cannot_start
 from symphony_doctor.safety.node_store import held_streams
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
 from symphony_doctor.safety.prediction import Danger, Loss, Prediction
@@ -31,8 +33,7 @@ def rebuild(cluster: Cluster, node: Node) -> Remedy | None:
         return None
     if needs_replacement(cluster, node) or _start_loses_data(cluster, node, files, data):
         return None
-    if is_needed_for_replacement(cluster, node) and not (data.steps or data.needs_start or files.loss):
-        # it may not stop before the lost machine is replaced, and that needs its files and restarts it
+    if _keeps_running(cluster, node) and not (data.steps or data.needs_start or files.loss):
         return Remedy(_title(node, files, data), (*data.owners, *files.steps), Risk.DISRUPTIVE, rebuilds=node.name)
     # the files come last, so that an interrupted rebuild is offered again instead of a plain start
     steps: list[AnyStep] = [*data.owners, Stop(node=node.name), *data.steps, *files.steps]
@@ -46,6 +47,15 @@ def rebuild(cluster: Cluster, node: Node) -> Remedy | None:
         steps.append(Wait(heading=f"Wait until {node.name} is healthy"))
     title = ". ".join(filter(None, (title, files.loss, _lost_with_disk(cluster, node))))
     return Remedy(title, tuple(steps), Risk.DESTRUCTIVE if files.loss else Risk.DISRUPTIVE, rebuilds=node.name)
+
+
+def _keeps_running(cluster: Cluster, node: Node) -> bool:
+    """Tell whether the files of a node are repaired without a restart."""
+    if is_needed_for_replacement(cluster, node):
+        # it may not stop before the lost machine is replaced, and that needs its files and restarts it
+        return True
+    # a server has not loaded TLS files with which it cannot start
+    return node.is_up and cannot_start(node) and not damage_of(cluster, node)
 
 
 def _lost_with_disk(cluster: Cluster, node: Node) -> str:
@@ -73,7 +83,7 @@ def _start_loses_data(cluster: Cluster, node: Node, files: Part, data: Part) -> 
         copies = second_copies(cluster, node, prediction.assignments)
         if isinstance(copies, Missing) or copies:
             return True
-    removed = _FROM_FILES if files.steps else frozenset()
+    removed = _FROM_FILES if files.steps and damage_of(cluster, node) else frozenset()
     removed |= {Danger.FILES_GONE, Danger.STORE_CHANGE, Danger.STORE_GONE} if data.refills else set()
     risks = prediction.forecast(Operation.START, (node.name,)).risks
     return any(not isinstance(risk, Loss) or risk.danger not in removed for risk in risks)

@@ -1,4 +1,4 @@
-"""The part of a rebuild that concerns the two configuration files of a node, and the streams it made alone."""
+"""The part of a rebuild that concerns the configuration and TLS files of a node, and the streams it made alone."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import re
 from collections.abc import Mapping
 
 from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.rebuild import Part
 from symphony_doctor.model.steps import Aside, DeriveConfiguration, MoveTorn
@@ -22,12 +23,18 @@ from symphony_doctor.safety.node_identity import (
 )
 from symphony_doctor.safety.node_store import StreamKey, aside_base, held_streams
 from symphony_doctor.safety.store_damage import GROUP_NAME
+from symphony_doctor.safety.tls_nodes import tls_nodes, tls_repair_of
 
 
 def file_repair(cluster: Cluster, node: Node) -> Part:
     """Return the step that derives the damaged files of a node from those of its peers."""
     damage = damage_of(cluster, node)
-    if not damage:
+    files = tuple(damaged.file for damaged in damage)
+    tls = tls_repair_of(cluster, node)
+    # a derived nats.config may name other TLS files, which the plan then examines
+    if tls.instruction and NATS not in files:
+        return Part(obstacle=tls.instruction)
+    if not damage and not tls.sources:
         return Part()
     if has_identity_conflict(cluster, node):
         return Part(obstacle=f"{node.name} has another identity")
@@ -37,14 +44,15 @@ def file_repair(cluster: Cluster, node: Node) -> Part:
     routes = route_plan(cluster, node)
     if name is None or routes is None:
         return Part(obstacle=f"the peers of {node.name} do not show its server name and its address")
-    files = tuple(damaged.file for damaged in damage)
-    if NATS not in files and cannot_start(node):
+    if NATS not in files and cannot_start(node) and not tls.sources:
         return Part(obstacle=f"{node.name} cannot start with its {NATS}, and its peers do not show the right one")
     store = known_store(node) if NATS in files else ""
-    derive = DeriveConfiguration(damage, name, routes.own, routes.others, store, node=node.name)
+    tls_peers = tuple((peer.name, peer.host) for peer in tls_nodes(cluster).values() if peer.name != node.name)
+    user = node.instance.value.user if isinstance(node.instance, Seen) else None
+    derive = DeriveConfiguration(damage, name, routes.own, routes.others, store, tls_peers, user, node=node.name)
     diverged = made_alone(cluster, node)
     if not diverged:
-        return Part(files, (derive,))
+        return Part(derive.names, (derive,))
     if not _can_refill(cluster, node, diverged):
         return Part(obstacle=f"too few other nodes are up with the streams that {node.name} created again")
     # an instance that starts creates its own buckets, whether or not a user writes to them
@@ -52,7 +60,7 @@ def file_repair(cluster: Cluster, node: Node) -> Part:
     loss = f"What clients wrote to {first_few(of_users, 3)} on {node.name} while it ran alone is only kept aside"
     # the streams go first: with the new file, an interrupted rebuild would no longer see them as made alone
     steps = (_move_aside(cluster, node, diverged), derive)
-    return Part((*files, plural(len(diverged), "stream")), steps, loss=loss if of_users else "")
+    return Part((*derive.names, plural(len(diverged), "stream")), steps, loss=loss if of_users else "")
 
 
 def _can_refill(cluster: Cluster, node: Node, groups: Mapping[StreamKey, str]) -> bool:

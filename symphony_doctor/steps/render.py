@@ -354,6 +354,10 @@ class _Pass:
     def _derive_configuration(self, step: DeriveConfiguration) -> Iterator[Command]:
         """Yield the way by hand: copy both files if neither has an identity, else edit the damaged ones."""
         node = self._renderer.cluster.node(step.node or "")
+        if not step.files:
+            task = "restore them for the user that runs Symphony, and start it if it is down"
+            yield Command(("install", "the TLS files"), withheld=task)
+            return
         source = step.files[0].sources[0]
         if node is not None and is_not_set_up(node):
             commands = self._copy_configuration(CopyConfiguration(source, node=step.node))

@@ -46,6 +46,9 @@ Executable: TypeAlias = (
     | DeriveConfiguration | MoveTorn | ChangeOwner
 )  # fmt: skip
 
+Contents: TypeAlias = Mapping[str, bytes | node_files.FileCopy]
+"""The files that a step writes, by path."""
+
 
 class Replaced(Struct, frozen=True):
     """A ``path`` that a procedure replaces, and its backup ``kept``. With ``is_new``, the path did not exist."""
@@ -68,14 +71,14 @@ def changed_node(step: Executable) -> str:
     return step.node or ""
 
 
-async def compose_contents(steps: Sequence[Executable], action_io: ActionIO) -> list[Mapping[str, bytes]]:
+async def compose_contents(steps: Sequence[Executable], action_io: ActionIO) -> list[Contents]:
     """Compute the files that each step will write, by path. An edit builds on the result of the earlier steps."""
     nodes_with_new_identity = frozenset(step.node or "" for step in steps if isinstance(step, CopyConfiguration))
     files_of_steps = []
     # by node and path, the content that the steps so far will have written
     latest_contents: dict[tuple[str | None, str], bytes] = {}
     for step in steps:
-        files: Mapping[str, bytes] = {}
+        files: Contents = {}
         if isinstance(step, CopyConfiguration):
             files = await action_io.configuration(step.node or "", step.source, nodes_with_new_identity)
         elif isinstance(step, DeriveConfiguration):
@@ -93,12 +96,13 @@ async def compose_contents(steps: Sequence[Executable], action_io: ActionIO) -> 
                 raise RepairRefused(f"the edit of {step.change.key} would not change {path} on {step.node}")
         files_of_steps.append(files)
         for path, content in files.items():
-            latest_contents[step.node, path] = content
+            if isinstance(content, bytes):
+                latest_contents[step.node, path] = content
     return files_of_steps
 
 
 async def paths_to_replace(
-    steps: Sequence[Executable], files_of_steps: Iterable[Mapping[str, bytes]], action_io: ActionIO
+    steps: Sequence[Executable], files_of_steps: Iterable[Contents], action_io: ActionIO
 ) -> tuple[Replaced, ...]:
     """Return the paths that a procedure will move, write or copy to, with their backups, for its undo.
 
@@ -148,9 +152,7 @@ def shell_of_node(action_io: ActionIO, name: str | None) -> NodeShell:
     return cast("NodeShell", action_io.node(name or ""))
 
 
-async def execute_step(  # noqa: C901 - one case for each type
-    step: Executable, files: Mapping[str, bytes], action_io: ActionIO, awaited_node: str = ""
-) -> None:
+async def execute_step(step: Executable, files: Contents, action_io: ActionIO, awaited_node: str = "") -> None:
     """Execute one step, with the ``files`` composed for it. A wait concerns the ``awaited_node``, else the cluster."""
     if isinstance(step, Wait):
         await action_io.until_healthy(step.codes.split(","), step.minutes * 60.0, awaited_node)
@@ -176,10 +178,18 @@ async def execute_step(  # noqa: C901 - one case for each type
         case CopyFiles():
             await _copy(step, action_io)
         case CopyConfiguration() | DeriveConfiguration() | Edit():
-            for path, content in files.items():
-                await node.write(path, content, f"{path}.before-{action_io.mark}")
+            await _write(shell, files, action_io.mark)
         case _:
             assert_never(step)
+
+
+async def _write(shell: NodeShell, files: Contents, mark: str) -> None:
+    for path, content in files.items():
+        kept = f"{path}.before-{mark}"
+        if isinstance(content, bytes):
+            await node_files.write(shell, path, content, kept)
+        else:
+            await node_files.install(shell, content, kept)
 
 
 async def _control_service(node: NodeControl, step: Stop | Start | Restart) -> None:

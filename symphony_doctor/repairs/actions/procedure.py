@@ -327,6 +327,8 @@ def _describe_step(step: Executable) -> Iterator[str]:  # noqa: C901 - one case 
     elif isinstance(step, CopyConfiguration):
         yield f"copy symphony.config and nats.config from {step.source}, but keep its own name and addresses"
     elif isinstance(step, DeriveConfiguration):
+        if not step.files:
+            yield "repair the TLS files, and keep the old ones beside them"
         for damaged in step.files:
             yield f"derive {damaged.file} from {join_names(damaged.sources)}"
     elif isinstance(step, Edit) and step.change:
@@ -473,7 +475,7 @@ def _effect_of(step: Executable) -> str:  # noqa: C901 - one case for each type
         case CopyConfiguration():
             return f"copied the configuration from {step.source} to"
         case DeriveConfiguration():
-            return f"derived {join_names(damaged.file for damaged in step.files)} on"
+            return f"derived {join_names(step.names)} on"
         case Edit() if step.change:
             return f"changed {step.change.key} in {step.files[0]} on"
         case _:

@@ -26,6 +26,10 @@ class DelegatingFiles(FileSystem):
         """Read a regular file of at most ``limit`` bytes."""
         return self.files.read_file(path, limit)
 
+    def read_key(self, path: Path, limit: int) -> bytes | None:
+        """Read a private key, or on another host only its public key."""
+        return self.files.read_key(path, limit)
+
     def read_files(self, folder: Path | str, names: Sequence[str], limit: int) -> Iterator[Evidence[bytes]]:
         """Read many files below a folder."""
         return self.files.read_files(folder, names, limit)

@@ -98,6 +98,11 @@ class FileSystem(ABC):
     def read_file(self, path: Path | str, limit: int) -> Evidence[bytes]:
         """Read a regular file of at most ``limit`` bytes."""
 
+    def read_key(self, path: Path, limit: int) -> bytes | None:
+        """Read a private key, or on another host only its public key; ``None`` if it is unknown."""
+        found = self.read_file(path, limit)
+        return found.value if isinstance(found, Seen) else None
+
     def read_files(self, folder: Path | str, names: Sequence[str], limit: int) -> Iterator[Evidence[bytes]]:
         """Read many files below a folder, in order. Pass only names that no device has, such as ``meta.inf``."""
         return (self.read_file(f"{folder}/{name}", limit) for name in names)

@@ -47,7 +47,7 @@ class Tls(Struct, frozen=True):
     of_nodes: tuple[Path, ...] = ()
     """certificates and CA certificates that the nodes of this machine are configured with: they are trusted, too"""
     of_remote_nodes: tuple[bytes, ...] = ()
-    """the content of those files on nodes behind SSH, if this machine has no node"""
+    """the content of those files on nodes behind SSH"""
 
     def over(self, other: Tls) -> Tls:
         """Return a copy with the unset files taken from ``other``. A certificate and its key stay together."""
@@ -76,7 +76,7 @@ class Tls(Struct, frozen=True):
         """Return an SSL context that verifies the server. Raises ``InputError``, which names the file."""
         versions = tuple(map(_written_at, (self.authority, self.certificate, self.key, *self.of_nodes)))
         # the local node is reached on loopback, which its certificate does not name
-        is_local = bool(self.of_nodes) and address.rpartition(":")[0] in LOOPBACK_HOSTS
+        is_local = bool(self.of_nodes or self.of_remote_nodes) and address.rpartition(":")[0] in LOOPBACK_HOSTS
         checks_name = address not in self.forwarded and not is_local
         return _context(replace(self, forwarded=frozenset()), versions, checks_name=checks_name)
 

@@ -182,7 +182,7 @@ class NodeReader:
 
     def _read_trees(self) -> None:
         """Read the layout of the store, and find the data that belongs to another user than the server."""
-        user = self._instance.value.user if isinstance(self._instance, Seen) else None
+        user = self._user
         denied: list[DeniedData] = []
         layout = None
         if isinstance(self._store, StoreDirectory):
@@ -404,6 +404,7 @@ class NodeReader:
     def _nats_config(self, path: Path, content: bytes) -> Evidence[NatsConfig]:
         from symphony_doctor.formats.nats import config as nats_config  # noqa: PLC0415 - the grammar is built where there is a file
         from symphony_doctor.formats.nats.settings import nats_settings  # noqa: PLC0415
+        from symphony_doctor.sources.node.startup import read_tls_files  # noqa: PLC0415
 
         read = partial(nats_config.parse, content, str(path), read_include=self._include, keep_unknown=True)
         tree = read(environment={})
@@ -425,19 +426,28 @@ class NodeReader:
                 *(ConfigProblem(str(each.position), each.message, each.since, each.key) for each in problems),
             ),
         )
+        if config.has_client_tls:
+            config = replace(config, tls_files=read_tls_files(tree, self._locator(tree), self.files, self._user))
         return Seen(replace(config, digest=digest, written_at=self.files.written_at(path)), str(path))
 
     def _start_problems(self, tree: Map) -> Iterator[Problem]:
         """Yield why the server exits at its start although it can parse the file."""
         from symphony_doctor.formats.nats.config import start_problems  # noqa: PLC0415
-        from symphony_doctor.sources.node.startup import (  # noqa: PLC0415
-            file_problems,
-            is_of_another_machine,
-            operators_of,
-        )
+        from symphony_doctor.sources.node.startup import file_problems, operators_of  # noqa: PLC0415
 
         yield from start_problems(tree, operators_of(tree, self._operator_text))
-        is_copy = self.node.host is None and self.container is None and is_of_another_machine(tree, self.files)
+        yield from file_problems(tree, self._locator(tree), self.files, self._user)
+
+    @property
+    def _user(self) -> int | None:
+        return self._instance.value.user if isinstance(self._instance, Seen) else None
+
+    def _locator(self, tree: Map) -> Callable[[str], Path | None]:
+        """Return the function that finds the files which a nats.config names."""
+        from symphony_doctor.sources.node.startup import is_of_another_machine  # noqa: PLC0415
+
+        may_be_copy = self.node.host is None and self.container is None and not isinstance(self._instance, Seen)
+        is_copy = may_be_copy and is_of_another_machine(tree, self.files)
 
         def locate(written: str) -> Path | None:
             path = Path(written)
@@ -449,7 +459,7 @@ class NodeReader:
                 return base / path
             return self._paths.inside(path) if is_copy else path
 
-        yield from file_problems(tree, locate, self.files, with_keys=self.node.host is None)
+        return locate
 
     def _include(self, path: str) -> bytes:
         found = self.files.read_file(path, CONFIG_LIMIT)

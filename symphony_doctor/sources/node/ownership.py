@@ -66,6 +66,13 @@ def _is_denied(entry: Entry, user: int) -> bool:
     return entry.user != user and not stat.S_ISLNK(entry.mode) and not entry.mode & (stat.S_IWGRP | stat.S_IWOTH)
 
 
+def cannot_read(user: int | None, owner: int, mode: int) -> bool:
+    """Tell whether a user surely cannot read a file. The user's groups are unknown, so their bit counts as access."""
+    if not user:
+        return False
+    return not mode & (stat.S_IRUSR if owner == user else stat.S_IRGRP | stat.S_IROTH)
+
+
 def _holds_only_store(store_dir: Path, files: FileSystem) -> bool:
     """Tell whether a store_dir is not shared with other programs, as /var/lib is."""
     listing = files.list_directory(store_dir, MAX_ENTRIES)

@@ -10,8 +10,11 @@ from symphony_doctor.formats.certificates import pair_flaw
 from symphony_doctor.formats.nats import config as nats_config
 from symphony_doctor.formats.nats.config import Array, Map, Problem, Scalar, Value
 from symphony_doctor.formats.nats.jwt import Jwt, JwtError, decode
-from symphony_doctor.model.evidence import Missing, Seen
+from symphony_doctor.formats.tls_files import RawFile, has_certificate, named_files, parse_tls_files
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.tls_files import CERTIFICATE, FILE_SETTINGS, KEY, Condition, TlsFiles
 from symphony_doctor.sources.files.file_system import FileSystem
+from symphony_doctor.sources.node.ownership import cannot_read
 
 _LIMIT: Final = 1024 * 1024
 """Size limit of a certificate, key or JWT file, in bytes."""
@@ -36,18 +39,16 @@ def operators_of(config: Map, read_file: Callable[[str], bytes | None]) -> tuple
     return tuple(found) if config.unread is None or found else None
 
 
-def file_problems(config: Map, locate: Locate, files: FileSystem, *, with_keys: bool) -> Iterator[Problem]:
+def file_problems(config: Map, locate: Locate, files: FileSystem, user: int | None = None) -> Iterator[Problem]:
     """Yield the problems with the files that a configuration names.
 
-    ``with_keys`` opens private keys, to compare each with its certificate. A file that may not be read is not judged:
-    the server may run as another user.
+    ``user`` runs the server. The content of a file that the doctor may not read is not judged.
     """
     for block in nats_config.tls_blocks(config):
         several = block.get("certs", "certificates")
         for pair in (block, *(several.items if isinstance(several, Array) else ())):
             if isinstance(pair, Map):
-                yield from _pair(pair, locate, files, with_keys=with_keys)
-        yield from _authority(block.get("ca_file"), locate, files)
+                yield from _tls_problems(pair, locate, files, user)
     for name, value in (
         ("log_file", config.get("log_file", "logfile")),
         ("pid_file", config.get("pid_file", "pidfile")),
@@ -111,38 +112,50 @@ _PATHS: Final = frozenset(
 )  # fmt: skip
 
 
-def _pair(block: Map, locate: Locate, files: FileSystem, *, with_keys: bool) -> Iterator[Problem]:
-    found: list[bytes] = []
-    for name in ("cert_file", "key_file"):
-        value = block.get(name)
+def read_tls_files(config: Map, locate: Locate, files: FileSystem, user: int | None) -> TlsFiles | None:
+    """Read the files of the client port; ``None`` without TLS, or if one of them cannot be located."""
+    found = {}
+    for setting, written in named_files(config).items():
+        path = locate(written)
+        if path is None:
+            return None
+        found[setting] = _read_tls_file(setting, path, files, user)
+    return parse_tls_files(config, found) if found else None
+
+
+def _read_tls_file(setting: str, path: Path, files: FileSystem, user: int | None) -> RawFile:
+    entry = files.entry(files.resolve(path)) if user else None
+    is_denied = entry is not None and cannot_read(user, entry.user, entry.mode)
+    if setting == KEY:
+        content = files.read_key(path, _LIMIT)
+    else:
+        found = files.read_file(path, _LIMIT)
+        content = found.value if isinstance(found, Seen) else None
+    if content is None:
+        return RawFile(str(path), Condition.ABSENT if _is_absent(path, files) else Condition.UNKNOWN, is_denied)
+    return RawFile(str(path), content, is_denied)
+
+
+def _tls_problems(block: Map, locate: Locate, files: FileSystem, user: int | None) -> Iterator[Problem]:
+    certificate = None
+    for setting in FILE_SETTINGS:
+        value = block.get(setting)
         path = _path(value, locate)
         if path is None or value is None:
-            return
-        if _is_absent(path, files):
-            yield Problem(value.position, f"{name}: {path} does not exist")
-            return
-        if name == "key_file" and not with_keys:
-            return
-        content = files.read_file(path, _LIMIT)
-        if isinstance(content, Missing):
-            return
-        found.append(content.value)
-    flaw = pair_flaw(*found)
-    key = block.get("key_file")
-    if flaw is not None and key is not None:
-        yield Problem(key.position, f"tls: {flaw}")
-
-
-def _authority(value: Value | None, locate: Locate, files: FileSystem) -> Iterator[Problem]:
-    path = _path(value, locate)
-    if path is None or value is None:
-        return
-    if _is_absent(path, files):
-        yield Problem(value.position, f"ca_file: {path} does not exist")
-        return
-    found = files.read_file(path, _LIMIT)
-    if isinstance(found, Seen) and b"-----BEGIN CERTIFICATE-----" not in found.value:
-        yield Problem(value.position, f"ca_file: {path} contains no certificate")
+            continue
+        file = _read_tls_file(setting, path, files, user)
+        if file.content is Condition.ABSENT:
+            yield Problem(value.position, f"{setting}: {path} does not exist")
+        elif file.is_denied:
+            yield Problem(value.position, f"{setting}: the user that runs Symphony cannot read {path}")
+        elif isinstance(file.content, Condition):
+            continue
+        elif setting != KEY and not has_certificate(file.content):
+            yield Problem(value.position, f"{setting}: {path} contains no certificate")
+        elif setting == CERTIFICATE:
+            certificate = file.content
+        elif setting == KEY and certificate and (flaw := pair_flaw(certificate, file.content)):
+            yield Problem(value.position, f"tls: {flaw}")
 
 
 def _path(value: Value | None, locate: Locate) -> Path | None:

@@ -19,7 +19,7 @@ from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.sources.child_environment import child_environment
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.discovery.docker import Docker, docker_of
-from symphony_doctor.sources.files.file_system import UnreachedError
+from symphony_doctor.sources.files.file_system import FileSystem, UnreachedError
 from symphony_doctor.sources.files.packed import SUFFIXES
 from symphony_doctor.sources.remote.files import RemoteFiles
 from symphony_doctor.sources.remote.script import FILE_LIMIT, HostFacts, LogEnd, Query, Status
@@ -41,6 +41,10 @@ class DockerFiles(RemoteFiles):
         self._docker = docker_of(session.environment)
         self._name = session.host.host
         self._archives: _Archives | None = None
+
+    def read_key(self, path: Path, limit: int) -> bytes | None:
+        """Read a private key as a local one, because a container may be stopped or lack openssl."""
+        return FileSystem.read_key(self, path, limit)
 
     def forget(self) -> None:
         """Clear the cache. If ``docker cp`` was used, force a new connection: the container may have a shell now."""

@@ -119,6 +119,13 @@ class RemoteFiles(FileSystem):
             return Missing.of(Reason.UNREADABLE, where, "tar on the remote host did not send it")
         return Seen(content, where)
 
+    def read_key(self, path: Path, limit: int) -> bytes | None:  # noqa: ARG002 - a public key is short
+        """Return the public key of a private key, which stays on its host; ``None`` if it is unknown."""
+        key = self._key(path)
+        if key is None or "\n" in key or self._leads_out(key) is not None:
+            return None
+        return self._text(Query("Q", key)).replace(b"\3", b"\n") or None
+
     def list_directory(self, path: Path | str, limit: int) -> Evidence[tuple[str, ...]]:
         """Return the sorted names in a directory, refusing one with more than ``limit`` entries."""
         where = str(path)

@@ -26,6 +26,7 @@ queries ends with a line that has only a dot. The answers come in the same order
     K           the same for the errors of the kernel
     B bytes dir the lines of ls for the blocks of the streams in dir that follow, then the SHA-256 of those below bytes
     b names     the names of these streams, with spaces between them
+    Q path      the public key of a private key, on one line
     H path      its SHA-256, or nothing
     F bytes     the size that the next file is cut at
     f path      its content and a plus sign, which is missing after an error; alone in its round
@@ -69,6 +70,12 @@ GREETING: Final = b"symphony-doctor 1"
 
 PROGRESS: Final = b"\x06"
 """What the function ``tick`` of the script writes to standard error."""
+
+DEFINE_PUBLIC_KEY: Final = (
+    'public_key() ( [ -f "$1" ] || exit 0; grep -qs "END.* PRIVATE KEY-----" "$1"; [ $? != 1 ] || echo none; '
+    'k=$(openssl pkey -pubout -passin pass: -in "$1" 2>/dev/null) || exit 0; echo derived; echo "$k" )'
+)
+"""Prints the public key of a key file, a word if it has no complete key, and nothing if openssl cannot tell."""
 
 _SCRIPT: Final = r"""
 s=$1; LC_ALL=C; export LC_ALL; unset TAR_OPTIONS GZIP CDPATH; set -f
@@ -149,6 +156,7 @@ watched() {
     } | tee /dev/fd/5 | watchdog $waits >/dev/null; } 5>&1
 }
 entries() { c=$1; shift; watched journalctl "$@" 2>/dev/null | head -c "$c" | grep '^{'; echo .; }
+DEFINE_PUBLIC_KEY
 answer() {
   case $1 in
   P) what "$2"; echo "$k$r$h" >&3;;
@@ -175,6 +183,7 @@ answer() {
   K) entries JOURNAL_K >&3;;
   B) left=${2%% *}; q=${2#* };;
   b) (cd "$q" && blocks $2) >&3 2>/dev/null; echo . >&3;;
+  Q) line "$(public_key "$2" 2>/dev/null | tr '\n' '\003')" >&3;;
   H) line "$(sha256sum <"$2")" 2>/dev/null >&3;;
   f) [ -f "$2" ] && [ ! -h "$2" ] && head -c "$left" "$2" 2>/dev/null >&3 && printf + >&3 || printf - >&3;;
   W) { o=$(servers 2>/dev/null); printf 'MARK%s\nMARK' "$o" >&2; } >/dev/null 3>&- &;;
@@ -353,7 +362,7 @@ class AnswerError(ValueError):
 
 def script(mark: str) -> bytes:
     """Return the script, which writes a mark behind each answer."""
-    text = _SCRIPT.replace("CUT_OFF", journald.CUT_OFF.decode())
+    text = _SCRIPT.replace("DEFINE_PUBLIC_KEY", DEFINE_PUBLIC_KEY).replace("CUT_OFF", journald.CUT_OFF.decode())
     for each in (journald.RECENT, journald.LONG, journald.KERNEL):
         text = text.replace(f"JOURNAL_{each.verb}", " ".join((str(each.most_bytes), *each.options)))
     text = text.replace("MAX_IN_TREE", str(MAX_IN_TREE)).replace("MAX_PROCESSES", str(MAX_PROCESSES))
@@ -406,7 +415,7 @@ def _add_answer(facts: HostFacts, ask: Query, reader: io.BytesIO) -> None:  # no
             facts.processes = server_processes(_block(reader))
         case "J" | "T" | "K" | "U":
             facts.texts[ask] = _block(reader)
-        case "A" | "E" | "I":
+        case "A" | "E" | "I" | "Q":
             facts.texts[ask] = os.fsencode(_line(reader))
         case "G":
             facts.logs.update((path, _log(reader)) for path in ask.paths)

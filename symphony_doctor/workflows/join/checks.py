@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path, PurePosixPath
 from typing import Final
 
@@ -12,16 +12,18 @@ from symphony_doctor.changes.session import ChangeSession
 from symphony_doctor.derivation.node_files import PlannedNode
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.errors import InputError
+from symphony_doctor.join.certificates import certificate_copies
 from symphony_doctor.join.plan import JoinPlan
 from symphony_doctor.join.stops import cannot_return, stranded
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import repair_advice
-from symphony_doctor.model.evidence import Evidence, Seen
+from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.words import join_names
 from symphony_doctor.sources.files.delegating_files import DelegatingFiles
 from symphony_doctor.sources.files.file_system import FileSystem, Kind
+from symphony_doctor.sources.files.links import Entry
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.request import Request
@@ -34,20 +36,28 @@ _FILE_CHECK_FAMILIES: Final = ("CF", "ID", "RT")
 class _PlannedFiles(DelegatingFiles):
     """A view of a node's files in which the planned contents replace the real ones."""
 
-    def __init__(self, files: FileSystem, planned: Mapping[str, bytes]) -> None:
+    def __init__(self, files: FileSystem, planned: Mapping[str, bytes | None]) -> None:
         super().__init__(files)
         self._planned = planned
-        """the future content of each changed file, by its path"""
+        """the future content of each changed file, by its path; ``None`` for a TLS file that the plan has judged"""
         # the parents of planned files count as existing, because the node's directory may not exist yet
         self._directories: set[str] = set()
         for path in planned:
             self._directories.update(str(parent) for parent in PurePosixPath(path).parents)
 
     def read_file(self, path: Path | str, limit: int) -> Evidence[bytes]:
-        planned_content = self._planned.get(str(path))
-        if planned_content is None:
+        if str(path) not in self._planned:
             return super().read_file(path, limit)
-        return Seen(planned_content, str(path))
+        content = self._planned[str(path)]
+        return (
+            Missing.of(Reason.NOT_READ, str(path), "is copied later") if content is None else Seen(content, str(path))
+        )
+
+    def read_key(self, path: Path, limit: int) -> bytes | None:
+        return None if str(path) in self._planned else super().read_key(path, limit)
+
+    def entry(self, path: Path) -> Entry | None:
+        return None if str(path) in self._planned else super().entry(path)
 
     def exists(self, path: Path | str) -> bool:
         if str(path) in self._planned or str(path) in self._directories:
@@ -65,9 +75,9 @@ class _PlannedFiles(DelegatingFiles):
 class _PlannedHosts(NodeHosts):
     """The hosts of the nodes, whose files appear as they will be after the join."""
 
-    def __init__(self, nodes: Iterable[PlannedNode], environment: Mapping[str, str]) -> None:
+    def __init__(self, planned: Mapping[str, Mapping[str, bytes | None]], environment: Mapping[str, str]) -> None:
         super().__init__(environment)
-        self._planned_files = {node.shell.place.place: dict(node.changes()) for node in nodes}
+        self._planned_files = planned
         """by the path or URL of a node's directory: the future content of each changed file, by its path"""
 
     def files(self, node: NodeDirectory) -> FileSystem:
@@ -149,12 +159,20 @@ async def _check_other_clusters(nodes: Sequence[PlannedNode], session: ChangeSes
             )
 
 
+async def _planned_files(nodes: Sequence[PlannedNode]) -> dict[str, dict[str, bytes | None]]:
+    planned: dict[str, dict[str, bytes | None]] = {}
+    for node in nodes:
+        copied = dict.fromkeys(file.path for file in await certificate_copies(node, nodes))
+        planned[node.shell.place.place] = {**copied, **dict(node.changes())}
+    return planned
+
+
 async def _cluster_from_files(nodes: Sequence[PlannedNode], session: ChangeSession, *, is_planned: bool) -> Cluster:
     """Return the cluster that the files of the nodes describe, now or as planned."""
     places = tuple(replace(node.shell.place, name=node.name) for node in nodes)
     environment = nodes[0].shell.environment
     request = Request(directories=places, network=False, environment=environment, read_logs=False)
-    hosts = _PlannedHosts(nodes, environment) if is_planned else NodeHosts(environment)
+    hosts = _PlannedHosts(await _planned_files(nodes), environment) if is_planned else NodeHosts(environment)
     try:
         evidence = await gather(session.with_retries(request), session.dialogue.secrets, hosts)
         return cluster_of(evidence)

@@ -179,10 +179,10 @@ def test_evidence_is_that_of_this_machine(
     assert there.store.value.disk.free == pytest.approx(here.store.value.disk.free, rel=0.1)
     assert log_there == log_here
     assert isinstance(files.session, Shell)
-    # rounds, however many files there are; of messages not even the names, and of a private key whether it exists
+    # rounds, however many files there are; of messages not even the names, and of a private key only the public part
     assert len(files.session.asked) <= 12
     asked = [line for each in files.session.asked for line in each.splitlines()]
-    assert not [line for line in asked if b"msgs" in line or (b"k.pem" in line and not line.startswith(b"P "))]
+    assert not [line for line in asked if b"msgs" in line or (b"k.pem" in line and line[:1] not in b"PQ")]
     assert isinstance(log_there, Seen)
     (log,) = log_there.value
     assert tail_of(Path(log.path), None, files) == tail_of(Path(log.path))

@@ -285,7 +285,7 @@ def test_cf009_fault_certificates_on_one_node_only(tmp_path: Path) -> None:
     assert [each.subject for each in (first, second)] == [
         Subject("setting", "nats.config/tls.cert_file"), Subject("setting", "nats.config/tls.key_file"),
     ]  # fmt: skip
-    assert first.nodes == second.nodes == ("node2",)
+    assert first.nodes == second.nodes == ("node1", "node3")
     assert first.detail == "Only addresses, paths and the cluster block may differ between the nodes of a cluster."
     assert [(entry.source, entry.actual) for entry in first.evidence] == [
         ("node1", "(not set)"), ("node2", "a file"), ("node3", "(not set)"),

@@ -20,6 +20,8 @@ from symphony_doctor.lab.identity import create_identity, sign_all
 from symphony_doctor.lab.layout import nats_config
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.steps import DeriveConfiguration
+from symphony_doctor.operations.shell import NodeShell
+from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.steps.rebuild import rebuild
 from symphony_doctor.steps.render import Renderer
 from symphony_doctor.testing import installed_checks
@@ -241,5 +243,5 @@ def test_a_certificate_that_the_node_lacks_is_refused_before_any_change(tmp_path
     step = step_for(tree)
     for node in ("node1", "node3"):
         tree.edit(node, NATS, lambda text: f'{text}tls {{ cert_file: "own.pem", key_file: "own.key" }}\n')
-    with pytest.raises(RepairRefused, match=r"own\.pem does not exist on node2"):
-        asyncio.run(derive_files(step, lambda node: Directory(tree.directory(node))))
+    with pytest.raises(RepairRefused, match=r"Issue a certificate for node2.*own\.pem"):
+        asyncio.run(derive_files(step, lambda node: NodeShell(node, NodeDirectory(tree.directory(node)), {}, "")))

@@ -8,26 +8,13 @@ import pytest
 import trustme
 
 from symphony_doctor.formats.nats.config import parse
-from symphony_doctor.model.evidence import Evidence
 from symphony_doctor.sources.files.file_system import LocalFiles
-from symphony_doctor.sources.files.reading import read_file
 from symphony_doctor.sources.node.startup import file_problems, is_of_another_machine
 
 
-class Recorded(LocalFiles):
-    """Files of this machine, and which of them were read."""
-
-    def __init__(self) -> None:
-        self.read: list[str] = []
-
-    def read_file(self, path: Path | str, limit: int) -> Evidence[bytes]:  # type: ignore[override]
-        self.read.append(Path(path).name)
-        return read_file(path, limit)
-
-
-def problems(text: str, folder: Path, files: LocalFiles, *, with_keys: bool = True) -> list[str]:
+def problems(text: str, folder: Path, files: LocalFiles) -> list[str]:
     config = parse(text.encode(), "nats.config", read_include=lambda _: b"", environment={})
-    return [each.message for each in file_problems(config, lambda path: folder / path, files, with_keys=with_keys)]
+    return [each.message for each in file_problems(config, lambda path: folder / path, files)]
 
 
 @pytest.fixture
@@ -49,13 +36,6 @@ def certificates(tmp_path: Path) -> Path:
 )
 def test_a_key_belongs_to_its_certificate(certificates: Path, key: str, expected: list[str]) -> None:
     assert problems(f"tls {{ cert_file: cert.pem, key_file: {key} }}", certificates, LocalFiles()) == expected
-
-
-def test_no_key_is_read_from_another_host(certificates: Path) -> None:
-    files = Recorded()
-    text = "tls { cert_file: cert.pem, key_file: other.pem }"
-    assert problems(text, certificates, files, with_keys=False) == []
-    assert files.read == ["cert.pem"]
 
 
 def test_a_directory_of_the_log_that_is_missing(tmp_path: Path) -> None:

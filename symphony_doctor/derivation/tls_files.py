@@ -1,0 +1,120 @@
+"""Finds the TLS files that a node needs for a nats.config, and the peers that have them. Nothing is written here."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import PurePosixPath
+from typing import Final
+
+from msgspec import Struct
+
+from symphony_doctor.derivation.nats_model import settings_of
+from symphony_doctor.formats.nats.salvage import parsed
+from symphony_doctor.formats.position import FormatError
+from symphony_doctor.formats.tls_files import RawFile, named_files, parse_tls_files
+from symphony_doctor.model.action import RepairRefused
+from symphony_doctor.model.tls_files import AUTHORITY, CERTIFICATE, KEY, Condition, TlsNode
+from symphony_doctor.operations.files import FileCopy
+from symphony_doctor.operations.shell import NodeShell
+from symphony_doctor.safety.tls_repair import tls_repair
+from symphony_doctor.sources.node.ownership import cannot_read
+from symphony_doctor.sources.remote.host import SshHost
+from symphony_doctor.sources.remote.script import DEFINE_PUBLIC_KEY
+
+_NOUNS: Final = {CERTIFICATE: "certificate", KEY: "private key", AUTHORITY: "CA file"}
+_STATUS: Final = '[ -f "$1" ] || exit 0; stat -L -c "%u %a" -- "$1"; [ ! -r "$1" ] || echo readable'
+_REAL_PATHS: Final = (
+    'for p; do r=; while [ ! -e "$p" ] && [ ! -L "$p" ]; do r=/${p##*/}$r; p=$(dirname -- "$p"); done; '
+    'p=$(readlink -f -- "$p"); printf "%s\\n" "${p%/}$r"; done'
+)
+"""Prints each path without links, also if its end does not exist."""
+
+
+class CertificateNeeded(RepairRefused):
+    """A person must install a TLS file first. The message is the instruction."""
+
+
+class ConfiguredNode(Struct, frozen=True):
+    """A node with the text of its nats.config, the host of its route, and the user of its server if that is known."""
+
+    name: str
+    shell: NodeShell
+    config: str
+    host: str
+    user: int | None = None
+
+    def __repr__(self) -> str:
+        """Return a representation without secrets."""
+        return f"ConfiguredNode({self.name!r})"
+
+
+async def tls_copies(node: ConfiguredNode, peers: Sequence[ConfiguredNode]) -> list[FileCopy]:
+    """Return the copies after which a node can start and rejoin. Raises ``CertificateNeeded`` or ``NodeFailed``."""
+    copies = await _client_port_copies(node, peers)
+    # the other ports can have their own certificates, which are never copied
+    with suppress(FormatError):
+        for certificate in settings_of(node.config).certificate_files:
+            path = node.shell.data_path(certificate.path)
+            if all(copy.path != path for copy in copies) and not await node.shell.exists(path):
+                raise CertificateNeeded(f"Issue a certificate for {node.host}. Install it on {node.name} as {path}")
+    return copies
+
+
+async def _client_port_copies(node: ConfiguredNode, peers: Sequence[ConfiguredNode]) -> list[FileCopy]:
+    own = await _read_node(node)
+    if own is None:
+        return []
+    others = {peer.name: found for peer in peers if (found := await _read_node(peer))}
+    repair = tls_repair(own, list(others.values()), time.time())
+    if repair.instruction:
+        raise CertificateNeeded(repair.instruction)
+    shells = {peer.name: peer.shell for peer in peers}
+    copies = []
+    for setting, source in repair.sources.items():
+        path = own.files.by_setting[setting].path
+        usual = {name: file.path for name, peer in others.items() if (file := peer.files.by_setting.get(setting))}
+        noun = _NOUNS[setting]
+        if source == node.name:
+            copy = FileCopy(path, None, path, node.user, f"give the {noun} to the user that runs Symphony")
+        else:
+            description = f"copy the shared {noun} from {source}, with its owner and mode"
+            copy = FileCopy(path, shells[source], usual[source], node.user, description)
+        if not await _may_replace(node.shell, path, list(usual.values())):
+            raise CertificateNeeded(f"{path} leads out of the directory of {node.name}. By hand, {copy.description}")
+        copies.append(copy)
+    return copies
+
+
+async def _may_replace(shell: NodeShell, path: str, paths_of_peers: Sequence[str]) -> bool:
+    """Tell whether a file is the node's. The server's user can make nats.config or a link name any file of root."""
+    output = await shell.run(_REAL_PATHS, path, shell.path("."), shell.data_path("."), what=f"resolve {path}")
+    real, *homes = output.decode("utf-8", "surrogateescape").splitlines()
+    return real in paths_of_peers or any(home and PurePosixPath(real).is_relative_to(home) for home in homes)
+
+
+async def _read_node(node: ConfiguredNode) -> TlsNode | None:
+    try:
+        config = parsed(node.config, "nats.config")
+    except FormatError:
+        return None
+    files = {}
+    for setting, written in named_files(config).items():
+        files[setting] = await _read_file(node, node.shell.data_path(written), is_key=setting == KEY)
+    return TlsNode(node.name, node.host, parse_tls_files(config, files)) if files else None
+
+
+async def _read_file(node: ConfiguredNode, path: str, *, is_key: bool) -> RawFile:
+    shell = node.shell
+    status = await shell.run(_STATUS, path, what=f"check {path}")
+    if not status:
+        return RawFile(path, Condition.ABSENT)
+    owner, mode, *readable = status.split()
+    is_denied = cannot_read(node.user, int(owner), int(mode, 8))
+    if not readable:
+        return RawFile(path, Condition.UNKNOWN, is_denied)
+    if is_key and isinstance(shell.place.host, SshHost):
+        public_key = await shell.run(f'{DEFINE_PUBLIC_KEY}; public_key "$1"', path, what=f"check {path}")
+        return RawFile(path, public_key or Condition.UNKNOWN, is_denied)
+    return RawFile(path, await shell.read(path) or b"", is_denied)

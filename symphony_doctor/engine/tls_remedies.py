@@ -1,0 +1,85 @@
+"""Gives the findings about the TLS of a node one remedy: its rebuild, or the certificate that a person must install."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.finding import Remedy, Risk, Severity
+from symphony_doctor.model.report import ReportedFinding
+from symphony_doctor.model.steps import ByHand, Doctor, Start, Stop, Wait, on_each
+from symphony_doctor.model.words import join_names
+from symphony_doctor.safety.chains import incomplete_chains, route_certificates
+from symphony_doctor.safety.file_damage import NATS, damage_of
+from symphony_doctor.safety.tls_nodes import tls_nodes, tls_repair_of
+from symphony_doctor.steps.rebuild import rebuild
+
+_ABOUT_TLS: Final = frozenset({"CF001", "RT007", "SV003", "SV016"})
+
+
+def with_tls_remedies(findings: Sequence[ReportedFinding], cluster: Cluster) -> tuple[ReportedFinding, ...]:
+    """Return the findings, with the repair of a node's TLS in place of the remedies that see only one of its flaws."""
+    about_tls = [found for found in findings if found.code in _ABOUT_TLS and found.severity >= Severity.ERROR]
+    remedies: dict[str, Remedy] = {}
+    if about_tls and (renewal := _renewal_of_all(cluster)):
+        remedies = {found.id: renewal for found in about_tls if found.finding.subject.kind == "certificate"}
+    for node in sorted(cluster.nodes, key=lambda node: not node.is_down):
+        own = [found for found in about_tls if node.name in found.finding.nodes and found.id not in remedies]
+        if own and (remedy := _remedy(cluster, node, own)):
+            remedies.update((found.id, remedy) for found in own)
+    return tuple(found.with_remedies((remedies[found.id],)) if found.id in remedies else found for found in findings)
+
+
+def _remedy(cluster: Cluster, node: Node, findings: Sequence[ReportedFinding]) -> Remedy | None:
+    if any(chain.node == node.name and chain.is_certain for chain in incomplete_chains(cluster)):
+        return None  # the certificate is good, and the finding names the missing intermediate certificate
+    repair = tls_repair_of(cluster, node)
+    if any(damaged.file == NATS for damaged in damage_of(cluster, node)):
+        is_about_tls = repair.sources or repair.instruction or any(found.code == "RT007" for found in findings)
+        return rebuild(cluster, node) if is_about_tls and tls_nodes(cluster) else None
+    if repair.sources:
+        return rebuild(cluster, node)
+    if not repair.instruction:
+        return None
+    if any(peer.directory is None for peer in cluster.nodes) and "://" not in (node.directory or ""):
+        title = f"Read the files of the other nodes, to see whether they have the TLS files that {node.name} needs"
+        return Remedy(title, (Doctor("run", ("--ssh",)),))
+    return Remedy(f"{_instructions(cluster)}. Then run symphony-doctor again", ())
+
+
+def _instructions(cluster: Cluster) -> str:
+    """Return the instructions for all nodes, because one finding can concern several of them."""
+    return ". ".join(filter(None, (tls_repair_of(cluster, node).instruction for node in cluster.nodes)))
+
+
+def _renewal_of_all(cluster: Cluster) -> Remedy | None:
+    """Return the procedure for so many expired certificates that a node which restarts alone would find no quorum."""
+    expired = [node for node in cluster.nodes if _presents_expired(node, cluster.observed_at)]
+    if cluster.size - len(expired) + 1 >= cluster.majority:
+        return None
+    title = (
+        "Restart these nodes together, because one alone cannot rejoin. Writes fail meanwhile, and streams in memory "
+        'lose their messages. A reload keeps them: see "After the expiry" in docs/certificates.md'
+    )
+    tasks = [task for node in expired if (task := _renewal_of(node, cluster.observed_at))]
+    if tasks:
+        title = f"{'. '.join(dict.fromkeys(tasks))}. Restart nothing until all nodes have their new files. {title}"
+    names = [node.name for node in expired]
+    # the doctor cannot log in to see what the outage costs, so `fix` must not decide on it
+    check = ByHand(heading="Make sure that all nodes have their new certificates")
+    return Remedy(title, (check, *on_each(names, Stop()), *on_each(names, Start()), Wait(minutes=3)), Risk.DISRUPTIVE)
+
+
+def _presents_expired(node: Node, now: float) -> bool:
+    return any(entry.live and entry.certificate.get().not_after <= now for entry in route_certificates(node))
+
+
+def _renewal_of(node: Node, now: float) -> str:
+    """Return the instruction to renew the expired certificate of a node; empty if its file is new already."""
+    entries = route_certificates(node)
+    if any(not entry.live and entry.certificate.get().not_after > now for entry in entries):
+        return ""
+    entry = max(entries, key=lambda entry: bool(entry.file))
+    names = join_names(entry.certificate.get().names or (node.name,))
+    return f"Reissue the certificate for {names}, and install it with its key as {entry.file or 'cert_file'}"

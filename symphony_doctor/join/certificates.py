@@ -1,0 +1,29 @@
+"""The TLS files that the new nodes of a join get from the members."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from symphony_doctor.derivation.node_files import PlannedNode
+from symphony_doctor.derivation.tls_files import CertificateNeeded, ConfiguredNode, tls_copies
+from symphony_doctor.errors import InputError
+from symphony_doctor.formats.nats.addresses import route_address
+from symphony_doctor.operations.files import FileCopy
+
+
+async def certificate_copies(node: PlannedNode, nodes: Sequence[PlannedNode]) -> list[FileCopy]:
+    """Return the files that one of the ``nodes`` needs. Raises ``InputError`` if a person must install them."""
+    if node.is_member:
+        return []
+    members = [_configured(member, nodes) for member in nodes if member.is_member]
+    try:
+        return await tls_copies(_configured(node, nodes), members)
+    except CertificateNeeded as error:
+        raise InputError(f"{error}. Then repeat this command") from None
+
+
+def _configured(node: PlannedNode, nodes: Sequence[PlannedNode]) -> ConfiguredNode:
+    # each node has routes to all nodes but itself
+    routes = {route for other in nodes for route in other.network.routes}
+    host, _ = route_address(min(routes - set(node.network.routes), default="")) or ("", 0)
+    return ConfiguredNode(node.name, node.shell, node.after.nats or "", host)

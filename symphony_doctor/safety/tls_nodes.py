@@ -1,0 +1,31 @@
+"""The TLS files of the nodes of a cluster, with the hosts for which they must be valid."""
+
+from __future__ import annotations
+
+from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.tls_files import TlsNode
+from symphony_doctor.safety.node_identity import route_host
+from symphony_doctor.safety.tls_repair import TlsRepair, has_wrong_name, tls_repair
+
+
+def tls_nodes(cluster: Cluster) -> dict[str, TlsNode]:
+    """Return by name the nodes whose TLS files were read."""
+    nodes = {}
+    for node in cluster.nodes:
+        if isinstance(node.nats_config, Seen) and node.nats_config.value.tls_files is not None:
+            nodes[node.name] = TlsNode(node.name, route_host(cluster, node), node.nats_config.value.tls_files)
+    return nodes
+
+
+def tls_repair_of(cluster: Cluster, node: Node) -> TlsRepair:
+    """Return the repair of the files that the present tls block of a node names."""
+    peers = tls_nodes(cluster)
+    own = peers.pop(node.name, None)
+    return TlsRepair({}) if own is None else tls_repair(own, list(peers.values()), cluster.observed_at)
+
+
+def with_wrong_name(cluster: Cluster) -> dict[str, TlsNode]:
+    """Return by name the nodes whose certificate file is not valid for the host of their route."""
+    nodes = tls_nodes(cluster)
+    return {name: node for name, node in nodes.items() if has_wrong_name(node, list(nodes.values()))}
