@@ -415,7 +415,7 @@ class _Recovery:
         if is_up_enough and len(live_nodes) < cluster.majority:
             return ""
         election_deadline = min(self._started_at + timing.ELECTION, self._deadline)
-        may_be_electing = report.is_unproven and now < election_deadline
+        may_be_electing = report.awaits_evidence and now < election_deadline
         return "some checks are skipped" if may_be_electing else ""
 
     def _looks_hopeless(self, cluster: Cluster) -> bool:

@@ -25,6 +25,7 @@ from symphony_doctor.changes.restart_record import RESUMABLE_SECONDS
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.evidence import Missing, State
 from symphony_doctor.model.keys import system_account
 
 _PATTERN: Final = "unfinished-*.json"
@@ -65,6 +66,15 @@ class Work(Struct, frozen=True, kw_only=True):
 def identity_of(cluster: Cluster) -> str:
     """Return what distinguishes a cluster from others in the same journal."""
     return system_account(cluster) or cluster.name
+
+
+def may_concern(work: Work, cluster: Cluster) -> bool:
+    """Tell whether some work is that of a cluster. If a timeout hides the cluster's identity, it may be."""
+    if work.identity == identity_of(cluster):
+        return True
+    configs = (node.nats_config for node in cluster.nodes)
+    has_timed_out = any(isinstance(config, Missing) and config.state is State.TIMED_OUT for config in configs)
+    return has_timed_out and system_account(cluster) is None
 
 
 def abandoned_work(directory: Path) -> list[tuple[Path, Work]]:

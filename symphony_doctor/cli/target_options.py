@@ -111,7 +111,7 @@ _HOSTS: Final = OptionSet(
         help="Read the other nodes, too: through SSH, at the hosts that the routes name.",
     ),
     SUDO,
-    Option("--timeout", type=DURATION, metavar="S", help="Timeout for each node.  [default: 5s, +1s per 100 accounts]"),
+    Option("--timeout", type=DURATION, metavar="S", help="Limit of each read.  [default: 5s without progress, 60s]"),
 )
 ACCESS: Final = _HOSTS.plus(_LOGIN, *INVENTORY, NO_SEEDS)
 """The access options alone, for a command that takes its nodes as arguments."""

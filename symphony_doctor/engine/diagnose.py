@@ -16,6 +16,7 @@ from symphony_doctor.engine.overview import overview_of
 from symphony_doctor.engine.rebuilds import with_rebuilds
 from symphony_doctor.engine.run import DEADLINE, Outcome
 from symphony_doctor.engine.safeguard import safeguard
+from symphony_doctor.engine.timeouts import timeouts_of
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster, Kind, Node
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
@@ -79,6 +80,7 @@ def report_of(
         ),
         problems=tuple(problems),
         unseen=(*cluster.unseen, *_refused(cluster, [outcome.result for outcome in outcomes])),
+        timeouts=timeouts_of(cluster, (outcome.result for outcome in outcomes)),
         overview=overview_of(cluster),
         thresholds=_thresholds(selected_checks, judging),
         has_unread_config=any(

@@ -166,6 +166,7 @@ class Reason(StrEnum):
     TOO_MANY_ENTRIES = "too many entries", State.TOO_LARGE, "{where} contains more than {detail} entries"
     """The detail is the largest number that is read."""
     READ_TIMED_OUT = "read timed out", State.TIMED_OUT, "{where} could not be read in time"
+    LOG_TIMED_OUT = "log timed out", State.TIMED_OUT, "the log ({detail}) could not be read in time"
     TIMED_OUT = "timed out", State.TIMED_OUT, "{where}: timed out {detail}"
     """The detail is the step that did not end in time, as in "during the login"."""
     PARTLY_READ = "partly read", State.TIMED_OUT, "{detail}"

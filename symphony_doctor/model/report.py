@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.access import UsedAccess
 from symphony_doctor.model.command import Command
+from symphony_doctor.model.evidence import Reason, State
 from symphony_doctor.model.finding import CommandHost, Finding, Gap, Remedy, Severity
 from symphony_doctor.model.judging import Mute
 from symphony_doctor.model.overview import EMPTY, Overview
@@ -227,6 +228,8 @@ class Report(Struct, frozen=True):
     """the command that applies all offered repairs but the choices, and continues with the faults found afterwards"""
     origin: CommandHost | None = None
     """the machine that the commands are for, if the evidence is from bundles"""
+    timeouts: tuple[Gap, ...] = ()
+    """the first read of each node that has timed out"""
 
     def command_for(self, found: ReportedFinding, remedy: Remedy) -> tuple[str, ...]:
         """Return the command that a person is offered for a remedy; empty if the doctor cannot apply it."""
@@ -265,11 +268,16 @@ class Report(Struct, frozen=True):
 
         Also true if every check was skipped, or if no node has a source of evidence.
         """
+        return self.awaits_evidence or any(result.unproven for result in self.results)
+
+    @property
+    def awaits_evidence(self) -> bool:
+        """Tell whether checks lack evidence that a change should wait for. It does not wait for a slow log."""
         nothing = bool(self.results) and (
             all(each.status is Status.SKIPPED and not (each.is_version_1 and each.passed_on) for each in self.results)
             or (bool(self.nodes) and not any(node.sources for node in self.nodes))
         )
-        return nothing or bool(self.unseen or self.differences) or any(result.unproven for result in self.results)
+        return nothing or bool(self.unseen or self.differences) or any(map(_lacks_more_than_log, self.results))
 
     @property
     def is_partial(self) -> bool:
@@ -294,6 +302,12 @@ class Report(Struct, frozen=True):
     def results_of(self, status: Status) -> tuple[CheckResult, ...]:
         """Return the results with that status."""
         return tuple(result for result in self.results if result.status is status)
+
+
+def _lacks_more_than_log(result: CheckResult) -> bool:
+    """Tell whether a check lacks requested evidence other than a log that has timed out."""
+    reasons = {gap.missing.reason for gap in result.gaps if gap.missing.state not in {State.NOT_ASKED, State.ABSENT}}
+    return result.unproven and reasons != {Reason.LOG_TIMED_OUT}
 
 
 def _with_command(remedy: Remedy, arguments: tuple[str, ...]) -> Remedy:

@@ -229,7 +229,7 @@ class StepIO(ActionRequests):
                 if concerns_node and reported.code in codes:
                     return f"{reported.code} {reported.finding.title}"
             # some checks are skipped during an election
-            is_electing = report.is_unproven and polling.now() < start + timing.ELECTION
+            is_electing = report.awaits_evidence and polling.now() < start + timing.ELECTION
             return "some checks were skipped" if is_electing else ""
 
         if not await session.wait_for(lambda report: not problem(report), seconds, awaits_start=True):

@@ -35,6 +35,7 @@ from symphony_doctor.reports.areas import area_of, down_nodes, is_optional, is_s
 from symphony_doctor.reports.episode_words import headline_of, time_of_day, worst_incident
 from symphony_doctor.reports.fingerprint_help import fingerprint_help
 from symphony_doctor.reports.probed import passed_words, probe_lines
+from symphony_doctor.reports.timeouts import timeout_words
 from symphony_doctor.reports.verified import verified_lines
 
 
@@ -176,14 +177,12 @@ def _verdict(report: Report) -> Verdict:
     problems = [item for item in problems_of(report, verbose=True) if not item.is_note]
     severity = max((item.severity for item in report.findings), default=None)
     doubts = _doubts(report)
-    idle = len(_not_given(report))
     has_skipped = bool(_needed(report)) and report.overview.probe is None
     if problems:
         found = f"{_problem_words(problems, report)}{muted_words(report)}"
         return Verdict(". ".join([found, *doubts]), severity, proven=False, has_skipped=has_skipped)
     if report.differences or report.pending_restart:
         return Verdict(". ".join(doubts), severity, proven=False, has_skipped=has_skipped)
-    passed = sum(result.status is Status.PASSED for result in report.applicable)
     is_read = any(node.sources for node in report.nodes)
     if not is_read or not report.results:
         lack = "No check ran" if is_read else "Could not connect to any node"
@@ -197,8 +196,21 @@ def _verdict(report: Report) -> Verdict:
         return _probe_verdict(report, probe, severity)
     if (verified := report.overview.verified) is not None and not report.findings:
         return _verified_verdict(report, verified, doubts)
+    return _verdict_without_problems(report, severity, doubts)
+
+
+def _verdict_without_problems(report: Report, severity: Severity | None, doubts: list[str]) -> Verdict:
+    """Return the verdict of a diagnosis that has found nothing but notes."""
+    idle = len(_not_given(report))
+    has_skipped = bool(_needed(report))
+    passed = sum(result.status is Status.PASSED for result in report.applicable)
     checks = f"{plural(passed, 'check')} passed"
     notes = f", {plural(len(report.findings), 'note')}" if report.findings else ""
+    if report.timeouts:
+        incomplete = f"{timeout_words(report)}, so the diagnosis is incomplete: {counts(report.applicable, 'check')}"
+        others = [doubt for doubt in doubts if doubt not in {timeout_words(report), skipped_words(report)}]
+        text = ". ".join([f"{incomplete}{notes}{muted_words(report)}", *others])
+        return Verdict(text, severity, proven=False, has_skipped=has_skipped)
     if doubts and not report.is_narrowed and (read := _seen_from(report)):
         where = f"from {listing(read, 3)}" if len(read) < len(report.nodes) else "without the system account"
         text = f"Healthy as seen {where}: {counts(report.applicable, 'check')}{notes}{muted_words(report)}"
@@ -280,7 +292,7 @@ def _denied_places(report: Report) -> dict[tuple[str, Reason], str]:
 
 def _unreachable(report: Report, reported: set[str]) -> Iterator[str]:
     """Yield why no file of a node could be read, or nothing at all, but for nodes that a finding calls down."""
-    known = down_nodes(report) | reported
+    known = down_nodes(report) | reported | {gap.node for gap in report.timeouts}
     for node in report.nodes:
         source, _, why = node.missing[0].partition(": ") if node.missing else ("", "", "")
         if (
@@ -419,6 +431,8 @@ def _doubts(report: Report) -> list[str]:
     """Return a sentence without its full stop for each reason not to call the cluster healthy."""
     crashed = len(report.results_of(Status.CRASHED))
     doubts = ["The run was interrupted and is incomplete"] if report.is_interrupted else []
+    if report.timeouts:
+        doubts.append(timeout_words(report))
     if report.differences:
         doubts.append(f"The repair left {plural(len(report.differences), 'difference')} from the state before it")
     if report.pending_restart:
@@ -459,7 +473,7 @@ def skipped_words(report: Report) -> str:
     if needed and all(is_skipped_for(result, down) for result in needed):
         verb = "is" if len(down) == 1 else "are"
         return f"{plural(len(needed), 'check')} skipped because {listing(sorted(down), 3)} {verb} down"
-    if access_problems(report) or not any(result.gaps for result in needed):
+    if report.timeouts or access_problems(report) or not any(result.gaps for result in needed):
         return count
     in_part = [result for result in needed if result.passed_on]
     if 2 * len(in_part) > len(skipped):

@@ -47,6 +47,9 @@ def with_next_command(report: Report, cluster: Cluster, request: Request) -> Rep
     read_command = _command_to_read_nodes(gaps, cluster, request)
     key_command = _command_to_add_key(report, cluster, request) if lacks_credentials else ()
     command = read_command
+    if not command and _needs_longer_timeout(gaps, cluster, request):
+        # not a step before a repair: `fix` itself reads again with more time
+        command = (*_same_command(request), "--timeout", f"{_LONGER_TIMEOUT_SECONDS}s")
     if not command:
         command = _command_to_log_in(report, gap_reasons, cluster, request)
     if not command:
@@ -65,13 +68,10 @@ def with_next_command(report: Report, cluster: Cluster, request: Request) -> Rep
 def _command_to_read_nodes(gaps: Collection[Gap], cluster: Cluster, request: Request) -> tuple[str, ...]:
     """Return this call's command with the first option that would read more files of nodes; empty if none would.
 
-    ``gaps`` are the evidence that checks lacked. The order is: sudo on this host, ``--debug-pods``, a longer timeout,
+    ``gaps`` are the evidence that checks lacked. The order is: sudo on this host, ``--debug-pods``,
     sudo on other hosts, ``--ssh``.
     """
-    if request.verification is None:
-        command = (*_RUN, *request.options)
-    else:
-        command = (PROGRAM, "verify", *request.verification.names, *request.options)
+    command = _same_command(request)
     reasons = {gap.missing.reason for gap in gaps}
     has_sudo = "--sudo" in command
 
@@ -81,14 +81,19 @@ def _command_to_read_nodes(gaps: Collection[Gap], cluster: Cluster, request: Req
         return (*command, "--sudo") if has_local_node else ("sudo", *command)
     if request.debug_image is None and any(_has_unread_volumes(node) for node in cluster.nodes):
         return (*command, "--debug-pods")
-    if _needs_longer_timeout(gaps, cluster, request):
-        return (*command, "--timeout", f"{_LONGER_TIMEOUT_SECONDS}s")
     has_ssh_node = "--ssh" in command or any(isinstance(node.host, SshHost) for node in request.directories)
     if has_ssh_node and Reason.REMOTE_PERMISSION_DENIED in reasons and not has_sudo:
         return (*command, "--sudo")
     if _needs_ssh(gaps, cluster, request):
         return (*command, *ssh_options(command))
     return ()
+
+
+def _same_command(request: Request) -> tuple[str, ...]:
+    """Return the command that repeats this diagnosis."""
+    if request.verification is None:
+        return (*_RUN, *request.options)
+    return (PROGRAM, "verify", *request.verification.names, *request.options)
 
 
 def _needs_longer_timeout(gaps: Collection[Gap], cluster: Cluster, request: Request) -> bool:

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.journal import Journal, last_entry_by_step
-from symphony_doctor.changes.unfinished_work import Work, abandoned_work, identity_of, is_expired
+from symphony_doctor.changes.unfinished_work import Work, abandoned_work, is_expired, may_concern
 from symphony_doctor.errors import InputError
 from symphony_doctor.model.action import PROCEDURE
 from symphony_doctor.model.cluster import Cluster
@@ -59,7 +59,7 @@ def unmarked_copy_warning(cluster: Cluster, journal: Path) -> str:
 def _current_work(cluster: Cluster, journal: Path) -> Iterator[Work]:
     """Yield the work of interrupted commands that concerns this cluster and has not expired, the newest first."""
     for _, work in abandoned_work(journal):
-        if work.identity == identity_of(cluster) and not is_expired(work, cluster.observed_at):
+        if may_concern(work, cluster) and not is_expired(work, cluster.observed_at):
             yield work
 
 

@@ -23,9 +23,6 @@ SERVICE_USER = 990
 HOME = "/var/operator"
 """Of root: nothing in the real one takes part."""
 
-PATIENCE = " --timeout 15s"
-"""On a busy machine, hosts behind SSH take longer than the default timeout."""
-
 DOCTOR_DIRECTORIES = frozenset(
     {Path(sys.prefix), Path(sys.base_prefix), Path(symphony_doctor.__file__).parents[1], PROGRAM.parent}
 )
@@ -93,20 +90,13 @@ class Machine:
 
     def doctor(self, arguments: str = "run") -> Done:
         """Run the doctor, whatever its exit status."""
-        return self.sh(f"symphony-doctor {with_patience(arguments)}", check=False)
+        return self.sh(f"symphony-doctor {arguments}", check=False)
 
     def write(self, path: str, text: str) -> None:
         """Write a file."""
         subprocess.run(
             self.command("sh", "-c", 'mkdir -p "${1%/*}"; cat > "$1"', "sh", path), input=text.encode(), check=True
         )
-
-
-def with_patience(arguments: str) -> str:
-    """Add a longer timeout to the arguments of a diagnosis that uses ``--ssh``."""
-    if "--timeout" not in arguments and arguments.startswith(("run ", "fix ", "verify ", "bundle ")):
-        return arguments.replace(" --ssh", f"{PATIENCE} --ssh", 1)
-    return arguments
 
 
 def why_impossible() -> str:

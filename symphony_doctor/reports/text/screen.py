@@ -37,6 +37,7 @@ from symphony_doctor.reports.probed import FAILED, LEGEND, NOT_MADE, UNKNOWN, ma
 from symphony_doctor.reports.text.page import SEVERITY_STYLES, Page, cut
 from symphony_doctor.reports.text.rebuilds import with_one_cause_per_rebuild
 from symphony_doctor.reports.text.recap import DATA_AT_RISK, ROWS, add_recap
+from symphony_doctor.reports.timeouts import timeout_lines
 
 _MARKS: Final = {
     State.PASSED: ("✓", "green"),
@@ -82,6 +83,8 @@ def _fill(page: ReportPage, report: Report, verbosity: int, changes: Sequence[st
     if words := access_words(report):
         page.wrap([(f"Access: {words}", "dim")], hanging=8)
     start = page.height if words else 0
+    for text in timeout_lines(report):
+        page.wrap([("TIMEOUT ", SEVERITY_STYLES[Severity.WARNING]), (text, "bold")], hanging=8)
     for text in access_problems(report):
         page.begin_problem()
         page.wrap([("ACCESS  ", SEVERITY_STYLES[Severity.ERROR]), (text, "bold")], hanging=8)

@@ -6,6 +6,7 @@ A running server appends to blocks, rewrites and removes them while they are rea
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -99,6 +100,8 @@ def _block_files(node: NodeDirectory, hosts: NodeHosts, effort: Effort, seconds:
         effort.spend("", 0)
         try:
             answer = asyncio.run_coroutine_threadsafe(remote.exchange(lines, Deadline.when_stalled(seconds)), loop)
+            while concurrent.futures.wait([answer], timeout=_PAUSE).not_done:
+                effort.spend("", 0)  # the host has its own deadline
             return Seen(answer.result(), node.place)
         except UnreachedError as error:
             return error.missing

@@ -10,13 +10,15 @@ from typing import Final
 
 from symphony_doctor.model.evidence import Evidence, Missing, Reason
 from symphony_doctor.model.log import Log
+from symphony_doctor.sources.child_start import child_process
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
-from symphony_doctor.sources.discovery.program import Answer, ask
+from symphony_doctor.sources.discovery.program import MAX_OUTPUT_BYTES, Answer
 from symphony_doctor.sources.logs.files import Mask, read
 from symphony_doctor.sources.logs.outputs import Outputs
 from symphony_doctor.sources.remote.container_host import ContainerHost, container_failure
 
 _LINES: Final = "--tail=50000"
+_FEWER_LINES: Final = "--tail=2000"
 
 
 async def collect_output(
@@ -27,24 +29,23 @@ async def collect_output(
     outputs: Outputs,
     *,
     is_first: bool = False,
+    is_slow: bool = False,
     since: float | None = None,
 ) -> Evidence[tuple[Log, ...]]:
     """Read the log of a container, and of the one before it in the same pod unless it ``is_first``.
 
-    The text is added to ``outputs``.
+    The text is added to ``outputs``. Of a log that ``is_slow``, fewer lines are requested.
     """
     named = (f"--container={host.container}",) if host.container else ()
     options = ("--namespace", host.namespace, *named) if host.is_pod else ()
-    asked = (host.program, "logs", _LINES, *options, host.host)
+    asked = (host.program, "logs", _FEWER_LINES if is_slow else _LINES, *options, host.host)
     # a container of Docker keeps its log when it starts again
     commands = (asked, (*asked, "--previous")) if host.is_pod and not is_first else (asked,)
     title = f"{host.program} logs"
     try:
-        answers = await asyncio.gather(
-            *(run_in_thread(partial(ask, each[0], each[1:], environment, title), deadline) for each in commands)
-        )
+        answers = await asyncio.gather(*(_output_of(each, environment, title, deadline) for each in commands))
     except TimeoutError:
-        return Missing.of(Reason.TIMED_OUT, host.url, f"during {title}")
+        return Missing.of(Reason.LOG_TIMED_OUT, detail=title)
     first = answers[0]
     contents = {
         Path(" ".join(command)): answer.output + answer.errors.encode()
@@ -60,4 +61,27 @@ async def collect_output(
     try:
         return await run_in_thread(reading, deadline)
     except TimeoutError:
-        return Missing.of(Reason.TIMED_OUT, host.url, f"while reading the output of {title}")
+        return Missing.of(Reason.LOG_TIMED_OUT, detail=title)
+
+
+async def _output_of(
+    command: tuple[str, ...], environment: Mapping[str, str], title: str, deadline: Deadline
+) -> Answer | str:
+    """Return the result of a program, or an error message. Its output is progress. Raises ``TimeoutError``."""
+
+    async def receive(pipe: asyncio.StreamReader | None) -> bytes:
+        received = bytearray()
+        while pipe is not None and (block := await pipe.read(MAX_OUTPUT_BYTES)):
+            received += block
+            del received[:-MAX_OUTPUT_BYTES]  # the newest lines come last
+            deadline.note_progress()
+        return bytes(received)
+
+    try:
+        async with child_process(command, environment, stderr=asyncio.subprocess.PIPE) as process, deadline.enforced():
+            output, errors = await asyncio.gather(receive(process.stdout), receive(process.stderr))
+            return Answer(await process.wait(), output, errors.decode("utf-8", "replace"))
+    except TimeoutError:
+        raise
+    except OSError as error:
+        return f"cannot run {title}: {(error.strerror or 'unknown error').lower()}"

@@ -118,9 +118,14 @@ async def collect_own(
     try:
         return await files.settle(own, deadline)
     except UnreachedError as error:
-        return error.missing
+        return log_failure(error, named.value)
     except TimeoutError:
-        return Missing.of(Reason.READ_TIMED_OUT, named.value)
+        return Missing.of(Reason.LOG_TIMED_OUT, detail=named.value)
+
+
+def log_failure(error: UnreachedError, name: str) -> Missing:
+    """Return why the log ``name`` did not arrive from another host."""
+    return Missing.of(Reason.LOG_TIMED_OUT, detail=name) if error.missing.reason is Reason.TIMED_OUT else error.missing
 
 
 async def collect_given(file: LogFile, mask: Mask, deadline: Deadline, *, since: float | None = None) -> GivenLog:

@@ -17,7 +17,7 @@ from symphony_doctor.model.log import Log
 from symphony_doctor.sources.child_start import child_process
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.files.file_system import UnreachedError
-from symphony_doctor.sources.logs.files import Mask, read
+from symphony_doctor.sources.logs.files import Mask, log_failure, read
 from symphony_doctor.sources.logs.limits import LogLimits
 from symphony_doctor.sources.logs.outputs import Outputs
 from symphony_doctor.sources.remote.files import RemoteFiles
@@ -68,9 +68,9 @@ async def collect_journald(
         parsed = Deadline.when_stalled(seconds)
         return await run_in_thread(partial(digest, output, parsed), parsed)
     except UnreachedError as error:
-        return error.missing
+        return log_failure(error, str(name))
     except TimeoutError:
-        return Missing.of(Reason.READ_TIMED_OUT, str(name))
+        return Missing.of(Reason.LOG_TIMED_OUT, detail=str(name))
 
 
 async def _local(unit: str, selection: journald.Selection, environment: Mapping[str, str]) -> bytes:

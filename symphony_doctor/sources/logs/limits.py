@@ -19,6 +19,7 @@ class LogLimits(Struct, frozen=True):
 
     silent: float
     output: float
+    is_slow: bool = False
 
 
 class SlowLog(Struct, frozen=True):
@@ -37,4 +38,4 @@ def log_limits(seconds: float, earlier: SlowLog | None, *, extends_timeout: bool
     """Return the limits for a timeout of ``seconds``. A slow log only gets the time for its newest lines."""
     if earlier is None:
         return LogLimits(seconds, max(seconds, _LONGEST_OUTPUT) if extends_timeout else seconds)
-    return LogLimits(min(seconds, _BRIEF) if earlier.has_timed_out else seconds, _BRIEF)
+    return LogLimits(min(seconds, _BRIEF) if earlier.has_timed_out else seconds, _BRIEF, is_slow=True)

@@ -101,7 +101,9 @@ async def _own_log(
         from symphony_doctor.sources.logs.containers import collect_output  # noqa: PLC0415 - rarely needed
 
         is_first = isinstance(files.pod, Seen) and files.pod.value.last_exit is None and not files.pod.value.restarts
-        output = collect_output(host, mask, deadline, request.environment, outputs, is_first=is_first, since=since)
+        output = collect_output(
+            host, mask, deadline, request.environment, outputs, is_first=is_first, is_slow=limits.is_slow, since=since
+        )
         return await output, outputs
     base = Path(files.log_base or node.directory)
     reading = log_files.collect_own(base, config, mask, deadline, hosts.files(node), since=since)

@@ -68,7 +68,7 @@ async def query_account(
         async def log_in(greeted: ServerAnswers, greeting: Greeting) -> None:
             try:
                 connection = await session.connection(
-                    greeted.address, credentials, greeting, Deadline.after(seconds), is_given=greeted.is_given
+                    greeted.address, credentials, greeting, reading.pacer.deadline(seconds), is_given=greeted.is_given
                 )
             except RefusedError as refused:
                 refusals.append(replace(greeted, certificates=(), ping=refused.missing))
@@ -93,7 +93,7 @@ async def _list_streams(
     connection: Connection, reading: Reading, seconds: float, earlier: list[asyncio.Task[StreamListing | None]]
 ) -> StreamListing | None:
     """List the streams, unless an ``earlier`` connection does: a server that is cut off from the others cannot."""
-    deadline = Deadline.after(seconds)
+    deadline = reading.pacer.deadline(seconds)
     if earlier:
         done, _ = await asyncio.wait(earlier, timeout=seconds / 10)
         if any((found := each.result()) is not None and isinstance(found.streams, Seen) for each in done):
@@ -108,6 +108,7 @@ async def _list_streams(
         page = await _page(connection, offset, deadline)
         if not isinstance(page, jsz.StreamList):
             return None if page is None else StreamListing(connection.account, page)
+        deadline.note_progress()
         streams += pages.listed(connection.account, page)
         unanswered += page.missing or ()
         offset += page.limit

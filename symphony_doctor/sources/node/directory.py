@@ -151,6 +151,7 @@ class NodeReader:
         self._store: StoreDirectory | Missing | None = None
         self._unused: tuple[UnusedStore, ...] = ()
         self._is_resolver_fixed = False
+        self._unread_trees: Missing | None = None
         self._layout: StoreLayout | None = None
         self._denied: tuple[DeniedData, ...] = ()
         self._over: dict[PartialRead | None, Missing] = {}
@@ -177,8 +178,8 @@ class NodeReader:
             others = (self._read_certificates, self._read_unused_stores)
             await asyncio.gather(*(self._settle(each, deadline) for each in (*others, *parts)))
             # after the streams: a server creates the Raft group of a stream before its directory
-            if not self._over:
-                await self._settle(self._read_trees, deadline)
+            if not self._over and not await self._settle(self._read_trees, deadline):
+                self._unread_trees = self._over[None]
 
     def _read_trees(self) -> None:
         """Read the layout of the store, and find the data that belongs to another user than the server."""
@@ -224,7 +225,7 @@ class NodeReader:
         )
 
     def _found_instance(self, over: Missing) -> Evidence[Instance]:
-        if isinstance(self._instance, Seen) and None not in self._over:
+        if isinstance(self._instance, Seen) and self._unread_trees is None:
             return replace(self._instance, value=replace(self._instance.value, denied=self._denied))
         return self._instance or over
 
@@ -362,7 +363,8 @@ class NodeReader:
             store = replace(
                 found.value, deleted_accounts=deleted, layout=self._layout, is_resolver_fixed=self._is_resolver_fixed
             )
-            found = replace(found, value=store)
+            # without the owners and the layout, the checks of the store would pass unseen
+            found = replace(found, value=store, lacking=found.lacking or self._unread_trees)
         if not self._unused:
             return found
         if isinstance(found, Missing):

@@ -120,7 +120,8 @@ async def with_states(
             *(_settled(node, file_systems[node.directory], read, deadline) for node in chosen)
         )
         for node, store in zip(chosen, stores, strict=True):
-            found[node.directory] = replace(node, store=Seen(store, node.store.where))
+            lacking = node.store.lacking if isinstance(node.store, Seen) else None
+            found[node.directory] = replace(node, store=Seen(store, node.store.where, lacking))
 
     present = [node for node in nodes if isinstance(node.store, Seen)]
     await add(present, partial(_read_heads, shared))
@@ -482,7 +483,7 @@ async def with_unused(
         except (UnreachedError, TimeoutError):
             return node
         store = node.store.value
-        return replace(node, store=Seen(replace(store, unused=(*store.unused, *found)), node.store.where))
+        return replace(node, store=replace(node.store, value=replace(store, unused=(*store.unused, *found))))
 
     return list(await asyncio.gather(*map(with_logged_stores, nodes)))
 

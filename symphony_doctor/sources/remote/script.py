@@ -33,6 +33,7 @@ queries ends with a line that has only a dot. The answers come in the same order
     W           nothing; the processes of servers follow later
 
 A round is compressed, so its output comes late. Meanwhile, bytes on standard error show that it makes progress.
+A watchdog reads a copy of the output of journalctl, and stops it when its time is over.
 
 The answer to W goes to standard error, between two marks, from a background job. A hung disk therefore delays only the
 files. It has, for each process: the PID, the number of threads, the number of those that have waited for a disk for
@@ -150,7 +151,7 @@ watchdog() {
   kill "$p"; cat
 }
 watched() {
-  command -v timeout >/dev/null || { "$@"; return; }
+  { command -v timeout && command -v tee && [ -e /dev/fd/1 ]; } >/dev/null || { "$@"; return; }
   { { sh -c 'echo $$; exec "$@"' sh timeout $((${waits% *}+${waits#* })) "$@"
       case $? in 124|143) printf '\n%s\n' 'CUT_OFF';; esac
     } | tee /dev/fd/5 | watchdog $waits >/dev/null; } 5>&1

@@ -112,7 +112,7 @@ def has_settled(report: Report, earlier_ids: Collection[str], *, is_electing: bo
     new_errors = [error for error in errors if error.id not in earlier_ids]
     if is_electing:
         # some checks are skipped during an election
-        return not new_errors and not report.is_unproven
+        return not new_errors and not report.awaits_evidence
     # waiting does not help against a new error that is the symptom of an earlier finding
     return all(error.cause in earlier_ids for error in new_errors)
 

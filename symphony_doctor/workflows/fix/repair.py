@@ -25,6 +25,7 @@ from symphony_doctor.repairs.plan import is_choice
 from symphony_doctor.reports.plan import (
     afterwards_text,
 )
+from symphony_doctor.reports.timeouts import timeout_lines
 from symphony_doctor.workflows.begun_work import FixWork
 from symphony_doctor.workflows.diagnose import judge
 from symphony_doctor.workflows.fix.agreement import Agreement
@@ -142,6 +143,8 @@ class Repair:
         planner = planner_for(session, self.actions)
 
         whole_plan = await self._plan(planner, report, unchosen)
+        for line in timeout_lines(report):
+            session.dialogue.tell(f"TIMEOUT {line}")
         self._display.show(whole_plan, is_after_changes=progress.has_changed)
         progress.note_planned(whole_plan, _asked_ids(session, report))
         if session.options.dry_run:

@@ -20,6 +20,7 @@ from symphony_doctor.reports.plan import (
     left_text,
     next_text,
 )
+from symphony_doctor.reports.timeouts import timeout_words
 from symphony_doctor.workflows.diagnose import with_feasible_commands
 from symphony_doctor.workflows.fix.planner import with_permits
 from symphony_doctor.workflows.fix.progress import Progress
@@ -54,6 +55,8 @@ async def report_result(
     report = await _with_next_commands(report, session, progress, actions)
     has_failed = was_aborted or _has_failed(progress, report)
     if shown and not progress.has_changed:
+        if report.timeouts:
+            session.dialogue.tell(f"{timeout_words(report)}, so the diagnosis is incomplete.")
         _print_next_command(session, report, chosen)
         return Repaired(report, shown=None, has_failed=has_failed)
 

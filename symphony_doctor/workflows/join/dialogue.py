@@ -14,6 +14,7 @@ from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.words import first_few, join_names
+from symphony_doctor.reports.timeouts import timeout_words
 from symphony_doctor.workflows.check_selection import load_checks
 from symphony_doctor.workflows.join.restore import (
     result_lines,
@@ -76,7 +77,7 @@ async def report_result(context: JoinContext, steps: Join) -> int:
     if errors or under_replicated or not are_streams_restored:
         return 1
     if not steps.outdated:
-        context.tell("Healthy.")
+        context.tell(f"{timeout_words(context.session.report) or 'Healthy'}.")
     return 0
 
 

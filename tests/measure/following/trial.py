@@ -14,7 +14,6 @@ from symphony_doctor.lab import buckets
 from symphony_doctor.lab.errors import LabError
 from tests.hosts.faults import FAULTS, broken
 from tests.hosts.lab import HostLab
-from tests.hosts.machine import PATIENCE, with_patience
 from tests.hosts.operators import Operator
 from tests.measure.remedies import contents
 from tests.measure.remedies.following import roots, wait_healthy
@@ -127,8 +126,8 @@ def _operate(lab: HostLab, trial: Trial, transcript: Path) -> None:
 
 
 def paste(operator: Operator, line: Line, nodes: Iterable[str], *, is_patient: bool = True) -> Screen:
-    """Run a line, and agree to all that it would ask in a terminal. Patience is a longer ``--timeout``."""
-    command = with_patience(line.command) if is_patient else line.command
+    """Run a line, and agree to all that it would ask in a terminal."""
+    command = line.command
 
     def run(*confirmations: str) -> Done:
         return operator.type(" ".join((line.launcher, command, *confirmations)))
@@ -140,7 +139,7 @@ def paste(operator: Operator, line: Line, nodes: Iterable[str], *, is_patient: b
     if asked := asked_confirmations(text):
         done = run(*answers, *(f"--yes-destructive {name}" for name in asked))
         text = f"[confirmed {', '.join(asked)}]\n{done.out}"
-    return Screen(line.command, text.replace(PATIENCE, ""), done.status, line.launcher)
+    return Screen(line.command, text, done.status, line.launcher)
 
 
 def _left(lab: HostLab, fault: str, within: float) -> list[str]:

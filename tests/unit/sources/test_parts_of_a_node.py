@@ -13,6 +13,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.assemble import Scope, assemble
+from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.formats.nats import jwt_make, nkey
 from symphony_doctor.formats.nats.nkey import Kind, create_seed
 from symphony_doctor.lab.identity import create_identity
@@ -21,6 +22,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Evidence, Missing, Seen, State
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.report import Status
+from symphony_doctor.reports._summary import verdict
 from symphony_doctor.sources.collect import collect as collect_all
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.files import reading as files
@@ -32,6 +34,7 @@ from symphony_doctor.sources.observation import NodeFiles
 from symphony_doctor.sources.progress import Progress, ProgressControl
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import judge
+from symphony_doctor.workflows.check_selection import load_checks
 
 T = TypeVar("T")
 
@@ -355,3 +358,15 @@ def test_an_interrupt_shows_what_was_read(cluster: Path) -> None:
     why = lacking(found.account_files)
     assert why.state is State.INTERRUPTED
     assert why.why.endswith("of 112 account JWTs were read before the interrupt")
+
+
+def test_owners_that_were_not_read_in_time_are_not_correct_owners(cluster: Path) -> None:
+    class LateTree(Late):
+        def tree(self, path: Path) -> None:
+            self.request(f"{path} tree")
+
+    checks = [check for check in load_checks(()).checks if check.code == "JS037"]
+    late = diagnose(checks, assembled(cluster, node2=LateTree("tree")))
+    assert late.is_unproven
+    assert verdict(late).text.startswith("Reading node2 timed out")
+    assert diagnose(checks, assembled(cluster)).is_healthy
