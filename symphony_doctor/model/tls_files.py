@@ -50,6 +50,8 @@ class TlsFiles(Struct, frozen=True):
     """the key belongs to another certificate"""
     is_for_routes: bool
     """peers verify these files, because the cluster block has no tls block"""
+    user: int | None = None
+    """the user that runs the server, if the diagnosis knows it"""
 
     @property
     def by_setting(self) -> dict[str, TlsFile]:

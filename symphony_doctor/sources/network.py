@@ -33,7 +33,6 @@ from symphony_doctor.sources.node_addresses import (
     client_addresses,
     default_addresses,
     given_first,
-    is_here,
     route_addresses,
     ui_addresses,
     unique,
@@ -94,9 +93,9 @@ class _Network:
         self._reading = reading
         self._do = reading.control.do
         self._configs = [each.nats_config.value for each in files if isinstance(each.nats_config, Seen)]
-        self._tls = request.tls.with_nodes(
-            each.nats_config.value for each in files if isinstance(each.nats_config, Seen) and is_here(each, outside)
-        )
+        # the directory of a container can be on this machine too
+        local_configs = [each.nats_config for each in files if "://" not in each.directory]
+        self._tls = request.tls.with_nodes(config.value for config in local_configs if isinstance(config, Seen))
         greeter = Greetings(greetings, request.seconds, self._tls)
         self._finder = ServerFinder(together, greeter, reading.control, request.seconds)
         self._routes = route_addresses(files, outside)

@@ -48,8 +48,7 @@ def file_repair(cluster: Cluster, node: Node) -> Part:
         return Part(obstacle=f"{node.name} cannot start with its {NATS}, and its peers do not show the right one")
     store = known_store(node) if NATS in files else ""
     tls_peers = tuple((peer.name, peer.host) for peer in tls_nodes(cluster).values() if peer.name != node.name)
-    user = node.instance.value.user if isinstance(node.instance, Seen) else None
-    derive = DeriveConfiguration(damage, name, routes.own, routes.others, store, tls_peers, user, node=node.name)
+    derive = DeriveConfiguration(damage, name, routes.own, routes.others, store, tls_peers, _user(node), node=node.name)
     diverged = made_alone(cluster, node)
     if not diverged:
         return Part(derive.names, (derive,))
@@ -61,6 +60,12 @@ def file_repair(cluster: Cluster, node: Node) -> Part:
     # the streams go first: with the new file, an interrupted rebuild would no longer see them as made alone
     steps = (_move_aside(cluster, node, diverged), derive)
     return Part((*derive.names, plural(len(diverged), "stream")), steps, loss=loss if of_users else "")
+
+
+def _user(node: Node) -> int | None:
+    if isinstance(node.nats_config, Seen) and node.nats_config.value.tls_files is not None:
+        return node.nats_config.value.tls_files.user
+    return node.instance.value.user if isinstance(node.instance, Seen) else None
 
 
 def _can_refill(cluster: Cluster, node: Node, groups: Mapping[StreamKey, str]) -> bool:

@@ -43,6 +43,8 @@ class Container(Struct, frozen=True):
     """the container of a Compose service, whose output is the log"""
     working_directory: str = ""
     """as a path inside; empty if it is unknown"""
+    is_unprivileged: bool = False
+    """it is known to run as another user than root"""
 
     def outside(self, written: str, directory: Path) -> Path | Missing | None:
         """Translate a path in the container to one on this machine. A relative path starts at ``directory``.

@@ -140,6 +140,7 @@ class _Inspected(Struct, rename="pascal"):
             environment=dict(each.partition("=")[::2] for each in self.config.env or ()),
             address=addresses[0] if addresses else "",
             working_directory=self.config.working_dir,
+            is_unprivileged=self.config.user.partition(":")[0] not in {"", "0", "root"},
         )
 
 
@@ -258,10 +259,10 @@ class Docker(Struct, frozen=True):
         found = self._inspected(name) if isinstance(name, str) else ""
         if isinstance(found, str):
             return described
-        described = replace(described, working_directory=found.config.working_dir)
+        real = found.container
+        described = replace(described, working_directory=real.working_directory, is_unprivileged=real.is_unprivileged)
         if found.state.status != "running":
             return replace(described, output_of=found.pod.name)
-        real = found.container
         return replace(
             described,
             names=described.names | real.names,

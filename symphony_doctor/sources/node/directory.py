@@ -183,7 +183,7 @@ class NodeReader:
 
     def _read_trees(self) -> None:
         """Read the layout of the store, and find the data that belongs to another user than the server."""
-        user = self._user
+        user = self._instance.value.user if isinstance(self._instance, Seen) else None
         denied: list[DeniedData] = []
         layout = None
         if isinstance(self._store, StoreDirectory):
@@ -442,6 +442,11 @@ class NodeReader:
 
     @property
     def _user(self) -> int | None:
+        """Return the user that must be able to read the TLS files; ``None`` if it is unknown."""
+        if self.container is not None and self.container.is_unprivileged:
+            # a container can map its users, but only the owner can read a private symphony.config
+            entry = self.files.entry(self.node.symphony_config)
+            return entry.user if entry is not None and not entry.mode & 0o044 else None
         return self._instance.value.user if isinstance(self._instance, Seen) else None
 
     def _locator(self, tree: Map) -> Callable[[str], Path | None]:

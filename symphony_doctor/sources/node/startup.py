@@ -6,6 +6,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final, TypeAlias
 
+from msgspec.structs import replace
+
 from symphony_doctor.formats.certificates import pair_flaw
 from symphony_doctor.formats.nats import config as nats_config
 from symphony_doctor.formats.nats.config import Array, Map, Problem, Scalar, Value
@@ -120,7 +122,7 @@ def read_tls_files(config: Map, locate: Locate, files: FileSystem, user: int | N
         if path is None:
             return None
         found[setting] = _read_tls_file(setting, path, files, user)
-    return parse_tls_files(config, found) if found else None
+    return replace(parse_tls_files(config, found), user=user) if found else None
 
 
 def _read_tls_file(setting: str, path: Path, files: FileSystem, user: int | None) -> RawFile:
