@@ -8,10 +8,11 @@ from typing import Final
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.finding import Remedy, Risk, Severity
 from symphony_doctor.model.report import ReportedFinding
-from symphony_doctor.model.steps import ByHand, Doctor, Start, Stop, Wait, on_each
+from symphony_doctor.model.steps import ByHand, Doctor, Restart, Start, Stop, Wait, on_each
 from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.chains import incomplete_chains, route_certificates
 from symphony_doctor.safety.file_damage import NATS, damage_of
+from symphony_doctor.safety.next_start import cannot_start
 from symphony_doctor.safety.tls_nodes import tls_nodes, tls_repair_of
 from symphony_doctor.steps.rebuild import rebuild
 
@@ -41,11 +42,23 @@ def _remedy(cluster: Cluster, node: Node, findings: Sequence[ReportedFinding]) -
     if repair.sources:
         return rebuild(cluster, node)
     if not repair.instruction:
-        return None
+        return _restart_for_new_files(cluster, node)
     if any(peer.directory is None for peer in cluster.nodes) and "://" not in (node.directory or ""):
         title = f"Read the files of the other nodes, to see whether they have the TLS files that {node.name} needs"
         return Remedy(title, (Doctor("run", ("--ssh",)),))
     return Remedy(f"{_instructions(cluster)}. Then run symphony-doctor again", ())
+
+
+def _restart_for_new_files(cluster: Cluster, node: Node) -> Remedy | None:
+    """Return the restart of a node whose files are repaired, while it still presents the former certificate."""
+    own = tls_nodes(cluster).get(node.name)
+    if own is None or own.files.content is None or not own.files.is_for_routes or cannot_start(node):
+        return None
+    presented = {entry.certificate.get().digest for entry in route_certificates(node) if entry.live}
+    if presented <= {"", own.files.content.digest} or own.files.content.refused_roles:
+        return None
+    title = f"Restart Symphony on {node.name}: it then loads the new certificate"
+    return Remedy(title, (Restart(node=node.name),), Risk.DISRUPTIVE)
 
 
 def _instructions(cluster: Cluster) -> str:
@@ -65,6 +78,8 @@ def _renewal_of_all(cluster: Cluster) -> Remedy | None:
     tasks = [task for node in expired if (task := _renewal_of(node, cluster.observed_at))]
     if tasks:
         title = f"{'. '.join(dict.fromkeys(tasks))}. Restart nothing until all nodes have their new files. {title}"
+    if any(node.directory is None for node in expired):
+        return Remedy(title, ())  # only their files show whether they can start again
     names = [node.name for node in expired]
     # the doctor cannot log in to see what the outage costs, so `fix` must not decide on it
     check = ByHand(heading="Make sure that all nodes have their new certificates")

@@ -69,4 +69,15 @@ def let_expire(site: Site, random: Random, node: str) -> Mistake:
     site.renew_certificates(nodes, not_after=datetime.now(UTC) + _EXPIRES_AFTER)
     for name in nodes:
         site.reload(name)
-    return Mistake(nodes, "let the certificate expire", instruction=new_certificates(site, nodes))
+    instruction = new_certificates(site, nodes)
+    if instruction is not None and len(nodes) > 1:
+        patterns = (*instruction.patterns, "After the expiry")
+        instruction = Instruction("renews and reloads all nodes", patterns, partial(_renew_after_expiry, site))
+    return Mistake(nodes, "let the certificate expire", instruction=instruction)
+
+
+def _renew_after_expiry(site: Site) -> None:
+    """Follow docs/certificates.md, in the way that keeps the streams in memory."""
+    site.renew_certificates(site.shape.nodes)
+    for node in site.shape.nodes:
+        site.reload(node)
