@@ -41,6 +41,7 @@ nav:
       - Verify stored messages: verify.md
       - Repairs: repairs.md
       - The data of a node: node-data.md
+      - The systemd unit: units.md
       - Stops, starts and restore points: restore-points.md
       - Support bundles: bundles.md
   - Routine work:

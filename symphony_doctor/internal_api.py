@@ -22,6 +22,7 @@ from symphony_doctor.model.copy_samples import CopySamples
 from symphony_doctor.model.edits import action_of_edits
 from symphony_doctor.model.finding import EvidenceEntry, Finding, Remedy, Severity, Subject, with_condition
 from symphony_doctor.model.identity import Share
+from symphony_doctor.model.instance import UnitStart
 from symphony_doctor.model.jetstream import OWN_NAME, MetaStore
 from symphony_doctor.model.listeners import ALL_INTERFACES, DEFAULT_UI_PORT
 from symphony_doctor.model.log import INTERNAL_CLIENT_CLOSED, QUOTA, ROUTE_ENDED, SLOW_CLIENT, failed_path
@@ -43,7 +44,7 @@ from symphony_doctor.model.restore_points import SECOND_COPIES, UNFINISHED_COPY
 from symphony_doctor.model.server import ClientLoad
 from symphony_doctor.model.steps import ChangeOwner, MoveTorn, ScaleStream
 from symphony_doctor.model.subjects import covers, overlap, own_subjects, selects_all, stored_subjects, texts
-from symphony_doctor.model.units import unit_of
+from symphony_doctor.model.units import unit_of, unit_start
 from symphony_doctor.safety.file_damage import (
     is_empty,
     is_unusable,
@@ -78,10 +79,11 @@ from symphony_doctor.safety.scaling import is_single_by_rule
 from symphony_doctor.safety.second_copies import second_copies
 from symphony_doctor.safety.store_damage import StoreDamage, StoreDamages
 from symphony_doctor.safety.tls_nodes import with_wrong_name
+from symphony_doctor.safety.unit_faults import UnitFault, unit_faults, unit_obstacle
 from symphony_doctor.safety.vanished_stores import CATCH_UP_SECONDS, VanishedStores
 from symphony_doctor.steps.nats_versions import has_newer_settings, keeping_settings
 from symphony_doctor.steps.rebuild import rebuild
-from symphony_doctor.steps.rebuild_data import owner_repair
+from symphony_doctor.steps.rebuild_data import owner_repair, owners_after_stop
 from symphony_doctor.steps.stream_edit import edit_stream, is_plain_bucket
 
 T = TypeVar("T")
@@ -167,6 +169,8 @@ __all__ = [
     "Share",
     "StoreDamage",
     "StoreDamages",
+    "UnitFault",
+    "UnitStart",
     "VanishedStores",
     "action_of_edits",
     "aside_base",
@@ -213,6 +217,7 @@ __all__ = [
     "overlap",
     "own_subjects",
     "owner_repair",
+    "owners_after_stop",
     "plain_issuer",
     "read_at",
     "rebuild",
@@ -233,7 +238,10 @@ __all__ = [
     "texts",
     "timing",
     "tls_protections",
+    "unit_faults",
+    "unit_obstacle",
     "unit_of",
+    "unit_start",
     "unusable_listeners",
     "valid_key_paths",
     "voters",

@@ -25,7 +25,7 @@ from symphony_doctor.api import (
     cannot_start,
     on_each,
 )
-from symphony_doctor.internal_api import StoreDamages, aside_base, denied_data, items_of, rebuild
+from symphony_doctor.internal_api import StoreDamages, aside_base, denied_data, items_of, rebuild, unit_obstacle
 
 from ..common.failure_causes import fatal_line
 from ..common.wording import listing, verb
@@ -38,8 +38,8 @@ _CONFIGURATION = "nats.config"
 def bring_up(cluster: Cluster, nodes: Iterable[str]) -> tuple[Remedy, ...]:
     """Return at most one remedy that gets some nodes running again.
 
-    It skips a node whose configuration or file permissions prevent a start, because those are repaired first. It only
-    waits for a server that still loads its streams.
+    It skips a node whose configuration, unit or file permissions prevent a start, because those are repaired first. It
+    only waits for a server that still loads its streams.
 
     A node is torn if its store lacks files of some streams. Such nodes are skipped while an intact one can start. If
     only torn nodes remain, the first that can be rebuilt from its peers gets that remedy; if none can, they are
@@ -48,6 +48,7 @@ def bring_up(cluster: Cluster, nodes: Iterable[str]) -> tuple[Remedy, ...]:
     down = [node for node in map(cluster.node, nodes) if node is not None]
     loading = [node.name for node in down if node.loading]
     startable = [node for node in down if node.name not in loading and not cannot_start(node) and not denied_data(node)]
+    startable = [node for node in startable if not unit_obstacle(cluster, node)]
     damages = StoreDamages(cluster)
     torn = [node for node in startable if damages.of(node).streams]
     if len(torn) < len(startable):

@@ -105,7 +105,7 @@ _SENTENCES: Final = frozenset(
 )
 """Fields that hold sentences; all others hold names."""
 
-_EXACT: Final = frozenset({"NatsConfig.fingerprints", "SymphonyConfig.fingerprints"})
+_EXACT: Final = frozenset({"NatsConfig.fingerprints", "SymphonyConfig.fingerprints", "Override.option", "Override.key"})
 """Fields that the doctor makes itself, and that must be equal in several bundles."""
 
 _SERVER_FIELDS: Final = frozenset(

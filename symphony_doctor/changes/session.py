@@ -409,7 +409,7 @@ class Change:
 
     async def _restart(self, node: NodeShell, footprint: Footprint, *, is_risky: bool) -> None:
         """Restart a node. If it ``is_risky``, keep its streams while it is down."""
-        if not is_risky and await services.restarts_in_one_step(node):
+        if not is_risky and footprint.outside_process is None and await services.restarts_in_one_step(node):
             await self._launch(node, footprint, Operation.RESTART)
             return
         await self._end(node, footprint, Operation.RESTART)

@@ -20,6 +20,66 @@ class DeniedData(Struct, frozen=True):
     """false if only the directory itself is concerned, and not its content"""
 
 
+class Override(Struct, frozen=True):
+    """An ``option`` of the command line whose ``value`` replaces the setting ``key`` of nats.config."""
+
+    option: str
+    key: str
+    value: str
+
+
+class Invocation(Struct, frozen=True):
+    """A start of a server. ``config`` is the path after -c. Other arguments can be secrets, and are not recorded."""
+
+    program: str
+    config: str
+    working_directory: str
+    user: str
+    overrides: tuple[Override, ...] = ()
+
+
+class Variable(Struct, frozen=True):
+    """An environment variable that nats.config uses for the setting ``key``."""
+
+    name: str
+    key: str
+    is_set: bool
+    """the unit sets it"""
+    is_changed: bool = False
+    """the running server has another value than the unit, or only one of them has a value"""
+    value: str = ""
+    """the value in the unit; only for server_name"""
+
+
+class UnitStart(Struct, frozen=True):
+    """The next start of a server as its unit has ``declared`` it, and the start of the ``running`` server."""
+
+    files: tuple[str, ...]
+    """the unit file, its drop-ins and its environment files"""
+    host: str
+    declared: Invocation
+    running: Invocation | None = None
+    outside_process: int | None = None
+    """the PID of a server that the unit did not start"""
+    is_edited: bool = False
+    """one of the files was changed after the server started"""
+    absent_paths: tuple[str, ...] = ()
+    """those paths of ``declared`` that must exist, and do not"""
+    is_user_listed: bool = True
+    """/etc/passwd has the user of the unit"""
+    data_directories: tuple[str, ...] = ()
+    """the possible working directories that contain accounts/ or storage/"""
+    data_owner: str = ""
+    variables: tuple[Variable, ...] = ()
+
+    @property
+    def changes_user(self) -> bool:
+        """Tell whether the next server may be unable to use the files that the running one creates."""
+        if self.running is None or not self.is_user_listed:
+            return False
+        return self.declared.user not in {"root", self.running.user}
+
+
 class Instance(Struct, frozen=True):
     """The systemd unit or the process that belongs to the directory of a node. A copy of a directory has neither.
 
@@ -38,3 +98,5 @@ class Instance(Struct, frozen=True):
     """the user that runs the server; ``None`` if it is unknown, as in a container, or if it overrides permissions"""
     denied: tuple[DeniedData, ...] = ()
     """the data that this user cannot use, because another user owns it"""
+    start: UnitStart | None = None
+    """``None`` without root, without a unit, or if the unit starts a wrapper"""

@@ -8,6 +8,7 @@ from typing import Final
 
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.instance import UnitStart
 
 DEFAULT_UNIT: Final = "symphony"
 """The name of the service in the specification."""
@@ -17,6 +18,17 @@ def found_unit(node: Node) -> str:
     """Return the unit that was found for a node; empty without one, or if its name would be an option."""
     unit = node.instance.value.unit if isinstance(node.instance, Seen) else ""
     return "" if unit.startswith("-") else unit
+
+
+def unit_start(node: Node | None) -> UnitStart | None:
+    """Return how the unit of a node starts its server; ``None`` if that is unknown."""
+    return node.instance.value.start if node is not None and isinstance(node.instance, Seen) else None
+
+
+def outside_process(node: Node | None) -> int | None:
+    """Return the PID of a node's server if it was started by hand, so that its unit cannot stop it."""
+    start = unit_start(node)
+    return start.outside_process if start is not None else None
 
 
 def unit_of(node: Node | None, nodes: Iterable[Node], beside: Collection[Node] = ()) -> str:

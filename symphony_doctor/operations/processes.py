@@ -49,6 +49,8 @@ class Footprint(Struct, frozen=True):
     ports: frozenset[tuple[str, int]] = frozenset()
     """each with its host, which is empty for all interfaces"""
     log_file: str = ""
+    outside_process: int | None = None
+    """the PID of a server that was started by hand in place of its systemd unit"""
 
     @classmethod
     def of(cls, shell: NodeShell, config: NatsConfig | None, store: str) -> Footprint:

@@ -13,6 +13,13 @@ from symphony_doctor.polling import poll
 ENDING_SECONDS: Final = 15.0
 """Seconds in which a server must end after its stop. An operator's own command may only send a signal."""
 
+_END: Final = """
+is_server() { grep -aqsiE 'symphony|nats-server' "/proc/$1/cmdline"; }
+! is_server "$1" || kill "$1" || exit
+while is_server "$1"; do sleep 1; done
+"""
+"""Shuts down the server with the PID $1, and waits for its end. Another program may have that PID by now."""
+
 
 async def control(shell: NodeShell, action: str) -> None:
     """Start, stop or restart a node. Raises ``NodeFailed``."""
@@ -27,6 +34,8 @@ async def control(shell: NodeShell, action: str) -> None:
 async def stop(shell: NodeShell, footprint: Footprint) -> str:
     """Stop a node. Return why its server has not ended; empty if it has. Raises ``NodeFailed``."""
     await control(shell, "stop")
+    if footprint.outside_process is not None:
+        await shell.run(_END, str(footprint.outside_process), what="end its server", seconds=CONTROL_SECONDS)
     return await wait_for_end(shell, footprint)
 
 

@@ -19,6 +19,7 @@ from symphony_doctor.model.raft import peer_id
 from symphony_doctor.safety.gate import Consent, Gate, Ground
 from symphony_doctor.safety.next_start import cannot_start
 from symphony_doctor.safety.node_store import StreamKey, denied_data, meta_store, stream_directories
+from symphony_doctor.safety.unit_faults import unit_obstacle
 
 
 def is_blind(cluster: Cluster) -> bool:
@@ -68,7 +69,7 @@ def restart_obstacle(gate: Gate, node: Node, operation: Operation, *, pauses: bo
     cluster = gate.cluster
     if not node.is_up and _is_outside_meta_group(cluster, node):
         return f"{name} is not a peer of the meta group"
-    if cannot_start(node):
+    if cannot_start(node) or unit_obstacle(cluster, node):
         return f"{name} cannot start with its present configuration"
     if denied_data(node):
         return f"{name} cannot use a part of its data, because another user owns it"

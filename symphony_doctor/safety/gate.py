@@ -255,6 +255,9 @@ def objections(effects: Stopping) -> Iterator[Objection]:
     for node in effects.unstartable:
         text = f"{node} could not start again with its present configuration"
         yield Objection(Ground.CONFIGURATION, text, advice=repair_advice())
+    for obstacle in effects.wrong_units:
+        text = f"The node would not come back, because {obstacle}"
+        yield Objection(Ground.CONFIGURATION, text, advice="Correct the unit first")
     for node in effects.denied:
         text = f"{node} may not start again, because another user owns a part of its data"
         yield Objection(Ground.CONFIGURATION, text, advice=repair_advice())

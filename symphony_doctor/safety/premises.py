@@ -15,6 +15,7 @@ from symphony_doctor.model.identity import Token
 from symphony_doctor.model.jetstream import unlisted_accounts
 from symphony_doctor.model.steps import (
     AnyStep,
+    ChangeOwner,
     CopyConfiguration,
     CopyFiles,
     DeriveConfiguration,
@@ -29,6 +30,7 @@ from symphony_doctor.model.steps import (
     Verbatim,
 )
 from symphony_doctor.safety.node_store import has_vanished_store
+from symphony_doctor.safety.unit_faults import unit_obstacle
 
 _STREAM_DIRECTORY: Final = re.compile(r"/([^/]+)/streams/([^/]+)")
 
@@ -53,7 +55,7 @@ def check_premises(cluster: Cluster, steps: Iterable[AnyStep]) -> Premises:
         node = None if input_node_name in changed_nodes else cluster.node(input_node_name or "")
         if isinstance(step, MoveAside) and node is not None and _is_absent(node, step.path):
             continue
-        false_premise = _false_leader(cluster, step, changed_nodes)
+        false_premise = _false_leader(cluster, step, changed_nodes) or _wrong_unit(cluster, step)
         if not false_premise and node is not None:
             false_premise = _false_premise(node, step)
         if false_premise:
@@ -64,6 +66,12 @@ def check_premises(cluster: Cluster, steps: Iterable[AnyStep]) -> Premises:
         elif _can_create_files(step):
             changed_nodes.add(step.node)
     return Premises(tuple(needed_steps))
+
+
+def _wrong_unit(cluster: Cluster, step: AnyStep) -> str:
+    """Return why a step cannot rely on the unit of its node; else an empty string."""
+    node = cluster.node(step.node or "") if isinstance(step, Start | Restart | ChangeOwner) else None
+    return unit_obstacle(cluster, node) if node is not None else ""
 
 
 def _can_create_files(step: AnyStep) -> bool:

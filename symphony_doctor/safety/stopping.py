@@ -17,12 +17,14 @@ from symphony_doctor.model.lookup import reported_consumers
 from symphony_doctor.model.mirroring import Refill
 from symphony_doctor.model.quorum import Quorum, misnamed_nodes, quorum_of
 from symphony_doctor.model.replica_sync import Group, Shortfall
+from symphony_doctor.model.units import unit_start
 from symphony_doctor.model.words import plural
 from symphony_doctor.safety.next_start import cannot_start
 from symphony_doctor.safety.node_store import denied_data
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy, PlacedConsumer, unknown_origin
 from symphony_doctor.safety.prediction import Loss, PossibleLoss, Prediction
 from symphony_doctor.safety.rejoining import route_certificate_doubt, route_certificate_flaw
+from symphony_doctor.safety.unit_faults import unit_obstacle
 
 
 class StoppedStream(Struct, frozen=True):
@@ -77,6 +79,8 @@ class Stopping(Struct, frozen=True):
     """the peers of the meta group behind gateways"""
     denied: tuple[str, ...] = ()
     """nodes whose server may not come back, because another user owns a part of its data"""
+    wrong_units: tuple[str, ...] = ()
+    """for each node whose systemd unit would not bring it back, a clause with the reason"""
 
     @property
     def keeps_quorum(self) -> bool:
@@ -96,6 +100,7 @@ class Stopping(Struct, frozen=True):
             or self.dangers
             or self.unstartable
             or self.denied
+            or self.wrong_units
             or self.refused
             or self.volatile
             or self.loading
@@ -172,10 +177,16 @@ def _with_next_start(effects: Stopping, cluster: Cluster, running: list[Node]) -
         down=tuple(node.name for node in named if node.is_down),
         loading=tuple(node.name for node in named if node.loading),
         unstartable=tuple(node.name for node in running if cannot_start(node)),
-        denied=tuple(node.name for node in running if denied_data(node)),
+        denied=tuple(node.name for node in running if denied_data(node) or _changes_user(node)),
+        wrong_units=tuple(filter(None, (unit_obstacle(cluster, node) for node in running))),
         refused=tuple((name, flaw) for name, flaw in certificate_flaws if flaw),
         volatile=tuple(node.name for node in running if loses_data(node)),
     )
+
+
+def _changes_user(node: Node) -> bool:
+    start = unit_start(node)
+    return start is not None and start.changes_user
 
 
 def _doubts(

@@ -10,6 +10,7 @@ from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.rebuild import Part
 from symphony_doctor.model.steps import AnyStep, DeriveConfiguration, Start, Stop, Wait
+from symphony_doctor.model.units import unit_start
 from symphony_doctor.model.words import first_few, join_names
 from symphony_doctor.safety.file_damage import damage_of
 from symphony_doctor.safety.lost_machines import is_needed_for_replacement, needs_replacement, peers_to_start_first
@@ -18,7 +19,8 @@ from symphony_doctor.safety.node_store import held_streams
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
 from symphony_doctor.safety.prediction import Danger, Loss, Prediction
 from symphony_doctor.safety.second_copies import second_copies
-from symphony_doctor.steps.rebuild_data import data_repair, owner_repair
+from symphony_doctor.safety.unit_faults import unit_obstacle
+from symphony_doctor.steps.rebuild_data import data_repair, owner_repair, owners_after_stop
 from symphony_doctor.steps.rebuild_files import file_repair
 
 _FROM_FILES: Final = frozenset({Danger.STORE_CHANGE, Danger.RENAME, Danger.SEPARATION})
@@ -27,6 +29,8 @@ _FROM_FILES: Final = frozenset({Danger.STORE_CHANGE, Danger.RENAME, Danger.SEPAR
 
 def rebuild(cluster: Cluster, node: Node) -> Remedy | None:
     """Return the repair of everything on a node that its peers know; ``None`` if there is nothing, or an obstacle."""
+    if unit_obstacle(cluster, node):
+        return None
     files = file_repair(cluster, node)
     data = data_repair(cluster, node)
     if files.obstacle or data.obstacle or not (files.steps or data.steps or data.needs_start):
@@ -35,8 +39,10 @@ def rebuild(cluster: Cluster, node: Node) -> Remedy | None:
         return None
     if _keeps_running(cluster, node) and not (data.steps or data.needs_start or files.loss):
         return Remedy(_title(node, files, data), (*data.owners, *files.steps), Risk.DISRUPTIVE, rebuilds=node.name)
+    start = unit_start(node)
+    late_owners = owners_after_stop(node) if start is not None and start.changes_user else ()
     # the files come last, so that an interrupted rebuild is offered again instead of a plain start
-    steps: list[AnyStep] = [*data.owners, Stop(node=node.name), *data.steps, *files.steps]
+    steps: list[AnyStep] = [*data.owners, Stop(node=node.name), *late_owners, *data.steps, *files.steps]
     title = _title(node, files, data)
     if earlier := peers_to_start_first(cluster, node):
         title += f". Start it only after {join_names(earlier)}"

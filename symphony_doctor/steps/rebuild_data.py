@@ -17,6 +17,7 @@ from symphony_doctor.model.log import FatalReason, LogKind
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.rebuild import Part
 from symphony_doctor.model.steps import AnyStep, Aside, ChangeOwner, CopyFiles, MakeDirectory, MoveTorn, Pause
+from symphony_doctor.model.units import unit_start
 from symphony_doctor.safety.node_store import aside_base, denied_data
 from symphony_doctor.safety.store_damage import META_GROUP, StoreDamage, StoreDamages
 
@@ -44,6 +45,18 @@ def data_repair(cluster: Cluster, node: Node) -> Part:
 def owner_repair(node: Node) -> Remedy:
     """Return the repair of the owners alone. The node neither stops nor starts."""
     return Remedy(f"Give the data of {node.name} to the user that runs Symphony", _give_back(node))
+
+
+def owners_after_stop(node: Node) -> tuple[ChangeOwner, ...]:
+    """Return the repair of the owners for a server that runs as another user: it creates files until it ends."""
+    start = unit_start(node)
+    user = _user(node)
+    steps = list(_give_back(node))
+    if start is None or user is None or not start.changes_user:
+        return tuple(steps)
+    if isinstance(node.store, Seen):
+        steps.append(ChangeOwner(node.store.value.real_path or node.store.value.path, user, node=node.name))
+    return tuple(dict.fromkeys(steps))
 
 
 def _give_back(node: Node) -> tuple[ChangeOwner, ...]:

@@ -47,6 +47,7 @@ from symphony_doctor.model.steps import (
     Verbatim,
     Wait,
 )
+from symphony_doctor.model.units import outside_process
 from symphony_doctor.safety.file_damage import is_not_set_up
 from symphony_doctor.safety.node_store import fixed_paths
 from symphony_doctor.steps import file_commands, fixed_directories
@@ -245,6 +246,10 @@ class _Pass:
     def _control(self, step: Stop | Start | Restart) -> Iterable[Command]:
         manager = self._manager(step.node)
         action = "start" if isinstance(step, Start) else step.operation.value
+        process = outside_process(self._renderer.cluster.node(step.node or ""))
+        if process is not None and manager.program is Program.SYSTEMD and not isinstance(step, Start):
+            wait = Command(("tail", f"--pid={process}", "-f", "/dev/null"))
+            return Command(("sudo", "kill", str(process))), wait, manager.control(action)
         of_pod = self._containers.control(step.node, action)
         return of_pod if of_pod is not None and manager.program is Program.KUBERNETES else (manager.control(action),)
 

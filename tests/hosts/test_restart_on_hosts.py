@@ -88,7 +88,8 @@ def test_no_second_server_starts_beside_one_that_was_started_by_hand(lab):
     by_hand = "setsid setpriv --reuid symphony /usr/local/bin/symphony -c /opt/symphony/nats.config >/dev/null 2>&1 &"
     lab["node2"].sh(f"systemctl stop symphony; cd /opt/symphony; {by_hand}")
     lab["node1"].doctor("run --ssh --wait 60s --select QU,SV004")
-    refused = lab["node1"].doctor("restart node2 --ssh --yes --timeout 30s")
+    service = "--service 'systemctl --quiet {action} symphony'"  # with its own command, the doctor ends that server
+    refused = lab["node1"].doctor(f"restart node2 --ssh --yes --timeout 30s {service}")
     state = lab["node2"].sh("systemctl is-active symphony", check=False).out
     lab["node2"].sh("while pkill -x symphony; do sleep 1; done; systemctl start symphony")
     assert (refused.status, state) == (1, "inactive\n")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
 from itertools import pairwise
 
 from symphony_doctor.formats.patterns import lazy_pattern
@@ -10,6 +11,15 @@ _INTERPRETER = lazy_pattern(r"(?:.*/)?(?:java|node|python[\d.]*|sh|bash)")
 _SERVER = lazy_pattern(r"(?:.*/)?(?:[Ss]ymphony(?!-doctor)|nats-server)[\w.-]*")
 _WITH_VALUE = frozenset({"-cp", "-classpath", "--class-path", "-p", "--module-path"})
 """Options of java that take the next word as their value."""
+
+_OVERRIDES = {
+    "n": "server_name", "name": "server_name", "server_name": "server_name",
+    "cluster_name": "cluster.name",
+    "p": "port", "port": "port",
+    "a": "host", "addr": "host", "net": "host",
+    "sd": "jetstream.store_dir", "store_dir": "jetstream.store_dir",
+}  # fmt: skip
+"""Options of nats-server that decide who and where a node is, with their keys in nats.config (opts.go)."""
 
 
 def is_server(program: str) -> bool:
@@ -24,3 +34,25 @@ def program_of(words: list[str]) -> str:
         return first
     rest = (word for before, word in pairwise(words) if before not in _WITH_VALUE)
     return next((word for word in rest if not word.startswith("-")), "")
+
+
+def config_option(words: Sequence[str]) -> str:
+    """Return the configuration that a command line names; empty if none."""
+    values = [value for option, value in _options(words) if option.lstrip("-") in {"c", "config"}]
+    return values[-1] if values else ""
+
+
+def overriding_options(words: Sequence[str]) -> Iterator[tuple[str, str, str]]:
+    """Yield each option that replaces a setting of nats.config, with the key of that setting and its value."""
+    if not config_option(words).endswith("nats.config"):
+        return  # the options of another command line can have other meanings
+    for option, value in _options(words):
+        if key := _OVERRIDES.get(option.lstrip("-")):
+            yield option, key, value
+
+
+def _options(words: Sequence[str]) -> Iterator[tuple[str, str]]:
+    for word, following in pairwise((*words[1:], "")):
+        option, equals, value = word.partition("=")
+        if option.startswith("-") and (equals or not following.startswith("-")):
+            yield option, value if equals else following

@@ -9,9 +9,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.formats.patterns import lazy_pattern
-from symphony_doctor.formats.services.command_line import program_of
+from symphony_doctor.formats.services.command_line import config_option, program_of
 from symphony_doctor.formats.services.interpolation import variables_of
-from symphony_doctor.formats.services.systemd_unit import Unit, command_of, parse, specified
+from symphony_doctor.formats.services.systemd_unit import Unit, command_of, parse, specified, split
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.sources.discovery.search import SYMPHONY, directories_in
 from symphony_doctor.sources.files.reading import text_of
@@ -32,6 +32,9 @@ _MAX_ENTRIES = 20_000
 _SERVICE = lazy_pattern(r"\w[^@]*(?:@(?P<instance>[^@]*))?\.service")
 _USER_ID = lazy_pattern(r"[0-9]{1,10}")
 _VARIABLE = lazy_pattern(r"\$(?:\{(\w+)\}|(\w+))")
+_NOT_PLAIN = (
+    "RootDirectory", "RootImage", "BindPaths", "BindReadOnlyPaths", "DynamicUser", "PAMName", "PassEnvironment",
+)  # fmt: skip
 
 
 class SymphonyUnit(Struct, frozen=True):
@@ -58,6 +61,14 @@ class SymphonyUnit(Struct, frozen=True):
     """it runs once and ends, as a backup does"""
     is_enabled: bool = False
     is_masked: bool = False
+    files: tuple[Path, ...] = ()
+    """the unit file, its drop-ins and its environment files"""
+    command: tuple[str, ...] = ()
+    user_name: str = ""
+    needs_working_directory: bool = False
+    """it fails without that directory, and does not create it"""
+    is_plain: bool = False
+    """systemd runs ``command`` itself, with the paths and the users of the host and only the variables of the unit"""
 
 
 def units(machine: Machine) -> tuple[SymphonyUnit, ...]:
@@ -74,13 +85,14 @@ def units(machine: Machine) -> tuple[SymphonyUnit, ...]:
         if file is None:
             continue
         is_named = any(map(SYMPHONY.search, (name, *aliases)))
-        texts = [_text(machine, part) for part in (file, *directories.drop_ins(name, aliases))]
+        files = (file, *directories.drop_ins(name, aliases))
+        texts = [_text(machine, part) for part in files]
         if not is_named and not any(map(SYMPHONY.search, texts)):
             continue  # a machine has hundreds of units, and splitting their commands takes most of the time
         settings = parse(texts)
-        if is_named or name in running or SYMPHONY.search(_program(settings)):
+        if is_named or name in running or SYMPHONY.search(_program(settings)) or _has_lost_program(machine, settings):
             is_enabled = not directories.enabled.isdisjoint((name, *aliases))
-            found.append(replace(_unit(machine, settings, file, name), is_enabled=is_enabled, is_masked=not texts[0]))
+            found.append(replace(_unit(machine, settings, files, name), is_enabled=is_enabled, is_masked=not texts[0]))
     return tuple(found)
 
 
@@ -143,6 +155,14 @@ def _program(unit: Unit) -> str:
     return PurePosixPath(program_of(command_of(commands[0]))).name if commands else ""
 
 
+def _has_lost_program(machine: Machine, unit: Unit) -> bool:
+    """Tell whether a unit looks like that of a node, except that its program is missing."""
+    words = command_of(unit.last("ExecStart"))
+    if not words:
+        return SYMPHONY.search(unit.last("WorkingDirectory")) is not None
+    return config_option(words).endswith("nats.config") and not machine.files.exists(machine.at(words[0]))
+
+
 def _enabled(machine: Machine, entries: Mapping[Path, Iterable[str]]) -> set[str]:
     """Return the services in .wants and .requires directories. Instances of templates appear only there."""
     return {
@@ -155,7 +175,7 @@ def _enabled(machine: Machine, entries: Mapping[Path, Iterable[str]]) -> set[str
     }
 
 
-def _unit(machine: Machine, unit: Unit, file: Path, name: str) -> SymphonyUnit:
+def _unit(machine: Machine, unit: Unit, files: tuple[Path, ...], name: str) -> SymphonyUnit:
     stem = name.removesuffix(".service")
     instance = stem.partition("@")[2] or None
     specifiers = {
@@ -176,8 +196,11 @@ def _unit(machine: Machine, unit: Unit, file: Path, name: str) -> SymphonyUnit:
     directories = tuple(_directories(unit, working, variables, read))
     program = _program(unit)
     names_path = any("/" in word or "$" in word for word in command_of(unit.last("ExecStart"))[1:])
+    command = _plain_command(unit, variables, read)
+    environment_files = [machine.at(read(file).lstrip("-")) for file in unit.words("EnvironmentFile")]
+    creates_directory = bool(unit.last("StateDirectory") or unit.last("RuntimeDirectory"))
     return SymphonyUnit(
-        path=file,
+        path=files[0],
         name=stem,
         instance=instance,
         directories=directories,
@@ -188,7 +211,27 @@ def _unit(machine: Machine, unit: Unit, file: Path, name: str) -> SymphonyUnit:
         has_other_rights=_has_other_rights(unit),
         may_use_common_directory=stem == "symphony" or (program == "symphony" and instance is None and not names_path),
         is_job=unit.last("Type") == "oneshot" and unit.last("RemainAfterExit").lower() not in _TRUE,
+        files=(*files, *environment_files),
+        command=command or (),
+        user_name=read(unit.last("User")),
+        needs_working_directory=unit.last("WorkingDirectory").startswith("/") and not creates_directory,
+        is_plain=command is not None and "%" not in " ".join((*command, working or "", *map(str, environment_files))),
     )
+
+
+def _plain_command(unit: Unit, variables: Mapping[str, str], read: Callable[[str], str]) -> tuple[str, ...] | None:
+    """Return the words of ExecStart with their variables replaced; ``None`` if the unit alone does not decide them."""
+    line = read(unit.last("ExecStart"))
+    has_unknown_variable = any((braced or bare) not in variables for braced, bare in _VARIABLE.findall(line))
+    is_generated = bool(unit.last("ExecStartPre")) and "/run/" in " ".join((line, *unit.words("EnvironmentFile")))
+    if has_unknown_variable or is_generated or command_of(line) != split(line) or any(map(unit.last, _NOT_PLAIN)):
+        return None
+    words: list[str] = []
+    for word in split(line):
+        expanded = _VARIABLE.sub(lambda match: variables.get(match[1] or match[2], ""), word)
+        # systemd splits the value of $NAME, but not that of ${NAME}
+        words += split(expanded) if word.startswith("$") and "{" not in word else [expanded]
+    return tuple(words)
 
 
 def _has_other_rights(unit: Unit) -> bool:
@@ -230,10 +273,15 @@ def _user_id(machine: Machine, user: str) -> int | None:
     return int(number) if _USER_ID.fullmatch(number) else None
 
 
-def _passwd_field(machine: Machine, user: str, index: int) -> str:
+def user_name(machine: Machine, number: str) -> str:
+    """Return the name of the user with a number; empty if /etc/passwd lacks it."""
+    return _passwd_field(machine, number, 0, key_index=2)
+
+
+def _passwd_field(machine: Machine, user: str, index: int, key_index: int = 0) -> str:
     lines = _text(machine, machine.at("/etc/passwd")).splitlines()
     rows = (line.split(":") for line in lines)
-    return next((row[index] for row in rows if len(row) > index and row[0] == user), "")
+    return next((row[index] for row in rows if len(row) > max(index, key_index) and row[key_index] == user), "")
 
 
 def _names(machine: Machine, folder: Path) -> Iterable[str]:

@@ -11,7 +11,9 @@ from symphony_doctor.model.instance import Instance
 from symphony_doctor.sources.discovery.search import FILES, SYMPHONY, directories_in
 from symphony_doctor.sources.discovery.systemd import SymphonyUnit, units
 from symphony_doctor.sources.host.machine import Machine, Process
+from symphony_doctor.sources.host.unit_start import is_edited_since, unit_start_of
 from symphony_doctor.sources.node.directory import USUAL_DIRECTORIES, NodeDirectory
+from symphony_doctor.sources.node.paths import has_data
 
 
 class _Claim(IntEnum):
@@ -33,13 +35,18 @@ def instance_of(node: NodeDirectory, machine: Machine) -> Instance | None:
     if unit is None and not own:
         return None
     is_stopped = unit is not None and sees_all and _has_no_process(unit, node, machine)
+    start = unit_start_of(node, unit, own, machine) if unit is not None else None
+    working = _working_directory(own, machine) or (unit.working_directory if unit is not None else "")
+    if start is not None and working in start.absent_paths and start.data_directories:
+        working = start.data_directories[0]  # the unit is wrong, and the node has not lost its data
     return Instance(
         unit=unit.name if unit is not None else _unit_in_cgroups(own, machine),
-        working_directory=_working_directory(own, machine) or (unit.working_directory if unit is not None else ""),
+        working_directory=working,
         is_running=True if own else False if is_stopped else None,
         has_own_network=any(map(machine.has_own_network, own)),
         started_at=latest_start(process.started_at for process in own),
         user=_user_of(unit, own, machine),
+        start=start,
     )
 
 
@@ -52,6 +59,7 @@ def environment_of(node: NodeDirectory, machine: Machine) -> dict[str, str]:
     """Return the variables of a node's server, which nats.config can use, as far as they can be known.
 
     Each comes from the running process, else from the unit or the container. The doctor's own are never used.
+    A unit that was edited since the start comes first: nats.config is read as the next start will read it.
     """
     unit, own = _service_of(node, machine)
     if node.container is not None:
@@ -60,7 +68,11 @@ def environment_of(node: NodeDirectory, machine: Machine) -> dict[str, str]:
         declared = unit.environment
     else:
         declared = _agreed([candidate.environment for candidate in _unit_claims(node, machine).values()])
-    return {**declared, **_agreed([_variables(process, machine) for process in own])}
+    running = _agreed([machine.variables(process) for process in own])
+    is_direct = unit is not None and unit.is_plain and is_server(unit.program)
+    if unit is not None and is_direct and any(is_edited_since(unit, process, machine) for process in own):
+        running = {name: value for name, value in running.items() if name not in declared or "%" in declared[name]}
+    return {**declared, **running}
 
 
 def latest_start(starts: Iterable[float | None]) -> float | None:
@@ -107,7 +119,21 @@ def _unit_of(node: NodeDirectory, machine: Machine, running: set[str]) -> Sympho
 def _unit_claims(node: NodeDirectory, machine: Machine) -> dict[str, SymphonyUnit]:
     """Return the units that may start a node, by name."""
     services = [unit for unit in machine.remembered(units) if not unit.is_job]
-    return {unit.name: unit for unit in services if _unit_claim(unit, node, machine) >= _Claim.ASSUMED}
+    claiming = {unit.name: unit for unit in services if _unit_claim(unit, node, machine) >= _Claim.ASSUMED}
+    return claiming or {unit.name: unit for unit in services if _has_lost_node(unit, node, machine)}
+
+
+def _has_lost_node(unit: SymphonyUnit, node: NodeDirectory, machine: Machine) -> bool:
+    """Tell whether a unit is that of a node, although a mistake in its command leads to no configuration."""
+    if _unit_claim(unit, node, machine) is not _Claim.UNKNOWN:
+        return False
+    units_of_node = {
+        process.unit for process in machine.processes() if _process_claim(process, node, machine) is _Claim.NAMED
+    }
+    if units_of_node:
+        return unit.name in units_of_node
+    is_installed = node.directory in map(machine.at, USUAL_DIRECTORIES) and has_configuration(node.directory, machine)
+    return is_installed and bool(unit.working_directory) and has_data(machine.at(unit.working_directory), machine.files)
 
 
 def _unit_claim(unit: SymphonyUnit, node: NodeDirectory, machine: Machine) -> _Claim:
@@ -175,10 +201,6 @@ def _user_of(unit: SymphonyUnit | None, processes: Iterable[Process], machine: M
         return unit.user
     users = {entry.user for entry in entries if entry is not None}
     return users.pop() if len(users) == 1 else None
-
-
-def _variables(process: Process, machine: Machine) -> dict[str, str]:
-    return dict(word.partition("=")[::2] for word in machine.environment(process) if "=" in word)
 
 
 def _agreed(environments: Sequence[Mapping[str, str]]) -> dict[str, str]:

@@ -46,6 +46,11 @@ class Process(Struct, frozen=True):
         """Return the name of its program, without the directory."""
         return program_of(self.words).rpartition("/")[2]
 
+    @property
+    def command(self) -> list[str]:
+        """Return its program and the arguments, without an interpreter."""
+        return self.words[self.words.index(program_of(self.words)) :]
+
     def sees(self, path: str) -> Path:
         """Return how to reach an absolute path of the process, which differs from the host's in a container."""
         return self.folder / "root" / path.lstrip("/")
@@ -73,6 +78,10 @@ class Machine(ABC):
     @abstractmethod
     def environment(self, process: Process) -> list[str]:
         """Return the variables of a process as ``NAME=VALUE``; none if this user may not read them."""
+
+    def variables(self, process: Process) -> dict[str, str]:
+        """Return the variables of a process by name."""
+        return dict(word.partition("=")[::2] for word in self.environment(process) if "=" in word)
 
     @abstractmethod
     def unit_candidates(self, folder: Path) -> Iterable[str]:

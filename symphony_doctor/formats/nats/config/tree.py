@@ -78,6 +78,18 @@ def has_unknown(value: Value) -> bool:
     return isinstance(value, Unknown)
 
 
+def unset_variables(value: Value, key: str = "") -> Iterator[tuple[str, str]]:
+    """Yield the key, such as ``cluster.name``, and the name of each variable that could not be resolved."""
+    if isinstance(value, Map):
+        for entry in value.entries:
+            yield from unset_variables(entry.value, f"{key}.{entry.key.lower()}".removeprefix("."))
+    elif isinstance(value, Array):
+        for item in value.items:
+            yield from unset_variables(item, key)
+    elif isinstance(value, Unknown) and value.source.startswith("$"):
+        yield key, value.source.removeprefix("$")
+
+
 def refusals(value: Value) -> Iterator[Unknown]:
     """Yield the unknown values with which the server does not start."""
     if isinstance(value, Map):

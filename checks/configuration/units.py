@@ -1,0 +1,162 @@
+"""The systemd unit of a node: it can start the server, and the server runs as the unit starts it."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Inspect,
+    Iterator,
+    Node,
+    Remedy,
+    Risk,
+    Severity,
+    Start,
+    Stop,
+    Subject,
+    Unit,
+    Wait,
+    check,
+)
+from symphony_doctor.internal_api import (
+    UnitFault,
+    UnitStart,
+    node_finding,
+    one_sample,
+    owners_after_stop,
+    unit_faults,
+    unit_start,
+)
+
+from ..common.causes import on_same_node
+from ..common.wording import listing
+
+_OF_WRONG_START = (
+    "QU002", "QU004", "RT001", "RT003", "RT006", "JS015", "JS018", "JS037", "UI001", "LG004", "SV008", "CF011",
+)  # fmt: skip
+"""The findings that end with a start by a correct unit."""
+
+_OF_WRONG_UNIT = (*_OF_WRONG_START, "RT004", "DL003", "DL004", "JS013", "CF014")
+"""Also those whose own remedies apply once the unit is correct."""
+
+
+@one_sample("only an operator changes a unit")
+@check("CF016", name="unit-wrong", severity=Severity.ERROR, needs=())
+def unit_wrong(cluster: Cluster) -> Iterator[Finding]:
+    """The systemd unit of a node cannot start its server, or starts it with a wrong setting.
+
+    What it means: the node is down or misconfigured, or will be after its next start. A restart does not help, so the
+    doctor does not stop, start or rebuild this node.
+
+    How it is seen: the program, configuration, user or directory that the unit names does not exist. Or the unit
+    contradicts the node's files, and differs from the units of the peers or from the running server. That covers the
+    owner and the place of the data, the variables in nats.config, and options for the names, the client address and the
+    store. The doctor needs root for this. It does not examine a unit that starts a wrapper.
+
+    What else it could be: an option is intended. Then set the same value in nats.config.
+
+    By hand: correct the unit, run `systemctl daemon-reload`, and run symphony-doctor again.
+
+    Verify: `symphony-doctor ok-to-stop NODE`.
+    """
+    for node in cluster.nodes:
+        start = unit_start(node)
+        if start is not None and (faults := unit_faults(cluster, node)):
+            yield _wrong_unit(node, start, faults)
+
+
+def _wrong_unit(node: Node, start: UnitStart, faults: tuple[UnitFault, ...]) -> Finding:
+    blocks_start = any(fault.blocks_start for fault in faults)
+    sentences = [f"It also {fault.problem}." for fault in faults[1:]]
+    if blocks_start:
+        sentences.append(f"Do not {'start' if node.is_down else 'restart'} {node.name} before you correct the unit.")
+    else:
+        sentences.append("The unit applies this at each start.")
+    corrections = "; ".join(fault.correction for fault in faults)
+    finding = node_finding(
+        title=f"The unit of {node.name} {faults[0].problem}",
+        detail=" ".join(sentences),
+        subject=Subject("file", f"{node.name}/unit"),
+        evidence=(
+            EvidenceEntry(node.name, start.files[0], f"a correct {fault.directive}", f"the unit {fault.problem}")
+            for fault in faults
+        ),
+        remedies=Remedy(
+            f"Edit {' or '.join(start.files)} on {node.name}: {corrections}. Then run `sudo systemctl daemon-reload` "
+            "there, and symphony-doctor again",
+            (Inspect(("systemctl", "cat", "--no-pager", Unit()), node=node.name),),
+        ),
+        severity=None if blocks_start else Severity.WARNING,
+    )
+    return replace(finding, explains=_OF_WRONG_UNIT) if blocks_start else finding
+
+
+@one_sample("only an operator starts a server or changes a unit")
+@check(
+    "CF017",
+    name="unit-not-used",
+    severity=Severity.WARNING,
+    needs=(),
+    explained_by=on_same_node("RT004", "DL004", "JS013", "CF001", "CF014"),
+)
+def unit_not_used(cluster: Cluster) -> Iterator[Finding]:
+    """A server was started by hand, or by a former version of its systemd unit.
+
+    What it means: systemd does not restart, stop or log a server that runs outside of its unit. A server that runs as
+    root creates files that the user of the unit cannot use. A changed unit has no effect before the next start.
+
+    How it is seen: the cgroup of the server is not that of the unit. Or the unit was written after the server started,
+    and has another user, configuration, option or variable of nats.config. The doctor needs root for this.
+
+    What else it could be: another supervisor has replaced the unit. Then remove or mask the unit.
+
+    By hand: end the server, give its data to the user of the unit, and start the unit. `fix --restart` does so.
+
+    Verify: `systemctl status symphony` shows the process of the server.
+    """
+    for node in cluster.nodes:
+        start = unit_start(node)
+        if start is None or unit_faults(cluster, node):
+            continue
+        if start.outside_process is not None:
+            title = f"The server of {node.name} was started by hand, outside of its unit"
+            detail = f"systemd does not restart, stop or log process {start.outside_process}."
+        elif changes := list(_changes(start)):
+            title = f"The server of {node.name} does not use its present unit yet"
+            detail = f"It still runs with {listing(changes)}."
+        else:
+            continue
+        finding = node_finding(
+            title=title,
+            detail=detail,
+            evidence=EvidenceEntry(node.name, start.files[0], "a server that this unit has started", detail),
+            remedies=_start_by_unit(node),
+        )
+        yield replace(finding, explains=_OF_WRONG_START)
+
+
+def _changes(start: UnitStart) -> Iterator[str]:
+    """Yield what a server has from a former version of its unit."""
+    running = start.running
+    unit = start.declared
+    if running is None or not start.is_edited:
+        return
+    if start.changes_user:
+        yield f"the user {running.user}"
+    if unit.config and running.config != unit.config:
+        yield f"the configuration {running.config}" if running.config else "no configuration"
+    for override in running.overrides:
+        if unit.config and override not in unit.overrides:
+            yield f"{override.option} {override.value}"
+    for variable in start.variables:
+        if variable.is_set and variable.is_changed:
+            yield f"a former value of {variable.name}"
+
+
+def _start_by_unit(node: Node) -> Remedy:
+    owners = owners_after_stop(node)
+    between = ", give its data to the user of the unit," if owners else ","
+    steps = (Stop(node=node.name), *owners, Start(node=node.name), Wait(heading=f"Wait until {node.name} is healthy"))
+    return Remedy(f"Stop the server of {node.name}{between} and start its unit", steps, Risk.DISRUPTIVE)

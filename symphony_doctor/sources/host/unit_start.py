@@ -1,0 +1,130 @@
+"""Reads how a unit will start a node's server, and how the present server was started."""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+from symphony_doctor.formats.position import FormatError
+from symphony_doctor.formats.services.command_line import config_option, is_server, overriding_options
+from symphony_doctor.model.evidence import Missing
+from symphony_doctor.model.instance import Invocation, Override, UnitStart, Variable
+from symphony_doctor.sources.discovery.systemd import SymphonyUnit, user_name
+from symphony_doctor.sources.files.reading import text_of
+from symphony_doctor.sources.host.machine import Machine, Process
+from symphony_doctor.sources.node.directory import CONFIG_LIMIT, USUAL_DIRECTORIES, NodeDirectory
+from symphony_doctor.sources.node.paths import ACCOUNTS, STORAGE
+
+_LOGINS: Final = frozenset({"", "ssh", "sshd", "getty", "serial-getty"})
+"""The services in which a person's shell runs. Any other one may be a supervisor that has replaced the unit."""
+
+_PUBLIC_KEYS: Final = frozenset({"server_name"})
+"""The settings whose variables are recorded with their values."""
+
+_START_ERROR: Final = 1.0
+"""Seconds by which the start of a process can be too early."""
+
+
+def unit_start_of(
+    node: NodeDirectory, unit: SymphonyUnit, processes: Sequence[Process], machine: Machine
+) -> UnitStart | None:
+    """Describe the unit of a node and its ``processes``; ``None`` without root, or if systemd does not run it."""
+    has_systemd = machine.files.kind(machine.at("/run/systemd/system")) == "directory"
+    if unit.is_masked or not unit.is_plain or not (machine.sees_all_processes() and has_systemd):
+        return None
+    declared = _invocation(unit.command, unit.working_directory or "/", unit.user_name or "root", machine)
+    paths = [path for path in (declared.program, declared.config) if path.startswith("/")]
+    paths += [declared.working_directory] if unit.needs_working_directory else []
+    absent = tuple(path for path in paths if machine.files.kind(machine.at(path)) is None)
+    if declared.program and declared.program not in absent and not is_server(declared.program):
+        return None  # a wrapper can change the user, the directory, the arguments and the variables
+
+    servers = [process for process in processes if _is_server_of(unit, process, machine)]
+    server = min(servers, key=lambda process: process.started_at or 0.0, default=None)
+    running = _running(server, machine) if server is not None else None
+    is_outside = server is not None and server.unit != unit.name
+    places = (declared.working_directory, (running or declared).working_directory, str(node.directory))
+    owners = _data_owners((*places, *USUAL_DIRECTORIES), machine)
+    return UnitStart(
+        files=tuple(map(str, unit.files)),
+        host=text_of(machine.files.read_file(machine.at("/etc/hostname"), CONFIG_LIMIT)).strip(),
+        declared=declared,
+        running=running,
+        outside_process=int(server.folder.name) if server is not None and is_outside else None,
+        is_edited=server is not None and is_edited_since(unit, server, machine),
+        absent_paths=absent,
+        is_user_listed=not unit.user_name or unit.user is not None,
+        data_directories=tuple(owners),
+        data_owner=next(iter(owners.values()), ""),
+        variables=tuple(_variables(node, unit, machine.variables(server) if server is not None else {}, machine)),
+    )
+
+
+def _invocation(words: Sequence[str], directory: str, user: str, machine: Machine) -> Invocation:
+    config = config_option(words)
+    return Invocation(
+        program=words[0] if words else "",
+        config=posixpath.normpath(posixpath.join(directory, config)) if config else "",
+        working_directory=posixpath.normpath(directory),
+        user=(user_name(machine, user) or user) if user.isdecimal() else user,
+        overrides=tuple(Override(*option) for option in overriding_options(words)),
+    )
+
+
+def _running(process: Process, machine: Machine) -> Invocation | None:
+    entry = machine.files.entry(process.folder)
+    if entry is None:
+        return None
+    return _invocation(process.command, process.working_directory, str(entry.user), machine)
+
+
+def _is_server_of(unit: SymphonyUnit, process: Process, machine: Machine) -> bool:
+    """Tell whether a process runs in a unit or in its place. The program also has commands that are not a server."""
+    if not process.working_directory:
+        return False
+    if process.unit == unit.name:
+        return True
+    is_alike = bool(config_option(process.command)) or tuple(process.command[1:]) == unit.command[1:]
+    is_on_host = machine.is_same(process.sees("/"), machine.root)
+    return is_alike and is_on_host and (unit.is_enabled or process.unit.partition("@")[0] in _LOGINS)
+
+
+def is_edited_since(unit: SymphonyUnit, process: Process, machine: Machine) -> bool:
+    """Tell whether a file of a unit was changed after a process started."""
+    times = [machine.files.changed_at(file) or 0.0 for file in unit.files]
+    return process.started_at is not None and max(times) > process.started_at + _START_ERROR
+
+
+def _data_owners(directories: Sequence[str], machine: Machine) -> dict[str, str]:
+    """Return those directories that have the data of a node, each with its owner if /etc/passwd has that name."""
+    owners: dict[str, str] = {}
+    for directory in directories:
+        for name in (ACCOUNTS, STORAGE):
+            if entry := machine.files.entry(machine.at(directory) / name):
+                owners.setdefault(directory, user_name(machine, str(entry.user)))
+    return owners
+
+
+def _variables(
+    node: NodeDirectory, unit: SymphonyUnit, of_process: Mapping[str, str], machine: Machine
+) -> Iterator[Variable]:
+    """Yield the variables that nats.config takes from the environment. Included files are not searched."""
+    content = machine.files.read_file(node.nats_config, CONFIG_LIMIT)
+    if isinstance(content, Missing) or b"$" not in content.value:
+        return
+    from symphony_doctor.formats.nats.config import parse  # noqa: PLC0415 - the grammar is built where there is a file
+    from symphony_doctor.formats.nats.config.tree import unset_variables  # noqa: PLC0415
+
+    try:
+        tree = parse(content.value, str(node.nats_config), read_include=_unread, keep_unknown=True, environment={})
+    except FormatError:
+        return
+    for key, name in unset_variables(tree):
+        value = unit.environment.get(name)
+        is_changed = bool(of_process) and of_process.get(name) != value
+        yield Variable(name, key, value is not None, is_changed, (value or "") if key in _PUBLIC_KEYS else "")
+
+
+def _unread(path: str) -> bytes:
+    raise OSError(path)
