@@ -89,6 +89,13 @@ def _store_dir(node: Node) -> str:
     return block.store_dir.value if block is not None and block.store_dir is not None else ""
 
 
+def keep_used_store(name: str, store_dir: str) -> Remedy:
+    """Return the remedy that sets store_dir back to the directory that a running server uses, and restarts it."""
+    edit = edit_file("nats.config", change=SettingChange("jetstream.store_dir", "set", store_dir))
+    title = f"Set store_dir back to {store_dir} on {name}"
+    return Remedy(f"{title}, and restart it", _change_one_node(title, name, edit), Risk.DISRUPTIVE)
+
+
 def replace_former_store(name: str, used_store: str, former_store: str, store_dir: str) -> Remedy:
     """Return the remedy that moves the outdated ``former_store`` aside, and the store in use into its place.
 

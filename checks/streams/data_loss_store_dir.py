@@ -34,6 +34,7 @@ from ..remedies.commands import set_key
 from ..remedies.stores import (
     FormerStore,
     intended_store_dir,
+    keep_used_store,
     move_store,
     replace_former_store,
     use_former_store,
@@ -91,6 +92,8 @@ def _store_change_remedy(cluster: Cluster, changes: Mapping[str, tuple[str, str]
         used_store, _ = changes[names[0]]
         intended = intended_store_dir(cluster, node_of(cluster, names[0]))
         if intended and _is_store_of(intended, used_store):
+            if node_of(cluster, names[0]).is_up:
+                return keep_used_store(names[0], intended)
             return set_key(names, "jetstream.store_dir", intended)
     return move_store((name, *changes[name]) for name in names)
 

@@ -142,6 +142,8 @@ class _Review:
             return
         if any(other.key == override.key for peer in self._peers for other in peer.declared.overrides):
             return  # this cluster is set up that way
+        if override.key == "server_name" and self._server_name(override.value) == override.value:
+            return  # without the option, the server would leave its cluster
         argument = f"{override.option} {override.value}"
         correction = f"remove {argument} from ExecStart"
         is_alone = any(override not in witness.overrides for witness in self._witnesses)
@@ -177,8 +179,8 @@ class _Review:
         peers = set(meta_peers(self._cluster))
         peers.update(peer_id(view.leader) for view in map(meta_view, self._cluster.nodes) if view is not None)
         peers -= {peer_id(other.peer_name) for other in self._cluster.nodes if other is not self._node}
-        # a server that has run under a wrong name is a peer under both
-        candidates = (self._start.host.partition(".")[0], declared, self._node.peer_name)
+        # a server that has joined under a new name keeps it: it has deleted its replicas, and the quorum needs it
+        candidates = (declared, self._node.peer_name, self._start.host.partition(".")[0])
         return next((name for name in candidates if name and peer_id(name) in peers), "")
 
 
