@@ -11,7 +11,7 @@ from symphony_doctor.model.instance import Instance
 from symphony_doctor.sources.discovery.search import FILES, SYMPHONY, directories_in
 from symphony_doctor.sources.discovery.systemd import SymphonyUnit, units
 from symphony_doctor.sources.host.machine import Machine, Process
-from symphony_doctor.sources.host.unit_start import is_edited_since, unit_start_of
+from symphony_doctor.sources.host.unit_start import unit_start_of
 from symphony_doctor.sources.node.directory import USUAL_DIRECTORIES, NodeDirectory
 from symphony_doctor.sources.node.paths import has_data
 
@@ -69,8 +69,8 @@ def environment_of(node: NodeDirectory, machine: Machine) -> dict[str, str]:
     else:
         declared = _agreed([candidate.environment for candidate in _unit_claims(node, machine).values()])
     running = _agreed([machine.variables(process) for process in own])
-    is_direct = unit is not None and unit.is_plain and is_server(unit.program)
-    if unit is not None and is_direct and any(is_edited_since(unit, process, machine) for process in own):
+    start = unit_start_of(node, unit, own, machine) if unit is not None else None
+    if start is not None and start.is_edited:
         running = {name: value for name, value in running.items() if name not in declared or "%" in declared[name]}
     return {**declared, **running}
 

@@ -52,7 +52,7 @@ def unit_start_of(
         declared=declared,
         running=running,
         outside_process=int(server.folder.name) if server is not None and is_outside else None,
-        is_edited=server is not None and is_edited_since(unit, server, machine),
+        is_edited=server is not None and _is_edited_since(unit, server, machine),
         absent_paths=absent,
         is_user_listed=not unit.user_name or unit.user is not None,
         data_directories=tuple(owners),
@@ -90,7 +90,7 @@ def _is_server_of(unit: SymphonyUnit, process: Process, machine: Machine) -> boo
     return is_alike and is_on_host and (unit.is_enabled or process.unit.partition("@")[0] in _LOGINS)
 
 
-def is_edited_since(unit: SymphonyUnit, process: Process, machine: Machine) -> bool:
+def _is_edited_since(unit: SymphonyUnit, process: Process, machine: Machine) -> bool:
     """Tell whether a file of a unit was changed after a process started."""
     times = [machine.files.changed_at(file) or 0.0 for file in unit.files]
     return process.started_at is not None and max(times) > process.started_at + _START_ERROR
