@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import posixpath
+import re
 from collections.abc import Collection
 from contextlib import suppress
 from itertools import chain
@@ -21,6 +22,8 @@ from symphony_doctor.safety.node_store import StreamKey
 from symphony_doctor.sources.node.store import block_names
 
 _ROUNDING_SECONDS: Final = 0.001
+_NANOSECONDS: Final = 10**9
+_MAX_AGE: Final = re.compile(rb'"max_age":([1-9]\d*)')
 
 
 def store_beside(point: str) -> str:
@@ -53,6 +56,8 @@ async def compare_point(
             is_whole = key in assigned or await copy.is_on_all_replicas(cluster)
         elif key not in assigned:
             is_whole = False
+        elif is_same_directory and await copy.has_only_shrunk(f"{store}/{key.account}/streams/{key.name}", cluster):
+            is_whole = True
         else:
             # a client can purge a stream, and a server can delete its replica in order to copy it again
             has_consumers = all((key.account, key.name, name) in served_consumers for name in deleted_consumers)
@@ -81,6 +86,19 @@ class _KeptCopy(Struct, frozen=True):
         """Tell whether it is known to be one of several replicas."""
         config = await self.shell.read(f"{self.folder}/meta.inf") or b""
         return b'"num_replicas":' in config and b'"num_replicas":1' not in config
+
+    async def has_only_shrunk(self, present_folder: str, cluster: Cluster) -> bool:
+        """Tell whether the files alone explain a smaller stream: its messages have expired, or it was compacted."""
+        last = await self._last_message()
+        if last is None or not last.sequence:
+            return False
+        config = await self.shell.read(f"{self.folder}/meta.inf") or b""
+        # a message with a TTL of its own can outlive the limit
+        max_age = None if b'"allow_msg_ttl":true' in config else _MAX_AGE.search(config)
+        if max_age and last.at + int(max_age[1]) / _NANOSECONDS < cluster.observed_at:
+            return True
+        block = await self.shell.read(f"{present_folder}/{self.files.blocks[-1]}") or b""
+        return raft_state.is_readable(block) and last in raft_state.records(block)
 
     async def is_served(self, cluster: Cluster) -> bool:
         """Tell whether a leader serves this same stream, at least up to the last kept message."""

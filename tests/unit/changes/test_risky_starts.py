@@ -25,12 +25,14 @@ from symphony_doctor.operations import services
 from symphony_doctor.operations.processes import sign_of_life
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.safety.gate import OUTAGE
+from symphony_doctor.safety.node_store import StreamKey
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.testing.parts import USER
 from tests.support.sessions import NO_FINDINGS, FakeSession, without
 from tests.unit import held_streams
 from tests.unit.held_streams import NODES, holding
+from tests.unit.sources import blocks
 
 FILES = {
     "meta.inf": '{"num_replicas":1}',
@@ -324,3 +326,23 @@ def test_a_process_that_has_exited_ends_the_wait_with_its_masked_lines(node):
 
     message = asyncio.run(scenario())
     assert [text for text in ("no pattern knows", "earlier run", "Hunter2") if text in message] == ["no pattern knows"]
+
+
+@pytest.mark.parametrize(
+    ("max_age_seconds", "left", "is_lost"),
+    [(60, [], False), (600, [], True), (0, [], True), (0, [3], False), (0, [1, 2], True)],
+)
+def test_expiry_and_compaction_are_no_loss_although_no_leader_is_seen(
+    node, max_age_seconds, left, is_lost, monkeypatch
+):
+    def write(sequences):
+        records = [record._replace(time=node.cluster.observed_at - 100) for record in blocks.messages(sequences)]
+        (node.stream / "msgs/10.blk").write_bytes(blocks.block("S", 10, records))
+
+    monkeypatch.setattr(safety_net.risky_start, "assigned_streams", lambda _: {StreamKey(USER, node.stream.name)})
+    (node.stream / "meta.inf").write_text(f'{{"num_replicas":1,"max_age":{max_age_seconds * 10**9}}}')
+    write([1, 2, 3])
+    node.rename()
+    with pytest.raises(NotDoneError) if is_lost else nullcontext():
+        node.restart(lambda: write(left))
+    assert len(node.kept) == is_lost
