@@ -166,6 +166,10 @@ def _without_port(address: str, members: Iterable[NodeDraft]) -> str | None:
         is_at_host = member.host.lower() in {host, host.partition(".")[0]}
         if is_at_host and (lacks_route_port(member.node) or _has_mistyped_port(member.node, address)):
             return member.node.name
+        # a container, or one of several nodes of a host, has only its name
+        is_named = member.directory and not member.host and member.node.name.lower() == host.partition(".")[0]
+        if is_named and (lacks_route_port(member.node) or not isinstance(member.node.nats_config, Seen)):
+            return member.node.name
     return None
 
 

@@ -26,6 +26,7 @@ from symphony_doctor.formats.nats.settings import nats_settings
 from symphony_doctor.formats.position import NOT_JSON, FormatError
 from symphony_doctor.model.configuration import NatsConfig, RouteAddress
 from symphony_doctor.model.identity import Flaw
+from symphony_doctor.model.names import format_address
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.safety.room import is_about_room
 from symphony_doctor.sources.task_group import TaskGroup
@@ -73,9 +74,13 @@ class NodeFiles(Struct, frozen=True):
     def client(self) -> str:
         """Return host and port by which clients on this machine connect."""
         listen = self.config.client if self.config else None
+        port = listen.port if listen else DEFAULT_CLIENT_PORT
+        container = self.shell.place.container
+        if container is not None and _container_names(self.shell) and (published := container.published(port)):
+            return format_address(*published)
         host = self.shell.place.host
         reached = (listen.host if listen else None) or self.address or (host.host if host else "127.0.0.1")
-        return f"{_bracketed(reached)}:{listen.port if listen else DEFAULT_CLIENT_PORT}"
+        return f"{_bracketed(reached)}:{port}"
 
     @property
     def server_name(self) -> str | None:
@@ -145,6 +150,10 @@ async def read_nodes(shells: Sequence[NodeShell], addresses: Mapping[str, str]) 
         reading = [tasks.begin(number, _read(shell)) for number, shell in enumerate(shells)]
         await tasks.done()
     found = [each.result() for each in reading]
+    routed = {host for node in found for host in node.hosts_in_routes}
+    for shell in shells:
+        if names := _container_names(shell):
+            addresses = {shell.name: next(filter(routed.__contains__, names), names[0]), **addresses}
     is_one_machine = len({each.machine for each in found}) == 1
     hosts = [addresses.get(each.name, "") for each in shells] if is_one_machine else await _hosts(shells, addresses)
     written = [host for node in found if node.is_in_cluster_of(found[0]) for host in node.hosts_in_routes]
@@ -166,8 +175,18 @@ async def _read(shell: NodeShell) -> NodeFiles:
 
 async def _machine(shell: NodeShell) -> str:
     """Return an id of the node's machine and network namespace. An SSH address is not one: it can be this machine."""
+    if names := _container_names(shell):
+        return " ".join(names)
     script = "cat /proc/sys/kernel/random/boot_id && readlink /proc/self/ns/net || hostname"
     return (await shell.run(script, what="identify the machine")).decode("utf-8", "replace")
+
+
+def _container_names(shell: NodeShell) -> list[str]:
+    """Return the host names of a Compose service with a network of its own. Its shell runs outside that network."""
+    container = shell.place.container
+    if container is None or not container.service or not container.own_network:
+        return []
+    return [container.service, *sorted(container.names)]
 
 
 def _this_machine() -> str:
@@ -364,7 +383,8 @@ class _Ports:
             for node in nodes
         }
         self._uis: dict[str, int | None] = {}
-        self._here = {_this_machine(), *(node.machine for node in nodes if node.shell.place.host is None)}
+        local = [node for node in nodes if node.shell.place.host is None and not _container_names(node.shell)]
+        self._here = {_this_machine(), *(node.machine for node in local)}
 
     def take(self, node: NodeFiles, own: int | None, usual: int) -> int:
         """Allocate the node's ``own`` port if possible, else the next free one after it or after ``usual``."""

@@ -384,6 +384,11 @@ def _project(name: str, document: dict[str, Any], read: Callable[[Any], str]) ->
     if _size(services, {}) > _MAX_VALUES:
         raise ValueError(f"services with more than {_MAX_VALUES:,} values")
     found = {name: _service(str(name), each or {}, read, sources) for name, each in services.items()}
+    hosts = [entry for service in services.values() for entry in _extra_hosts(service or {}, read)]
+    for key, service in found.items():
+        found[key] = replace(
+            service, names=service.names | {host for host, address in hosts if address in service.names}
+        )
     return Project(
         name or None,
         tuple(
@@ -482,8 +487,25 @@ def _word(value: object, read: Callable[[Any], str]) -> str:
 
 
 def _aliases(networks: object, read: Callable[[Any], str]) -> frozenset[str]:
-    every = networks.values() if isinstance(networks, dict) else ()
-    return frozenset(read(alias) for each in every if isinstance(each, dict) for alias in each.get("aliases") or ())
+    """Return the aliases and the fixed addresses of a service."""
+    names = set()
+    for network in networks.values() if isinstance(networks, dict) else ():
+        if isinstance(network, dict):
+            names.update(map(read, network.get("aliases") or ()))
+            names.update(_word(network.get(key), read) for key in ("ipv4_address", "ipv6_address"))
+    return frozenset(names - {""})
+
+
+def _extra_hosts(service: Mapping[str, Any], read: Callable[[Any], str]) -> Iterator[tuple[str, str]]:
+    """Yield each host name that a service adds to its /etc/hosts, with the address."""
+    written = service.get("extra_hosts")
+    entries = (
+        [f"{host}={address}" for host, address in written.items()] if isinstance(written, dict) else _list(written)
+    )
+    for entry in entries:
+        text = _word(entry, read)
+        host, _, address = text.partition("=" if "=" in text else ":")
+        yield host, address.strip("[]")
 
 
 def _mount(written: Any, read: Callable[[Any], str]) -> Iterator[Mount]:  # noqa: ANN401 - of YAML

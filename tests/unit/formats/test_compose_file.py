@@ -156,3 +156,11 @@ def test_aliases_of_aliases_cost_nothing() -> None:
     lines = ["x0: &x0 [a, a, a, a, a, a, a, a, a]"]
     lines += [f"x{n}: &x{n} [{', '.join([f'*x{n - 1}'] * 9)}]" for n in range(1, 30)]
     assert parse("\n".join([*lines, "services: {a: {image: b}}", ""])).services[0].image == "b"
+
+
+@pytest.mark.parametrize(
+    "hosts", ["{b.example: 10.0.0.3}", "['b.example:10.0.0.3', 'c=10.0.0.9']", "[b.example=10.0.0.3]"]
+)
+def test_a_service_has_the_names_that_others_give_to_its_fixed_address(hosts):
+    project = parse(f"services:\n a:\n  extra_hosts: {hosts}\n b:\n  networks: {{n: {{ipv4_address: 10.0.0.3}}}}\n")
+    assert [service.names for service in project.services] == [{"a"}, {"b", "b.example", "10.0.0.3"}]
