@@ -99,10 +99,13 @@ class Gating:
         # under the name of another node it adds nothing to the quorum, until this remedy gives it its own
         is_renamed = waived >= COMING_BACK and self._shares_name(names[-1])
         forbidding = (COMING_BACK if is_outage else _FORBID) - waived - ({Ground.QUORUM} if is_renamed else set())
+        found = self._gate.stopping(names)
+        if found.loses_only_positions:
+            # the title names the loss, and ``fix`` wants it confirmed
+            forbidding -= {Ground.MEMORY}
         if against := next((each for each in objections if each.ground in forbidding), None):
             refusal = f"Do not {step.operation} {step.node} yet. {against.sentence}"
             return OkToStop(names, refusal=refusal, heading=step.heading)
-        found = self._gate.stopping(names)
         # ok-to-stop would refuse what this remedy is there to do
         is_repair = step.operation is Operation.STOP and not waived.isdisjoint(each.ground for each in objections)
         if is_outage or is_repair or is_renamed or found.dangers or not self._gate.serves(names):
@@ -151,4 +154,6 @@ def _doubt(objections: list[Objection]) -> str:
         return ""
     if objections[0].ground is Ground.UNKNOWN:
         return "Go on only if it says yes, or if you have checked what it cannot see"
+    if objections[0].ground is Ground.MEMORY:
+        return "Go on only if you accept the loss that it names"
     return f"Go on only if you accept that {objections[0].text}"

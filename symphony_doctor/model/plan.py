@@ -43,6 +43,8 @@ class PlannedRestart(Struct, frozen=True):
     findings: tuple[str, ...] = ()
     is_later: bool = False
     """only the diagnosis after the steps shows whether it is needed"""
+    losses: tuple[str, ...] = ()
+    """the positions of consumers that only the node's memory has; the user confirms their loss with its name"""
 
     @property
     def is_possible(self) -> bool:

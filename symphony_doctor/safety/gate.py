@@ -92,6 +92,8 @@ class Consent(Struct, frozen=True):
     """nodes that are down may be stopped, because they do not start again with their present files"""
     excluded_dangers: frozenset[Danger] = frozenset()
     """the dangers of the next start that ``planned`` does not cover"""
+    lost_items: frozenset[str] = frozenset()
+    """the data in memory whose loss a confirmed plan has named, as the items of an objection"""
 
     @property
     def is_outage(self) -> bool:
@@ -104,7 +106,7 @@ class Consent(Struct, frozen=True):
         Two rules override the rest: the plan has announced this kind of objection and does not exclude its danger, or
         stopping nodes that are down is allowed and all of these are. Otherwise each kind needs a specific consent:
 
-        - Lost data in memory: ``losses`` names every stopping node.
+        - Lost data in memory: ``losses`` names every stopping node, or ``lost_items`` all of that data.
         - Unknown effects: ``unknown``, and the meta group keeps its quorum.
         - Unavailable streams or consumers: ``pauses``. With several replicas, the stop must be the only cause.
         """
@@ -114,7 +116,8 @@ class Consent(Struct, frozen=True):
         if self.down and are_all_down:
             return True
         if objection.ground is Ground.MEMORY:
-            return self.losses.issuperset(effects.nodes)
+            is_named = bool(objection.items) and self.lost_items.issuperset(objection.items)
+            return is_named or self.losses.issuperset(effects.nodes)
         if objection.ground is Ground.UNKNOWN:
             return self.unknown and effects.keeps_quorum
         if objection.ground is Ground.REPLICAS:

@@ -88,6 +88,11 @@ class Stopping(Struct, frozen=True):
         return self.peers_left >= self.peers_needed
 
     @property
+    def loses_only_positions(self) -> bool:
+        """Tell whether consumers would begin again, while no message is lost."""
+        return bool(self.lost) and all(copy.consumer for copy in self.lost)
+
+    @property
     def is_safe(self) -> bool:
         """Tell whether the stop keeps the quorum, interrupts or loses nothing, and the nodes can come back.
 

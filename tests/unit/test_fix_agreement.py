@@ -72,3 +72,11 @@ def test_no_key_is_added_for_a_destructive_step_without_its_confirmation(names, 
         plan(risk=Risk.DESTRUCTIVE, key=KEY, waiting=frozenset({"p-1"}))
     )
     assert (whole.key, whole.has_work, bool(person.warnings)) == (key, bool(names), not names)
+
+
+@pytest.mark.parametrize("name", ["node1", "node2"])
+def test_a_restart_that_loses_the_position_of_a_consumer_needs_the_name_of_its_node(name):
+    restart = replace(RESTART, losses=("the position of consumer S > c",))
+    confirmed = Agreement(person := Person(), (name,)).confirm(plan(restarts=(restart,)))
+    warning = "The restart of node2 is destructive. To confirm it, use --yes-destructive node2"
+    assert (confirmed.restarts, person.warnings) == (((restart,), []) if name == "node2" else ((), [warning]))

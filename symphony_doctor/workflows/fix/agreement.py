@@ -9,7 +9,8 @@ from msgspec.structs import replace
 from symphony_doctor.changes.dialogue import Dialogue
 from symphony_doctor.model.command import confirmation
 from symphony_doctor.model.finding import Risk
-from symphony_doctor.model.plan import PlannedStep
+from symphony_doctor.model.plan import PlannedRestart, PlannedStep
+from symphony_doctor.model.words import join_names
 from symphony_doctor.workflows.fix.planner import WholePlan
 
 
@@ -48,7 +49,9 @@ class Agreement:
                 steps.append(planned)
 
         waiting = whole_plan.waiting & {planned.id for planned in steps}
-        confirmed = replace(whole_plan, plan=replace(whole_plan.plan, steps=tuple(steps)), waiting=waiting)
+        restarts = tuple(restart for restart in whole_plan.restarts if self._accepts_restart(restart))
+        plan = replace(whole_plan.plan, steps=tuple(steps))
+        confirmed = replace(whole_plan, plan=plan, restarts=restarts, waiting=waiting)
         return confirmed if confirmed.needs_key else replace(confirmed, key=None)
 
     def _agrees_to_plan(self, whole_plan: WholePlan) -> bool:
@@ -89,16 +92,21 @@ class Agreement:
                     yield restart.node, cost
 
     def _accepts_loss(self, planned: PlannedStep) -> bool:
-        """Tell whether the user confirms a destructive step, by an option or when asked. Each is asked about once."""
         step = planned.step
-        # ``step.confirm`` is the name that the user must type, such as that of a node
-        key = (planned.finding, step.confirm, step.changes)
-        if key in self._answers_on_losses:
-            return self._answers_on_losses[key]
-        is_accepted = step.confirm in self._confirmed_names
-        if not is_accepted:
-            is_accepted = self._dialogue.agrees_to_loss(step.title, step.confirm)
-        self._answers_on_losses[key] = is_accepted
-        if not is_accepted:
-            self._dialogue.warn(f"{planned.id} is destructive. To confirm it, use {confirmation(step.confirm)}")
-        return is_accepted
+        return self._confirms((planned.finding, step.confirm, step.changes), step.title, planned.id)
+
+    def _accepts_restart(self, restart: PlannedRestart) -> bool:
+        if not restart.losses:
+            return True
+        label = f"The restart of {restart.node}"
+        return self._confirms(("", restart.node, restart.losses), f"{label} loses {join_names(restart.losses)}", label)
+
+    def _confirms(self, key: tuple[str, str, tuple[str, ...]], title: str, label: str) -> bool:
+        """Tell whether the user confirms a loss, by an option or when asked. Each is asked about once."""
+        _, name, _ = key
+        if key not in self._answers_on_losses:
+            is_accepted = name in self._confirmed_names or self._dialogue.agrees_to_loss(title, name)
+            self._answers_on_losses[key] = is_accepted
+            if not is_accepted:
+                self._dialogue.warn(f"{label} is destructive. To confirm it, use {confirmation(name)}")
+        return self._answers_on_losses[key]

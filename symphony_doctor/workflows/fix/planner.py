@@ -455,6 +455,7 @@ class Planner:
         may_pause = Permit.ALLOW_PAUSE in permits
         used_permits = {Permit.RESTART}
         costs = []
+        losses: tuple[str, ...] = ()
         obstacles = []
         for objection in self._gate.objections((name,), operation):
             if gets_key and objection.ground is Ground.UNKNOWN:
@@ -463,6 +464,8 @@ class Planner:
             elif may_pause and Consent(pauses=True).covers(objection, self._gate.stopping((name,))):
                 used_permits.add(Permit.ALLOW_PAUSE)
                 costs.append(replace(objection, advice="").sentence)
+            elif objection.ground is Ground.MEMORY and self._gate.stopping((name,)).loses_only_positions:
+                losses = objection.items
             elif objection.ground not in waived:
                 obstacles.append(objection.sentence)
 
@@ -473,7 +476,7 @@ class Planner:
             return PlannedRestart(name, command, obstacle=obstacles[0])
         if not command:
             return PlannedRestart(name, command)
-        return PlannedRestart(name, command, costs=tuple(costs), permits=frozenset(used_permits))
+        return PlannedRestart(name, command, costs=tuple(costs), permits=frozenset(used_permits), losses=losses)
 
 
 def _restarts_for_findings(

@@ -148,9 +148,7 @@ async def restart_nodes(
                 if not may_start:
                     continue
 
-            # the costs of a planned restart are the pauses that the user has accepted with the plan
-            is_pause_confirmed = any(restart.costs for restart in confirmed if restart.node == name)
-            restarter = Restarter(change, Consent(pauses=session.options.allow_pause or is_pause_confirmed))
+            restarter = Restarter(change, _consent(session, [restart for restart in confirmed if restart.node == name]))
             was_down = _revives(session.cluster, name, operations[name])
             try:
                 before = await restarter.control(shells[name], operations[name])
@@ -165,6 +163,12 @@ async def restart_nodes(
                 pending.clear()
             restarted.add(name)
     return frozenset(restarted)
+
+
+def _consent(session: ChangeSession, confirmed: Collection[PlannedRestart]) -> Consent:
+    """Return the pauses and losses that the user has accepted with the planned restarts of one node."""
+    pauses = session.options.allow_pause or any(restart.costs for restart in confirmed)
+    return Consent(pauses=pauses, lost_items=frozenset(loss for restart in confirmed for loss in restart.losses))
 
 
 def _report_manual_restarts(session: ChangeSession, names: list[str]) -> None:
