@@ -82,6 +82,7 @@ class Compose(Site):
         (folder / "compose.yaml").write_text(json.dumps(project, indent=2))
         self.machines = dict.fromkeys(self.shape.nodes, DockerHost("docker", folder, os.getpid(), daemon))
         self[name].sh("docker compose create")
+        self._booted.callback(self[name].sh, "docker compose down --timeout=0", check=False)
         return self[name]
 
     def _service(self, node: str) -> dict[str, Any]:

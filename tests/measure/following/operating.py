@@ -25,7 +25,7 @@ def operate(
     while line is not None and len(screens) < max_commands:
         if not changes(line.command):
             diagnosis = line
-        screen = paste(operator, line, site.machines, is_patient=False)
+        screen = paste(operator, line, site.machines)
         screens.append(screen)
         yield screen
         # the notes of a healthy screen need no repair, but it can offer to read the other nodes

@@ -21,7 +21,7 @@ _REFUSAL = re.compile(r"Nothing (?:will be|was) changed|was refused|^\S+ refused
 _HEALTHY = re.compile(r"^(Healthy|No problem found)", re.MULTILINE)
 _USAGE_ERROR = 2
 _KILLED = (-9, 137)
-_PROBLEM = re.compile(r"^(?:CRITICAL|ERROR|WARNING)  .*", re.MULTILINE)
+_PROBLEM = re.compile(r"^(?:CRITICAL|ERROR|WARNING)  .*|Reading .* timed out", re.MULTILINE)
 
 
 @dataclass(frozen=True)

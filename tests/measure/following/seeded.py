@@ -227,7 +227,7 @@ def _false_alarms(
     screens: list[Screen] = []
     line: Line | None = first
     while line is not None and len(screens) < _GIVES_UP_AFTER:
-        screens.append(paste(operator, line, (), is_patient=False))
+        screens.append(paste(operator, line, ()))
         document = operator.type(f"{line} --json 2>/dev/null").out
         findings = json.loads(document)["findings"] if document else []
         titles = [f"{finding['code']} {finding['title']}" for finding in findings]

@@ -61,8 +61,10 @@ class Shape:
         return len(set(self.versions)) > 1
 
     def explains(self, heading: str) -> bool:
-        """Tell whether a finding, by its title and its code, is a true warning about the shape itself."""
+        """Tell whether the heading of a problem is a true statement about the shape itself."""
         if self.is_upgrading and "SV001" in heading:
+            return True
+        if self.trouble == SLOW_JOURNAL and heading.startswith("Reading the log of"):
             return True
         return not self.has_max_file and "jetstream.max_file is not set" in heading
 

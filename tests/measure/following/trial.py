@@ -125,7 +125,7 @@ def _operate(lab: HostLab, trial: Trial, transcript: Path) -> None:
                 return
 
 
-def paste(operator: Operator, line: Line, nodes: Iterable[str], *, is_patient: bool = True) -> Screen:
+def paste(operator: Operator, line: Line, nodes: Iterable[str]) -> Screen:
     """Run a line, and agree to all that it would ask in a terminal."""
     command = line.command
 
