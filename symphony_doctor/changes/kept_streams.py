@@ -89,7 +89,7 @@ class _KeptCopy(Struct, frozen=True):
 
     async def has_only_shrunk(self, present_folder: str, cluster: Cluster) -> bool:
         """Tell whether the files alone explain a smaller stream: its messages have expired, or it was compacted."""
-        last = await self._last_message()
+        last = await last_message(self.shell, self.folder, self.files)
         if last is None or not last.sequence:
             return False
         config = await self.shell.read(f"{self.folder}/meta.inf") or b""

@@ -124,7 +124,8 @@ def effective_changes(before: NodeState, now: NodeState) -> list[str]:
     """Return the changed keys, except those that were dropped or emptied and had the value that applies then."""
     defaults = {key for key, default in _DEFAULTS.items() if before.settings.get(key) == default}
     dropped = {key for key in defaults if now.settings.get(key, "") in ("", '""')}
-    return [key for key in changed_settings(before, now) if key not in dropped]
+    # tags describe a machine, so no peer knows them
+    return [key for key in changed_settings(before, now) if key not in {*dropped, "nats.config server_tags"}]
 
 
 def _is_seed(value: object) -> bool:

@@ -8,9 +8,12 @@ from dataclasses import dataclass
 
 _OFFER = re.compile(
     r"([^`\n]*?symphony[-_]doctor[)\"']*) "
-    r"(?!fix (?:undo|log))((?:run|fix|credentials|restart|join(?=.* --replace))\b[^`&\n]*)"
+    r"(?!fix (?:undo|log|--select JS029))((?:run|fix|credentials|restart|join(?=.* --replace))\b[^`&\n]*)"
 )
-"""A command begins with its row, or with a backtick. The groups are the launcher and the arguments."""
+"""A command begins with its row, or with a backtick. The groups are the launcher and the arguments.
+
+The purge of a mirror (JS029) is offered on a condition, which the archive of the untidy data does not meet.
+"""
 _LABEL = re.compile(r".*: ")
 _SHELL_ERROR = re.compile(r"\A(?:bash|sudo|env): (?!unable to resolve host).*")
 _CANNOT_EXECUTE = (126, 127)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from random import Random
 
@@ -62,11 +63,15 @@ class Shape:
 
     def explains(self, heading: str) -> bool:
         """Tell whether the heading of a problem is a true statement about the shape itself."""
-        if self.is_upgrading and "SV001" in heading:
-            return True
-        if self.trouble == SLOW_JOURNAL and heading.startswith("Reading the log of"):
-            return True
-        return not self.has_max_file and "jetstream.max_file is not set" in heading
+        statements = {
+            "SV001": self.is_upgrading,
+            "jetstream.max_file is not set": not self.has_max_file,
+            "Reading the log of": self.trouble == SLOW_JOURNAL,
+            # a mirror has what was purged from its origin, and consumers leave messages pending
+            "Mirror ARCHIVE .* keeps|CO004": self.is_untidy,
+            "stalled for .* SV009": self.trouble == BUSY,
+        }
+        return any(is_true and re.search(pattern, heading) for pattern, is_true in statements.items())
 
     @property
     def values(self) -> dict[str, str]:
