@@ -11,6 +11,7 @@ from typing import Final
 from msgspec import Struct
 
 from symphony_doctor.formats.nats.edit import EditError, remove_key, set_source, set_value, source_at, spelled
+from symphony_doctor.formats.position import FormatError
 from symphony_doctor.safety.preflight import NO_PLACEMENT_TAG
 
 _OWN: Final = (
@@ -67,6 +68,9 @@ def joining_config(
     paths in the first are mapped to the second. With ``shares_machine``, the node cannot use the primary's ports.
     """
     text = primary
+    if name_variable(text, file):
+        # the unit of this node may not set the variable
+        text = set_source(text, file, ("server_name",), spelled(network.server_name))
     header = []
     for group in _OWN:
         mine = [(key, source) for key in group if own and (source := source_at(own, file, (key,))) is not None]
@@ -112,9 +116,19 @@ def _source_below(own: str | None, file: str, path: tuple[str, ...]) -> str | No
         return None  # the block is a plain value such as `jetstream: enabled`
 
 
+def name_variable(text: str, file: str) -> str:
+    """Return the variable that is the server_name of a nats.config; empty if there is none, or if that is unclear."""
+    try:
+        source = source_at(text, file, ("server_name",)) or ""
+    except (EditError, FormatError):
+        return ""
+    return source[1:] if source.startswith("$") else ""
+
+
 def clustered_config(text: str, block: str | None, network: NodeNetwork, file: str) -> str:
     """Return a nats.config with the name, the ports and the cluster block of a member; ``block`` is its former one."""
-    text = set_value(text, file, ("server_name",), network.server_name)
+    if not name_variable(text, file):
+        text = set_value(text, file, ("server_name",), network.server_name)
     if network.client_port is not None:
         text = _with_port(text, file, (), network.client_port)
     if network.websocket_port is not None:

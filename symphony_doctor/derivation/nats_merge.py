@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from symphony_doctor.derivation.nats_config import name_variable
 from symphony_doctor.derivation.nats_model import STORE_DIR, leads_to, settings_of
 from symphony_doctor.derivation.spelling import is_remnant, misspelt_keys
 from symphony_doctor.formats.nats import jwt
@@ -139,6 +140,9 @@ class _Merger:
         own = settings_of(self.text)
         model = settings_of(self._model)
         values = [{setting.path: setting.shown for setting in config.settings} for config in (own, model)]
+        variable = name_variable(self.text, NATS)
+        if variable and any(name_variable(peer, NATS) == variable for peer in self._peers):
+            values[1].pop(("server_name",), None)  # the unit names this server, like its peers
         for path in _DECIDED:
             if path in values[1] and values[0].get(path) != values[1][path]:
                 self.take(path)

@@ -14,14 +14,20 @@ from urllib.parse import quote
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.derivation.nats_config import NodeNetwork, clustered_config, joining_config, with_host
+from symphony_doctor.derivation.nats_config import (
+    NodeNetwork,
+    clustered_config,
+    joining_config,
+    name_variable,
+    with_host,
+)
 from symphony_doctor.derivation.route_hosts import route_hosts
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats import json_places
 from symphony_doctor.formats.json_edit import JsonEditError, replace_value
 from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT, DEFAULT_ROUTE_PORT
 from symphony_doctor.formats.nats.config import parse
-from symphony_doctor.formats.nats.edit import EditError, source_at
+from symphony_doctor.formats.nats.edit import EditError, source_at, spelled
 from symphony_doctor.formats.nats.settings import nats_settings
 from symphony_doctor.formats.position import NOT_JSON, FormatError
 from symphony_doctor.model.configuration import NatsConfig, RouteAddress
@@ -29,12 +35,15 @@ from symphony_doctor.model.identity import Flaw
 from symphony_doctor.model.names import format_address
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.safety.room import is_about_room
+from symphony_doctor.sources.discovery.routes import read_nats_config
+from symphony_doctor.sources.node_hosts import node_hosts
 from symphony_doctor.sources.task_group import TaskGroup
 
 NATS = "nats.config"
 SYMPHONY = "symphony.config"
 CLUSTER: Final = "symphony-cluster"
 _UI: Final = ("network", "uiport")
+_READ_SECONDS: Final = 30.0
 _MAX_PORT: Final = 65535
 _LABEL: Final = re.compile(r"(?!symphony)[A-Za-z][A-Za-z0-9-]*")
 """A host or directory name that can serve as a server name. Most directories are called symphony, so that cannot."""
@@ -169,8 +178,16 @@ async def _read(shell: NodeShell) -> NodeFiles:
     nats = await shell.read(shell.path(NATS))
     symphony = await shell.read(shell.path(SYMPHONY))
     text = _decoded(nats, shell) if nats and nats.strip() else None
-    config = read_config(text, f"{shell.name}: {shell.path(NATS)}") if text else None
+    name = await _name_from_environment(shell) if text and name_variable(text, NATS) else ""
+    config = read_config(text, f"{shell.name}: {shell.path(NATS)}", name) if text else None
     return NodeFiles(shell, text, symphony, config, _ui_port(symphony, shell), await _machine(shell), "")
+
+
+async def _name_from_environment(shell: NodeShell) -> str:
+    """Return the server name as the variables of a node's process or unit resolve it; empty if it is unknown."""
+    async with node_hosts((shell.place,), shell.environment) as hosts:
+        config = await read_nats_config(shell.place, hosts.files(shell.place), hosts, _READ_SECONDS)
+    return config.server_name.value if config and config.server_name else ""
 
 
 async def _machine(shell: NodeShell) -> str:
@@ -204,15 +221,19 @@ def _decoded(raw: bytes, shell: NodeShell) -> str:
         raise InputError(f"{shell.name}: {shell.path(NATS)} is not a text file") from None
 
 
-def read_config(text: str, file: str) -> NatsConfig:
-    """Parse a nats.config that includes no other file. Raises ``InputError``."""
+def read_config(text: str, file: str, server_name: str = "") -> NatsConfig:
+    """Parse a nats.config that includes no other file. Raises ``InputError``.
+
+    ``server_name`` is the value of the variable that names the server, if the file has one.
+    """
+    environment = {name_variable(text, file): spelled(server_name)} if server_name else {}
 
     def refuse(name: str) -> bytes:
         included = name.rpartition("/")[2]
         raise InputError(f"{file} includes {included}. Copy its content into the file first: join edits one file")
 
     try:
-        parsed = parse(text.encode(), file, read_include=refuse, environment={})
+        parsed = parse(text.encode(), file, read_include=refuse, environment=environment)
     except FormatError as error:
         raise InputError(f"cannot read {error}") from None
     flaw = Flaw("", "")
@@ -301,7 +322,7 @@ def _planned(
             text = _with_own_host(text, node, primary, file)
     except (EditError, FormatError) as error:
         raise InputError(f"cannot change {file} safely: {error}. Nothing was changed") from None
-    config = read_config(text, file)
+    config = read_config(text, file, network.server_name)
     if is_member and node.nats is not None and node.config is not None and _is_same(node.config, config):
         text = node.nats
         config = node.config

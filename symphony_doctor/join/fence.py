@@ -39,4 +39,5 @@ def _with_password(node: PlannedNode, password: str) -> PlannedNode:
     routes = tuple(_LOGIN.sub(f"{_USER}:{password}@", url, count=1) for url in node.network.routes)
     network = replace(node.network, routes=routes)
     text = clustered_config(text, None, network, file)
-    return replace(node, network=network, after=replace(node.after, nats=text, config=read_config(text, file)))
+    config = read_config(text, file, network.server_name)
+    return replace(node, network=network, after=replace(node.after, nats=text, config=config))

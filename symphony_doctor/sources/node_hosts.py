@@ -113,8 +113,9 @@ class NodeHosts:
             return environment_of(node, here)
         if isinstance(node.host, ContainerHost):
             return node.container.environment if node.container is not None else {}
-        connection = next(remote for remote in self._remote.values() if remote is files)
-        return environment_of(node, RemoteMachine(connection))
+        connection = next((remote for remote in self._remote.values() if remote is files), None)
+        # the files can also be a view of the node's own connection, such as those that `join` plans
+        return environment_of(node, RemoteMachine(connection or self.remote(node, node.host)))
 
     async def server_processes(self, node: NodeDirectory, deadline: Deadline) -> Evidence[bytes]:
         """Return what the host of a node reports of its server processes, also while its files cannot be read."""

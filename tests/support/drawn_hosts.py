@@ -32,7 +32,8 @@ class DrawnHost:
         self._random = random.Random(seed)  # noqa: S311 - repeatable
         self._has_cgroups = self._random.random() < 0.7
         self._write("/etc/passwd", "root:x:0:0::/root:/bin/sh\nsymphony:x:990:990::/nonexistent:/bin/false\n")
-        self._write("/proc/stat", "btime 1700000000\n")
+        # the processes are younger than the files of their units
+        self._write("/proc/stat", "btime 4000000000\n")
         self._write("/usr/lib/systemd/system/cron.service", "[Service]\nExecStart=/usr/sbin/cron -f\n")
         (root / "lib").symlink_to("usr/lib")
         count = self._random.choice((1, 1, 2))
