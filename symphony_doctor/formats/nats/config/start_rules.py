@@ -614,9 +614,9 @@ def _certificates(setup: _Setup) -> Iterator[Problem]:
         certificate = block.get("cert_file")
         key = block.get("key_file")
         several = block.get("certs", "certificates")
-        if scalar(certificate) and key is None:
+        if scalar(certificate) and (key is None or scalar(key) == ""):
             yield Problem(block.position, "tls: expected a key_file for the cert_file")
-        elif scalar(key) and certificate is None:
+        elif scalar(key) and (certificate is None or scalar(certificate) == ""):
             yield Problem(block.position, "tls: expected a cert_file for the key_file")
         pairs = several.items if isinstance(several, Array) else ()
         if scalar(certificate) and pairs:
