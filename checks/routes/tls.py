@@ -33,11 +33,11 @@ from symphony_doctor.api import (
     is_address,
     known,
     on_each,
+    pod_of,
 )
 from symphony_doctor.internal_api import (
     items_of,
     node_finding,
-    node_of,
     one_sample,
     require,
     route_tls_key,
@@ -92,18 +92,39 @@ def route_tls(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     sides = yield from require(cluster, lambda node: node.route_tls)
     routes = yield from require(cluster, lambda node: node.configured_routes)
+    routes = {name: _with_client_certificates(cluster, seen) for name, seen in routes.items()}
     yield from _unseen(sides, routes)
     incomplete = [each for each in incomplete_chains(cluster) if each.on_routes and cluster.size > 1]
     found = [
         *_one_sided(cluster, sides),
         *_wrong_host(cluster, routes),
-        *_wrong_host_in_file(cluster),
+        *_wrong_host_in_file(cluster, routes),
         *_out_of_time(cluster, routes),
         *_wrong_usage(cluster, sides),
         *(chain_finding(cluster, chains, _effect(cluster, nodes_of(chains))) for chains in by_issuer(incomplete)),
         *_untrusted(cluster, sides, nodes_of(incomplete)),
     ]
     yield from found or _logged(cluster)
+
+
+def _with_client_certificates(
+    cluster: Cluster, seen: Seen[tuple[ConfiguredRoute, ...]]
+) -> Seen[tuple[ConfiguredRoute, ...]]:
+    """Give each route that only containers can reach the certificate of its target's client port, if it uses that."""
+    routes = []
+    for route in seen.value:
+        target = cluster.node(route.targets[0]) if len(route.targets) == 1 else None
+        certificate = route.certificate
+        if (
+            target is not None
+            and pod_of(target)
+            and route_tls_key(target) == "tls"
+            and isinstance(certificate, Missing)
+        ):
+            live = (entry for entry in items_of(target.certificates) if entry.live and entry.port is Port.CLIENT)
+            certificate = next((entry.certificate for entry in live), certificate)
+        routes.append(replace(route, certificate=certificate))
+    return replace(seen, value=tuple(routes))
 
 
 def _effect(cluster: Cluster, names: tuple[str, ...]) -> str:
@@ -176,15 +197,16 @@ def _enable_tls(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
     return reading[0] if reading else edit("nats.config", names, change)
 
 
-def _wrong_host_in_file(cluster: Cluster) -> Iterator[Finding]:
-    """Report certificate files for another host that no port presents yet."""
+def _wrong_host_in_file(cluster: Cluster, routes: _Routes) -> Iterator[Finding]:
+    """Report certificate files for another host that no route port was seen to present."""
+    presented = {(route.targets, certificate.digest) for _, route, certificate in _shown(routes)}
     for name, node in with_wrong_name(cluster).items():
         path = node.files.certificate.path
-        if any(entry.live and entry.file == path for entry in items_of(node_of(cluster, name).certificates)):
+        if node.files.content is None or ((name,), node.files.content.digest) in presented:
             continue
         yield node_finding(
             title=f"The certificate file of {name} is not valid for {node.host}, the host in its route",
-            detail=f"Clients and the other nodes refuse {name} after its next start.",
+            detail=f"Clients and the other nodes refuse {name} once it has loaded this file.",
             subject=Subject("file", f"{name}/cert_file"),
             evidence=EvidenceEntry(name, path, f"a certificate valid for {node.host}", "one for other hosts"),
             remedies=Remedy(f"Reissue the certificate of {name} for {node.host}, and install it as {path}", ()),
