@@ -69,7 +69,8 @@ def _instructions(cluster: Cluster) -> str:
 def _renewal_of_all(cluster: Cluster) -> Remedy | None:
     """Return the procedure for so many expired certificates that a node which restarts alone would find no quorum."""
     expired = [node for node in cluster.nodes if _presents_expired(node, cluster.observed_at)]
-    if cluster.size - len(expired) + 1 >= cluster.majority:
+    others = [node for node in cluster.nodes if not node.is_down and node not in expired]
+    if len(expired) <= 1 or len(others) + 1 >= cluster.majority:
         return None
     title = (
         "Restart these nodes together, because one alone cannot rejoin. Writes fail meanwhile, and streams in memory "

@@ -24,6 +24,6 @@ async def certificate_copies(node: PlannedNode, nodes: Sequence[PlannedNode]) ->
 
 def _configured(node: PlannedNode, nodes: Sequence[PlannedNode]) -> ConfiguredNode:
     # each node has routes to all nodes but itself
-    routes = {route for other in nodes for route in other.network.routes}
+    routes = set[str]().union(*(other.network.routes for other in nodes))
     host, _ = route_address(min(routes - set(node.network.routes), default="")) or ("", 0)
     return ConfiguredNode(node.name, node.shell, node.after.nats or "", host)

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from msgspec import Struct
 
 from symphony_doctor.model.certificate import RouteTrust
+from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.names import is_address
 from symphony_doctor.model.tls_files import AUTHORITY, CERTIFICATE, KEY, Condition, TlsFile, TlsNode
 from symphony_doctor.model.words import join_names
+
+_ADDRESSES_OF_ONE_HOST: Final = 2
 
 
 class TlsRepair(Struct, frozen=True):
@@ -123,11 +127,14 @@ def _sharing_peer(node: TlsNode, peers: Sequence[TlsNode], now: float) -> TlsNod
 
 
 def _was_shared(last: TlsNode, node: TlsNode, peers: Sequence[TlsNode]) -> bool:
-    """Tell whether the last working certificate is also on another node, or lists the hosts of both nodes."""
+    """Tell whether the last working certificate is also on another node, or was issued for several machines."""
     if any(other is not last and _have_one_certificate(last, other) for other in (node, *peers)):
         return True
-    names = last.files.content.names if last.files.content else None
-    return last.host != node.host and {last.host, node.host} <= set(names or ())
+    names = set(last.files.content.names or ()) if last.files.content else set()
+    if last.host in names:
+        return node.host != last.host and node.host in names
+    # a wildcard alone proves nothing, because each host can have its own certificate for it
+    return sum(map(is_address, names - LOOPBACK_HOSTS)) > _ADDRESSES_OF_ONE_HOST
 
 
 def _have_one_certificate(first: TlsNode, second: TlsNode) -> bool:

@@ -4,6 +4,7 @@ import asyncio
 import os
 import shutil
 import subprocess
+from contextlib import nullcontext
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -86,6 +87,17 @@ def test_a_shared_pair_for_other_hosts_is_not_copied(tmp_path):
     shutil.rmtree(tmp_path / "node1/tls")
     with pytest.raises(CertificateNeeded, match="Issue a certificate for node1"):
         repair(*nodes)
+
+
+@pytest.mark.parametrize(
+    ("names", "is_shared"),
+    [(HOSTS, True), (("*.test", "10.0.0.1", "10.0.0.2", "10.0.0.3"), True), (("*.test", "10.0.0.2"), False)],
+)
+def test_the_last_certificate_is_copied_only_if_it_is_for_several_machines(tmp_path, names, is_shared):
+    node, survivor, _ = nodes_with(tmp_path, [AUTHORITY.issue_cert(*names)] * 3)
+    shutil.rmtree(tmp_path / "node1/tls")
+    with nullcontext() if is_shared else pytest.raises(CertificateNeeded):
+        assert "key" in repair(node, survivor)
 
 
 def test_a_complete_renewal_of_one_node_stays(tmp_path):
