@@ -186,7 +186,7 @@ async def collect(
 
 
 async def _read_node(reader: NodeReader, pacer: Pacer, seconds: float) -> NodeFiles:
-    """Read the configuration of a node and then its store, each with a deadline of its own."""
+    """Read the configuration of a node and then its store, with separate deadlines."""
     return await reader.collect(pacer.deadline(seconds), partial(pacer.deadline, seconds))
 
 

@@ -90,7 +90,7 @@ LONGEST_READ: Final = 60.0
 """Seconds after which a read ends although it makes progress."""
 
 _PROGRESS_INTERVAL: Final = 0.5
-"""Seconds between two looks at the CPU time of a thread."""
+"""Seconds between two readings of the CPU time of a thread."""
 
 
 class Deadline(Struct):
@@ -140,6 +140,7 @@ class Deadline(Struct):
     async def enforced(self) -> AsyncIterator[None]:
         """Raise ``TimeoutError`` if the deadline passes during the block. It may move meanwhile."""
         loop = asyncio.get_running_loop()
+        timer: asyncio.TimerHandle
 
         def check() -> None:
             nonlocal timer

@@ -38,7 +38,9 @@ class SlowReads:
         """Give a node more time after a timeout, and return true. Return false if it has had all retries."""
         had = self.seconds(place, usual)
         limits = [max(_FIRST_RETRY, 2 * usual)]
-        if has_answered or place in self._answered:
+        if has_answered:
+            self._answered.add(place)
+        if place in self._answered:
             limits.append(max(_LAST_RETRY, 4 * usual))
         longer = next((limit for limit in limits if limit > max(had, self._given_up.get(place, 0.0))), None)
         if longer is not None:

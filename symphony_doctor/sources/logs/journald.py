@@ -74,7 +74,7 @@ async def collect_journald(
 
 
 async def _local(unit: str, selection: journald.Selection, environment: Mapping[str, str]) -> bytes:
-    """Return what journalctl prints within the limits of the selection, and ``CUT_OFF`` if time ran out."""
+    """Return the output of journalctl within the limits of the selection, and ``CUT_OFF`` if time ran out."""
     program = shutil.which("journalctl", path=environment.get("PATH"))
     output = bytearray()
     if program is None:

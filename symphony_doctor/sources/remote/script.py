@@ -70,7 +70,7 @@ MAX_PROCESSES: Final = 50
 GREETING: Final = b"symphony-doctor 1"
 
 PROGRESS: Final = b"\x06"
-"""What the function ``tick`` of the script writes to standard error."""
+"""The byte that the function ``tick`` of the script writes to standard error."""
 
 DEFINE_PUBLIC_KEY: Final = (
     'public_key() ( [ -f "$1" ] || exit 0; grep -qs "END.* PRIVATE KEY-----" "$1"; [ $? != 1 ] || echo none; '
