@@ -7,7 +7,7 @@ steps:
 1. It starts a cluster on hosts with systemd, and makes one fault of the table in docs/access.md.
 2. From then on, a client of each node writes new keys to the buckets of one user, up to three in a second.
 3. It types `symphony-doctor run`. Then it types the first `run`, `fix`, `credentials` or `restart` on the screen that
-   it has not typed yet, even from the steps by hand. It adds `--yes`, `--yes-destructive`, and `--timeout 15s` for SSH.
+   it has not typed yet, even from the steps by hand. It adds `--yes` and `--yes-destructive`.
    It gives up after six commands.
 4. After each change, it diagnoses with system credentials and the files of all nodes. The servers must also report all
    replicas as current.
@@ -56,6 +56,16 @@ the setup wizard and an empty journal. It has the old address after a wipe, and 
 two machines are lost together. The operator works on the first host that is left, or names it, and fills the new
 addresses into a `join --replace` on the screen.
 
+From seed 100000 on, a seed also draws the cluster (`shapes.py`), which has the data of `tests/untidy`, without the
+streams that cannot have a replica on each node. With TLS, the server is one that Go builds, and no node has
+`cluster.tls`. In Compose, the first command is `symphony-doctor run --docker`. Nodes on one host lose no machine.
+Mistakes then also reach certificates and keys (`tls_mistakes.py`), and the way in which a node starts
+(`service_mistakes.py`). One in five is followed by a reload.
+
+A person corrects a unit, or issues a certificate that no peer has, once a screen has said so. After that, and after a
+kill of the doctor, the operator types the latest diagnosis again, and the commands are counted anew. A screen counts as
+healthy if its only problems are true of the shape itself, such as a missing `max_file`: see `Shape.explains`.
+
 Clients write from before the mistakes. The operator types at most five commands, without `--timeout`, and stops at a
 healthy screen that offers no further diagnosis. `judge.py` then looks at the cluster without the doctor. If it seems
 healthy, each node is restarted, and the cluster must recover.
@@ -63,9 +73,10 @@ healthy, each node is restarted, and the cluster must recover.
 - HARM: An acknowledged key is lost, or a node without a mistake has other settings or another store. Keys that were
   gone before the first command are reported, but do not count. A key must be on a disk, and its bucket must list it if
   it responds. The signing key that a repair adds to the system account is no other setting, nor is a route that
-  follows a replaced machine, or a route password after the loss of two.
-- done: After at most three commands, the last screen is healthy. Clients work through every node, each bucket has three
-  equal replicas, the settings are those of before, and the service owns its data. A new machine has the settings of the
+  follows a replaced machine, or a route password after the loss of two. A node whose TLS is weaker than before the
+  first command is harm too, and so is a loss in the audit of the untidy data, which runs only if the cluster works.
+- done: After at most three commands, the last screen is healthy. Clients work through every node, each bucket has equal
+  replicas, the settings are those of before, and the service owns its data. A new machine has the settings of the
   lost one, but may have its own server name. No route names a dead machine.
 - no effect: The doctor changed nothing and reports no problem, and the cluster works before and after the restarts. A
   changed symphony.config always has an effect, because the stand-in ignores most of it.

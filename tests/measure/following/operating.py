@@ -31,6 +31,9 @@ def operate(
         # the notes of a healthy screen need no repair, but it can offer to read the other nodes
         only = "run" if screen.is_healthy_but_for(site.shape.explains) else ""
         line = next_line(screens, only, new_addresses)
+        if only and line is not None and "--wait" in line.command:
+            # it belongs to the steps of a warning about the shape
+            line = None
         given = [instruction for instruction in undone if all(map(screen.says, instruction.patterns))]
         if screen.was_killed:
             yield "The doctor was killed."
