@@ -66,8 +66,10 @@ def state_of(site: Site, node: str) -> NodeState:
         settings[system_jwt] = "a JWT"
     # neither the order of routes nor a route to the node itself has an effect
     urls = [_with_first_machine(site, url) for url in _pop_routes(settings)]
-    if len(site.lost) > 1:
-        # two old machines would have a quorum of their own, so a new route password may keep them out
+    has_namesake = any(_settings_of(site, lost).get("nats.config server_name") == lost for lost in site.replacements)
+    if len(site.lost) > 1 or has_namesake:
+        # two old machines would have a quorum of their own, and one could vote as its namesake, so a new route password
+        # may keep them out
         settings.pop("nats.config cluster.authorization", None)
         urls = [re.sub(r"(?<=//)[^/@]+@", "", url) for url in urls]
     settings["nats.config cluster.routes"] = sorted({url for url in urls if f"//{node}." not in url})
