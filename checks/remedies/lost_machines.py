@@ -63,6 +63,9 @@ def replace_machines(cluster: Cluster, emptied: Collection[str] = (), loss: str 
         directories.append(_directory_on_host(host, model))
     lost_names = sorted(name_of(cluster, peer) or "NAME" for peer in missing_peers)
     title = _title(lost_names, [node.name for node in successors], placeholders, is_any_unreachable=bool(unreachable))
+    if torn:
+        names = listing(node.name for node in torn)
+        title += f" this. It also refills {names}, whose Raft state is gone"
     if loss:
         title += f". {loss}"
     return (Remedy(title, (_join_command(cluster, directories, lost_names),), Risk.DISRUPTIVE),)

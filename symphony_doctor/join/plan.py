@@ -34,7 +34,7 @@ from symphony_doctor.join.replacement import (
 )
 from symphony_doctor.join.replicas import without_room
 from symphony_doctor.join.stored_streams import orphan_warning, require_all_served, stored_streams
-from symphony_doctor.join.torn_members import has_meta_group, require_nothing_newer
+from symphony_doctor.join.torn_members import require_nothing_newer, torn_among
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import doctor_command, repair_advice
@@ -128,10 +128,11 @@ async def plan_join(
     primary's cluster.
     """
     files = await read_nodes(shells, addresses)
+    torn = await torn_among(files[1:], replaced)
     access = session.request
     needs_key = access.credentials is None
     if access.credentials is not None:
-        state, leader, streams = await _primary(files[0], access, access.credentials, replaced)
+        state, leader, streams = await _primary(files[0], access, access.credentials, replaced, torn)
     elif replaced:
         state = await _primary_from_files(files, session)
         streams = ()
@@ -142,8 +143,9 @@ async def plan_join(
     nodes = plan_nodes(files, members=members, former=frozenset(replaced))
     size = 0
     inherits = False
-    request = request_for(access, [node for node in nodes if node.is_member])
-    session.request = replace(request, reads_meta_log=bool(replaced))
+    session.request = replace(
+        request_for(access, [node for node in nodes if node.is_member]), reads_meta_log=bool(replaced)
+    )
     cluster = await session.observe()
     streams = with_refills(streams, refilled(cluster))
     if leader is not None:
@@ -154,7 +156,7 @@ async def plan_join(
         await require_tested(nodes, access, state.version)
         inherits = state.is_clustered and (needs_key or bool(Prediction(cluster).assignments))
         if inherits:
-            require_quorum_nodes(nodes[0].name, cluster, len(nodes) - 1, replaced)
+            require_quorum_nodes(nodes[0].name, cluster, len(nodes) - 1, replaced, torn)
             nodes = fenced(plan_nodes(files, inherited=replaced), mark)
         elif replaced:
             raise UsageError(f"--replace: {nodes[0].name} is not in a cluster")
@@ -164,7 +166,7 @@ async def plan_join(
     tls_files = {node.name: await certificate_copies(node, nodes) for node in nodes}
     await require_usable_directories(nodes)
     known = {stream.key for stream in streams} | {*(stream_keys(cluster) if replaced else ())}
-    held = {node.name: await _held(node, files[0], known, replaced) for node in nodes if not node.is_member}
+    held = {node.name: await _held(node, files[0], known, replaced, torn) for node in nodes if not node.is_member}
     held = {name: count for name, count in held.items() if count}
     replacement = None
     losses = list[NamedLoss]()
@@ -259,7 +261,7 @@ async def _future_room(
 
 
 async def _primary(
-    files: NodeFiles, access: Request, login: Credentials, replaced: Sequence[str]
+    files: NodeFiles, access: Request, login: Credentials, replaced: Sequence[str], torn: Collection[str]
 ) -> tuple[ServerState, ServerState | None, tuple[StreamRecord, ...]]:
     """Query the primary's state, the meta leader's state and the streams. Raises ``InputError`` without a response."""
     endpoint, greeting = await _endpoint(files, access)
@@ -274,7 +276,7 @@ async def _primary(
                 # a leader reports a killed peer as current for some seconds
                 dead = [peer for peer in leader.peers if peer in replaced and await read_state(system, peer) is None]
                 leader = replace(leader, peers=tuple(peer for peer in leader.peers if peer not in dead))
-            if leader is not None and len(leader.peers) < leader.size // 2:
+            if leader is not None and len({leader.name, *leader.peers}.difference(torn)) <= leader.size // 2:
                 # a leader notices only after a while that it has lost the quorum
                 state = replace(state, leader="")
                 leader = None
@@ -341,17 +343,21 @@ async def _must_be_adoptable(primary: PlannedNode, state: ServerState, streams: 
 
 
 async def _held(
-    node: PlannedNode, primary: NodeFiles, known: Collection[tuple[str, str]], replaced: Sequence[str]
+    node: PlannedNode,
+    primary: NodeFiles,
+    known: Collection[tuple[str, str]],
+    replaced: Sequence[str],
+    torn: Collection[str],
 ) -> int:
     """Count the streams on the disk of a joining node. Raises ``InputError`` for data of the primary's identity.
 
     ``known`` are the streams of the cluster. A node with the name of a ``replaced`` one must not have any of its data,
-    unless it has lost its Raft state and the primary has all that data too.
+    unless it is ``torn`` and the primary has all that data too.
     """
     held = await stored_streams(node.before)
     accounts = {account for account, _ in known}
     own = [key for key in held if key[0] in accounts]
-    if node.name in replaced and own and not await has_meta_group(node.before):
+    if node.name in torn:
         await require_nothing_newer(node.before, primary)
     elif node.name in replaced and own:
         raise InputError(

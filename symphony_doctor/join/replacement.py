@@ -141,10 +141,16 @@ def _former_hosts(nodes: Sequence[PlannedNode]) -> tuple[str, ...]:
     return tuple(sorted(before - after))
 
 
-def require_quorum_nodes(primary: str, cluster: Cluster, count: int, replaced: Sequence[str]) -> None:
-    """Raise ``UsageError`` unless the primary is the last of its cluster, and ``count`` nodes replace the others."""
+def require_quorum_nodes(
+    primary: str, cluster: Cluster, count: int, replaced: Sequence[str], torn: Collection[str]
+) -> None:
+    """Raise ``UsageError`` unless the primary is the last of its cluster, and ``count`` nodes replace the others.
+
+    The ``torn`` servers may be up, because they have no Raft state.
+    """
     lost = {peer: name_of(cluster, peer) for peer in stored_peers(cluster) - {peer_id(primary)}}
-    if up := sorted(node.peer_name for node in voters(cluster) if peer_id(node.peer_name) in lost):
+    running = {node.peer_name for node in voters(cluster) if peer_id(node.peer_name) in lost}
+    if up := sorted(running.difference(torn)):
         raise UsageError(
             f"{primary} has no quorum, but {join_names(up)} is up as well, and can have newer data. join restores a "
             f"quorum only from the last node of a cluster. {doctor_command('run --ssh')} shows the repair"

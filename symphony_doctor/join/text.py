@@ -121,7 +121,7 @@ def machine_lines(nodes: Sequence[PlannedNode], record: JoinRecord) -> Iterator[
         for node in new:
             yield f"  {node.after.route_host or node.client.rpartition(':')[0]}: {', '.join(_ports(node))}"
     yield from wrapped(
-        f"Do not let the old {join_names(record.replaced)} return. If a lost machine may still exist, keep it off the "
+        "Do not let a lost machine return. If it may still exist, keep it off the "
         f"network until you have {_stopped_for_good(nodes[0])} there."
     )
 

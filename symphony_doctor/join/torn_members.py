@@ -5,11 +5,24 @@ Such a node cannot help the last intact one to a quorum. It gets a copy of that 
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterable
+
 from symphony_doctor.changes.kept_streams import last_message
 from symphony_doctor.derivation.node_files import NodeFiles
 from symphony_doctor.errors import InputError
+from symphony_doctor.join.stored_streams import stored_streams
 from symphony_doctor.operations.restore_points import list_streams
 from symphony_doctor.safety.node_store import StreamKey
+
+
+async def torn_among(nodes: Iterable[NodeFiles], replaced: Collection[str]) -> set[str]:
+    """Return the names of the ``replaced`` servers that are among these nodes, with streams but without Raft state."""
+    torn = set()
+    for node in nodes:
+        name = node.server_name or ""
+        if name in replaced and not await has_meta_group(node) and await stored_streams(node):
+            torn.add(name)
+    return torn
 
 
 async def has_meta_group(node: NodeFiles) -> bool:

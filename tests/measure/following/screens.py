@@ -118,6 +118,9 @@ def asked_confirmations(text: str) -> list[str]:
 def filled_in(offer: str, new_addresses: Mapping[str, str]) -> str | None:
     """Return an offer with the addresses of the new machines, or None if it replaces a node that has none."""
     replaced = [name.partition(".")[0] for name in _REPLACED.findall(offer)]
+    # a node that keeps its machine is named by its directory, which may be the local one
+    if len(_PLACEHOLDER.findall(offer)) == len(new_addresses.keys() & {*replaced}) > 0:
+        replaced = [node for node in replaced if node in new_addresses]
     if not new_addresses.keys() >= {*replaced}:
         return None
     for node in replaced:
