@@ -38,7 +38,9 @@ class Rehearsal:
     async def procedure(self, step: Step) -> None:
         """Compose the files of a procedure, and check the room for its copies. Other steps pass."""
         steps = steps_in(step)
-        await compose_contents(steps, self._action_io)
+        for typed_step, files in zip(steps, await compose_contents(steps, self._action_io), strict=True):
+            for path in files:
+                await self._require_replaceable(typed_step.node or "", path)
         await require_feasible(steps, self._action_io, self._cluster)
         for name in sorted(changed_in_place(steps)):
             await self.start(name, is_changed=True)
@@ -46,10 +48,13 @@ class Rehearsal:
     async def edit(self, step: Step) -> None:
         """Compute the edit of a configuration file, and check that the file can be replaced."""
         await read_and_edit(step, self._action_io)
-        shell = self._nodes.node(step["node"])
+        _, path = split_location(step["path"])
+        await self._require_replaceable(step["node"], path)
+
+    async def _require_replaceable(self, name: str, path: str) -> None:
+        shell = self._nodes.node(name)
         # the planner has judged the volumes of a container
         if not is_container(shell):
-            _, path = split_location(step["path"])
             file = await locate(shell, path)
             require_writable(await locate(shell, file.real_path), shell.name)
 

@@ -13,19 +13,22 @@ from symphony_doctor.cli.paths import in_full
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.providers import BUILT_IN_ORIGIN
 from symphony_doctor.model.evidence import Missing, Reason
+from symphony_doctor.model.plan import Plan
 from symphony_doctor.model.report import Report
 from symphony_doctor.reports.text.screen import to_screen
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.workflows.fix.offers import with_fix_commands
+from symphony_doctor.workflows.fix.planner import WholePlan
+from symphony_doctor.workflows.fix.progress import Progress
 
 from . import forbidding
 
 SERVICES = {f"/{each.name}": "systemctl {action} symphony" for each in healthy().nodes}
 
 
-def offered(cluster: Cluster, *remedies: Remedy, services=SERVICES, origin: str = BUILT_IN_ORIGIN) -> Report:
+def offered(cluster: Cluster, *remedies: Remedy, services=SERVICES, origin: str = BUILT_IN_ORIGIN, **more) -> Report:
     @check("XX001", name="x", severity=Severity.ERROR, needs=())
     def found(_: Cluster):
         """Find something for each remedy."""
@@ -33,7 +36,9 @@ def offered(cluster: Cluster, *remedies: Remedy, services=SERVICES, origin: str 
 
     cluster = replace(cluster, nodes=tuple(replace(each, directory=f"/{each.name}") for each in cluster.nodes))
     request = Request(tuple(NodeDirectory(Path(each)) for each in SERVICES))
-    return with_fix_commands(diagnose([replace(found, origin=origin)], cluster), cluster, request, ("--ssh",), services)
+    return with_fix_commands(
+        diagnose([replace(found, origin=origin)], cluster), cluster, request, ("--ssh",), services, **more
+    )
 
 
 def commands(report: Report) -> list[str]:
@@ -57,6 +62,15 @@ def test_nothing_is_offered_that_fix_would_not_do() -> None:
     assert commands(offered(healthy(), restart("node2"), services={})) == [""]
     assert commands(offered(healthy(), restart("node2"), origin="/etc/checks")) == [""]
     assert commands(offered(healthy(), Remedy("Scale", (), action="stream.set-replicas"))) == [""]
+
+
+def test_after_a_plan_without_work_only_a_command_with_more_permits_is_offered() -> None:
+    progress = Progress(may_restart=False)
+    progress.note_planned(WholePlan(Plan("", (), ())), {offered(healthy(), restart("node2")).findings[0].id})
+    for had_permit in (True, False):
+        given = RepairOptions(restart=had_permit)
+        report = offered(healthy(), restart("node2"), given=given, attempted=progress.refused_ids)
+        assert report.findings[0].is_offered is bool(report.repair_arguments) is not had_permit
 
 
 def test_a_restart_that_pauses_a_stream_is_offered_with_that_consent() -> None:

@@ -252,9 +252,10 @@ def _with_refusal(remedy: Remedy, reason: str) -> Remedy:
 
 
 def _with_obstacle(reported: ReportedFinding, reason: str) -> ReportedFinding:
-    """Put the removal of an obstacle before the remedies of a finding. Their manual steps would fail as well."""
-    first = Remedy(f"The repair is not possible yet: {reason}. Then diagnose again", ())
-    return reported.with_remedies((first, *reported.finding.remedies))
+    """Name an obstacle in the first remedy of a finding, before its manual steps, which may fail as well."""
+    first, *others = sorted(reported.finding.remedies, key=lambda remedy: not remedy.rebuilds)
+    title = f"The repair is not possible yet: {reason}. After that, diagnose again for this repair: {first.title}"
+    return reported.with_remedies((replace(first, title=title), *others))
 
 
 def _permits_for_all(report: Report, plans: Sequence[WholePlan], planner: Planner) -> frozenset[Permit]:
