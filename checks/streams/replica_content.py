@@ -55,7 +55,7 @@ def replica_diverged(cluster: Cluster) -> Iterator[Finding | Gap]:
     than its position in the log explains, or stores nothing although it counts as current. Or a copy is longer than
     the leader's and its last message is older. If one sample cannot decide, the doctor takes a second one 2 s later.
     The finding names the copy that lacks messages, also if it is the leader's. If each copy has messages of its own,
-    it names the minority. Without the system account, the doctor compares the last message of up to 20 streams in the
+    it names the minority. Without the system account, the doctor compares the last message of up to 39 streams in the
     stores of all nodes. That shows only a longer copy with an older last message, while nothing is written.
 
     What else it could be: a replica that is catching up is not reported: see JS003. A copy with more messages can also

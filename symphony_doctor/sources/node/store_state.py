@@ -464,7 +464,7 @@ def _in_several(nodes: Iterable[NodeFiles]) -> list[StreamDirectory]:
                 counts[each.account, each.name] = count + 1, each
     every = [counts[key][1] for key in sorted(counts) if counts[key][0] > 1]
     step = max(1, len(every) // SAMPLE)
-    return every[::step][:SAMPLE]
+    return every[::step]
 
 
 async def with_unused(

@@ -1,0 +1,117 @@
+"""Replicas that have stopped storing messages, as their disks show. It needs neither a log nor the system account."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Cluster,
+    Copy,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Missing,
+    Node,
+    Reason,
+    Seen,
+    Severity,
+    check,
+)
+from symphony_doctor.internal_api import CopySamples, gaps_in, node_finding, node_of, read_at, retention, timing
+
+from ..common.causes import AT_RISK, DIVIDED, ISOLATED, STORE_OUTDATED, anywhere, on_same_node
+from ..common.clocks import last_start
+from ..common.samples import earlier_sample
+from ..common.wording import listing, verb
+from ..remedies.commands import restart
+
+_START_SECONDS = 30.0
+"""The time after its start in which a server may not have begun to catch up."""
+
+
+@check(
+    "JS039",
+    name="replica-stalled",
+    severity=Severity.ERROR,
+    needs=(Kind.STORE,),
+    explained_by=(
+        *AT_RISK,
+        *DIVIDED,
+        *ISOLATED,
+        *STORE_OUTDATED,
+        *on_same_node("AC001", "AC003", "AC010", "CF002", "CF003", "CF004", "JS007", "JS016", "RT003", "RT006"),
+        *anywhere("RT004", "JS006", "QU001"),
+    ),
+    compares=True,
+)
+def replica_stalled(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A running node has stopped storing the messages of a stream.
+
+    What it means: the stream has one copy less. After a failed write, as on a full disk, a replica stays disabled even
+    when the disk has room again. The log may not show that.
+
+    How it is seen: without the system account, the doctor compares the last message of up to 39 streams in the stores.
+    A majority has newer messages than one replica, whose last message is older than 10 s and is the same in a second
+    sample. Interest and work queue streams are not compared. With the system account, see JS003 and JS016.
+
+    What else it could be: a server that has started in the last 30 s, or is catching up, is not reported.
+
+    By hand: make sure that the disk has room, and restart the node.
+
+    Verify: `nats stream info STREAM` shows every replica current.
+    """
+    earlier = earlier_sample(cluster)
+    for node in cluster.nodes:
+        yield from gaps_in(node.name, node.store)
+        if node.is_down or isinstance(node.jetstream, Seen):
+            continue
+        yield from gaps_in(node.name, node.running)
+        behind = _copies_behind(cluster, node)
+        if not behind:
+            continue
+        node_before = node_of(earlier, node.name)
+        if isinstance(node_before.store, Missing):
+            yield Gap(node.name, Missing.of(Reason.UNCONFIRMED, detail=f"a replica on {node.name} is behind"))
+            continue
+        before = _copies_behind(earlier, node_before)
+        if stalled := {key: copy for key, copy in behind.items() if before.get(key) == copy}:
+            yield _finding(node, stalled)
+
+
+def _copies_behind(cluster: Cluster, node: Node) -> dict[tuple[str, str], Copy]:
+    """Return the idle copies of a running node that lack messages which a majority has, by account and stream."""
+    now = read_at(cluster, node.stream_directories)
+    if not node.is_up or now - last_start(node) < _START_SECONDS:
+        return {}
+    # the bundles of several nodes can be of different times
+    peers = {
+        peer.name for peer in cluster.nodes if read_at(cluster, peer.stream_directories) <= now + timing.LOST_QUORUM
+    }
+    behind = {}
+    for key, copies in CopySamples(cluster).stored.items():
+        stream = cluster.stream(*key)
+        own = copies.get(node.name)
+        if own is None or stream is None or retention.removes_acknowledged(stream.config):
+            continue
+        # a surplus directory is not a replica
+        if len(copies) > stream.config.num_replicas or now - own.last_at < timing.LOST_QUORUM:
+            continue
+        ahead = {name for name, copy in copies.items() if copy.last > own.last and copy.last_at > own.last_at}
+        # a store without any message can be that of a stream whose messages have expired
+        if own.last and 2 * len(ahead & peers) > stream.config.num_replicas:
+            behind[key] = own
+    return behind
+
+
+def _finding(node: Node, stalled: dict[tuple[str, str], Copy]) -> Finding:
+    names = dict.fromkeys(name for _, name in stalled)
+    return node_finding(
+        title=f"{node.name} has stopped storing {verb(len(names), 'stream', 'streams')} {listing(names)}",
+        detail="The other replicas have newer messages. After a failed write, as on a full disk, a replica stays "
+        "disabled until its server restarts.",
+        evidence=(
+            EvidenceEntry(node.name, node.store.where, f"the newest messages of {name}", f"up to {copy.last}")
+            for (_, name), copy in stalled.items()
+        ),
+        remedies=restart((node.name,), "its replicas then catch up"),
+    )
