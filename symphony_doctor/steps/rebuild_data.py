@@ -142,4 +142,12 @@ def _resolver_directory(node: Node, source: Node) -> str:
         return node.account_files.where
     theirs = source.account_files.where
     home = source.host_directory or ""
-    return posixpath.relpath(theirs, home) if theirs.startswith(f"{home}/") else theirs
+    if theirs.startswith(f"{home}/"):
+        return posixpath.relpath(theirs, home)
+    # on one machine, that path is the peer's own directory
+    return node.account_files.where if _machine(node) == _machine(source) else theirs
+
+
+def _machine(node: Node) -> str:
+    """Return the URL of the host on which the files of a node were read; empty for this machine."""
+    return (node.directory or "").removesuffix(node.host_directory or "")
