@@ -15,7 +15,7 @@ from symphony_doctor.model.tls_files import AUTHORITY, CERTIFICATE, FILE_SETTING
 
 
 class RawFile(Struct, frozen=True):
-    """The content of a file, or why there is none. A private key may be reduced to its public key."""
+    """The content of a file, or the reason why it is missing. A public key can replace a private one."""
 
     path: str
     content: bytes | Condition

@@ -76,7 +76,7 @@ DEFINE_PUBLIC_KEY: Final = (
     'public_key() ( [ -f "$1" ] || exit 0; grep -qs "END.* PRIVATE KEY-----" "$1"; [ $? != 1 ] || echo none; '
     'k=$(openssl pkey -pubout -passin pass: -in "$1" 2>/dev/null) || exit 0; echo derived; echo "$k" )'
 )
-"""Prints the public key of a key file, a word if it has no complete key, and nothing if openssl cannot tell."""
+"""Prints the public key of a key file, a word if it has no complete key, and nothing if openssl fails."""
 
 _SCRIPT: Final = r"""
 s=$1; LC_ALL=C; export LC_ALL; unset TAR_OPTIONS GZIP CDPATH; set -f
