@@ -61,6 +61,11 @@ class _Review:
         if not self._peers and self._former is not None:
             self._witnesses = [self._former]
 
+    @property
+    def _lacks_config(self) -> bool:
+        """Tell whether the node has no nats.config, or only the one that a join plans for it."""
+        return self._config is None or self._config.path in self._start.absent_paths
+
     def faults(self) -> Iterator[UnitFault]:
         yield from self._command()
         yield from self._user()
@@ -83,7 +88,7 @@ class _Review:
             if program == unit.program:
                 correction = f"correct the program in ExecStart, or install {program} again"
             yield UnitFault("ExecStart", f"runs {unit.program}, which does not exist", correction)
-        elif self._config is None:
+        elif self._lacks_config:
             return  # the node has lost its file, and the unit may be right
         elif unit.config in self._start.absent_paths:
             yield UnitFault("ExecStart", f"reads {unit.config}, which does not exist", f"use -c {config} in ExecStart")
@@ -117,7 +122,7 @@ class _Review:
         expected = usual if usual in with_data else next(iter(with_data), usual)
         correction = f"set WorkingDirectory={expected}"
         if directory in self._start.absent_paths:
-            if self._config is None and expected in {"", directory}:
+            if self._lacks_config and expected in {"", directory}:
                 return  # a blank machine gets the directory with its files
             if expected in {"", directory}:
                 correction = f"correct WorkingDirectory, or mount or create {directory}"
