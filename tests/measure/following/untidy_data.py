@@ -55,6 +55,8 @@ class UntidyData:
         self._excuse_losses(mistaken)
         complaints = asyncio.run(audit.audit(self._site, within=_SETTLES_WITHIN))
         losses = [complaint for complaint in complaints if _LOSS.search(complaint)]
+        # one replica of a consumer, on a node with a mistake, is damage that was not repaired
+        losses = [loss for loss in losses if not any(f"went back on {node}:" in loss for node in mistaken)]
         return losses, [complaint for complaint in complaints if complaint not in losses]
 
     def _excuse_losses(self, mistaken: Collection[str]) -> None:
