@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
+    AnyStep,
     Cluster,
     EvidenceEntry,
     Finding,
@@ -158,5 +159,6 @@ def _changes(start: UnitStart) -> Iterator[str]:
 def _start_by_unit(node: Node) -> Remedy:
     owners = owners_after_stop(node)
     between = ", give its data to the user of the unit," if owners else ","
-    steps = (Stop(node=node.name), *owners, Start(node=node.name), Wait(heading=f"Wait until {node.name} is healthy"))
+    wait = Wait(heading=f"Wait until {node.name} is healthy")
+    steps: tuple[AnyStep, ...] = (Stop(node=node.name), *owners, Start(node=node.name), wait)
     return Remedy(f"Stop the server of {node.name}{between} and start its unit", steps, Risk.DISRUPTIVE)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Iterable, Iterator
+from itertools import chain
 
 from msgspec import Struct
 
@@ -145,7 +146,8 @@ class _Review:
             values = {posixpath.normpath(posixpath.join(self._unit.working_directory, path)) for path in values}
         if not written or len(values) == 1 or self._cluster.size == 1:
             return
-        if any(other.key == override.key for peer in self._peers for other in peer.declared.overrides):
+        of_peers = chain.from_iterable(peer.declared.overrides for peer in self._peers)
+        if any(other.key == override.key for other in of_peers):
             return  # this cluster is set up that way
         if override.key == "server_name" and self._server_name(override.value) == override.value:
             return  # without the option, the server would leave its cluster
@@ -174,7 +176,8 @@ class _Review:
         had_it = variable.is_changed
         if had_it and not self._start.is_edited and self._start.outside_process is None:
             return False
-        elsewhere = [other.is_set for peer in self._peers for other in peer.variables if other.name == variable.name]
+        of_peers = chain.from_iterable(peer.variables for peer in self._peers)
+        elsewhere = [other.is_set for other in of_peers if other.name == variable.name]
         if elsewhere:
             return any(elsewhere)
         return had_it or (self._node.is_down and not self._peers)

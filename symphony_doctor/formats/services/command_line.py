@@ -19,7 +19,7 @@ _OVERRIDES = {
     "a": "host", "addr": "host", "net": "host",
     "sd": "jetstream.store_dir", "store_dir": "jetstream.store_dir",
 }  # fmt: skip
-"""Options of nats-server that decide who and where a node is, with their keys in nats.config (opts.go)."""
+"""Options of nats-server for the names, the address and the store, with their keys in nats.config (opts.go)."""
 
 
 def is_server(program: str) -> bool:
