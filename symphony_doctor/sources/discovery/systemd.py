@@ -220,7 +220,7 @@ def _unit(machine: Machine, unit: Unit, files: tuple[Path, ...], name: str) -> S
 
 
 def _plain_command(unit: Unit, variables: Mapping[str, str], read: Callable[[str], str]) -> tuple[str, ...] | None:
-    """Return the words of ExecStart with their variables replaced; ``None`` if the unit alone does not decide them."""
+    """Return the command in ExecStart with its variables replaced; ``None`` if the unit alone does not decide it."""
     line = read(unit.last("ExecStart"))
     has_unknown_variable = any((braced or bare) not in variables for braced, bare in _VARIABLE.findall(line))
     is_generated = bool(unit.last("ExecStartPre")) and "/run/" in " ".join((line, *unit.words("EnvironmentFile")))
