@@ -488,7 +488,7 @@ def _word(value: object, read: Callable[[Any], str]) -> str:
 
 def _aliases(networks: object, read: Callable[[Any], str]) -> frozenset[str]:
     """Return the aliases and the fixed addresses of a service."""
-    names = set()
+    names: set[str] = set()
     for network in networks.values() if isinstance(networks, dict) else ():
         if isinstance(network, dict):
             names.update(map(read, network.get("aliases") or ()))

@@ -168,7 +168,7 @@ async def restart_nodes(
 def _consent(session: ChangeSession, confirmed: Collection[PlannedRestart]) -> Consent:
     """Return the pauses and losses that the user has accepted with the planned restarts of one node."""
     pauses = session.options.allow_pause or any(restart.costs for restart in confirmed)
-    return Consent(pauses=pauses, lost_items=frozenset(loss for restart in confirmed for loss in restart.losses))
+    return Consent(pauses=pauses, lost_items=frozenset().union(*(restart.losses for restart in confirmed)))
 
 
 def _report_manual_restarts(session: ChangeSession, names: list[str]) -> None:

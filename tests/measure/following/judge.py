@@ -64,8 +64,8 @@ def state_of(site: Site, node: str) -> NodeState:
     system_jwt = f"nats.config resolver_preload.{site.keys.identity.system.key}"
     if str(settings.get(system_jwt, "")).startswith("ey"):
         settings[system_jwt] = "a JWT"
-    # neither the order of routes nor a route to the node itself has an effect
-    urls = [_with_first_machine(site, url) for url in _pop_routes(settings)]
+    # the order of routes, their scheme and a route to the node itself have no effect
+    urls = [_with_first_machine(site, re.sub(r"^[\w-]+:", "", url)) for url in _pop_routes(settings)]
     has_namesake = any(_settings_of(site, lost).get("nats.config server_name") == lost for lost in site.replacements)
     if len(site.lost) > 1 or has_namesake:
         # two old machines would have a quorum of their own, and one could vote as its namesake, so a new route password
