@@ -148,7 +148,8 @@ async def make_plain_directory(shell: NodeShell, path: str) -> None:
 
 async def write(shell: NodeShell, path: str, content: bytes, kept: str) -> None:
     """Replace a file atomically. The old one is copied to ``kept``, unless that is empty or already exists."""
-    working_directory = str(shell.place.working_directory or "")
+    is_mounted = shell.place.container is not None and shell.place.host is None
+    working_directory = shell.data_path(".") if is_mounted else str(shell.place.working_directory or "")
     checksum = hashlib.sha256(content).hexdigest()
     await shell.run(_FUNCTIONS + _WRITE, path, kept, working_directory, checksum, what=f"write {path}", data=content)
 
