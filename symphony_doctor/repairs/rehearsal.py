@@ -77,7 +77,7 @@ class _ReadingIO:
     def node(self, name: str) -> NodeShell:
         """Return the shell of a node, unless it would start a second container to reach the volumes."""
         shell = self._shells.get(name)
-        if shell is None or (is_container(shell) and name not in self._running):
+        if shell is None or (shell.manager is not shell and name not in self._running):
             raise NodeFailed(f"{name} has no shell")
         return shell
 
