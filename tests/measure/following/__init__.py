@@ -65,6 +65,7 @@ Mistakes then also reach certificates and keys (`tls_mistakes.py`), and the way 
 A person corrects a unit, or issues a certificate that no peer has, once a screen has said so. After that, and after a
 kill of the doctor, the operator types the latest diagnosis again, and the commands are counted anew. A screen counts as
 healthy if its only problems are true of the shape itself, such as a missing `max_file`: see `Shape.explains`.
+The count also begins anew with a decision that the doctor leaves to a person: `fix --select ID`.
 
 Clients write from before the mistakes. The operator types at most five commands, without `--timeout`, and stops at a
 healthy screen that offers no further diagnosis. `judge.py` then looks at the cluster without the doctor. If it seems

@@ -92,6 +92,11 @@ class Screen:
         return self.is_healthy or (bool(problems) and all(map(is_expected, problems)))
 
     @property
+    def is_decision(self) -> bool:
+        """Whether the command selects a repair that the doctor leaves to a person's choice."""
+        return re.search(r"--select \w+-\w+", self.command) is not None
+
+    @property
     def was_killed(self) -> bool:
         return self.status in _KILLED
 

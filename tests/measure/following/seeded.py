@@ -8,7 +8,6 @@ import json
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from itertools import groupby
 from pathlib import Path
 from random import Random
 from typing import Any, cast
@@ -77,8 +76,13 @@ class SeededTrial:
 
     @property
     def commands_in_a_row(self) -> int:
-        """The most commands without a kill, or the work of a person, between them."""
-        return max(len(list(events)) for kind, events in groupby(self.events, type) if kind is Screen)
+        """The most commands without a kill, or the work or decision of a person, between them."""
+        counts = [0]
+        for event in self.events:
+            if isinstance(event, str) or event.is_decision:
+                counts.append(0)
+            counts[-1] += isinstance(event, Screen)
+        return max(counts)
 
     @property
     def result(self) -> str:

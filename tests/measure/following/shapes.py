@@ -69,7 +69,8 @@ class Shape:
             "Reading the log of": self.trouble == SLOW_JOURNAL,
             # a mirror has what was purged from its origin, and consumers leave messages pending
             "Mirror ARCHIVE .* keeps|CO004": self.is_untidy,
-            "stalled for .* SV009": self.trouble == BUSY,
+            # such trials overload a small machine
+            "stalled for .* SV009": self.is_untidy,
         }
         return any(is_true and re.search(pattern, heading) for pattern, is_true in statements.items())
 
