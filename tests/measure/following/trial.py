@@ -25,6 +25,7 @@ from .symphony import Key, in_use, sample_buckets, stored
 
 MAX_COMMANDS = 3
 _GIVES_UP_AFTER = 6
+_MAX_SECONDS_PER_COMMAND = 900
 _SETTLES_WITHIN = 45.0
 """Seconds; a mirror takes up to 40 to find its origin after a restart."""
 
@@ -130,7 +131,7 @@ def paste(operator: Operator, line: Line, nodes: Iterable[str]) -> Screen:
     command = line.command
 
     def run(*confirmations: str) -> Done:
-        return operator.type(" ".join((line.launcher, command, *confirmations)))
+        return operator.type(" ".join((line.launcher, command, *confirmations)), within=_MAX_SECONDS_PER_COMMAND)
 
     answers = ["--yes"] if changes(command) else []
     answers += [f"--yes-destructive {name}" for name in nodes if command.startswith(("fix", "restart"))]
