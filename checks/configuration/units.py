@@ -25,7 +25,6 @@ from symphony_doctor.internal_api import (
     UnitFault,
     UnitStart,
     node_finding,
-    one_sample,
     owners_after_stop,
     unit_faults,
     unit_start,
@@ -43,7 +42,6 @@ _OF_WRONG_UNIT = (*_OF_WRONG_START, "RT004", "DL003", "DL004", "JS013", "CF014")
 """Also those whose own remedies apply once the unit is correct."""
 
 
-@one_sample("only an operator changes a unit")
 @check("CF016", name="unit-wrong", severity=Severity.ERROR, needs=())
 def unit_wrong(cluster: Cluster) -> Iterator[Finding]:
     """The systemd unit of a node cannot start its server, or starts it with a wrong setting.
@@ -94,7 +92,6 @@ def _wrong_unit(node: Node, start: UnitStart, faults: tuple[UnitFault, ...]) -> 
     return replace(finding, explains=_OF_WRONG_UNIT) if blocks_start else finding
 
 
-@one_sample("only an operator starts a server or changes a unit")
 @check(
     "CF017",
     name="unit-not-used",

@@ -23,7 +23,7 @@ def test_a_new_error_is_awaited_unless_a_known_cause_explains_it(tmp_path, cause
     taken = []
 
     def rediagnose():
-        taken.append(SimpleNamespace(findings=[] if taken else [error], is_unproven=False))
+        taken.append(SimpleNamespace(findings=[] if taken else [error], awaits_evidence=False))
         return taken[-1], healthy()
 
     session = FakeSession(tmp_path, look=rediagnose)

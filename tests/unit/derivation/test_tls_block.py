@@ -16,7 +16,7 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import installed_checks
 from tests.unit.checks.trees import Tree
 
-from .test_tls_files import AUTHORITY, FAULTS, write_pair
+from .tls_faults import AUTHORITY, FAULTS, write_pair
 
 NATS = "nats.config"
 SETTINGS = '  cert_file: "tls/cert"\n  key_file: "tls/key"\n  ca_file: "tls/ca"\n'

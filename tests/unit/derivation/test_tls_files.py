@@ -5,7 +5,6 @@ import os
 import shutil
 import subprocess
 from contextlib import nullcontext
-from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -19,16 +18,9 @@ from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.script import DEFINE_PUBLIC_KEY
 
+from .tls_faults import AUTHORITY, FAULTS, HOSTS, write_pair
+
 CONFIG = 'tls { cert_file: "tls/cert", key_file: "tls/key", ca_file: "tls/ca" }\ncluster { port: 6222 }\n'
-HOSTS = ("node1.test", "node2.test", "node3.test")
-AUTHORITY = trustme.CA()
-LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
-
-
-def write_pair(folder, pair):
-    pair.cert_chain_pems[0].write_to_path(folder / "cert")
-    pair.private_key_pem.write_to_path(folder / "key")
-    (folder / "key").chmod(0o600)
 
 
 def nodes_with(root, pairs):
@@ -51,18 +43,6 @@ def repair(node, *peers):
 
 def files_in(folder):
     return [((folder / name).read_bytes(), (folder / name).stat().st_mode) for name in ("cert", "key", "ca")]
-
-
-FAULTS = {
-    "blank": shutil.rmtree,
-    "no key": lambda folder: (folder / "key").unlink(),
-    "cut key": lambda folder: os.truncate(folder / "key", 100),
-    "empty certificate": lambda folder: os.truncate(folder / "cert", 0),
-    "old key": lambda folder: AUTHORITY.issue_cert(*HOSTS).cert_chain_pems[0].write_to_path(folder / "cert"),
-    "expired": lambda folder: write_pair(folder, AUTHORITY.issue_cert(*HOSTS, not_after=LONG_AGO)),
-    "other CA": lambda folder: write_pair(folder, trustme.CA().issue_cert(*HOSTS)),
-    "other host": lambda folder: write_pair(folder, AUTHORITY.issue_cert(HOSTS[1])),
-}
 
 
 @pytest.mark.parametrize("fault", FAULTS)
