@@ -110,6 +110,10 @@ def pod_restarting(
         elif pod.waiting and last is None:
             title = f"{what} {pod.name} does not run: {pod.waiting}"
             remedy = Remedy("Find out why the container does not start", (describe_container(pod),))
+        elif pod.waiting == "exited" and not pod.namespace and fatal_line(node_of(cluster, node)) is None:
+            # Docker does not start it again by itself
+            title = f"{what} {pod.name} does not run: exited"
+            remedy = Remedy(f"Start Symphony on {node} and check its log", (Start(node=node), _logs(pod)))
         else:
             state = f"does not run: {pod.waiting}" if pod.waiting else f"restarted {pod.restarts} times"
             title = f"{what} {pod.name} {state}"

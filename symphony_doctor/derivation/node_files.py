@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 import socket
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from operator import attrgetter
 from pathlib import Path
 from typing import Final
@@ -162,7 +162,7 @@ async def read_nodes(shells: Sequence[NodeShell], addresses: Mapping[str, str]) 
     routed = {host for node in found for host in node.hosts_in_routes}
     for shell in shells:
         if names := _container_names(shell):
-            addresses = {shell.name: next(filter(routed.__contains__, names), names[0]), **addresses}
+            addresses = {shell.name: _name_for_routes(names, routed), **addresses}
     is_one_machine = len({each.machine for each in found}) == 1
     hosts = [addresses.get(each.name, "") for each in shells] if is_one_machine else await _hosts(shells, addresses)
     written = [host for node in found if node.is_in_cluster_of(found[0]) for host in node.hosts_in_routes]
@@ -204,6 +204,12 @@ def _container_names(shell: NodeShell) -> list[str]:
     if container is None or not container.service or not container.own_network:
         return []
     return [container.service, *sorted(container.names)]
+
+
+def _name_for_routes(names: Sequence[str], routed: Collection[str]) -> str:
+    """Choose the name of a container that the routes have, else one in the same domain, else the first."""
+    domains = {host.partition(".")[2] for host in routed}
+    return min(names, key=lambda name: (name not in routed, name.partition(".")[2] not in domains))
 
 
 def _this_machine() -> str:

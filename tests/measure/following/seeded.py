@@ -31,7 +31,7 @@ from .shapes import COMPOSE, HOSTS, ONE_HOST, Shape, draw_shape
 from .symphony import Key, in_use, sample_buckets, stored
 from .trial import MAX_COMMANDS, paste
 from .troubles import troubled
-from .untidy_data import UntidyData
+from .untidy_data import UntidyData, tag_instruction
 from .workplaces import JUMP, Workplace, draw_workplace
 
 DONE = "done"
@@ -251,6 +251,7 @@ def _operate(
     """Follow the screens, and note if that weakens the TLS of a node."""
     weaknesses = judge.tls_weaknesses(site)
     instructions = [mistake.instruction for mistake in mistakes if mistake.instruction]
+    instructions.append(tag_instruction(site))
     for event in operate(site, operator, first, instructions, _GIVES_UP_AFTER + trial.workplace.forgets_sudo):
         trial.events.append(event)
         transcript.write_text(trial.transcript)

@@ -5,22 +5,25 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import re
+import time
 from collections.abc import Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from threading import Event
 
-from tests.support.servers import OLDEST
+from tests.support.servers import MIDDLE, OLDEST
 from tests.untidy import audit, clients, data, reading
 from tests.untidy import site as untidy
 
 from .disks import SMALL_MAX_FILE
 from .hosts import Site
+from .mistake import Instruction
 from .shapes import HALF_FULL, Shape
 
 _SLOWER = 12
 """Trials run side by side, and for minutes."""
 _SETTLES_WITHIN = 60.0
+_REJOINS_WITHIN = 10.0
 _LOSS = re.compile(r"are missing|are doubled|is gone|is on \[\]|went back|messages again|another sequence| changed on ")
 
 
@@ -71,6 +74,20 @@ class UntidyData:
                 state.may_restart = is_volatile or (len(holders) == 1 and holders.keys() <= set(mistaken))
 
 
+def tag_instruction(site: Site) -> Instruction:
+    """Return the work that a new machine needs for the placement of a stream: only a person knows its tags."""
+
+    def add_tags() -> None:
+        for node in site.machines:
+            path = site.configuration_of(node) / "nats.config"
+            if path.exists() and "server_tags" not in path.read_text():
+                path.write_text(f"server_tags: [{data.EVERYWHERE}]\n{path.read_text()}")
+                site.systemctl(node, "restart")
+        time.sleep(_REJOINS_WITHIN)
+
+    return Instruction("adds the server tag", (f"needs the server tag {data.EVERYWHERE}",), add_tags)
+
+
 def _streams_for(shape: Shape) -> tuple[data.Stream, ...]:
     streams = []
     for stream in data.STREAMS:
@@ -78,8 +95,12 @@ def _streams_for(shape: Shape) -> tuple[data.Stream, ...]:
         is_unsupported = "allow_msg_ttl" in stream.settings and OLDEST in shape.versions
         if (stream.account, stream.name) in data.UNFIT or lacks_tier or is_unsupported:
             continue
+        consumers = stream.consumers
+        if stream.settings.get("storage") == "memory" and min(shape.versions) < MIDDLE:
+            # after a plain restart of a healthy node, 2.11 can fail for good to catch up on such a consumer
+            consumers = {}
         settings = stream.settings
         if stream.name == "RESERVED" and shape.store == HALF_FULL:
             settings = {"max_bytes": SMALL_MAX_FILE * 6 // 10}
-        streams.append(replace(stream, settings=settings, pause=stream.pause * _SLOWER))
+        streams.append(replace(stream, settings=settings, consumers=consumers, pause=stream.pause * _SLOWER))
     return tuple(streams)
