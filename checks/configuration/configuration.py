@@ -363,6 +363,7 @@ def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
     How it is seen: the log shows that the last reload was refused. Servers from 2.11 also report a digest of the
     configuration that they loaded (config_digest). If it differs, and the file was written after the server loaded its
     configuration, the change is not loaded. If it matches the file, there is no finding.
+    An older server shows only its routes.
     For symphony.config, the doctor compares the time of the file with the start of the process, on the same host. A
     newer file is a warning if /api/v1/symphonyinfo announces another OIDC issuer. Otherwise it is only information,
     because the content may be the same. It is not reported if another node has had the same settings since before that
@@ -394,8 +395,22 @@ def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
                 continue
         if refused is not None:
             yield _not_loaded(node.name, refused)
-            continue
-        yield from gaps_in(node.name, config, server, node.log)
+        elif former_route := _former_route(node):
+            yield _changed_since(cluster, node, former_route)
+        else:
+            yield from gaps_in(node.name, config, server, node.log)
+
+
+def _former_route(node: Node) -> EvidenceEntry | None:
+    """Return a route that a server without a digest has loaded, and that its newer file does not have."""
+    config = node.configured("cluster.routes")
+    if not isinstance(config, Seen) or not isinstance(node.server, Seen) or config.value.cluster is None:
+        return None
+    server = node.server.value
+    former = set(server.cluster_routes) - {route.address for route in config.value.cluster.routes}
+    if not former or (config.value.written_at or 0.0) <= server.config_loaded_at:
+        return None
+    return EvidenceEntry(node.name, node.server.where, "the routes of nats.config", min(former))
 
 
 def _refused_reload(node: Node) -> LogEvent | None:

@@ -160,7 +160,7 @@ def _entries(limit: str, sizes: _Sizes, expected: str) -> tuple[EvidenceEntry, .
 def _unset(limit: str, nodes: tuple[str, ...], sizes: _Sizes) -> Finding:
     what = "memory" if limit == "max_mem" else "disk space that is free at the start"
     largest = max((seen.value for seen in sizes.values() if seen.value), default=0)
-    return node_finding(
+    finding = node_finding(
         title=f"jetstream.{limit} is not set on {listing(nodes)}",
         detail=f"The server uses 75 % of the {what}, so the limit differs between nodes and changes at each start.",
         subject=Subject("setting", f"nats.config/jetstream.{limit}"),
@@ -173,6 +173,8 @@ def _unset(limit: str, nodes: tuple[str, ...], sizes: _Sizes) -> Finding:
             model=next((name for name, seen in sizes.items() if seen.value and seen.value == largest), None),
         ),
     )
+    # if a peer sets the limit, these nodes may have lost it
+    return replace(finding, is_precaution=not largest)
 
 
 def _unequal(limit: str, nodes: tuple[str, ...], sizes: _Sizes) -> Finding:

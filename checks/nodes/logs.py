@@ -6,6 +6,7 @@ from collections.abc import Generator, Iterable
 
 from symphony_doctor.api import (
     AnyStep,
+    Because,
     Cluster,
     Finding,
     Gap,
@@ -16,6 +17,7 @@ from symphony_doctor.api import (
     Nats,
     NodePath,
     Remedy,
+    Same,
     Severity,
     Subject,
     check,
@@ -235,6 +237,8 @@ def log_kv_create_failed(
         *LESS_REDUNDANT,
         *anywhere("CF006"),
         *on_same_node("RT002", "RT011"),
+        # a server dials the routes of its former file
+        Because("CF011", Same.NODES, severity=Severity.WARNING),
     ),
 )
 def log_route_errors(

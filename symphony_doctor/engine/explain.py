@@ -136,6 +136,8 @@ class _Candidates:
 
 
 def _fits(item: ReportedFinding, because: Because) -> bool:
+    if item.finding.is_precaution:
+        return False
     if because.kind is not None and item.finding.subject.kind != because.kind:
         return False
     return because.severity is None or item.severity >= because.severity

@@ -26,6 +26,7 @@ _ABOUT_FILES: Final = frozenset(
 def with_rebuilds(findings: Sequence[ReportedFinding], cluster: Cluster) -> tuple[ReportedFinding, ...]:
     """Return the findings, with the rebuild as a remedy of those about a node that needs one."""
     about_files = [found for found in findings if found.code in _ABOUT_FILES and found.severity > Severity.INFO]
+    about_files = [found for found in about_files if not found.finding.is_precaution]
     remedies: dict[str, Remedy] = {}
     # a node that is down has nothing to lose by its stop, and the others may need it for theirs
     for node in sorted(cluster.nodes, key=lambda node: not node.is_down):

@@ -161,6 +161,8 @@ class Finding(Struct, frozen=True):
     """the subjects under which earlier releases reported this finding; their mutes and baselines still apply"""
     explains: tuple[str, ...] = ()
     """the codes of findings on the same node that follow from this one, unless their own check names a cause"""
+    is_precaution: bool = False
+    """it warns of a setup that works: it explains no other finding"""
 
 
 class Gap(Struct, frozen=True):

@@ -71,6 +71,8 @@ async def report_result(context: JoinContext, steps: Join) -> int:
     errors = await _report_remaining_errors(context, wait_seconds)
     if steps.outdated:
         print_paragraph(context, f"The new routes of {join_names(steps.outdated)} take effect with the next restart.")
+        if not errors:
+            context.tell(f"{doctor_command('run')} shows how to restart safely.")
     context.tell("\n".join(result_lines(record.lost_streams)))
 
     are_streams_restored = all(stream.is_restored for stream in record.lost_streams)

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, LogEvent, LogKind, Missing, Running, Seen, State, StreamDirectory
-from symphony_doctor.testing import NOW, changed, healthy, judge, log
+from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.testing import NOW, changed, healthy, installed_checks, judge, log
 
 from .configurations import digests
 from .judging import only, silent, skipped
@@ -89,3 +91,25 @@ def test_cf011_near_miss_a_node_that_is_down() -> None:
     """A node that is down loads its file when it starts."""
     cluster = changed(digests("sha256:1", "sha256:2"), "node2", running=Seen(Running(up=False, how="a test"), ""))
     assert judge("CF011", cluster).findings == ()
+
+
+@pytest.mark.parametrize(("is_former", "written_after"), [(True, 60), (True, 0), (False, 60)])
+def test_a_server_without_a_digest_shows_a_former_file_by_its_routes(is_former, written_after):
+    cluster = digests("sha256:1", "", written_after=written_after)
+    node = cluster.node("node2")
+    route = "gone:6222" if is_former else node.nats_config.get().cluster.routes[0].address
+    cluster = changed(cluster, "node2", server=Seen(replace(node.server.get(), cluster_routes=(route,)), "VARZ"))
+    assert only("CF011", cluster) if is_former and written_after else silent("CF011", cluster)
+
+
+@pytest.mark.parametrize(
+    ("unset_on", "roots"), [(["node1", "node2", "node3"], ["CF003", "CF011"]), (["node2"], ["CF003"])]
+)
+def test_a_limit_that_no_node_sets_hides_no_other_finding(unset_on, roots):
+    cluster = digests("sha256:1", "sha256:2", written_after=60)
+    for name in unset_on:
+        config = cluster.node(name).nats_config
+        unlimited = replace(config.value, jetstream=replace(config.value.jetstream, max_file=None))
+        cluster = changed(cluster, name, nats_config=replace(config, value=unlimited))
+    checks = [check for check in installed_checks() if check.code in {"CF003", "CF011"}]
+    assert sorted(root.code for root in diagnose(checks, cluster).roots) == roots

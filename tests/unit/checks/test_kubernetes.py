@@ -227,3 +227,9 @@ def test_k8009_near_miss_the_protocol_fits() -> None:
     assert silent("K8009", behind(4222, is_passthrough=True))
     assert silent("K8009", behind(8080, uses_tls=True))
     assert "WebSocket port without TLS" in only("K8009", behind(9222, uses_tls=True)).title
+
+
+@pytest.mark.parametrize(("state", "advice"), [("exited", "Start Symphony"), ("restarting", "Find out why")])
+def test_a_crashed_docker_container_is_started_unless_docker_does_that(state, advice):
+    finding = only("K8001", pods(namespace="", waiting=state, last_exit=ContainerExit("Error", 2, NOW - 60)))
+    assert finding.remedies[0].title.startswith(advice)
