@@ -132,10 +132,16 @@ class _Review:
         if directory in with_data or not _has_relative_data(self._config) or self._works_with("working_directory"):
             return
         # Symphony may resolve relative paths itself, so something must show that the directory matters
-        if usual in with_data or (with_data and not self._peers and self._has_logged_relative_store()):
+        if usual in with_data or (with_data and self._depends_on_directory()):
             yield UnitFault("WorkingDirectory", f"works in {directory}, but its data is in {expected}", correction)
+        elif directory == "/" and self._peers and self._depends_on_directory():
+            correction = "set WorkingDirectory to the directory with its accounts and storage"
+            yield UnitFault("WorkingDirectory", "works in /, but its peers work in their data directories", correction)
 
-    def _has_logged_relative_store(self) -> bool:
+    def _depends_on_directory(self) -> bool:
+        """Tell whether each peer works in its own data directory. Without peers, the log must show a relative store."""
+        if self._peers:
+            return all(peer.declared.working_directory in peer.data_directories for peer in self._peers)
         stores = [log.store_directories[-1] for log in items_of(self._node.log) if log.store_directories]
         return any(not store.startswith("/") for store in stores)
 
