@@ -42,6 +42,7 @@ from symphony_doctor.model.names import format_address
 from symphony_doctor.model.oidc import plain_issuer
 from symphony_doctor.model.restore_points import SECOND_COPIES, UNFINISHED_COPY
 from symphony_doctor.model.server import ClientLoad
+from symphony_doctor.model.shared_host import are_units_of_one_host, last_ports
 from symphony_doctor.model.steps import ChangeOwner, MoveTorn, ScaleStream
 from symphony_doctor.model.subjects import covers, overlap, own_subjects, selects_all, stored_subjects, texts
 from symphony_doctor.model.units import unit_of, unit_start
@@ -173,6 +174,7 @@ __all__ = [
     "UnitStart",
     "VanishedStores",
     "action_of_edits",
+    "are_units_of_one_host",
     "aside_base",
     "assignments_in",
     "awaits_copy",
@@ -204,6 +206,7 @@ __all__ = [
     "is_unusable",
     "items_of",
     "keeping_settings",
+    "last_ports",
     "login_fault",
     "meta_leader",
     "meta_logs",

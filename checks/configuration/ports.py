@@ -16,6 +16,7 @@ from symphony_doctor.api import (
     Mapping,
     Missing,
     NatsConfig,
+    Node,
     Remedy,
     SettingChange,
     Severity,
@@ -23,7 +24,15 @@ from symphony_doctor.api import (
     SymphonyConfig,
     check,
 )
-from symphony_doctor.internal_api import DEFAULT_UI_PORT, node_finding, node_of, require, route_addresses
+from symphony_doctor.internal_api import (
+    DEFAULT_UI_PORT,
+    are_units_of_one_host,
+    last_ports,
+    node_finding,
+    node_of,
+    require,
+    route_addresses,
+)
 
 from ..common.causes import on_same_node
 from ..common.route_targets import host_of
@@ -58,7 +67,7 @@ def port_clash(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     How it is seen: the client, WebSocket, route and UI ports in both files of every node, compared between nodes on one
     host. Nodes are on one host if all their routes lead to this machine, if the other nodes use one host name for both,
-    or if both listen on one address. Nodes on different hosts may use the same ports.
+    if both listen on one address, or if both have a unit there. Nodes on different hosts may use the same ports.
 
     What else it could be: two directories of the same node, such as an old copy.
 
@@ -79,7 +88,8 @@ def port_clash(cluster: Cluster) -> Iterator[Finding | Gap]:
         ports[node].append(_ui_port(symphony[node].value))
     clashes: dict[int, dict[str, _Port]] = {}
     for one, other in combinations(configs, 2):
-        if not (together or advertised[one] & advertised[other] or listening[one] & listening[other]):
+        is_one_host = together or are_units_of_one_host(node_of(cluster, one), node_of(cluster, other))
+        if not (is_one_host or advertised[one] & advertised[other] or listening[one] & listening[other]):
             continue
         if sockets[one] & sockets[other]:
             continue  # both servers listen there, so they are on different hosts
@@ -90,8 +100,7 @@ def port_clash(cluster: Cluster) -> Iterator[Finding | Gap]:
     used = {port.port for each in ports.values() for port in each}
     yield from _used_twice(ports, used)
     for number, clashing in sorted(clashes.items()):
-        is_down = {node.name for node in cluster.nodes if not node.is_up}
-        yield _clash(number, clashing, _free(number, used), is_down)
+        yield _clash(cluster, number, clashing, used)
 
 
 def _free(above: int, used: set[int]) -> int:
@@ -129,11 +138,20 @@ def _move(node: str, port: _Port, change: str, free: int) -> Remedy:
     )
 
 
-def _clash(number: int, ports: dict[str, _Port], free: int, is_down: set[str]) -> Finding:
+def _former_port(node: Node, port: _Port, used: set[int]) -> int:
+    """Return the port that a node had for the same purpose, if that is free; else 0."""
+    client, websocket = last_ports(node)
+    former = {"client": client, "WebSocket": websocket}.get(port.what)
+    return former if former is not None and former not in used else 0
+
+
+def _clash(cluster: Cluster, number: int, ports: dict[str, _Port], used: set[int]) -> Finding:
     nodes = tuple(sorted(ports))
     kinds = sorted({port.what for port in ports.values()})
-    # the one that lost the port gets another one
-    loser = max(nodes, key=lambda node: (node in is_down, node))
+    former = {node: _former_port(node_of(cluster, node), ports[node], used) for node in nodes}
+    # the one that had another port, or else the one that lost this port, moves
+    loser = max(nodes, key=lambda node: (former[node] > 0, not node_of(cluster, node).is_up, node))
+    free = former[loser] or _free(number, used)
     moved = ports[loser]
     return node_finding(
         title=f"{listing(nodes)} use the same port {number} on one host ({listing(kinds)})",

@@ -21,6 +21,7 @@ from symphony_doctor.model.listeners import ALL_INTERFACES, FIRST_FREE_PORT, LOO
 from symphony_doctor.model.names import format_address
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.server import RouteGreeting
+from symphony_doctor.model.shared_host import taken_ports
 
 
 class Listed(Struct, frozen=True):
@@ -159,7 +160,7 @@ def lacks_route_port(node: Node) -> bool:
     return isinstance(config, Seen) and (config.value.cluster is None or config.value.cluster.listen is None)
 
 
-def _without_port(address: str, members: Iterable[NodeDraft]) -> str | None:
+def _without_port(address: str, members: list[NodeDraft]) -> str | None:
     """Return the node on the host of an address, if its nats.config has no route port to recognise it by."""
     host = split(address)[0].lower()
     for member in members:
@@ -168,9 +169,20 @@ def _without_port(address: str, members: Iterable[NodeDraft]) -> str | None:
             return member.node.name
         # a container, or one of several nodes of a host, has only its name
         is_named = member.directory and not member.host and member.node.name.lower() == host.partition(".")[0]
-        if is_named and (lacks_route_port(member.node) or not isinstance(member.node.nats_config, Seen)):
+        if is_named and not _has_own_route_port(member.node, members):
             return member.node.name
     return None
+
+
+def _has_own_route_port(node: Node, members: list[NodeDraft]) -> bool:
+    """Tell whether a node's nats.config may have a route port that it can listen on."""
+    if lacks_route_port(node) or not isinstance(node.nats_config, Seen):
+        return False
+    block = node.nats_config.value.cluster
+    if block is None or block.listen is None:
+        return True
+    taken = taken_ports(node, (member.node for member in members))
+    return block.listen.port not in taken and not 0 < block.listen.port < FIRST_FREE_PORT
 
 
 def _has_mistyped_port(node: Node, address: str) -> bool:

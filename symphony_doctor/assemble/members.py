@@ -187,7 +187,7 @@ def with_expected(
             for _, answering in routes.expected
             if answering is not None and answering not in labels
         ),
-        *(_expected(name, known_from, scope) for name in names),
+        *(_expected(name, known_from, scope) for name in names if name not in labels),
     ]
     return _with_silent(everyone, answers, scope)
 

@@ -54,13 +54,14 @@ def model_config(step: DeriveConfiguration, directory: str, peers: Sequence[Peer
     own_host, route_port = route_address(step.address) or ("", 0)
     block = configs[0].cluster
     taken = _ports_of(configs) | {route_port} if step.shares_machine else set()
+    last_client_port, last_websocket_port = step.last_ports
     network = NodeNetwork(
         server_name=step.server_name,
         cluster_name=block.name.value if block and block.name else "",
         route_listen=format_address(_host(block.listen if block else None, own_host), route_port),
         routes=tuple(_route_prefix(source.text) + address for address in step.routes),
-        client_port=_free_port(configs[0].client, taken),
-        websocket_port=_free_port(configs[0].websocket, taken),
+        client_port=_free_port(configs[0].client, last_client_port, taken),
+        websocket_port=_free_port(configs[0].websocket, last_websocket_port, taken),
     )
     moved = (source.directory, directory)
     text = joining_config(source.text, None, network, moved, NATS, shares_machine=step.shares_machine)
@@ -88,11 +89,11 @@ def _ports_of(configs: Sequence[NatsConfig]) -> set[int]:
     return ports
 
 
-def _free_port(usual: Listen | None, taken: set[int]) -> int | None:
-    """Return the next port that is not ``taken``, and add it to those; ``None`` if the usual one can stay."""
+def _free_port(usual: Listen | None, former: int | None, taken: set[int]) -> int | None:
+    """Take the ``former`` port, or the next one that is not ``taken``; ``None`` if the usual one can stay."""
     if usual is None or usual.port not in taken:
         return None
-    port = usual.port
+    port = former or usual.port
     while port in taken:
         port += 1
     taken.add(port)

@@ -16,7 +16,7 @@ from symphony_doctor.steps.rebuild import rebuild
 
 _ABOUT_FILES: Final = frozenset(
     {
-        "CF001", "CF002", "CF003", "CF004", "CF005", "CF006", "CF008", "CF009", "CF010", "CF014", "CF015",
+        "CF001", "CF002", "CF003", "CF004", "CF005", "CF006", "CF007", "CF008", "CF009", "CF010", "CF014", "CF015",
         "DL007", "ID001", "ID002", "ID003", "ID005", "RT001", "RT002", "RT004",
     }
 )  # fmt: skip

@@ -257,6 +257,9 @@ class Log(Struct, frozen=True):
     repeated: tuple[RepeatedLine, ...] | None = None
     routed_at: float | None = None
     history: History | None = None
+    client_port: int | None = None
+    websocket_port: int | None = None
+    """the ports that the server has opened last"""
 
     def since(self, at: float) -> Log:
         """Return the digest without the events that last occurred before ``at``, in Unix seconds."""

@@ -199,6 +199,10 @@ class DeriveConfiguration(RemedyStep, frozen=True):
     """the name and the route host of each peer with TLS files. The node gets those that it needs and that they share"""
     user: int | None = None
     """the user that runs the server, and must be able to read its TLS files"""
+    has_neighbour: bool = False
+    """another node is known to run on its host, although the routes may give that host another name"""
+    last_ports: tuple[int | None, int | None] = (None, None)
+    """its former client and WebSocket ports, which it keeps on a shared host"""
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -208,7 +212,8 @@ class DeriveConfiguration(RemedyStep, frozen=True):
     @property
     def shares_machine(self) -> bool:
         """Tell whether another node has the same host, so that the ports of the two must differ."""
-        return self.address.rpartition(":")[0] in {route.rpartition(":")[0] for route in self.routes}
+        other_hosts = {route.rpartition(":")[0] for route in self.routes}
+        return self.has_neighbour or self.address.rpartition(":")[0] in other_hosts
 
 
 class Edit(RemedyStep, frozen=True):

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final
 
 from symphony_doctor.model.cluster import Cluster, Node
@@ -16,6 +16,7 @@ from symphony_doctor.model.edits import IDENTITY
 from symphony_doctor.model.evidence import Missing, Seen, State
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.listeners import FIRST_FREE_PORT
+from symphony_doctor.model.shared_host import taken_ports
 from symphony_doctor.model.steps import DamagedFile
 from symphony_doctor.model.tls_files import Condition
 from symphony_doctor.safety.next_start import cannot_start, first_problem
@@ -142,7 +143,8 @@ def _nats_damage(cluster: Cluster, node: Node) -> DamagedFile | None:
         return None
     oldest_peer_config = peer_configs[0]
     faulty_lines = set(_refused_lines(node, config, oldest_peer_config))
-    faulty_lines.update(_line_of(place) for place in unusable_listeners(node, config, peer_configs))
+    unusable = unusable_listeners(node, config, peer_configs, taken_ports(node, cluster.nodes))
+    faulty_lines.update(map(_line_of, unusable))
     if faulty_lines or lacking_keys(config, peer_configs) or _has_damaged_nats_identity(config, oldest_peer_config):
         return DamagedFile(NATS, peer_names, tuple(sorted(faulty_lines)))
     return None
@@ -255,17 +257,21 @@ def _differing_lines_of_block(config: NatsConfig, model: NatsConfig, line: int) 
             yield _line_of(setting.where)
 
 
-def unusable_listeners(node: Node, config: NatsConfig, models: Sequence[NatsConfig]) -> list[str]:
+def unusable_listeners(
+    node: Node, config: NatsConfig, models: Sequence[NatsConfig], taken: Collection[int] = ()
+) -> list[str]:
     """Return the ``file:line:column`` of each address that a server cannot listen on: a bad host, or a reserved port.
 
     A port below 1024 counts only if all ``models``, the intact files of the peers, have a higher one, and the server
-    has not started with it.
+    has not started with it. The ``taken`` ports of its host count too.
     """
     places = []
     for block, listen in _listeners(config).items():
         place_by_key = {setting.path[-1]: setting.where for setting in config.settings if setting.path[:-1] == block}
         if listen.host and _is_malformed(listen.host):
             places.append(place_by_key.get("listen") or place_by_key.get("host", ""))
+        if listen.port in taken:
+            places.append(place_by_key.get("listen") or place_by_key.get("port", ""))
         if not _is_reserved(listen.port):
             continue
         peer_listeners = [_listeners(model).get(block) for model in models]

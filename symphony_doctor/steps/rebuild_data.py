@@ -16,6 +16,7 @@ from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.log import FatalReason, LogKind
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.rebuild import Part
+from symphony_doctor.model.shared_host import machine_of
 from symphony_doctor.model.steps import AnyStep, Aside, ChangeOwner, CopyFiles, MakeDirectory, MoveTorn, Pause
 from symphony_doctor.model.units import unit_start
 from symphony_doctor.safety.node_store import aside_base, denied_data
@@ -145,9 +146,4 @@ def _resolver_directory(node: Node, source: Node) -> str:
     if theirs.startswith(f"{home}/"):
         return posixpath.relpath(theirs, home)
     # on one machine, that path is the peer's own directory
-    return node.account_files.where if _machine(node) == _machine(source) else theirs
-
-
-def _machine(node: Node) -> str:
-    """Return the URL of the host on which the files of a node were read; empty for this machine."""
-    return (node.directory or "").removesuffix(node.host_directory or "")
+    return node.account_files.where if machine_of(node) == machine_of(source) else theirs

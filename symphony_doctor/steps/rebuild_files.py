@@ -9,6 +9,7 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.rebuild import Part
+from symphony_doctor.model.shared_host import are_units_of_one_host, last_ports
 from symphony_doctor.model.steps import Aside, DeriveConfiguration, MoveTorn
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.safety.file_damage import NATS, damage_of
@@ -48,7 +49,18 @@ def file_repair(cluster: Cluster, node: Node) -> Part:
         return Part(obstacle=f"{node.name} cannot start with its {NATS}, and its peers do not show the right one")
     store = known_store(node) if NATS in files else ""
     tls_peers = tuple((peer.name, peer.host) for peer in tls_nodes(cluster).values() if peer.name != node.name)
-    derive = DeriveConfiguration(damage, name, routes.own, routes.others, store, tls_peers, _user(node), node=node.name)
+    derive = DeriveConfiguration(
+        damage,
+        name,
+        routes.own,
+        routes.others,
+        store,
+        tls_peers,
+        _user(node),
+        has_neighbour=any(are_units_of_one_host(node, other) for other in cluster.nodes),
+        last_ports=last_ports(node),
+        node=node.name,
+    )
     diverged = made_alone(cluster, node)
     if not diverged:
         return Part(derive.names, (derive,))

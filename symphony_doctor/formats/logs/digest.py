@@ -90,6 +90,8 @@ class _Service(Struct):
 
     server_name: str = ""
     former_names: dict[str, None] = field(default_factory=dict)
+    client_port: int | None = None
+    websocket_port: int | None = None
     host: str = ""
     started_at: float | None = None
     quorum_at: float | None = None
@@ -323,7 +325,7 @@ class LogDigest:
             case LineKind.LEADERLESS:
                 service.quorum_lost_at = at
             case _:
-                _mark_store(service, statement)
+                _mark_setup(service, statement)
 
     def _mark_alone(self, service: _Service, start: bytes | None, at: float | None, where: str) -> None:
         """Compare the streams that a server had when it left its cluster with those that it has when it returns."""
@@ -429,6 +431,8 @@ class LogDigest:
                 if event.text
             ),
             store_directories=tuple(service.stores),
+            client_port=service.client_port,
+            websocket_port=service.websocket_port,
             fatal=service.fatal,
             crashes=service.crashes,
             starts=service.starts,
@@ -525,9 +529,13 @@ def _name(service: _Service, name: str) -> None:
     service.server_name = name
 
 
-def _mark_store(service: _Service, statement: Statement) -> None:
-    """Record the store directory of a starting server, and whether the server is in a meta group."""
+def _mark_setup(service: _Service, statement: Statement) -> None:
+    """Record the ports and the store of a starting server, and whether the server is in a meta group."""
     match statement.kind:
+        case LineKind.CLIENT_PORT:
+            service.client_port = int(statement.about)
+        case LineKind.WEBSOCKET_PORT:
+            service.websocket_port = int(statement.about)
         case LineKind.STORE:
             service.runs_alone = True
             service.stores.pop(statement.about, None)

@@ -44,6 +44,8 @@ class LineKind(StrEnum):
     NEW_META_GROUP = "new meta group"
     KNOWN_META_GROUP = "known meta group"
     STORE = "store directory"
+    CLIENT_PORT = "client port"
+    WEBSOCKET_PORT = "WebSocket port"
     RELOADED = "configuration reloaded"
     FATAL = "fatal"
     READY = "ready for clients"
@@ -469,6 +471,8 @@ MESSAGES: Final = (
     Message(LogKind.REQUESTS, ("queue limit reached",), r"JetStream API (?:info )?queue limit reached"),
     Message(_cluster_ready, ("Cluster ready", "Symphony ready")),
     Message(LineKind.STORE, ("Store Directory: ",), r'Store Directory: +\\?"([^"\\]{1,4096})\\?"'),
+    Message(LineKind.CLIENT_PORT, ("Listening for client connections on ",), r' on [^\s"]{1,300}:(\d{1,5})'),
+    Message(LineKind.WEBSOCKET_PORT, ("Listening for websocket clients on ",), r' on [^\s"]{1,300}:(\d{1,5})'),
     Message(LineKind.NAMED, ("Name:   ",), r"(?:^|\s)Name: {3,}(\S{1,255})"),
     Message(LogKind.UNSUPPORTED, ("Detected unsupported stream",), f"Detected unsupported stream {_STREAM}"),
     Message(_failed_store, ("ermission denied", "ead-only file system", "nput/output error", "operation not permitted",

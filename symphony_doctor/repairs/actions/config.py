@@ -218,7 +218,8 @@ def _refuse_unreachable_key(config: NatsConfig, key: str, node: str) -> Refusal 
     """
     settings = _settings_under(config.settings, key)
     block, _, name = key.rpartition(".")
-    if name == "port" and not settings:
+    has_default_port = key == "port" and not _settings_under(config.settings, "listen")
+    if name == "port" and not settings and not has_default_port:
         return Refusal(f"nats.config of {node} does not set the port with {key}")
     if block == "cluster" and config.cluster is None:
         return Refusal(f"nats.config of {node} has no cluster block. Add it by hand")

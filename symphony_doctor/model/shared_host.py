@@ -1,0 +1,52 @@
+"""Nodes that run on one host, and so need different ports."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from symphony_doctor.model.cluster import Node
+from symphony_doctor.model.configuration import NatsConfig
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.lookup import items_of
+
+
+def machine_of(node: Node) -> str:
+    """Return the URL of the host on which the files of a node were read; empty for this machine."""
+    return (node.directory or "").removesuffix(node.host_directory or "")
+
+
+def are_units_of_one_host(one: Node, other: Node) -> bool:
+    """Tell whether two systemd units of one host start these nodes, whatever names the routes give to that host."""
+    units = set()
+    for node in (one, other):
+        instance = node.instance
+        if not isinstance(instance, Seen) or instance.value.start is None or instance.value.has_own_network:
+            return False
+        units.add(instance.value.unit)
+    return len(units) > 1 and machine_of(one) == machine_of(other)
+
+
+def taken_ports(node: Node, nodes: Iterable[Node]) -> set[int]:
+    """Return the ports in a node's nats.config that the older file of another node on its host has too."""
+    taken: set[int] = set()
+    for other in nodes:
+        own = node.nats_config
+        theirs = other.nats_config
+        if not isinstance(own, Seen) or not isinstance(theirs, Seen) or not are_units_of_one_host(node, other):
+            continue
+        if (theirs.value.written_at or 0.0) < (own.value.written_at or 0.0):
+            taken.update(port for _, port in _sockets(own.value) & _sockets(theirs.value))
+    return taken
+
+
+def _sockets(config: NatsConfig) -> set[tuple[str | None, int]]:
+    listeners = (config.client, config.websocket, config.cluster.listen if config.cluster else None)
+    return {(listen.host, listen.port) for listen in listeners if listen is not None and listen.port > 0}
+
+
+def last_ports(node: Node) -> tuple[int | None, int | None]:
+    """Return the client port and the WebSocket port that a node's log shows. Clients and proxies expect these."""
+    for log in items_of(node.log):
+        if log.client_port is not None:
+            return log.client_port, log.websocket_port
+    return None, None

@@ -1,0 +1,29 @@
+"""Nodes that share a host get their own ports back, although the routes give that host three names."""
+
+import pytest
+
+from tests.measure.following import judge
+from tests.measure.following.operating import operate
+from tests.measure.following.screens import Line, transcript_of
+from tests.measure.following.seeded import site_of
+from tests.measure.following.shapes import ONE_HOST, Shape
+
+from . import operators
+
+pytestmark = pytest.mark.cluster
+
+MISTAKES = ("sed -i /^port:/d nats.config", "rm nats.config", "cp ../node1/nats.config .")
+
+
+def test_lost_ports_are_restored_and_a_lost_working_directory_is_named(tmp_path):
+    with site_of(Shape(place=ONE_HOST), tmp_path, is_split=True, user_accounts=2) as site, site.following():
+        operator = operators.root(site)
+        before = judge.state_of(site, "node2")
+        for mistake in MISTAKES:
+            site["node2"].sh(f"cd /etc/symphony/node2; {mistake}; systemctl restart symphony-node2; sleep 5")
+            screens = transcript_of(list(operate(site, operator, Line(operator.doctor, "run"), (), 3)))
+            assert judge.changed_settings(before, judge.state_of(site, "node2")) == [], screens
+            assert judge.trouble(site, 45) == "", screens
+
+        site["node2"].sh(f"sed -i /WorkingDirectory/d {site.unit_file_of('node2')}; systemctl daemon-reload")
+        assert "WorkingDirectory=/var/lib/symphony/node2" in site["node2"].doctor().out
