@@ -154,7 +154,11 @@ def _broken(node: str, path: str, directory: StreamDirectory) -> Finding:
 
 
 def _settled(config: StreamConfig) -> _Settings:
-    return {key: value for key, value in config.shown.items() if key != "num_replicas"}
+    ignored = {"num_replicas"}
+    if any(key.startswith("sources") for key in config.shown):
+        # before 2.14, each server fills in a default for such a stream, so two versions differ
+        ignored.add("duplicate_window")
+    return {key: value for key, value in config.shown.items() if key not in ignored}
 
 
 def _model(stream: Stream, copies: dict[str, _Settings]) -> tuple[_Settings, str]:

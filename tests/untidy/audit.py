@@ -208,6 +208,9 @@ def _changes(before: Json, after: Json) -> Json:
 
     def settings(config: Json) -> Json:
         metadata = {key: value for key, value in config.get("metadata", {}).items() if not key.startswith("_nats.")}
+        if "sources" in config:
+            # only servers before 2.14 fill in a default
+            config = {**config, "duplicate_window": 0}
         return {key: value for key, value in {**config, "metadata": metadata}.items() if value}
 
     old = settings(before)

@@ -235,3 +235,9 @@ def test_js010_near_miss_a_meta_inf_that_is_being_written() -> None:
     """What changed while it was read proves nothing."""
     outcome = judge("JS010", with_meta())
     assert (outcome.findings, outcome.result.status) == ((), Status.SKIPPED)
+
+
+def test_js010_near_miss_the_duplicate_window_that_only_older_servers_give_to_sources() -> None:
+    sources = {"sources.0.name": "ORDERS"}
+    assert silent("JS010", on_disk(everywhere(healthy(), **sources), "node2", duplicate_window="120", **sources))
+    assert only("JS010", on_disk(everywhere(healthy()), "node2", duplicate_window="120"))
