@@ -18,20 +18,22 @@ from .entries import FORMATS, NatsConfig, SymphonyConfig
 from .hosts import Site
 from .losses import FIRST_SEED, draw_losses, lost_nodes
 from .screens import Screen, asked_confirmations, next_line, next_offer
-from .seeded import follow_seed
+from .seeded import follow_seed, site_of
+from .shapes import FIRST_SHAPED_SEED, OWN_CERTIFICATES, Shape, draw_shape
 from .symphony import stored
-from .workplaces import JUMP, ROLES, ROOT, SUDO, draw_workplace
+from .workplaces import JUMP, ROLES, ROOT, draw_workplace
 
 IDENTITY = create_identity()
 NODES = tuple(NodeAddress(f"node{number}", 4222, 9222, 6222, 8080, host=f"10.0.0.{number}") for number in (1, 2, 3))
 OWN, PEER = (NatsConfig(layout.nats_config(node, NODES, IDENTITY)) for node in NODES[:2])
 
 REPAIRED = {
-    (7, ROOT): "one node lacks a key, and another has the name of a peer",
-    (22, SUDO): "two nodes are stopped, and one lacks a JWT",
-    (53, JUMP): "the file of a JWT is misspelt",
+    101007: "TLS and a half full disk, with a wiped machine and a unit without User",
+    101009: "sudo on one host with NATS 2.10, with a misspelt key and a single copy",
+    101024: "Compose with NATS 2.11, with a misspelt key",
+    101036: "a jump host, whose one named node has lost its nats.config",
 }
-"""Seeds that each commit runs, with their operators."""
+"""Seeds that each commit runs."""
 
 
 @pytest.mark.cluster
@@ -44,12 +46,12 @@ def test_a_node_that_started_with_a_misspelt_store_dir_gets_its_directory_back(t
 LOST_MACHINES = {
     2504: "a machine is replaced",
     2510: "a machine is replaced, and a running node has a torn file",
-    2561: "a machine is wiped, and a peer lacks the route to it",
 }
 
 FROM_A_JUMP_HOST = {
     3037: "a machine is replaced through SSH on another port",
-    5053: "the one named host has lost its nats.config",
+    101026: "a slow journal, and a certificate of root",
+    101042: "five nodes, one with an expired certificate and started by hand",
 }
 
 
@@ -57,7 +59,7 @@ FROM_A_JUMP_HOST = {
 @pytest.mark.parametrize(
     ("seed", "role"),
     [
-        *(pytest.param(*trial, id=words, marks=pytest.mark.extended) for trial, words in REPAIRED.items()),
+        *(pytest.param(seed, None, id=words, marks=pytest.mark.extended) for seed, words in REPAIRED.items()),
         *(pytest.param(seed, ROOT, id=words) for seed, words in LOST_MACHINES.items()),
         *(pytest.param(seed, JUMP, id=words) for seed, words in FROM_A_JUMP_HOST.items()),
     ],
@@ -213,3 +215,37 @@ def test_a_mistake_changes_one_entry_of_symphony_config():
     assert json.loads(config.change("empty", ("network",), config)) == {"network": {}, "seeds": ["abc"]}
     assert json.loads(config.change("misspell the value of", ("seeds", 0), config))["seeds"] == ["ac"]
     assert json.loads(config.change("drop", ("seeds",), config)) == {"network": {"uiport": 8080}}
+
+
+@pytest.mark.quick
+def test_earlier_seeds_keep_the_plain_shape_and_later_ones_draw_every_value():
+    assert {draw_shape(seed) for seed in (1, 73124, FIRST_SHAPED_SEED - 1)} == {Shape()}
+    drawn = [draw_shape(FIRST_SHAPED_SEED + offset).values for offset in range(100)]
+    counts = {part: len({values[part] for values in drawn}) for part in drawn[0]}
+    assert counts == {"size": 2, "place": 3, "TLS": 3, "store": 4, "limit": 2, "server": 6, "trouble": 5}
+
+
+@pytest.mark.quick
+def test_only_problems_of_the_shape_itself_leave_a_screen_healthy():
+    warning = "WARNING  jetstream.max_file is not set on node1   CF003\n"
+    explains = Shape(has_max_file=False).explains
+    assert Screen("run", warning).is_healthy_but_for(explains)
+    assert not Screen("run", warning).is_healthy_but_for(Shape().explains)
+    for problem in ("ERROR  node2 is down   QU002", "Reading node2 timed out."):
+        assert not Screen("run", warning + problem).is_healthy_but_for(explains)
+
+
+@pytest.mark.cluster
+def test_the_judge_notices_weaker_tls(tmp_path):
+    with site_of(Shape(tls=OWN_CERTIFICATES), tmp_path) as site:
+        assert judge.tls_weaknesses(site) == set()
+        key = "/opt/symphony/tls/server-key.pem"
+        site["node1"].sh(f"scp {key} node3:{key}; chmod o+r {key}")
+        site["node2"].sh("sed -i '/^tls {/,/^}/d' /opt/symphony/nats.config")
+        asyncio.run(site.restart_node("node2"))
+        assert judge.tls_weaknesses(site) == {
+            "others can read server-key.pem on node1",
+            "node2 has no certificate in nats.config",
+            "node2 accepts clients without TLS",
+            "node3 and node1 have the same key",
+        }

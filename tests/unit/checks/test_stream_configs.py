@@ -18,7 +18,7 @@ from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.model.report import Status
 from symphony_doctor.testing import SYMPHONY, USER, changed, healthy, judge, rebuilt, replace, without
 
-from .judging import causes, silent, without_account
+from .judging import causes, only, silent, without_account
 from .stream_states import BUCKET, leader, seen_by_leader, with_state, without_directory
 
 
