@@ -42,14 +42,17 @@ def rename_keeping_copies(cluster: Cluster, node: Node, server_name: str, stream
         directory = f"/{stream.account}/streams/{stream.name}"
         moves.append(MoveAside(store + directory, Aside(destination, directory)))
     copies = verb(len(streams), "copy", "copies")
-    rename = edit_file("nats.config", SettingChange("server_name", "set", server_name))
+    configured = node.nats_config.value.server_name if isinstance(node.nats_config, Seen) else None
+    # the wrong name can come from a unit or a file that is corrected already
+    is_set = configured is not None and configured.value == server_name
+    edits = () if is_set else (edit_file("nats.config", SettingChange("server_name", "set", server_name)),)
     return Remedy(
         f"Move the second {copies} of {names} on {node.name} aside, and then set server_name to {server_name}. "
         f"Otherwise its start deletes the messages that only {node.name} has accepted",
         (
             *step(f"1. Stop {node.name}", STOP, node=node.name),
             *step(f"2. Move its {copies} aside", *moves, node=node.name),
-            *step("3. Rename the server, and start it", rename, PREPARED_START, node=node.name),
+            *step("3. Rename the server, and start it", *edits, PREPARED_START, node=node.name),
             *step("4. Wait until the cluster is healthy", WAIT),
         ),
         Risk.DISRUPTIVE,

@@ -10,7 +10,7 @@ from typing import Any, Literal
 from symphony_doctor.formats.nats import jwt_make
 from symphony_doctor.formats.nats.jwt import JetStreamLimits
 from symphony_doctor.formats.nats.nkey import Kind, create_seed, public_of_seed
-from symphony_doctor.lab import buckets, control, layout
+from symphony_doctor.lab import buckets, control, layout, sample_data
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.identity import MIRROR_API, MIRROR_DELIVERY, AccountKeys
 from tests.support.scoped_keys import scoped_key
@@ -137,4 +137,5 @@ async def add_accounts(lab: Lab, names: Iterable[str] = ACCOUNTS) -> None:
             claims = jwt_make.user_claims(public_of_seed(user), name, issuer_account=issuer, scoped=is_scoped)
             jwt = jwt_make.encode(claims, scoped if is_scoped else seed, issued_at=now)
             layout.write_private(lab.credentials_of(name), jwt_make.credentials_file(jwt, user))
+            await sample_data.load_account(lab, name)
     lab.keys.save(lab.root)
