@@ -24,7 +24,16 @@ from symphony_doctor.jetstream.ledger import ACCOUNT_INFO
 from symphony_doctor.jetstream.login import Endpoint
 from symphony_doctor.jetstream.renewing import Renew, connect_renewing
 from symphony_doctor.jetstream.server_reports import ServerState, StreamRecord, read_all_streams, read_state
-from symphony_doctor.join.memory import bring_back, carry_out, hold, obstacle, restart_losses, volatile, with_refills
+from symphony_doctor.join.memory import (
+    NamedLoss,
+    bring_back,
+    carry_out,
+    hold,
+    obstacle,
+    restart_losses,
+    volatile,
+    with_refills,
+)
 from symphony_doctor.join.record import JoinRecord, Kept, Phase, RecordFile
 from symphony_doctor.join.stops import consent_of_join
 from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
@@ -492,6 +501,16 @@ class JoinContext:
 
     # --- streams in memory -------------------------------------------------------------------------------------------
 
+    def require_confirmed(self, losses: Sequence[NamedLoss]) -> None:
+        """Record losses that the plan could not show. Raises ``JoinFailed`` unless the user has confirmed them."""
+        new_losses = [loss for loss in losses if loss.key not in self.record.confirmed]
+        if unconfirmed := [loss for loss in new_losses if loss.name not in self.confirmed]:
+            options = " ".join(dict.fromkeys(confirmation(loss.name) for loss in unconfirmed))
+            raise JoinFailed(f"{'. '.join(loss.text for loss in unconfirmed)}. To confirm that, use {options}")
+        for loss in new_losses:
+            self.tell(f"WARNING: {loss.text}.")
+        self.record.confirmed += tuple(dict.fromkeys(loss.key for loss in new_losses))
+
     async def carry_out(self, system: JetStream, cluster: str, servers: int) -> None:
         """Hold and back up the recorded streams in memory, before their servers stop.
 
@@ -499,12 +518,7 @@ class JoinContext:
         """
         state = await self.state(system)
         streams = self.record.streams
-        for loss in restart_losses(streams, state, cluster):
-            if loss.key not in self.record.confirmed:
-                if loss.name not in self.confirmed:
-                    raise JoinFailed(f"{loss.text}. To confirm that, use {confirmation(loss.name)}")
-                self.tell(f"WARNING: {loss.text}.")
-                self.record.confirmed += (loss.key,)
+        self.require_confirmed(list(restart_losses(streams, state, cluster)))
         carried = [stream for stream in volatile(streams) if not obstacle(stream, state, cluster)]
         self.record.carried = tuple(stream.key for stream in carried)
         self.record.is_held = bool(carried)

@@ -64,6 +64,24 @@ def volatile(streams: Collection[StreamRecord]) -> list[StreamRecord]:
     return [stream for stream in streams if not stream.is_file and (_positions(stream) or not _refills(stream))]
 
 
+def outvoted_streams(streams: Iterable[StreamRecord]) -> list[NamedLoss]:
+    """Return the streams whose empty replica a new node could elect, because they have no leader.
+
+    A replica in memory is empty if its node restarted shortly before the leader's machine was lost.
+    """
+    losses = []
+    for stream in streams:
+        holders = sorted(server for server, last in stream.copies.items() if last)
+        if stream.leader in stream.copies or _refills(stream) or len(holders) in {0, len(stream.copies)}:
+            continue
+        sentence = (
+            f"Stream {stream.name} has no leader, and its messages are only on {', '.join(holders)}. "
+            "The new node can elect an empty replica, which loses them"
+        )
+        losses.append(NamedLoss(stream.name, sentence, stream.account))
+    return losses
+
+
 def _refills(stream: StreamRecord) -> bool:
     return stream.is_mirror and (stream.refills or is_system_view(stream.config["mirror"]["name"], "memory"))
 

@@ -20,7 +20,7 @@ from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.join.certificates import certificate_copies
 from symphony_doctor.join.context import JoinContext, JoinFailed
-from symphony_doctor.join.memory import create_again
+from symphony_doctor.join.memory import create_again, outvoted_streams
 from symphony_doctor.join.new_routes import load_routes
 from symphony_doctor.join.record import Kept, Phase
 from symphony_doctor.join.replacement import key_node
@@ -292,6 +292,8 @@ class Join:
         context.save()
         await self._get_system_account()
         async with context.system() as system:
+            if self.record.replaced:
+                context.require_confirmed(outvoted_streams(await context.streams(system, self.record.members)))
             for node in new:
                 await context.start((node,))
                 await context.members(system, {node.name})

@@ -137,9 +137,11 @@ def paste(operator: Operator, line: Line, nodes: Iterable[str]) -> Screen:
     answers += [f"--yes-destructive {name}" for name in nodes if command.startswith(("fix", "restart"))]
     done = run(*answers)
     text = done.out
-    if asked := asked_confirmations(text):
-        done = run(*answers, *(f"--yes-destructive {name}" for name in asked))
-        text = f"[confirmed {', '.join(asked)}]\n{done.out}"
+    confirmed: list[str] = []
+    while asked := [name for name in asked_confirmations(done.out) if name not in confirmed]:
+        confirmed += asked
+        done = run(*answers, *(f"--yes-destructive {name}" for name in confirmed))
+        text = f"[confirmed {', '.join(confirmed)}]\n{done.out}"
     return Screen(line.command, text, done.status, line.launcher)
 
 

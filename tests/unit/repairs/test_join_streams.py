@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.errors import InputError
 from symphony_doctor.jetstream.server_reports import ConsumerRecord, ServerState, StreamRecord
-from symphony_doctor.join.memory import restart_losses
+from symphony_doctor.join.memory import outvoted_streams, restart_losses
 from symphony_doctor.join.record import Phase, RecordFile
 from symphony_doctor.join.state import ChangedMeanwhile, as_stopped, assets, digests, write_state
 from symphony_doctor.operations.files import write
@@ -168,3 +168,13 @@ def test_a_record_of_the_last_release_opens(tmp_path: Path) -> None:
 def test_a_record_of_a_later_release_is_refused(tmp_path: Path) -> None:
     with pytest.raises(InputError, match="newer symphony-doctor"):
         _stored(tmp_path, version=99).load()
+
+
+@pytest.mark.parametrize(
+    ("leader", "ends", "names"),
+    [("", (31, 0), ["S"]), ("lost", (31, 0), ["S"]), ("a", (31, 0), []), ("", (31, 30), []), ("", (0, 0), [])],
+)
+def test_an_empty_replica_without_a_leader_needs_a_confirmation_before_a_replacement(leader, ends, names):
+    copies = dict(zip("ab", ends, strict=True))
+    stream = StreamRecord("A", "S", {"storage": "memory"}, max(ends), 1, max(ends), leader=leader, copies=copies)
+    assert [loss.name for loss in outvoted_streams([stream])] == names
