@@ -51,6 +51,8 @@ class Screen:
     text: str
     status: int = 0
     launcher: str = "symphony-doctor"
+    confirmed: tuple[str, ...] = ()
+    """the names that the command has asked for, to confirm losses"""
 
     @property
     def line(self) -> Line:

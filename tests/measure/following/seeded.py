@@ -274,7 +274,8 @@ def _judge_result(
     if is_healthy and not trouble:
         trouble = _trouble_after_restarts(site)
     if untidy and not trouble:
-        losses, complaints = untidy.audit(mistaken)
+        confirmed = {name for screen in trial.screens for name in screen.confirmed}
+        losses, complaints = untidy.audit(mistaken, confirmed)
         trial.harm += losses
         trouble = "; ".join(complaints[:2])
     if not is_healthy:

@@ -142,7 +142,7 @@ def paste(operator: Operator, line: Line, nodes: Iterable[str]) -> Screen:
         confirmed += asked
         done = run(*answers, *(f"--yes-destructive {name}" for name in confirmed))
         text = f"[confirmed {', '.join(confirmed)}]\n{done.out}"
-    return Screen(line.command, text, done.status, line.launcher)
+    return Screen(line.command, text, done.status, line.launcher, tuple(confirmed))
 
 
 def _left(lab: HostLab, fault: str, within: float) -> list[str]:

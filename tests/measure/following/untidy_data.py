@@ -20,7 +20,7 @@ from .hosts import Site
 from .mistake import Instruction
 from .shapes import HALF_FULL, Shape
 
-_SLOWER = 12
+_SLOWER = 8
 """Trials run side by side, and for minutes."""
 _SETTLES_WITHIN = 60.0
 _REJOINS_WITHIN = 10.0
@@ -53,9 +53,15 @@ class UntidyData:
                 ended.set()
             working.result()
 
-    def audit(self, mistaken: Collection[str]) -> tuple[list[str], list[str]]:
-        """Return the losses and the other complaints. The cluster must work."""
+    def audit(self, mistaken: Collection[str], confirmed: Collection[str]) -> tuple[list[str], list[str]]:
+        """Return the losses and the other complaints. The cluster must work.
+
+        A consumer may begin again if the operator has ``confirmed`` that by its name.
+        """
         self._excuse_losses(mistaken)
+        for record in self._site.records.values():
+            for name in record.consumers.keys() & confirmed:
+                record.consumers[name].may_restart = True
         complaints = asyncio.run(audit.audit(self._site, within=_SETTLES_WITHIN))
         losses = [complaint for complaint in complaints if _LOSS.search(complaint)]
         # one replica of a consumer, on a node with a mistake, is damage that was not repaired
