@@ -237,7 +237,8 @@ def test_js010_near_miss_a_meta_inf_that_is_being_written() -> None:
     assert (outcome.findings, outcome.result.status) == ((), Status.SKIPPED)
 
 
-def test_js010_near_miss_the_duplicate_window_that_only_older_servers_give_to_sources() -> None:
+def test_js010_near_miss_default_of_sources() -> None:
+    """Only servers before 2.14 give a duplicate window to a stream with sources."""
     sources = {"sources.0.name": "ORDERS"}
     assert silent("JS010", on_disk(everywhere(healthy(), **sources), "node2", duplicate_window="120", **sources))
     assert only("JS010", on_disk(everywhere(healthy()), "node2", duplicate_window="120"))
