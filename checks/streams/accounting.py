@@ -255,6 +255,12 @@ def _unselected(cluster: Cluster, stream: Stream, state: StreamState, readers: S
     return _finding(cluster, stream, state, readers, title, f"{words} No client receives these messages.", remedy)
 
 
+def _is_leaving_2_10(cluster: Cluster) -> bool:
+    """Tell whether only some servers run 2.10. Each of these removes messages alone; newer ones await a proposal."""
+    are_old = [node.version.value.startswith("2.10.") for node in cluster.nodes if isinstance(node.version, Seen)]
+    return any(are_old) and not all(are_old)
+
+
 def _passed(cluster: Cluster, readers: Sequence[Reader], count: int) -> Finding:
     stream = readers[0].stream
     state = readers[0].state
@@ -264,6 +270,10 @@ def _passed(cluster: Cluster, readers: Sequence[Reader], count: int) -> Finding:
     )
     furthest = max(readers, key=lambda each: each.delivery.sequence)
     title = f"Stream {stream.name} keeps {plural(count, 'message')} that its consumers have passed"
+    if _is_leaving_2_10(cluster):
+        words = "While a consumer's leader runs NATS 2.10, newer servers do not remove acknowledged messages."
+        remedy = Remedy("Complete the upgrade. Do not create the consumer again: it would repeat finished work", ())
+        return _finding(cluster, stream, state, readers, title, words, remedy)
     remedies = deliver_again(cluster, furthest, "Make sure that the client can process a message twice. ")
     return _finding(cluster, stream, state, readers, title, words, *remedies)
 

@@ -65,6 +65,7 @@ class Shape:
         """Tell whether the heading of a problem is a true statement about the shape itself."""
         statements = {
             "SV001": self.is_upgrading,
+            "CO005": self.is_upgrading and OLDEST in self.versions,
             "jetstream.max_file is not set": not self.has_max_file,
             "Reading the log of": self.trouble == SLOW_JOURNAL,
             # a mirror has what was purged from its origin, and consumers leave messages pending

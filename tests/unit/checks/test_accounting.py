@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from symphony_doctor.api import Cluster, Delivery, Severity
-from symphony_doctor.testing import NOW, healthy
+from symphony_doctor.api import Cluster, Delivery, Seen, Severity
+from symphony_doctor.testing import NOW, changed, healthy
 
 from .judging import only, silent, skipped
 from .message_flows import SECOND, consumer, having, sampled, stream
@@ -66,6 +66,11 @@ def test_co005_fault_messages_that_were_passed_stay_on_a_busy_stream() -> None:
 
     finding = only("CO005", sampled(at(500), at(900)))
     assert finding.title == "Stream EVENTS keeps 40 messages that its consumers have passed"
+    assert finding.remedies[0].commands
+
+    upgrading = changed(sampled(at(500), at(900)), "node3", version=Seen("2.10.26", "INFO"))
+    (remedy,) = only("CO005", upgrading).remedies
+    assert (remedy.title.partition(".")[0], remedy.commands) == ("Complete the upgrade", ())
 
 
 def test_co005_fault_a_work_queue_has_had_no_consumer_for_long() -> None:
