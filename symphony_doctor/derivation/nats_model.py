@@ -19,6 +19,7 @@ from symphony_doctor.model.configuration import Listen, NatsConfig
 from symphony_doctor.model.identity import Flaw
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.names import format_address
+from symphony_doctor.model.shared_host import documented_port
 from symphony_doctor.model.steps import DeriveConfiguration
 from symphony_doctor.safety.file_damage import NATS
 
@@ -93,7 +94,7 @@ def _free_port(usual: Listen | None, former: int | None, taken: set[int]) -> int
     """Take the ``former`` port, or the next one that is not ``taken``; ``None`` if the usual one can stay."""
     if usual is None or usual.port not in taken:
         return None
-    port = former or usual.port
+    port = former or documented_port(usual.port, taken) or usual.port
     while port in taken:
         port += 1
     taken.add(port)

@@ -11,6 +11,7 @@ from symphony_doctor.derivation.spelling import is_remnant, misspelt_keys
 from symphony_doctor.formats.json_edit import JsonEditError, replace_value, written_value
 from symphony_doctor.formats.json_places import json_or_none
 from symphony_doctor.formats.nats import jwt, nkey
+from symphony_doctor.model.shared_host import documented_port
 from symphony_doctor.safety.file_damage import SYMPHONY
 
 KeyPath = tuple[str, ...]
@@ -45,7 +46,9 @@ def _ui_port(own: str, peers: Sequence[Any], *, shares_machine: bool) -> int | N
     if (found := _WRITTEN_UI_PORT.search(own)) and int(found[1]):
         return int(found[1])
     taken = [port for peer in peers if isinstance(port := _value_at(peer, _UI_PORT), int)]
-    return max(taken) + 1 if taken and shares_machine else None
+    if not taken or not shares_machine:
+        return None
+    return documented_port(min(taken), taken) or max(taken) + 1
 
 
 class _Merger:

@@ -3,11 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.lookup import items_of
+
+_DOCUMENTED_PORTS: Final = ({4222, 4333, 4444}, {9222, 9333, 9444}, {8080, 8282, 8383})
+"""The client, WebSocket and UI ports of three nodes in the specification, and in its load balancer."""
+
+
+def documented_port(usual: int, taken: Iterable[int]) -> int | None:
+    """Return the one port of the specification, of the same kind as ``usual``, that the peers have left free."""
+    for ports in _DOCUMENTED_PORTS:
+        if usual in ports and len(free := ports.difference(taken)) == 1:
+            return free.pop()
+    return None
 
 
 def machine_of(node: Node) -> str:
