@@ -16,6 +16,7 @@ from symphony_doctor.model.command import Operation, repair_advice
 from symphony_doctor.model.lookup import is_last_peer
 from symphony_doctor.model.quorum import absent_members, quorum_of
 from symphony_doctor.model.words import cut_middle, first_few, plural
+from symphony_doctor.safety.lost_machines import separated_holders
 from symphony_doctor.safety.only_copies import PlacedConsumer
 from symphony_doctor.safety.prediction import Danger, Loss, Prediction
 from symphony_doctor.safety.refusal import danger_words
@@ -148,10 +149,14 @@ class Gate:
         """a cache of the predicted effects, by the names of the nodes that stop together"""
 
     @property
+    def _not_voting(self) -> frozenset[str]:
+        return absent_members(self.cluster) | separated_holders(self.cluster)
+
+    @property
     def has_quorum(self) -> bool:
         """Return whether the meta group has a majority now."""
         quorum = quorum_of(self.cluster)
-        up_but_not_voting = absent_members(self.cluster)
+        up_but_not_voting = self._not_voting
         nodes_up = {node.name for node in self.cluster.nodes if node.is_up}
         return quorum.votes(nodes_up - up_but_not_voting) >= quorum.needed
 
@@ -160,7 +165,7 @@ class Gate:
 
         False only on a single server, or if each of them is down or cut off.
         """
-        down_or_cut_off = {node.name for node in self.cluster.nodes if node.is_down} | absent_members(self.cluster)
+        down_or_cut_off = {node.name for node in self.cluster.nodes if node.is_down} | self._not_voting
         return self.cluster.size > 1 and not down_or_cut_off.issuperset(names)
 
     def stopping(self, names: Iterable[str]) -> Stopping:

@@ -59,14 +59,29 @@ def needs_replacement(cluster: Cluster, node: Node) -> bool:
 
 
 def peers_to_start_first(cluster: Cluster, node: Node) -> list[str]:
-    """Return the stopped nodes with streams, which must start before a node that has lost its store.
+    """Return the stopped or separated nodes with streams, which must rejoin before a node that has lost its store.
 
     Without a leader, an empty node votes for any peer, also for one that lacks the last writes. The result is empty if
     the node has its store, or if the cluster has a quorum.
     """
-    if not has_lost_store(node) or _has_quorum(cluster):
+    separated = separated_holders(cluster)
+    if not has_lost_store(node) or (_has_quorum(cluster) and not separated):
         return []
-    return [peer.name for peer in cluster.nodes if peer.is_down and items_of(peer.stream_directories)]
+    absent = [peer for peer in cluster.nodes if peer.is_down or peer.name in separated]
+    return [peer.name for peer in absent if items_of(peer.stream_directories)]
+
+
+def separated_holders(cluster: Cluster) -> frozenset[str]:
+    """Return the running nodes beside a stopped, empty one, if none of them has a route.
+
+    They serve nothing, and must find each other before the empty node gives its vote to one of them.
+    """
+    running = [node for node in cluster.nodes if node.is_up]
+    if len(running) <= 1 or not any(node.is_down and has_lost_store(node) for node in cluster.nodes):
+        return frozenset()
+    if all(isinstance(node.routes, Seen) and not node.routes.value for node in running):
+        return frozenset(node.name for node in running)
+    return frozenset()
 
 
 def _has_quorum(cluster: Cluster) -> bool:

@@ -1,9 +1,15 @@
 """A machine is blank while its peers are stopped, and only one of them has the last writes."""
 
+import asyncio
+
 import pytest
+import trustme
 
 from tests.measure.following.hosts import Site
+from tests.measure.following.seeded import site_of
+from tests.measure.following.shapes import SHARED_CERTIFICATE, Shape
 from tests.support.kubernetes import wait
+from tests.support.servers import OLDEST
 
 from .clients import writing
 from .lab import lab_of_hosts
@@ -46,5 +52,16 @@ def test_a_blank_node_stays_down_while_the_peer_with_the_last_writes_cannot_star
             assert site["node2"].sh("systemctl is-active symphony || true").out.strip() != "active", attempt.out
 
         site["node3"].sh(ALLOW_START)
+        repair(site)
+        assert_whole_after_restarts(site, acknowledged)
+
+
+def test_a_blank_node_waits_for_the_peer_with_the_last_writes_that_runs_without_routes(tmp_path):
+    with site_of(Shape(versions=(OLDEST,) * 3, tls=SHARED_CERTIFICATE), tmp_path) as site:
+        acknowledged = leave_last_writes_on_node3(site)
+        site.install_tls_files("node3", site.issue_certificate("node3", trustme.CA()))
+        for node in ("node1", "node3"):
+            asyncio.run(site.restart_node(node))
+        site.lower_server_priority()
         repair(site)
         assert_whole_after_restarts(site, acknowledged)
