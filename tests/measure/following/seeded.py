@@ -151,6 +151,8 @@ def follow_seed(
                 with troubled(site, seed):
                     time.sleep(_NOTICED_AFTER)
                     lost_before = judge.missing_keys(site, keys | acknowledged, within=0)
+                    if untidy:
+                        untidy.excuse_second_copies()
                     _operate(site, operator, first, mistakes, trial, transcript)
             mistaken = {node for mistake in mistakes for node in mistake.nodes}
             for node in sorted({*shape.nodes} - mistaken):

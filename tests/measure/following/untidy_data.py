@@ -53,6 +53,14 @@ class UntidyData:
                 ended.set()
             working.result()
 
+    def excuse_second_copies(self) -> None:
+        """Note the single consumers that a node under another's name runs too. They deliver everything again."""
+        for (_, stream), record in self._site.records.items():
+            for name, consumer in record.consumers.items():
+                pattern = f"storage/jetstream/*/streams/{stream}/obs/{name}"
+                holders = [node for node in self._site.lab.nodes if any(node.directory.glob(pattern))]
+                consumer.may_restart |= consumer.config.get("num_replicas") == 1 and len(holders) > 1
+
     def audit(self, mistaken: Collection[str], confirmed: Collection[str]) -> tuple[list[str], list[str]]:
         """Return the losses and the other complaints. The cluster must work.
 
@@ -77,7 +85,7 @@ class UntidyData:
             for consumer, state in record.consumers.items():
                 holders = audit.consumer_replicas(self._replicas[name], consumer)
                 is_volatile = record.may_be_lost or state.config.get("mem_storage", False)
-                state.may_restart = is_volatile or (len(holders) == 1 and holders.keys() <= set(mistaken))
+                state.may_restart |= is_volatile or (len(holders) == 1 and holders.keys() <= set(mistaken))
 
 
 def tag_instruction(site: Site) -> Instruction:
