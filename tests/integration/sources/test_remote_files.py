@@ -378,7 +378,7 @@ def test_very_many_files_are_fetched_by_and_by(
     session = files.session
     assert isinstance(session, Shell)
 
-    class Over(Deadline, frozen=True):
+    class Over(Deadline):
         """A deadline that passes once so many files were fetched."""
 
         @property

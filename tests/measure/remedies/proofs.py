@@ -142,7 +142,10 @@ SAME: Mapping[str, str] = {
 """Remedies with the very commands of another check's, by the same function and for the same fault."""
 
 ELSEWHERE: Mapping[str, str] = {
-    "K8001 pod_restarting": "tests/integration/sources/test_kubernetes.py",
+    "K8001 pod_restarting#1": "tests/integration/sources/test_kubernetes.py",
+    "K8001 pod_restarting#2": "tests/unit/checks/test_kubernetes.py",
+    "DL004 keep_used_store": "tests/hosts/test_units.py",
+    "JS039 restart": "tests/hosts/test_stalled_replica.py",
     "K8008 _deadlocks": "tests/integration/sources/test_kubernetes.py",
     "CF015 edit": "tests/hosts/test_rebuild_files.py",
     "RT004 rename_keeping_copies": "tests/hosts/test_second_copies.py",
