@@ -143,7 +143,6 @@ SAME: Mapping[str, str] = {
 
 ELSEWHERE: Mapping[str, str] = {
     "K8001 pod_restarting#1": "tests/integration/sources/test_kubernetes.py",
-    "K8001 pod_restarting#2": "tests/unit/checks/test_kubernetes.py",
     "DL004 keep_used_store": "tests/hosts/test_units.py",
     "JS039 restart": "tests/hosts/test_stalled_replica.py",
     "K8008 _deadlocks": "tests/integration/sources/test_kubernetes.py",
@@ -227,6 +226,8 @@ ELSEWHERE: Mapping[str, str] = {
 NO_DATA = frozenset(f"LB00{code} change#{number}" for code in (1, 2, 3, 4, 8, 9) for number in (1, 2, 3))
 """They change a load balancer, which has no data: see `test_load_balancers.py` and `test_real_proxies.py`."""
 
-NOT_FOLLOWED = frozenset({"CO002 _unhealthy", "JS002 _from_whole_copy#2", "DL008 _try_backup"})
+NOT_FOLLOWED = frozenset(
+    {"CO002 _unhealthy", "JS002 _from_whole_copy#2", "DL008 _try_backup", "K8001 pod_restarting#2"}
+)
 """No scenario follows these. The second reuses the commands of `_from_whole_copy#1`, and the third the
-backup of `_save_open_files`."""
+backup of `_save_open_files`. The fourth is the plain start of a container."""
