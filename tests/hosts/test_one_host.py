@@ -12,7 +12,7 @@ from . import operators
 
 pytestmark = pytest.mark.cluster
 
-MISTAKES = ("sed -i /^port:/d nats.config", "rm *.config", "cp ../node1/nats.config .")
+MISTAKES = ("sed -i /^port:/d nats.config", "rm nats.config; : >symphony.config", "cp ../node1/nats.config .")
 
 
 def test_lost_ports_are_restored_and_a_lost_working_directory_is_named(tmp_path):
