@@ -1,4 +1,4 @@
-"""The words for reads that have timed out. They come first, because they are why a report is incomplete."""
+"""Messages about reads that timed out. They are printed first, because they explain an incomplete report."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def timeout_lines(report: Report) -> list[str]:
 
 
 def timeout_words(report: Report) -> str:
-    """Say in one sentence, without its full stop, what has timed out; empty if nothing has."""
+    """Return a summary of the timeouts without a final period, or an empty string if there are none."""
     if not report.timeouts:
         return ""
     names = listing(sorted(gap.node for gap in report.timeouts if gap.node), 3) or "the cluster"
