@@ -12,7 +12,7 @@ from . import operators
 
 pytestmark = pytest.mark.cluster
 
-MISTAKES = ("sed -i /^port:/d nats.config", "rm nats.config; : >symphony.config", "cp ../node1/nats.config .")
+MISTAKES = ("sed -i /^port:/d nats.config", "rm *.config", "cp ../node1/nats.config .")
 
 
 def test_lost_ports_are_restored_and_a_lost_working_directory_is_named(tmp_path):
@@ -25,5 +25,10 @@ def test_lost_ports_are_restored_and_a_lost_working_directory_is_named(tmp_path)
             assert judge.changed_settings(before, judge.state_of(site, "node2")) == [], screens
             assert judge.trouble(site, 45) == "", screens
 
-        site["node2"].sh(f"sed -i /WorkingDirectory/d {site.unit_file_of('node2')}; systemctl daemon-reload")
+        unit = site.unit_file_of("node2")
+        site["node2"].sh(f"sed -i s,/etc/symphony,/etc/symphny, {unit}; systemctl daemon-reload")
+        site.systemctl("node2", "restart")
+        assert "-c /etc/symphony/node2/nats.config" in " ".join(site["node2"].doctor().out.split())
+
+        site["node2"].sh(f"sed -i 's/symphny/symphony/; /WorkingDirectory/d' {unit}; systemctl daemon-reload")
         assert "WorkingDirectory=/var/lib/symphony/node2" in site["node2"].doctor().out

@@ -7,16 +7,17 @@ from pathlib import Path
 
 from symphony_doctor.model.evidence import Missing, State
 from symphony_doctor.sources.discovery.search import DENIED, FILES, FoundNode, Search
-from symphony_doctor.sources.discovery.systemd import units
+from symphony_doctor.sources.discovery.systemd import SymphonyUnit, units
 from symphony_doctor.sources.host.instance import directories_of, has_configuration
 from symphony_doctor.sources.host.machine import Machine, Process
 from symphony_doctor.sources.node.directory import CONFIG_LIMIT, USUAL_DIRECTORIES, NodeDirectory
+from symphony_doctor.sources.node.paths import has_data
 
 
 class MachineSearch:
     """One search of a machine. ``hints`` are further directories to search, each with its reason.
 
-    ``result`` has the directories with a configuration. ``denied`` are those that may have one, and that this user
+    ``result`` has the directories of nodes. ``denied`` are those that may have a configuration, and that this user
     cannot read. ``blank`` are those in which a unit would look, but which have none.
     """
 
@@ -40,6 +41,7 @@ class MachineSearch:
     def _by_units(self) -> None:
         machine = self._machine
         self.result.note("systemd units with symphony in their name or program")
+        unconfigured = []
         for unit in machine.remembered(units):
             self.result.note(f"directories in {unit.path}")
             places = [(machine.at(directory), f"{said} of {unit.path}") for directory, said in unit.directories]
@@ -53,6 +55,29 @@ class MachineSearch:
             self.denied += [directory for directory in denied if directory not in self.denied]
             if not denied:
                 self.blank += [directory for directory, _ in places if machine.files.kind(directory) == "directory"]
+                unconfigured.append(unit)
+        for unit in unconfigured:
+            self._take_neighbor(unit)
+
+    def _take_neighbor(self, unit: SymphonyUnit) -> None:
+        """Add the node of a unit that leads to no configuration, on a host with other nodes.
+
+        The node has lost its files, or the unit misspells their path. A former node has no enabled unit or no data.
+        """
+        machine = self._machine
+        if not unit.is_enabled or unit.is_masked or not unit.working_directory:
+            return
+        working = machine.at(unit.working_directory)
+        sharing = [other for other in machine.remembered(units) if other.working_directory == unit.working_directory]
+        if len(sharing) > 1 or not has_data(working, machine.files):
+            return
+        others = [found.node.directory for found in self.result.found]
+        for other in others:
+            directory = other.parent / working.name
+            if directory not in others and machine.files.kind(directory) == "directory":
+                why = f"named like WorkingDirectory of {unit.path}"
+                self.result.found.append(FoundNode(NodeDirectory(directory, unit.instance), why))
+                return
 
     def _by_processes(self) -> None:
         machine = self._machine

@@ -132,7 +132,11 @@ def _has_lost_node(unit: SymphonyUnit, node: NodeDirectory, machine: Machine) ->
     }
     if units_of_node:
         return unit.name in units_of_node
-    is_installed = node.directory in map(machine.at, USUAL_DIRECTORIES) and has_configuration(node.directory, machine)
+    is_usual = node.directory in map(machine.at, USUAL_DIRECTORIES)
+    # nodes on one host have directories such as /etc/symphony/node2 and /var/lib/symphony/node2
+    has_same_name = node.directory.name == Path(unit.working_directory).name
+    is_beside_usual = has_same_name and node.directory.parent in map(machine.at, USUAL_DIRECTORIES)
+    is_installed = (is_usual or is_beside_usual) and has_configuration(node.directory, machine)
     return is_installed and bool(unit.working_directory) and has_data(machine.at(unit.working_directory), machine.files)
 
 

@@ -240,3 +240,19 @@ def test_garbage(machine: Machine) -> None:
     unit.write_bytes(b"[Service]\nWorkingDirectory=\x00\xff\nExecStart='\x00/x --y=/\xff\n")
     machine.process(10, "symphony", "\ud800".encode("utf-8", "surrogatepass").decode("latin-1"), "/x\n", cwd="/gone")
     assert machine.found() == []
+
+
+@pytest.mark.parametrize(("is_enabled", "has_data"), [(True, True), (True, False), (False, True)])
+def test_a_node_without_configuration_counts_beside_others_if_it_is_in_use(machine: Machine, is_enabled, has_data):
+    for name in ("a", "b"):
+        command = f"/usr/bin/symphony -c /etc/symphony/{name}/nats.config"
+        machine.unit(f"symphony-{name}.service", f"/var/lib/symphony/{name}", command)
+    machine.node("/etc/symphony/a")
+    machine.node("/etc/symphony/b", "notes.txt")
+    machine.node("/var/lib/symphony/b", "storage/jetstream/file" if has_data else "notes.txt")
+    if is_enabled:
+        machine.file("/etc/systemd/system/multi-user.target.wants/symphony-b.service", "")
+
+    directories = [directory for directory, _, _ in machine.found()]
+
+    assert directories == (["/etc/symphony/a", "/etc/symphony/b"] if is_enabled and has_data else ["/etc/symphony/a"])
