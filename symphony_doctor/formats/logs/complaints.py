@@ -41,6 +41,10 @@ HARMLESS: Final = (
         "A restore of the doctor tries an archive under another name, and reports the result itself.",
     ),
     (
+        r"CONSUMER\.CREATE.*unknown field \W{1,2}sourcing\b",
+        "During an upgrade, a server of 2.14 or later asks an older one for a mirror, and then asks without this field.",
+    ),
+    (
         r"no longer falling behind|Quorum resumed",
         "The server reports that a problem is over.",
     ),

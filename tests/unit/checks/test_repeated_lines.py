@@ -251,6 +251,12 @@ def test_an_invalid_request_counts_right_after_an_upgrade() -> None:
     assert len(only("LG005", Pseudonyms(b"key", cluster).of(cluster)).remedies) == 2
 
 
+def test_a_request_that_a_newer_server_repeats_without_the_field_is_no_finding() -> None:
+    line = f"[WRN] Invalid JetStream request '{USER} > $JS.API.CONSUMER.CREATE.A': json: unknown field "
+    assert reported(logged(*repeating(line + '"sourcing"'))) == []
+    assert reported(logged(*repeating(line + '"sources"'))) == [("LG005", USER)]
+
+
 def test_strict_is_no_remedy_for_a_wrong_type() -> None:
     (update,) = only("LG005", logged(*repeating(f"{INVALID}cannot unmarshal string into Go value"))).remedies
     assert "Update the client" in update.title
