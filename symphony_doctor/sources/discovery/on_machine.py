@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
+from symphony_doctor.formats.services.command_line import is_server
 from symphony_doctor.model.evidence import Missing, State
 from symphony_doctor.sources.discovery.search import DENIED, FILES, FoundNode, Search
 from symphony_doctor.sources.discovery.systemd import SymphonyUnit, units
@@ -65,7 +66,7 @@ class MachineSearch:
         The node has lost its files, or the unit misspells their path. A former node has no enabled unit or no data.
         """
         machine = self._machine
-        if not unit.is_enabled or unit.is_masked or not unit.working_directory:
+        if not unit.is_enabled or unit.is_masked or not is_server(unit.program) or not unit.working_directory:
             return
         working = machine.at(unit.working_directory)
         sharing = [other for other in machine.remembered(units) if other.working_directory == unit.working_directory]
