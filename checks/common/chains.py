@@ -52,9 +52,10 @@ def chain_finding(cluster: Cluster, chains: list[IncompleteChain], consequence: 
         if not is_certain:
             reissue = f"If {issuer} is a root CA, reissue the certificate with the CA that the cluster trusts instead"
             remedies.append(Remedy(reissue, ()))
+    flaw = "incomplete" if is_certain else "incomplete, or from another CA"
     return node_finding(
         title=f"The certificate {verb(len(nodes), 'chain', 'chains')} of {listing(nodes)} "
-        f"{verb(len(nodes), 'is', 'are')} incomplete",
+        f"{verb(len(nodes), 'is', 'are')} {flaw}",
         detail=f"The {'intermediate certificate' if is_certain else 'certificate of the issuer'} {issuer} is missing. "
         + consequence,
         subject=Subject("node", nodes[0]) if len(nodes) == 1 else Subject("certificate", f"chain to {issuer}"),

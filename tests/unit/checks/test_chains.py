@@ -100,7 +100,7 @@ def is_refused(cluster: Cluster, node: str) -> bool:
 )
 def test_the_gate_keeps_a_node_with_an_incomplete_chain_running(files: tuple[tuple[Signer, ...] | None, ...]) -> None:
     cluster = presenting(DIRECT, alone(INTERMEDIATE), DIRECT, port=Port.ROUTE, files=files)
-    assert only("RT007", cluster).title == "The certificate chain of node2 is incomplete"
+    assert only("RT007", cluster).title == "The certificate chain of node2 is incomplete, or from another CA"
     assert (is_refused(cluster, "node1"), is_refused(cluster, "node2")) == (False, True)
 
 
