@@ -152,7 +152,7 @@ def follow_seed(
                     time.sleep(_NOTICED_AFTER)
                     lost_before = judge.missing_keys(site, keys | acknowledged, within=0)
                     if untidy:
-                        untidy.excuse_second_copies()
+                        untidy.note_damage()
                     _operate(site, operator, first, mistakes, trial, transcript)
             mistaken = {node for mistake in mistakes for node in mistake.nodes}
             for node in sorted({*shape.nodes} - mistaken):
@@ -276,8 +276,7 @@ def _judge_result(
     if is_healthy and not trouble:
         trouble = _trouble_after_restarts(site)
     if untidy and not trouble:
-        confirmed = {name for screen in trial.screens for name in screen.confirmed}
-        losses, complaints = untidy.audit(mistaken, confirmed)
+        losses, complaints = untidy.audit(mistaken, trial.screens)
         trial.harm += losses
         trouble = "; ".join(complaints[:2])
     if not is_healthy:

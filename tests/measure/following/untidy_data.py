@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import re
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from threading import Event
@@ -18,6 +18,7 @@ from tests.untidy import site as untidy
 from .disks import SMALL_MAX_FILE
 from .hosts import Site
 from .mistake import Instruction
+from .screens import Screen
 from .shapes import HALF_FULL, Shape
 
 _SLOWER = 8
@@ -36,6 +37,10 @@ class UntidyData:
         asyncio.run(data.add_accounts(site, accounts & data.ACCOUNTS.keys()))
         asyncio.run(untidy.fill(self._site, frozenset(), replicas=site.replicas))
         self._replicas = asyncio.run(reading.replicas(site))
+        self._hosts = site
+        self._first_servers = {node: site.process_of(node) for node in site.shape.nodes}
+        self._is_memory_lost = False
+        self._is_memory_on_minority = False
 
     @contextlib.contextmanager
     def in_use(self) -> Iterator[None]:
@@ -53,7 +58,17 @@ class UntidyData:
                 ended.set()
             working.result()
 
-    def excuse_second_copies(self) -> None:
+    def note_damage(self) -> None:
+        """Note what the mistakes have cost before the first command."""
+        ended = [node for node, server in self._first_servers.items() if not server.alive]
+        restarted = [node for node in ended if node not in self._hosts.lost and self._hosts.process_of(node).alive]
+        size = len(self._first_servers)
+        self._is_memory_on_minority = 2 * len(ended) > size
+        # a majority of empty replicas can elect one of them
+        self._is_memory_lost = len(ended) == size or 2 * len(restarted) > size
+        self._excuse_second_copies()
+
+    def _excuse_second_copies(self) -> None:
         """Note the single consumers that a node under another's name runs too. They deliver everything again."""
         for (_, stream), record in self._site.records.items():
             for name, consumer in record.consumers.items():
@@ -61,12 +76,13 @@ class UntidyData:
                 holders = [node for node in self._site.lab.nodes if any(node.directory.glob(pattern))]
                 consumer.may_restart |= consumer.config.get("num_replicas") == 1 and len(holders) > 1
 
-    def audit(self, mistaken: Collection[str], confirmed: Collection[str]) -> tuple[list[str], list[str]]:
+    def audit(self, mistaken: Collection[str], screens: Sequence[Screen]) -> tuple[list[str], list[str]]:
         """Return the losses and the other complaints. The cluster must work.
 
-        A consumer may begin again if the operator has ``confirmed`` that by its name.
+        A consumer may begin again if the operator has confirmed that by its name.
         """
-        self._excuse_losses(mistaken)
+        self._excuse_losses(mistaken, screens)
+        confirmed = {name for screen in screens for name in screen.confirmed}
         for record in self._site.records.values():
             for name in record.consumers.keys() & confirmed:
                 record.consumers[name].may_restart = True
@@ -76,11 +92,14 @@ class UntidyData:
         losses = [loss for loss in losses if not any(f"went back on {node}:" in loss for node in mistaken)]
         return losses, [complaint for complaint in complaints if complaint not in losses]
 
-    def _excuse_losses(self, mistaken: Collection[str]) -> None:
-        """Note what the mistakes themselves can take: the memory of a majority, and single copies on their nodes."""
-        has_hit_majority = 2 * len(mistaken) > len(self._site.lab.nodes)
+    def _excuse_losses(self, mistaken: Collection[str], screens: Sequence[Screen]) -> None:
+        """Note what the mistakes themselves can take: streams in memory, and single copies on their nodes.
+
+        A stream that only a minority has kept in memory may be lost if a screen has named it.
+        """
         for name, record in self._site.records.items():
-            record.may_be_lost = has_hit_majority and record.config["storage"] == "memory"
+            is_announced = self._is_memory_on_minority and any(screen.says(name[1]) for screen in screens)
+            record.may_be_lost = record.config["storage"] == "memory" and (self._is_memory_lost or is_announced)
             record.may_keep_more = record.config["retention"] != "limits"
             for consumer, state in record.consumers.items():
                 holders = audit.consumer_replicas(self._replicas[name], consumer)
