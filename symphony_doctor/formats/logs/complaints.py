@@ -42,7 +42,7 @@ HARMLESS: Final = (
     ),
     (
         r"CONSUMER\.CREATE.*unknown field \W{1,2}sourcing\b",
-        "During an upgrade, a server of 2.14 or later asks an older one for a mirror, and then asks without this field.",
+        "A server of 2.14 or later asks an older one for a mirror, and then asks again without this field.",
     ),
     (
         r"no longer falling behind|Quorum resumed",
