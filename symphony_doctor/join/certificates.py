@@ -13,13 +13,18 @@ from symphony_doctor.operations.files import FileCopy
 
 async def certificate_copies(node: PlannedNode, nodes: Sequence[PlannedNode]) -> list[FileCopy]:
     """Return the files that one of the ``nodes`` needs. Raises ``InputError`` if a person must install them."""
+    try:
+        return await copies_from_members(node, nodes)
+    except CertificateNeeded as error:
+        raise InputError(f"{error}. Then repeat this command") from None
+
+
+async def copies_from_members(node: PlannedNode, nodes: Sequence[PlannedNode]) -> list[FileCopy]:
+    """Return the same as ``certificate_copies``, but raise ``CertificateNeeded`` with the bare instruction."""
     if node.is_member:
         return []
     members = [_configured(member, nodes) for member in nodes if member.is_member]
-    try:
-        return await tls_copies(_configured(node, nodes), members)
-    except CertificateNeeded as error:
-        raise InputError(f"{error}. Then repeat this command") from None
+    return await tls_copies(_configured(node, nodes), members)
 
 
 def _configured(node: PlannedNode, nodes: Sequence[PlannedNode]) -> ConfiguredNode:

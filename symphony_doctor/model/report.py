@@ -14,6 +14,7 @@ from symphony_doctor.model.evidence import Reason, State
 from symphony_doctor.model.finding import CommandHost, Finding, Gap, Remedy, Severity
 from symphony_doctor.model.judging import Mute
 from symphony_doctor.model.overview import EMPTY, Overview
+from symphony_doctor.model.steps import Doctor
 
 
 class Status(StrEnum):
@@ -69,6 +70,14 @@ class ReportedFinding(Struct, frozen=True):
     def is_offered(self) -> bool:
         """Tell whether a remedy has a command of `fix`."""
         return any(remedy.fix_arguments for remedy in self.finding.remedies)
+
+    @property
+    def join_arguments(self) -> tuple[str, ...]:
+        """Return the arguments of the `join` that the first remedy consists of; none for another remedy."""
+        match [step for remedy in self.finding.remedies[:1] for step in remedy.procedure]:
+            case [Doctor(command="join", arguments=arguments)]:
+                return arguments
+        return ()
 
     def with_remedies(self, remedies: Iterable[Remedy]) -> ReportedFinding:
         """Return the same finding with other remedies."""

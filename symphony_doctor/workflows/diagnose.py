@@ -84,7 +84,7 @@ async def with_feasible_commands(
     """Return the report of ``with_offered_commands``, without the repairs that a rehearsal on the nodes refuses."""
     offered = with_offered_commands(report, cluster, request, given, attempted)
     is_live = request.network and not request.bundles and not report.is_interrupted
-    if not is_live or not any(root.is_offered for root in offered.roots):
+    if not is_live or not any(root.is_offered or root.join_arguments for root in offered.roots):
         return offered
     from symphony_doctor.workflows.fix.obstacles import find_obstacles
 

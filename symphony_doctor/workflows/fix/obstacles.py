@@ -1,17 +1,21 @@
-"""Rehearses the repairs that a report offers, to find those that `fix` would refuse."""
+"""Rehearses the repairs that a report offers, to find those that `fix` or `join` would refuse."""
 
 from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from itertools import pairwise, takewhile
 from typing import Final
 
 from symphony_doctor.changes.repair_access import repair_access_of
 from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.derivation.node_files import plan_nodes, read_nodes
 from symphony_doctor.engine.isolation import log_traceback
 from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import BUILT_IN_ACTIONS
 from symphony_doctor.errors import DoctorError
+from symphony_doctor.join.certificates import copies_from_members
+from symphony_doctor.join.plan import require_usable_directories
 from symphony_doctor.model.action import RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.plan import DeclinedStep
@@ -33,7 +37,8 @@ async def find_obstacles(offered: Report, cluster: Cluster, request: Request) ->
     with suppress(TimeoutError):
         async with asyncio.timeout(_MAX_SECONDS):
             for reported in offered.roots:
-                if reported.is_offered and (reason := await search.obstacle(reported)):
+                rehearse = search.obstacle if reported.is_offered else search.join_obstacle
+                if reason := await rehearse(reported):
                     obstacles[reported.id] = reason
     return obstacles
 
@@ -67,6 +72,29 @@ class _Search:
             log_traceback(error)
             return ""
         return self._reasons[repair]
+
+    async def join_obstacle(self, reported: ReportedFinding) -> str:
+        """Return why the files of the new nodes rule out an offered `join --replace`; empty if they do not."""
+        arguments = reported.join_arguments
+        replaced = frozenset(value for option, value in pairwise(arguments) if option == "--replace")
+        directories = list(takewhile(lambda argument: not argument.startswith("--"), arguments))
+        nodes = {node.directory: node for node in self._cluster.nodes if node.name in self._access.shells}
+        if not replaced or not nodes.keys() >= set(directories):
+            return ""  # the command has a placeholder for a machine that does not exist yet
+        shells = [self._access.shells[nodes[directory].name] for directory in directories]
+        members = frozenset(node.peer_name for node in self._cluster.nodes if node.is_up) - replaced
+        try:
+            planned = plan_nodes(await read_nodes(shells, {}), members=members, former=replaced)
+            for node in planned:
+                await copies_from_members(node, planned)
+            await require_usable_directories(planned)
+        except NodeFailed:
+            return ""
+        except (RepairRefused, DoctorError) as error:
+            return str(error)
+        except Exception as error:  # noqa: BLE001 - a fault in one rehearsal must not cost the diagnosis
+            log_traceback(error)
+        return ""
 
     async def _rehearse(self, steps: tuple[Step, ...], restarted: tuple[str, ...]) -> str:
         edited_paths = set()

@@ -255,6 +255,8 @@ def _with_obstacle(reported: ReportedFinding, reason: str) -> ReportedFinding:
     """Name an obstacle in the first remedy of a finding, before its manual steps, which may fail as well."""
     first, *others = sorted(reported.finding.remedies, key=lambda remedy: not remedy.rebuilds)
     title = f"The repair is not possible yet: {reason}. After that, diagnose again for this repair: {first.title}"
+    if reported.join_arguments and not first.rebuilds:
+        first = replace(first, commands=(), procedure=())  # its only step is the refused command
     return reported.with_remedies((replace(first, title=title), *others))
 
 
