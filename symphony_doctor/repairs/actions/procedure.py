@@ -274,6 +274,13 @@ def _endangered(step: Step) -> Sequence[str]:
     return split_names(dict(step.parameters).get(_ENDANGERED, ""))
 
 
+def _without_undisturbed(names: Sequence[str], step: Step) -> list[str]:
+    """Leave out the servers that kept running while a step derived their files. The old files may prevent a start."""
+    if not all(isinstance(part, DeriveConfiguration | Wait) for part in _decode_steps(step["steps"])):
+        return list(names)
+    return [name for name in names if name not in split_names(step["running"])]
+
+
 def _explain_endangered(nodes: Sequence[str]) -> str:
     """Return the message for nodes that the doctor leaves stopped, because a start would lose data."""
     verb = "stay" if len(nodes) > 1 else "stays"
@@ -407,12 +414,12 @@ async def _roll_back(
     """
     if not (replaced or stopped):
         return str(error)
-    nodes = split_names(step["nodes"])
-    running = split_names(step["running"])
+    nodes = _without_undisturbed(split_names(step["nodes"]), step)
+    running = _without_undisturbed(split_names(step["running"]), step)
     if isinstance(error, GateRefused):
         # the gate forbids further stops, so the other nodes stay as they are
-        nodes = tuple(stopped)
-        running = tuple(name for name in running if name in stopped)
+        nodes = list(stopped)
+        running = [name for name in running if name in stopped]
     endangered = [name for name in running if name in _endangered(step)]
     await _restore(replaced, markers, action_io, stop=nodes, start=[name for name in running if name not in endangered])
     results = [str(error)]
@@ -525,9 +532,10 @@ async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> s
     running_before = before["running"]
     results = []
     if replaced:
-        endangered = _endangered(step)
-        startable = [name for name in running_before if name not in endangered]
-        await _restore(replaced, markers, action_io, stop=nodes, start=() if had_torn_store else startable)
+        stopping = _without_undisturbed(nodes, step)
+        endangered = [name for name in _endangered(step) if name in stopping]
+        startable = [name for name in running_before if name in stopping and name not in endangered]
+        await _restore(replaced, markers, action_io, stop=stopping, start=() if had_torn_store else startable)
         results.append(f"restored {plural(len(replaced), 'path')} on {', '.join(nodes)}")
         if endangered and not had_torn_store:
             results.append(_explain_endangered(endangered))
