@@ -63,13 +63,15 @@ class MachineSearch:
     def _take_neighbor(self, unit: SymphonyUnit) -> None:
         """Add the node of a unit that leads to no configuration, on a host with other nodes.
 
-        The node has lost its files, or the unit misspells their path. A former node has no enabled unit or no data.
+        The node has lost its files, or the unit misspells their path. A former node has a disabled unit or no data.
         """
         machine = self._machine
-        if not unit.is_enabled or unit.is_masked or not is_server(unit.program) or not unit.working_directory:
+        services = [other for other in machine.remembered(units) if not other.is_job]
+        is_retired = unit.is_masked or (not unit.is_enabled and any(other.is_enabled for other in services))
+        if is_retired or not is_server(unit.program) or not unit.working_directory:
             return
         working = machine.at(unit.working_directory)
-        sharing = [other for other in machine.remembered(units) if other.working_directory == unit.working_directory]
+        sharing = [other for other in services if other.working_directory == unit.working_directory]
         if len(sharing) > 1 or not has_data(working, machine.files):
             return
         others = [found.node.directory for found in self.result.found]

@@ -250,6 +250,7 @@ def test_a_node_without_configuration_counts_beside_others_if_it_is_in_use(machi
     machine.node("/etc/symphony/a")
     machine.node("/etc/symphony/b", "notes.txt")
     machine.node("/var/lib/symphony/b", "storage/jetstream/file" if has_data else "notes.txt")
+    machine.file("/etc/systemd/system/multi-user.target.wants/symphony-a.service", "")
     if is_enabled:
         machine.file("/etc/systemd/system/multi-user.target.wants/symphony-b.service", "")
 
