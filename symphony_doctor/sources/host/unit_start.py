@@ -45,7 +45,8 @@ def unit_start_of(
     running = _running(server, machine) if server is not None else None
     is_outside = server is not None and server.unit != unit.name
     places = (declared.working_directory, (running or declared).working_directory, str(node.directory))
-    owners = _data_owners((*places, *USUAL_DIRECTORIES), machine)
+    on_shared_host = [f"{usual}/{node.directory.name}" for usual in USUAL_DIRECTORIES]
+    owners = _data_owners((*places, *on_shared_host, *USUAL_DIRECTORIES), machine)
     return UnitStart(
         files=tuple(map(str, unit.files)),
         host=text_of(machine.files.read_file(machine.at("/etc/hostname"), CONFIG_LIMIT)).strip(),
