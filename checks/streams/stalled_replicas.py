@@ -61,24 +61,25 @@ def replica_stalled(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats stream info STREAM` shows every replica current.
     """
     earlier = earlier_sample(cluster)
+    samples = CopySamples(cluster)
     for node in cluster.nodes:
         yield from gaps_in(node.name, node.store)
         if node.is_down or isinstance(node.jetstream, Seen):
             continue
         yield from gaps_in(node.name, node.running)
-        behind = _copies_behind(cluster, node)
+        behind = _copies_behind(cluster, samples, node)
         if not behind:
             continue
         node_before = node_of(earlier, node.name)
         if isinstance(node_before.store, Missing):
             yield Gap(node.name, Missing.of(Reason.UNCONFIRMED, detail=f"a replica on {node.name} is behind"))
             continue
-        before = _copies_behind(earlier, node_before)
+        before = _copies_behind(earlier, CopySamples(earlier), node_before)
         if stalled := {key: copy for key, copy in behind.items() if before.get(key) == copy}:
             yield _finding(node, stalled)
 
 
-def _copies_behind(cluster: Cluster, node: Node) -> dict[tuple[str, str], Copy]:
+def _copies_behind(cluster: Cluster, samples: CopySamples, node: Node) -> dict[tuple[str, str], Copy]:
     """Return the idle copies of a running node that lack messages which a majority has, by account and stream."""
     now = read_at(cluster, node.stream_directories)
     if not node.is_up or now - last_start(node) < _START_SECONDS:
@@ -88,7 +89,7 @@ def _copies_behind(cluster: Cluster, node: Node) -> dict[tuple[str, str], Copy]:
         peer.name for peer in cluster.nodes if read_at(cluster, peer.stream_directories) <= now + timing.LOST_QUORUM
     }
     behind = {}
-    for key, copies in CopySamples(cluster).stored.items():
+    for key, copies in samples.stored.items():
         stream = cluster.stream(*key)
         own = copies.get(node.name)
         if own is None or stream is None or retention.removes_acknowledged(stream.config):
