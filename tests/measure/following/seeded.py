@@ -7,7 +7,7 @@ import contextlib
 import json
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from random import Random
 from typing import Any, cast
@@ -109,14 +109,22 @@ class SeededTrial:
 
 
 def follow_seed(
-    seed: int, folder: Path, transcript: Path, role: str | None = None, *, checks_healthy: bool = False
+    seed: int,
+    folder: Path,
+    transcript: Path,
+    role: str | None = None,
+    *,
+    checks_healthy: bool = False,
+    trouble: str = "",
 ) -> SeededTrial:
     """Run the trial of a seed in ``folder``. ``transcript`` gets each screen at once.
 
-    ``role`` replaces the one that the seed draws. With ``checks_healthy``, the operator also looks before the mistakes.
+    ``role`` and ``trouble`` replace those that the seed draws. With ``checks_healthy``, the operator also looks before
+    the mistakes.
     """
     workplace = draw_workplace(seed, role)
     shape = draw_shape(seed)
+    shape = replace(shape, trouble=trouble or shape.trouble)
     random = Random(seed)
     trial = SeededTrial(seed, workplace)
     log_format = random.choice(("text", "text", "json"))

@@ -19,7 +19,7 @@ from .hosts import Site
 from .losses import FIRST_SEED, draw_losses, lost_nodes
 from .screens import Screen, asked_confirmations, next_line, next_offer
 from .seeded import follow_seed, site_of
-from .shapes import FIRST_SHAPED_SEED, OWN_CERTIFICATES, Shape, draw_shape
+from .shapes import FIRST_SHAPED_SEED, KILLED, OWN_CERTIFICATES, Shape, draw_shape
 from .symphony import stored
 from .workplaces import JUMP, ROLES, ROOT, draw_workplace
 
@@ -70,6 +70,22 @@ def test_generated_mistakes_are_repaired(seed, role, tmp_path):
     left = [reason for reason in trial.left if not reason.endswith(" commands")]
     assert (trial.harm, left, trial.has_effect) == ([], [], True), trial.explanation
     assert trial.written
+
+
+INTERRUPTED = {
+    101038: "a machine is replaced beside a node that has just restarted",
+    101048: "a machine is wiped during an upgrade from NATS 2.10",
+    101057: "a node on a shared host gets its ports back",
+    101060: "a machine is wiped while its peers have no route",
+}
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize("seed", INTERRUPTED, ids=INTERRUPTED.get)
+def test_a_repair_that_is_killed_ends_without_harm(seed, tmp_path):
+    trial = follow_seed(seed, tmp_path, tmp_path / "screens.log", trouble=KILLED)
+    assert (trial.harm, trial.left) == ([], []), trial.explanation
+    assert any(screen.was_killed for screen in trial.screens), trial.explanation
 
 
 @pytest.mark.cluster
