@@ -89,15 +89,20 @@ def test_a_key_is_added_with_one_restart_and_removed_again(lab: HostLab) -> None
 @pytest.mark.parametrize("then", ["continue", "undo"])
 @pytest.mark.parametrize("killed", ["before", "after"])
 def test_a_run_that_is_killed_around_the_restart(lab: HostLab, killed: str, then: str) -> None:
-    restart = "systemctl restart symphony; " if killed == "after" else ""
-    lab["node1"].write("/run/service", f"{restart}kill -KILL $(cat /run/doctor)")
+    # the key is written between the stop and the start
+    start = "systemctl start symphony; " if killed == "after" else ""
+    script = f'[ "$1" = start ] || exec systemctl "$1" symphony; {start}kill -KILL $(cat /run/doctor)'
+    lab["node1"].write("/run/service", script)
     with writing(lab) as acknowledged:
-        assert lab["node1"].sh(f"{KILLABLE} credentials --yes --service 'sh /run/service'", check=False).status != 0
-        assert "interrupted" in lab["node1"].doctor("fix log").out
+        done = lab["node1"].sh(f"{KILLABLE} credentials --yes --service 'sh /run/service {{action}}'", check=False)
+        assert "interrupted" in lab["node1"].doctor("fix log").out, done.out + done.err
+        if (killed, then) == ("before", "undo"):
+            assert "Start all nodes first" in lab["node1"].doctor("fix undo --yes").err
+            lab["node1"].sh("systemctl start symphony")
         lab["node1"].doctor("run --select QU --wait 30s")
         done = lab["node1"].doctor("credentials --yes" if then == "continue" else "fix undo --yes")
     assert done.status == 0, done
-    assert ("Restart node1" in done.out) == ((killed, then) == ("before", "continue"))
+    assert ("start node1" in done.out.lower()) == ((killed, then) == ("before", "continue")), done
     restart_all(lab)
     assert set(acknowledged) <= asyncio.run(stored(lab))
     assert access(lab, "node2") == ("system seed" if then == "continue" else "symphony seed")
