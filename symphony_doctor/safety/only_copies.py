@@ -12,7 +12,7 @@ from msgspec import Struct
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
-from symphony_doctor.model.jetstream import Assignment, Stream
+from symphony_doctor.model.jetstream import Assignment, Stream, StreamState
 from symphony_doctor.model.lookup import reported_consumers
 from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
 from symphony_doctor.model.raft import peer_id
@@ -119,6 +119,24 @@ class Holdings:
             risks.extend(self._losses_by_stopped_nodes[names])
         return _in_order(risks)
 
+    def outvoted_streams(self) -> Iterator[OnlyCopy]:
+        """Yield the streams in memory without a leader, of which one replica is empty and another does not report.
+
+        The removal of a peer gives such a stream a second empty replica, and these two can elect each other.
+        """
+        copies: dict[StreamKey, dict[str, StreamState]] = {}
+        for node in self._cluster.nodes:
+            for state in node.jetstream.value.streams if isinstance(node.jetstream, Seen) else ():
+                if not state.config.is_file and not is_system_view(state.config.mirror or "", state.config.storage):
+                    copies.setdefault(StreamKey(state.account, state.config.name), {})[node.peer_name] = state
+        for key, by_server in copies.items():
+            states = by_server.values()
+            has_leader = any(state.leader == server for server, state in by_server.items())
+            lacks_replica = any(state.config.num_replicas > len(states) for state in states)
+            is_uneven = any(state.messages for state in states) and not all(state.last_sequence for state in states)
+            if lacks_replica and is_uneven and not has_leader:
+                yield OnlyCopy(Content.MEMORY_STREAM, key.account, key.name)
+
     def _lost_with_memory(self, nodes: list[Node]) -> Iterator[OnlyCopy | PossibleLoss]:
         """Yield the streams and consumer positions in memory that are lost, or may be, if these nodes stop together.
 
@@ -176,6 +194,8 @@ class Holdings:
                 for key in risk.streams:
                     yield OnlyCopy(Content.STREAM, key.account, key.name)
         yield from self._streams_only_on(lost_peers, names)
+        if operation is Operation.REMOVE:
+            yield from self.outvoted_streams()
         for consumer in self.consumers:
             if consumer.peers <= lost_peers:
                 yield _lost_position(consumer)

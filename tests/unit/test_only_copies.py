@@ -11,6 +11,7 @@ from symphony_doctor.model.command import Command, Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.jetstream import Consumer, StreamState
+from symphony_doctor.repairs.actions.meta import remove_peer
 from symphony_doctor.repairs.actions.procedure import parameters_of, procedure
 from symphony_doctor.reports.stopping import stopping_document, stopping_lines
 from symphony_doctor.safety.gate import Gate
@@ -202,3 +203,15 @@ def test_a_remedy_says_what_its_restart_loses(node: str, messages: int, *, loses
     assert ("loses the messages of memory stream MEM" in steps[0].changes) is loses
     assert (shown.risk, steps[0].risk) == (Risk.DESTRUCTIVE if loses else Risk.DISRUPTIVE,) * 2
     assert steps[0].confirm == (node if loses else "")
+
+
+@pytest.mark.parametrize(
+    ("leader", "on_node2", "is_at_risk"), [("", 0, True), ("gone", 0, True), ("node1", 0, False), ("", 99, False)]
+)
+def test_the_removal_of_a_peer_can_elect_an_empty_replica_in_memory(leader, on_node2, is_at_risk):
+    full = replace(stream("TASKS", NODES, 1, 100, storage="memory"), leader=leader)
+    cluster = reporting(healthy(), "node1", streams=(full,))
+    cluster = reporting(cluster, "node2", streams=(replace(full, messages=on_node2, last_sequence=on_node2),))
+
+    assert ("TASKS" in lost(cluster, Operation.REMOVE, "gone")) == is_at_risk
+    assert ("TASKS could then elect" in str(remove_peer.plan({"peer": "gone"}, cluster))) == is_at_risk

@@ -16,6 +16,7 @@ from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.jetstream import MetaView, Replica
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.quorum import quorum_of
+from symphony_doctor.model.words import first_few
 from symphony_doctor.repairs.actions._shared import (
     DIAGNOSE_AGAIN,
     SETTLE_SECONDS,
@@ -25,6 +26,7 @@ from symphony_doctor.repairs.actions._shared import (
     running_nodes,
     split_names,
 )
+from symphony_doctor.safety.only_copies import Holdings
 from symphony_doctor.safety.prediction import Prediction
 
 _RESCUE_SINCE = (2, 15)
@@ -48,6 +50,11 @@ def _plan_remove(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
     peer_id = parameters.get("peer_id", "")
     if reason := _why_not_stale(cluster, name):
         return Refusal(reason)
+    if outvoted := [loss.name for loss in Holdings(cluster).outvoted_streams()]:
+        return Refusal(
+            f"{first_few(outvoted, 3)} could then elect an empty replica, and lose the messages in memory. "
+            f"If {name} cannot return, use `join --replace` or `remove-node`, which ask you to confirm that loss"
+        )
 
     views_by_node = meta_views(cluster)
     if not views_by_node:
