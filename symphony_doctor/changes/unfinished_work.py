@@ -1,4 +1,4 @@
-"""The work that `restart` or `fix` has begun, in a file beside the journal. The file outlives a command that is killed.
+"""The work that a command has begun, in a file beside the journal. The file outlives a command that is killed.
 
 The command holds a lock on its file, which ends with its process. So a reader can distinguish abandoned work from
 running work, without writing anything.
@@ -33,7 +33,7 @@ _MAX_BYTES: Final = 4 * 1024 * 1024
 
 
 class Work(Struct, frozen=True, kw_only=True):
-    """The planned work of a command. ``command`` is ``restart`` or ``fix``, and ``at`` is in Unix seconds."""
+    """The planned work of a command. ``command`` is ``restart``, ``fix`` or ``join``, and ``at`` is in Unix seconds."""
 
     command: str
     identity: str

@@ -174,7 +174,7 @@ class MuteResult(Struct, frozen=True):
 
 
 class UnfinishedCommand(Struct, frozen=True):
-    """An earlier ``restart`` or ``fix``, by its ``name``, that has left work. ``text`` describes the remaining work.
+    """An earlier ``restart``, ``fix`` or ``join``, by its ``name``, that has left work. ``text`` describes that work.
 
     ``command`` is the line that continues it; empty if its arguments were not stored.
     """

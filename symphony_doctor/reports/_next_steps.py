@@ -24,7 +24,7 @@ def next_lines(report: Report, *, is_healthy: bool) -> Iterator[str]:
         yield f"To continue: {earlier.command}" if earlier.command else f"To continue, repeat that `{earlier.name}`."
     # a restart cannot continue before the problems are repaired
     has_problems = any(found.severity > Severity.INFO for found in report.findings)
-    if any(earlier.name == "fix" or not has_problems for earlier in report.unfinished):
+    if any(earlier.name != "restart" or not has_problems for earlier in report.unfinished):
         return
     making = report.credentials_command
     if is_diagnosis := report.next_command not in {(), making}:

@@ -1,4 +1,4 @@
-"""Describes the work that `restart` and `fix` begin, with the command that would continue it."""
+"""Describes the work that `restart`, `fix` and `join` begin, with the command that would continue it."""
 
 from __future__ import annotations
 
@@ -48,6 +48,22 @@ class FixWork:
         """Store a plan before its first change."""
         self._work = _fix_work(self._session, whole_plan, self._work)
         self._file.write(self._work)
+
+
+@contextmanager
+def recorded_join(session: ChangeSession, primary: str, identity: str) -> Iterator[None]:
+    """Let a later diagnosis report the join of a ``primary``, if the block is interrupted."""
+    arguments = _repeatable_arguments(session)
+    directory = _needed_working_directory(arguments)
+    work = Work(
+        command="join", identity=identity, at=time.time(), job=primary, arguments=arguments, directory=directory
+    )
+    with WorkFile(session.journal, session.dialogue.warn) as file:
+        # `fix` records a join among its own work
+        if "join" in session.options.typed:
+            file.write(work)
+            file.take_over(lambda earlier: None if earlier.is_same_job(work) else earlier)
+        yield
 
 
 def restart_work(

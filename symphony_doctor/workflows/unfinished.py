@@ -1,4 +1,4 @@
-"""Names the work of an interrupted `restart` or `fix` in a report, as long as the cluster shows that some is left."""
+"""Names the work of an interrupted `restart`, `fix` or `join` in a report, as long as some of it is left."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.journal import Journal, last_entry_by_step
 from symphony_doctor.changes.unfinished_work import Work, abandoned_work, is_expired, may_concern
 from symphony_doctor.errors import InputError
+from symphony_doctor.join.record import Phase, RecordFile
 from symphony_doctor.model.action import PROCEDURE
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import shell_line
@@ -26,7 +27,7 @@ from symphony_doctor.steps.containers import needs_second_pod, pod_of
 
 
 def with_unfinished(report: Report, cluster: Cluster, journal: Path) -> Report:
-    """Add to a report the interrupted calls of `restart` and `fix` that the ``journal`` directory records.
+    """Add to a report the interrupted calls of `restart`, `fix` and `join` that the ``journal`` directory records.
 
     Calls that continue each other have the same job, and only the newest one with work left is listed.
     """
@@ -34,6 +35,8 @@ def with_unfinished(report: Report, cluster: Cluster, journal: Path) -> Report:
     for work in _current_work(cluster, journal):
         if work.command == "restart":
             unfinished = _describe_restart(work, cluster)
+        elif work.command == "join":
+            unfinished = _describe_join(work, journal)
         else:
             unfinished = _describe_fix(work, report, cluster, journal)
         if unfinished is not None:
@@ -74,6 +77,17 @@ def _describe_restart(work: Work, cluster: Cluster) -> UnfinishedCommand | None:
         verb = "were" if len(waiting) > 1 else "was"
         states.append(f"{join_names(waiting)} {verb} not restarted")
     return _unfinished_command(work, "; ".join(states), work.arguments) if states else None
+
+
+def _describe_join(work: Work, journal: Path) -> UnfinishedCommand | None:
+    """Describe how far an interrupted `join` has come; ``None`` if it was completed or undone since."""
+    try:
+        record = RecordFile(journal, work.job).load()
+    except InputError:
+        return None
+    if record is None or record.phase in {Phase.COMPLETE, Phase.CONFIGURED_ONLY, Phase.WITHDRAWN}:
+        return None
+    return _unfinished_command(work, f'its last step was "{record.phase}"', work.arguments)
 
 
 def _describe_fix(work: Work, report: Report, cluster: Cluster, journal: Path) -> UnfinishedCommand | None:

@@ -42,6 +42,7 @@ from symphony_doctor.workflows.access_step import (
     offer,
     propose_keys,
 )
+from symphony_doctor.workflows.begun_work import recorded_join
 from symphony_doctor.workflows.join.checks import check_plan, check_stops
 from symphony_doctor.workflows.join.dialogue import (
     confirm_losses,
@@ -414,10 +415,13 @@ async def _is_blocked(context: JoinContext) -> bool:
 async def _carry_out(context: JoinContext) -> int:
     """Run the remaining steps of a confirmed join, and return the exit status. Raises ``JoinFailed``."""
     steps = Join(context)
+    config = context.primary.after.config
+    identity = config.system_account.value if config is not None and config.system_account is not None else ""
     try:
-        await steps.connect()
-        await restore_streams(context)
-        await steps.run()
+        with recorded_join(context.session, context.record.places[0], identity):
+            await steps.connect()
+            await restore_streams(context)
+            await steps.run()
     except DoctorError as error:
         outcome = await undo_after_failure(context)
         raise JoinFailed(f"{error}. {outcome}") from None

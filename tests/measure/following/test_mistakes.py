@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from itertools import pairwise
 from typing import cast
 
 import pytest
@@ -85,7 +86,8 @@ INTERRUPTED = {
 def test_a_repair_that_is_killed_ends_without_harm(seed, tmp_path):
     trial = follow_seed(seed, tmp_path, tmp_path / "screens.log", trouble=KILLED)
     assert (trial.harm, trial.left) == ([], []), trial.explanation
-    assert any(screen.was_killed for screen in trial.screens), trial.explanation
+    (after_kill,) = (later for screen, later in pairwise(trial.screens) if screen.was_killed)
+    assert after_kill.says("To continue: "), trial.explanation
 
 
 @pytest.mark.cluster
