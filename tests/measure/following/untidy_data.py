@@ -95,10 +95,11 @@ class UntidyData:
     def _excuse_losses(self, mistaken: Collection[str], screens: Sequence[Screen]) -> None:
         """Note what the mistakes themselves can take: streams in memory, and single copies on their nodes.
 
-        A stream that only a minority has kept in memory may be lost if a screen has named it.
+        A stream that only a minority has kept in memory may be lost if a screen has named that loss.
         """
         for name, record in self._site.records.items():
-            is_announced = self._is_memory_on_minority and any(screen.says(name[1]) for screen in screens)
+            is_named = any(name[1] in screen.confirmed or screen.says(f"memory stream {name[1]}") for screen in screens)
+            is_announced = self._is_memory_on_minority and is_named
             record.may_be_lost = record.config["storage"] == "memory" and (self._is_memory_lost or is_announced)
             record.may_keep_more = record.config["retention"] != "limits"
             for consumer, state in record.consumers.items():
