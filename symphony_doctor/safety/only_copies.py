@@ -126,15 +126,18 @@ class Holdings:
         """
         copies: dict[StreamKey, dict[str, StreamState]] = {}
         for node in self._cluster.nodes:
-            for state in node.jetstream.value.streams if isinstance(node.jetstream, Seen) else ():
+            if isinstance(node.jetstream, Missing):
+                continue
+            for state in node.jetstream.value.streams:
                 if not state.config.is_file and not is_system_view(state.config.mirror or "", state.config.storage):
                     copies.setdefault(StreamKey(state.account, state.config.name), {})[node.peer_name] = state
         for key, by_server in copies.items():
             states = by_server.values()
             has_leader = any(state.leader == server for server, state in by_server.items())
-            lacks_replica = any(state.config.num_replicas > len(states) for state in states)
-            is_uneven = any(state.messages for state in states) and not all(state.last_sequence for state in states)
-            if lacks_replica and is_uneven and not has_leader:
+            replicas = max(state.config.num_replicas for state in states)
+            is_on_minority = 0 < sum(state.messages > 0 for state in states) <= replicas // 2
+            has_empty_replica = not all(state.last_sequence for state in states)
+            if len(states) < replicas and is_on_minority and has_empty_replica and not has_leader:
                 yield OnlyCopy(Content.MEMORY_STREAM, key.account, key.name)
 
     def _lost_with_memory(self, nodes: list[Node]) -> Iterator[OnlyCopy | PossibleLoss]:
