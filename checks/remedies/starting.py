@@ -87,7 +87,10 @@ def _start_remedies(cluster: Cluster, nodes: list[Node]) -> Iterator[Remedy]:
     if stopped:
         yield start(stopped)
     if hung:
-        yield restart(hung, "it accepts connections but does not respond")
+        reason = "it accepts connections but does not respond"
+        if sum(node.is_up for node in cluster.nodes) < cluster.majority:
+            reason += ". Streams in memory can be lost. If `ps` shows the state T, use `kill -CONT`, as `fix` does"
+        yield restart(hung, reason)
     for node in failed:
         yield start_after_repair(node, fatal_lines[node.name])
 

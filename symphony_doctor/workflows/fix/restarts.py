@@ -15,6 +15,7 @@ from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.plan import Outcome, PlannedRestart, PlannedStep, Verdict
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import AnyStep, OkToStop, Wait
+from symphony_doctor.operations.processes import resume
 from symphony_doctor.repairs.plan import first_remedy
 from symphony_doctor.reports._words import listing
 from symphony_doctor.safety.gate import Consent, Gate
@@ -135,6 +136,7 @@ async def restart_nodes(
     # be written does not keep a node down.
     only_starts = Operation.RESTART not in wanted.values()
     async with session.change("", nodes=() if only_starts else None) as change:
+        restarted.update(await _resume_suspended(session, pending))
         while True:
             operations = _still_due(session, outcomes, failed_restarts, ignored)
             candidates = [name for name in operations if name in pending]
@@ -163,6 +165,20 @@ async def restart_nodes(
                 pending.clear()
             restarted.add(name)
     return frozenset(restarted)
+
+
+async def _resume_suspended(session: ChangeSession, names: Collection[str]) -> list[str]:
+    """Resume the servers that hang because they are suspended. Unlike a restart, that keeps their memory."""
+    hung = [
+        node.name for node in session.cluster.nodes if node.name in names and node.is_down and node.running.get().hangs
+    ]
+    resumed = [name for name in hung if await resume(session.shells[name])]
+    if resumed:
+        session.dialogue.tell(f"{listing(resumed)}: the process was suspended, and runs again")
+        # its routes and its leaders are gone, which would look like reasons for a restart
+        await asyncio.sleep(timing.ELECTION)
+        await session.wait_for(lambda report: due(report, ()).keys().isdisjoint(resumed), timing.ELECTION)
+    return resumed
 
 
 def _consent(session: ChangeSession, confirmed: Collection[PlannedRestart]) -> Consent:

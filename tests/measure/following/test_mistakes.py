@@ -49,6 +49,11 @@ LOST_MACHINES = {
     2510: "a machine is replaced, and a running node has a torn file",
 }
 
+AS_DRAWN = {
+    102002: "a reload fails on a missing certificate, and a machine is replaced",
+    102011: "only suspended servers have the streams in memory",
+}
+
 FROM_A_JUMP_HOST = {
     3037: "a machine is replaced through SSH on another port",
     101026: "a slow journal, and a certificate of root",
@@ -61,6 +66,7 @@ FROM_A_JUMP_HOST = {
     ("seed", "role"),
     [
         *(pytest.param(seed, None, id=words, marks=pytest.mark.extended) for seed, words in REPAIRED.items()),
+        *(pytest.param(seed, None, id=words) for seed, words in AS_DRAWN.items()),
         *(pytest.param(seed, ROOT, id=words) for seed, words in LOST_MACHINES.items()),
         *(pytest.param(seed, JUMP, id=words) for seed, words in FROM_A_JUMP_HOST.items()),
     ],
