@@ -33,6 +33,7 @@ from symphony_doctor.api import (
     State,
     Subject,
     SymphonyConfig,
+    cannot_start,
     check,
     first_problem,
     known,
@@ -341,6 +342,7 @@ _FILE_CHECKS = (
 )  # fmt: skip
 """Checks of settings in nats.config: their findings are more specific than a file that is not loaded."""
 
+_TLS_FILE_ERROR = re.compile(r"X509 certificate/key pair|root ca certificate")
 _NEEDS_START = "not supported"
 """In the reason of a refused reload: the file is valid, and only a start loads it."""
 
@@ -388,13 +390,13 @@ def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
             if file and loaded:
                 entry = EvidenceEntry(node.name, server.where, f"config_digest {file[:19]}", loaded[:19])
                 if file != loaded and refused is not None:
-                    yield _not_loaded(node.name, refused, entry)
+                    yield _not_loaded(node, refused, entry)
                 # a difference alone proves nothing: containers and wrappers may start a server with another file
                 elif file != loaded and (config.value.written_at or 0.0) > server.value.config_loaded_at:
                     yield _lost_key(node.name, entry) if lacks_store_key(node) else _changed_since(cluster, node, entry)
                 continue
         if refused is not None:
-            yield _not_loaded(node.name, refused)
+            yield _not_loaded(node, refused)
         elif former_route := _former_route(node):
             yield _changed_since(cluster, node, former_route)
         else:
@@ -442,14 +444,29 @@ def _lost_key(node: str, entry: EvidenceEntry) -> Finding:
     )
 
 
-def _not_loaded(node: str, refused: LogEvent, *entries: EvidenceEntry) -> Finding:
+def _is_corrected(node: Node, refused: LogEvent) -> bool:
+    """Tell whether the files that made a reload fail were repaired since."""
+    if not isinstance(node.nats_config, Seen) or cannot_start(node):
+        return False
+    config = node.nats_config.value
+    if _TLS_FILE_ERROR.search(refused.about):
+        return config.tls_files is not None
+    # a log can round its times down to the second
+    return refused.last_at is not None and (config.written_at or 0.0) > refused.last_at + 1
+
+
+def _not_loaded(node: Node, refused: LogEvent, *entries: EvidenceEntry) -> Finding:
     reason = refused.about
+    if _NEEDS_START in reason:
+        remedy = restart((node.name,), "it then loads nats.config")
+    elif _is_corrected(node, refused):
+        remedy = restart((node.name,), "its files were corrected since, and it then loads them")
+    else:
+        remedy = edit("nats.config", (node.name,), f"correct the refused setting ({reason})")
     return node_finding(
-        title=f"The server of {node} refused to reload nats.config",
+        title=f"The server of {node.name} refused to reload nats.config",
         detail=(f"Reported by the server: {reason}. " if reason else "")
         + "The former configuration stays in effect until the next start.",
-        evidence=(*entries, EvidenceEntry(node, refused.where, "Reloaded server configuration", refused.text)),
-        remedies=restart((node,), "it then loads nats.config")
-        if _NEEDS_START in reason
-        else edit("nats.config", (node,), f"correct the refused setting ({reason})"),
+        evidence=(*entries, EvidenceEntry(node.name, refused.where, "Reloaded server configuration", refused.text)),
+        remedies=remedy,
     )

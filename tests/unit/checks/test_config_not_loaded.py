@@ -113,3 +113,11 @@ def test_a_limit_that_no_node_sets_hides_no_other_finding(unset_on, roots):
         cluster = changed(cluster, name, nats_config=replace(config, value=unlimited))
     checks = [check for check in installed_checks() if check.code in {"CF003", "CF011"}]
     assert sorted(root.code for root in diagnose(checks, cluster).roots) == roots
+
+
+@pytest.mark.parametrize(("written_ago", "advice"), [(70, "Edit nats.config"), (10, "Restart Symphony")])
+def test_a_file_that_was_corrected_after_the_refusal_needs_only_a_restart(written_ago, advice) -> None:
+    cluster = refused('nats.config:3:1: unknown field "prot"')
+    config = replace(cluster.node("node2").nats_config.get(), written_at=NOW - written_ago)
+    cluster = changed(cluster, "node2", nats_config=Seen(config, config.path))
+    assert only("CF011", cluster).remedies[0].title.startswith(advice)
