@@ -176,7 +176,7 @@ async def _resume_suspended(session: ChangeSession, names: Collection[str]) -> l
     if resumed:
         session.dialogue.tell(f"{listing(resumed)}: the process was suspended, and runs again")
         # its routes and its leaders are gone, which would look like reasons for a restart
-        await asyncio.sleep(timing.ELECTION)
+        await asyncio.sleep(timing.ELECTION_TIMEOUT_MAX)
         await session.wait_for(lambda report: due(report, ()).keys().isdisjoint(resumed), timing.ELECTION)
     return resumed
 
