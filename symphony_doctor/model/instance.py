@@ -95,7 +95,7 @@ class Instance(Struct, frozen=True):
     started_at: float | None = None
     """when its process started, in Unix seconds by the clock of its host; up to a second too early"""
     user: int | None = None
-    """the user that runs the server; ``None`` if it is unknown, as in a container, or if it overrides permissions"""
+    """the user that runs the server; ``None`` if it is unknown, or if it overrides permissions"""
     denied: tuple[DeniedData, ...] = ()
     """the data that this user cannot use, because another user owns it"""
     start: UnitStart | None = None

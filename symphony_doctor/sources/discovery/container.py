@@ -45,6 +45,8 @@ class Container(Struct, frozen=True):
     """as a path inside; empty if it is unknown"""
     is_unprivileged: bool = False
     """it is known to run as another user than root"""
+    likely_user: int | None = None
+    """the number of that user. A daemon in a virtual machine, or with a user namespace, can make it wrong here"""
 
     def outside(self, written: str, directory: Path) -> Path | Missing | None:
         """Translate a path in the container to one on this machine. A relative path starts at ``directory``.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shutil
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from pathlib import Path, PurePosixPath
 
 import msgspec
@@ -65,6 +66,7 @@ class _State(Struct, rename="pascal"):
     exit_code: int = 0
     oom_killed: bool = field(default=False, name="OOMKilled")
     finished_at: str = ""
+    pid: int = 0
 
 
 class _Mount(Struct, rename="pascal"):
@@ -141,7 +143,15 @@ class _Inspected(Struct, rename="pascal"):
             address=addresses[0] if addresses else "",
             working_directory=self.config.working_dir,
             is_unprivileged=self.config.user.partition(":")[0] not in {"", "0", "root"},
+            likely_user=self._likely_user(),
         )
+
+    def _likely_user(self) -> int | None:
+        """Return the owner of the container's first process, or else its configured user, if that is a number."""
+        with suppress(OSError):
+            return Path(f"/proc/{self.state.pid}").stat().st_uid
+        user = self.config.user.partition(":")[0]
+        return int(user) if user.isdecimal() else None
 
 
 class DockerVolumes(Struct, frozen=True):
@@ -260,7 +270,12 @@ class Docker(Struct, frozen=True):
         if isinstance(found, str):
             return described
         real = found.container
-        described = replace(described, working_directory=real.working_directory, is_unprivileged=real.is_unprivileged)
+        described = replace(
+            described,
+            working_directory=real.working_directory,
+            is_unprivileged=real.is_unprivileged,
+            likely_user=real.likely_user,
+        )
         if found.state.status != "running":
             return replace(described, output_of=found.pod.name)
         return replace(

@@ -183,7 +183,9 @@ class NodeReader:
 
     def _read_trees(self) -> None:
         """Read the layout of the store, and find the data that belongs to another user than the server."""
-        user = self._instance.value.user if isinstance(self._instance, Seen) else None
+        user = self._user
+        if self.container is not None and (self.node.host is not None or user != self.container.likely_user):
+            user = None  # a repair would give the data to this user, so the file and the container must agree
         denied: list[DeniedData] = []
         layout = None
         if isinstance(self._store, StoreDirectory):
@@ -198,6 +200,8 @@ class NodeReader:
             self._is_resolver_fixed = self._accounts.is_fixed()
         self._layout = layout
         self._denied = tuple(denied)
+        if denied and self.container is not None:
+            self._instance = Seen(Instance(user=user, has_own_network=self.container.own_network), self.node.place)
 
     def found(self, over: Missing | None = None) -> NodeFiles:
         """Return the evidence read so far. ``over`` is the reason why the rest is missing."""
@@ -442,7 +446,7 @@ class NodeReader:
 
     @property
     def _user(self) -> int | None:
-        """Return the user that must be able to read the TLS files; ``None`` if it is unknown."""
+        """Return the user that must be able to use the node's files; ``None`` if it is unknown."""
         if self.container is not None and self.container.is_unprivileged:
             # a container can map its users, but only the owner can read a private symphony.config
             entry = self.files.entry(self.node.symphony_config)

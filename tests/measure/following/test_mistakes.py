@@ -52,6 +52,10 @@ LOST_MACHINES = {
 AS_DRAWN = {
     102002: "a reload fails on a missing certificate, and a machine is replaced",
     102011: "only suspended servers have the streams in memory",
+    102013: "a container has started with a part of its store owned by root",
+    102016: "most certificates have expired, and the last node has a wrong file",
+    102018: "the leader of a busy stream has lost its files",
+    102020: "root has taken the store of a running container",
 }
 
 FROM_A_JUMP_HOST = {
