@@ -10,11 +10,12 @@ from msgspec.structs import replace
 
 from symphony_doctor.jetstream import leadership, scaling
 from symphony_doctor.jetstream.responses import StreamInfo
+from symphony_doctor.model import timing
 from symphony_doctor.model.action import Access, Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
-from symphony_doctor.model.jetstream import Stream
+from symphony_doctor.model.jetstream import Replica, Stream
 from symphony_doctor.model.retention import setting
 from symphony_doctor.model.scaling_mark import mark_in, mark_of
 from symphony_doctor.repairs.actions._shared import DIAGNOSE_AGAIN, SETTLE_SECONDS, client_of, running_nodes
@@ -22,6 +23,9 @@ from symphony_doctor.repairs.actions._streams import find_stream, stream_info, s
 from symphony_doctor.safety.scaling import is_staged, needs_hold, stream_obstacle
 
 _MAX_REPLICAS = 5
+
+_MAX_LAG_IN_FLIGHT = 100
+"""Raft operations. A replica that still lacks a committed one cannot win the election."""
 
 
 def _plan_replicas(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
@@ -281,7 +285,7 @@ def _plan_leader(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
     new_leader = parameters["leader"]
     state = stream.state
     if state:
-        in_sync = {replica.name for replica in state.replicas if replica.current and not replica.offline}
+        in_sync = {replica.name for replica in state.replicas if _can_lead(replica)}
         if new_leader not in in_sync:
             return Refusal(f"{new_leader} has no replica of {stream.name} that is in sync. Wait until it has caught up")
     step = stream_step("stream.move-leader", stream, cluster, f"Make {new_leader} the leader of {stream.name}")
@@ -295,6 +299,12 @@ def _plan_leader(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
             waits=True,
         ),
     )
+
+
+def _can_lead(replica: Replica) -> bool:
+    """Tell whether a replica follows its leader. While clients write, it is reported as current only at times."""
+    is_close = 0 < replica.lag <= _MAX_LAG_IN_FLIGHT and 0 < replica.active < timing.ELECTION_TIMEOUT_MIN
+    return not replica.offline and (replica.current or is_close)
 
 
 async def _apply_leader(step: Step, action_io: ActionIO) -> str:
