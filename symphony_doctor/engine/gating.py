@@ -25,6 +25,7 @@ from symphony_doctor.safety.next_start import cannot_start
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
 from symphony_doctor.safety.prediction import PossibleLoss
 from symphony_doctor.safety.refusal import danger_words
+from symphony_doctor.safety.rejoining import expired_peers
 
 COMING_BACK: Final = frozenset({Ground.CONFIGURATION, Ground.CERTIFICATE})
 
@@ -83,7 +84,10 @@ class Gating:
             yield from (Ground.MEMORY, Ground.VOLUME, *(() if self._gate.has_quorum else (Ground.QUORUM,)))
             own_steps = [each for each in steps if each.node == step.node]
             if any(isinstance(each, Edit | CopyConfiguration | DeriveConfiguration) for each in own_steps):
-                yield from COMING_BACK
+                node = self._cluster.node(step.node or "")
+                # its own files cannot repair the certificates of its peers
+                has_expired_peers = node is not None and expired_peers(self._cluster, node)
+                yield from (Ground.CONFIGURATION,) if has_expired_peers else COMING_BACK
             elif any(isinstance(each, ChangeOwner) for each in own_steps) and self._has_valid_files(step.node or ""):
                 # what remains of this objection is the owner
                 yield Ground.CONFIGURATION

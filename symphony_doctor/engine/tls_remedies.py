@@ -13,6 +13,7 @@ from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.chains import incomplete_chains, route_certificates
 from symphony_doctor.safety.file_damage import NATS, damage_of
 from symphony_doctor.safety.next_start import cannot_start
+from symphony_doctor.safety.rejoining import presents_expired
 from symphony_doctor.safety.tls_nodes import tls_nodes, tls_repair_of
 from symphony_doctor.steps.rebuild import rebuild
 
@@ -67,28 +68,31 @@ def _instructions(cluster: Cluster) -> str:
 
 
 def _renewal_of_all(cluster: Cluster) -> Remedy | None:
-    """Return the procedure for so many expired certificates that a node which restarts alone would find no quorum."""
-    expired = [node for node in cluster.nodes if _presents_expired(node, cluster.observed_at)]
+    """Return the procedure for so many expired certificates that the doctor cannot restart the nodes itself."""
+    expired = [node for node in cluster.nodes if presents_expired(node, cluster.observed_at)]
     others = [node for node in cluster.nodes if not node.is_down and node not in expired]
-    if len(expired) <= 1 or len(others) + 1 >= cluster.majority:
+    can_rejoin = len(others) + 1 >= cluster.majority
+    if len(expired) <= 1 or (can_rejoin and len(expired) < cluster.majority):
         return None
-    title = (
-        "Restart these nodes together, because one alone cannot rejoin. Writes fail meanwhile, and streams in memory "
-        'lose their messages. A reload keeps them: see "After the expiry" in docs/certificates.md'
-    )
+    names = [node.name for node in expired]
+    if can_rejoin:
+        title = f"Restart {join_names(names)} one at a time, before any other node. A reload works too"
+    else:
+        title = (
+            "Restart these nodes together, because one alone cannot rejoin. Writes fail meanwhile, and streams in "
+            "memory lose their messages. A reload keeps them"
+        )
+    title += ': see "After the expiry" in docs/certificates.md'
     tasks = [task for node in expired if (task := _renewal_of(node, cluster.observed_at))]
     if tasks:
         title = f"{'. '.join(dict.fromkeys(tasks))}. Restart nothing until all nodes have their new files. {title}"
     if any(node.directory is None for node in expired):
         return Remedy(title, ())  # only their files show whether they can start again
-    names = [node.name for node in expired]
+    if can_rejoin:
+        return Remedy(title, (), Risk.DISRUPTIVE)  # `ok-to-stop` cannot log in to a majority
     # the doctor cannot log in to see what the outage costs, so `fix` must not decide on it
     check = ByHand(heading="Make sure that all nodes have their new certificates")
     return Remedy(title, (check, *on_each(names, Stop()), *on_each(names, Start()), Wait(minutes=3)), Risk.DISRUPTIVE)
-
-
-def _presents_expired(node: Node, now: float) -> bool:
-    return any(entry.live and entry.certificate.get().not_after <= now for entry in route_certificates(node))
 
 
 def _renewal_of(node: Node, now: float) -> str:

@@ -13,7 +13,8 @@ from symphony_doctor.safety.tls_nodes import with_wrong_name
 def route_certificate_flaw(cluster: Cluster, node: Node) -> str:
     """Return why too few other nodes would accept the routes of a node after its next start; empty if they would.
 
-    The first flaw is returned: an expired certificate file, an incomplete chain, a wrong name, or another CA.
+    The first flaw is returned: an expired certificate file, an incomplete chain, a wrong name, another CA, or
+    expired peers.
     """
     if cluster.size == 1:
         return ""
@@ -34,7 +35,20 @@ def route_certificate_flaw(cluster: Cluster, node: Node) -> str:
             return f"its certificate chain is incomplete, unless its file was corrected (use {options} to read it)"
     if misnamed := with_wrong_name(cluster).get(node.name):
         return f"its certificate {misnamed.files.certificate.path} is not valid for {misnamed.host}"
-    return _ca_mismatch(cluster, node)
+    return _ca_mismatch(cluster, node) or expired_peers(cluster, node)
+
+
+def presents_expired(node: Node, now: float) -> bool:
+    """Tell whether the running server of a node has an expired certificate on its routes."""
+    return any(entry.live and entry.certificate.get().not_after <= now for entry in route_certificates(node))
+
+
+def expired_peers(cluster: Cluster, node: Node) -> str:
+    """Return a clause if a node with a valid certificate reaches a majority only through routes that are still open."""
+    expired = [peer.name for peer in cluster.nodes if presents_expired(peer, cluster.observed_at)]
+    if node.name in expired or len(expired) < cluster.majority:
+        return ""
+    return f"it would reject the expired certificates of {join_names(expired)}"
 
 
 def _expiry_flaw(node: Node, entry: PortCertificate, now: float) -> str:

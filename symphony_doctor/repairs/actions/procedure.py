@@ -78,6 +78,7 @@ from symphony_doctor.repairs.step_io import StepIO
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
 from symphony_doctor.safety.prediction import Danger, Loss, Prediction
 from symphony_doctor.safety.refusal import danger_words
+from symphony_doctor.safety.rejoining import expired_peers
 from symphony_doctor.safety.server_files import ONLY_TESTED, untested, versions_in
 
 _EDIT_OPERATIONS: Final = frozenset({"set", "unset", "add", "remove", "replace"})
@@ -289,11 +290,15 @@ def _explain_endangered(nodes: Sequence[str]) -> str:
 
 
 def _obstacle(steps: Sequence[Executable], cluster: Cluster) -> str:
-    """Return why steps must not run: an unknown node, or an untested NATS version for a change inside a store."""
+    """Return why steps must not run: an unknown node, one that could not rejoin, or an untested layout of a store."""
     step_nodes = [step.node for step in steps]
     for name in (*_changed_nodes(steps), *step_nodes):
         if name and cluster.node(name) is None:
             return f"{name} is not a node of the cluster"
+    stopped = {step.node for step in steps if isinstance(step, Stop | Restart)}
+    for node in cluster.nodes:
+        if stopped == {node.name} and node.is_up and (reason := expired_peers(cluster, node)):
+            return f"{node.name} could not rejoin, because {reason}. Renew these first"
     if not any(_changes_part_of_store(step) for step in steps):
         return ""
     versions = versions_in(cluster)
