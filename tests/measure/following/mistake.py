@@ -13,8 +13,6 @@ class Instruction:
     words: str
     patterns: tuple[str, ...]
     follow: Callable[[], None]
-    otherwise: Instruction | None = None
-    """other work that a screen may ask for instead"""
 
 
 @dataclass(frozen=True)

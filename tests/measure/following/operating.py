@@ -34,22 +34,15 @@ def operate(
         if only and line is not None and "--wait" in line.command:
             # it belongs to the steps of a warning about the shape
             line = None
-        given = [(instruction, work) for instruction in undone if (work := _asked_for(instruction, screen))]
+        given = [instruction for instruction in undone if all(map(screen.says, instruction.patterns))]
         if screen.was_killed:
             yield "The doctor was killed."
         elif given:
-            for instruction, work in given:
-                work.follow()
+            for instruction in given:
+                instruction.follow()
                 undone.remove(instruction)
-                yield f"The operator {work.words}."
+                yield f"The operator {instruction.words}."
         else:
             continue
         screens = []
         line = diagnosis
-
-
-def _asked_for(instruction: Instruction | None, screen: Screen) -> Instruction | None:
-    """Return an instruction, or else its alternative, if a screen gives it."""
-    while instruction is not None and not all(map(screen.says, instruction.patterns)):
-        instruction = instruction.otherwise
-    return instruction

@@ -72,8 +72,7 @@ def let_expire(site: Site, random: Random, node: str) -> Mistake:
     instruction = new_certificates(site, nodes)
     if instruction is not None and len(nodes) > 1:
         patterns = (*instruction.patterns, "After the expiry")
-        renewal = partial(_renew_after_expiry, site)
-        instruction = Instruction("renews and reloads all nodes", patterns, renewal, otherwise=instruction)
+        instruction = Instruction("renews and reloads all nodes", patterns, partial(_renew_after_expiry, site))
     return Mistake(nodes, "let the certificate expire", instruction=instruction)
 
 
