@@ -1,4 +1,4 @@
-"""Nodes that run on one host, and so need different ports."""
+"""Nodes that run on one host, and so need different ports and stores."""
 
 from __future__ import annotations
 
@@ -36,6 +36,18 @@ def are_units_of_one_host(one: Node, other: Node) -> bool:
             return False
         units.add(instance.value.unit)
     return len(units) > 1 and machine_of(one) == machine_of(other)
+
+
+def store_sharers(node: Node, nodes: Iterable[Node]) -> list[Node]:
+    """Return the other nodes whose files lead to the same store on the same host. NATS does not lock a store."""
+    own = _store_location(node)
+    return [other for other in nodes if other is not node and own is not None and _store_location(other) == own]
+
+
+def _store_location(node: Node) -> tuple[str, str] | None:
+    if not isinstance(node.store, Seen):
+        return None
+    return machine_of(node), node.store.value.real_path or node.store.value.path
 
 
 def taken_ports(node: Node, nodes: Iterable[Node]) -> set[int]:

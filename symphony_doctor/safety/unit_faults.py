@@ -18,6 +18,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.instance import Invocation, Override, UnitStart, Variable
 from symphony_doctor.model.lookup import items_of, meta_view
 from symphony_doctor.model.raft import peer_id
+from symphony_doctor.model.shared_host import are_units_of_one_host
 from symphony_doctor.model.units import unit_start
 from symphony_doctor.safety.node_identity import meta_peers
 
@@ -71,6 +72,7 @@ class _Review:
         yield from self._command()
         yield from self._user()
         yield from self._working_directory()
+        yield from self._directory_of_neighbor()
         for override in self._unit.overrides:
             yield from self._override(override)
         for variable in self._start.variables:
@@ -137,6 +139,23 @@ class _Review:
         elif directory == "/" and self._peers and self._depends_on_directory():
             correction = "set WorkingDirectory to the directory with its accounts and storage"
             yield UnitFault("WorkingDirectory", "works in /, but its peers work in their data directories", correction)
+
+    def _directory_of_neighbor(self) -> Iterator[UnitFault]:
+        """Yield a fault if the unit works in the data directory of another node, and its own data is elsewhere."""
+        directory = self._unit.working_directory
+        own = [path for path in self._start.data_directories if path != directory]
+        if not own or directory not in self._start.data_directories:
+            return
+        for other in self._cluster.nodes:
+            theirs = unit_start(other)
+            if theirs is None or not are_units_of_one_host(self._node, other):
+                continue
+            is_theirs = theirs.declared.working_directory == directory and own[0] not in theirs.data_directories
+            if is_theirs and (self._config is None or _has_relative_data(self._config)):
+                correction = f"set WorkingDirectory={own[0]}"
+                if self._works_with("working_directory"):
+                    correction += f". Stop {self._node.name} first, at once: two servers destroy one store"
+                yield UnitFault("WorkingDirectory", f"works in {directory}, with the data of {other.name}", correction)
 
     def _depends_on_directory(self) -> bool:
         """Tell whether each peer works in its own data directory. Without peers, the log must show a relative store."""

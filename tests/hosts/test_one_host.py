@@ -9,6 +9,7 @@ from tests.measure.following.seeded import site_of
 from tests.measure.following.shapes import ONE_HOST, Shape
 
 from . import operators
+from .lab import roots
 
 pytestmark = pytest.mark.cluster
 
@@ -32,3 +33,19 @@ def test_lost_ports_are_restored_and_a_lost_working_directory_is_named(tmp_path)
 
         site["node2"].sh(f"sed -i 's/symphny/symphony/; /WorkingDirectory/d' {unit}; systemctl daemon-reload")
         assert "WorkingDirectory=/var/lib/symphony/node2" in site["node2"].doctor().out
+
+
+def test_no_node_is_started_on_the_store_of_another(tmp_path):
+    with site_of(Shape(place=ONE_HOST), tmp_path, is_split=True) as site:
+        host = site["node2"]
+        unit = site.unit_file_of("node2")
+        site.systemctl("node2", "stop")
+        host.sh(f"sed -i /WorkingDirectory/s/node2/node1/ {unit}; systemctl daemon-reload")
+        assert roots(host.doctor("run --json")) == [("CF016", ["node2"])]
+        assert "WorkingDirectory=/var/lib/symphony/node2" in host.doctor().out
+
+        host.sh(f"sed -i /WorkingDirectory/s/node1/node2/ {unit}; systemctl daemon-reload")
+        host.sh("cd /var/lib/symphony/node2; mv storage /var/tmp; ln -s ../node1/storage storage")
+        done = host.doctor("fix --restart --yes")
+        assert "same store as node1" in done.out + done.err, done.out
+        assert not site.process_of("node2").alive
