@@ -20,6 +20,7 @@ from symphony_doctor.repairs.plan import first_remedy
 from symphony_doctor.reports._words import listing
 from symphony_doctor.safety.gate import Consent, Gate
 from symphony_doctor.safety.lost_machines import has_lost_store, peers_to_start_first
+from symphony_doctor.safety.only_copies import Content, OnlyCopy, lost_with
 from symphony_doctor.steps.earlier_commands import typed
 from symphony_doctor.workflows.unfinished import unmarked_copy_warning
 
@@ -168,10 +169,17 @@ async def restart_nodes(
 
 
 async def _resume_suspended(session: ChangeSession, names: Collection[str]) -> list[str]:
-    """Resume the servers that hang because they are suspended. Unlike a restart, that keeps their memory."""
+    """Resume the servers that hang because they are suspended. Unlike a restart, that keeps their memory.
+
+    If that memory is not needed, a restart is better: a resumed server reports timeouts for minutes.
+    """
     hung = [
         node.name for node in session.cluster.nodes if node.name in names and node.is_down and node.running.get().hangs
     ]
+    losses = lost_with(session.cluster, Operation.REPLACE, hung) if hung else ()
+    has_only_copy = any(isinstance(loss, OnlyCopy) and loss.content is Content.MEMORY_STREAM for loss in losses)
+    if Gate(session.cluster).has_quorum and not has_only_copy:
+        return []
     resumed = [name for name in hung if await resume(session.shells[name])]
     if resumed:
         session.dialogue.tell(f"{listing(resumed)}: the process was suspended, and runs again")
