@@ -75,7 +75,7 @@ from symphony_doctor.safety.node_store import (
     is_store_fixed,
     meta_logs,
 )
-from symphony_doctor.safety.only_copies import OnlyCopy
+from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
 from symphony_doctor.safety.scaling import is_single_by_rule
 from symphony_doctor.safety.second_copies import second_copies
 from symphony_doctor.safety.store_damage import StoreDamage, StoreDamages
@@ -161,6 +161,7 @@ __all__ = [
     "ClientLoad",
     "CopySamples",
     "EntryKind",
+    "Holdings",
     "KnownError",
     "MetaStore",
     "MoveTorn",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
     EvidenceEntry,
@@ -27,7 +28,7 @@ from symphony_doctor.api import (
     plural,
     quorum_of,
 )
-from symphony_doctor.internal_api import items_of, node_finding, require, timing
+from symphony_doctor.internal_api import Holdings, items_of, node_finding, require, timing
 
 from ..common.causes import DIVIDED, ISOLATED, LESS_REDUNDANT, anywhere, on_same_node
 from ..common.clocks import electing, is_young
@@ -238,6 +239,9 @@ def meta_ghost_peer(cluster: Cluster) -> Iterator[Finding | Gap]:
     reading = () if values else read_first(cluster, Kind.NATS_CONFIG, "whether their routes lead to this peer")
     for replica in strangers:
         label = replica.label if replica.has_name else name_of_peer(_id(replica), at_home_names) or replica.label
+        removal = remove_peer(label, _id(replica), replica.label)
+        if outvoted := [loss.words for loss in Holdings(cluster).outvoted_streams()]:
+            removal = replace(removal, title=f"{removal.title}. This can lose {listing(outvoted)}")
         yield node_finding(
             title=f"Stale peer {label} still counts in the meta group"
             + ("; no other node may fail" if is_tight else ""),
@@ -251,12 +255,7 @@ def meta_ghost_peer(cluster: Cluster) -> Iterator[Finding | Gap]:
             nodes=(replica.label,),
             evidence=EvidenceEntry(leader, f"{where}, meta_cluster", "the nodes of the cluster", _state(replica)),
             # of two servers with one name, one needs this peer back
-            remedies=reading
-            or (
-                (*replace_machines(cluster), remove_peer(label, _id(replica), replica.label))
-                if are_distinct
-                else CHECK_SERVERS
-            ),
+            remedies=reading or ((*replace_machines(cluster), removal) if are_distinct else CHECK_SERVERS),
             severity=Severity.ERROR if is_tight else None,
         )
 

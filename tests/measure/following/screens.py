@@ -61,8 +61,12 @@ class Screen:
 
     @property
     def offered_lines(self) -> list[Line]:
-        """The doctor's commands from the top, also those in a sentence or in the steps by hand."""
+        """The doctor's commands from the top, also those in a sentence or in the steps by hand.
+
+        The one that continues a join comes first, because the findings above it are its symptoms.
+        """
         found = _OFFER.findall(self.text)
+        found.sort(key=lambda offer: not (offer[0].startswith("To continue") and offer[1].startswith("join")))
         return [Line(_LABEL.sub("", launcher).strip(), command.strip()) for launcher, command in found]
 
     @property
