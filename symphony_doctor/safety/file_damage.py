@@ -346,12 +346,14 @@ def _line_of(where: str) -> int:
 
 
 def has_damaged_identity(cluster: Cluster, node: Node) -> bool:
-    """Tell whether the symphony.config of a node lacks a seed or a JWT that all its peers have."""
+    """Tell whether the symphony.config of a node lacks a seed or a JWT of all its peers, or misspells its key."""
     intact_peer_configs = [config for _, config in _symphony_models(cluster, node)]
     if not intact_peer_configs or not isinstance(node.symphony_config, Seen):
         return False
     shared_keys = set.intersection(*map(_identity_of, intact_peer_configs))
-    return not shared_keys.issubset(_identity_of(node.symphony_config.value))
+    shared_paths = set.intersection(*map(valid_key_paths, intact_peer_configs))
+    config = node.symphony_config.value
+    return not shared_keys <= _identity_of(config) or not shared_paths <= valid_key_paths(config)
 
 
 def _symphony_damage(cluster: Cluster, node: Node) -> DamagedFile | None:

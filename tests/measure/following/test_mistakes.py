@@ -56,6 +56,7 @@ AS_DRAWN = {
     102016: "most certificates have expired, and the last node has a wrong file",
     102018: "the leader of a busy stream has lost its files",
     102020: "root has taken the store of a running container",
+    103011: "all certificates have expired, and the key of a seed is misspelt",
 }
 
 FROM_A_JUMP_HOST = {
