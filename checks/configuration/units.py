@@ -89,7 +89,8 @@ def _wrong_unit(node: Node, start: UnitStart, faults: tuple[UnitFault, ...]) -> 
         ),
         severity=None if blocks_start else Severity.WARNING,
     )
-    return replace(finding, explains=_OF_WRONG_UNIT) if blocks_start else finding
+    shared_store = ("JS014",) if any(fault.directive == "WorkingDirectory" for fault in faults) else ()
+    return replace(finding, explains=(*_OF_WRONG_UNIT, *shared_store)) if blocks_start else finding
 
 
 @check(

@@ -33,6 +33,7 @@ from symphony_doctor.api import (
     store_reason,
 )
 from symphony_doctor.internal_api import (
+    are_units_of_one_host,
     gaps_in,
     has_vanished_store,
     items_of,
@@ -42,6 +43,7 @@ from symphony_doctor.internal_api import (
     reported_streams,
     require,
     store_in_use,
+    unit_obstacle,
 )
 
 from ..common.causes import DIVIDED, FULL_DISK, on_same_node
@@ -226,7 +228,7 @@ def store_shared(cluster: Cluster) -> Iterator[Finding | Gap]:
         sharing = [
             node
             for node in nodes
-            if any(everywhere or node.shares_machine_with(other) for other in nodes if other is not node)
+            if any(everywhere or _are_on_one_host(node, other) for other in nodes if other is not node)
         ]
         if not sharing:
             continue
@@ -234,6 +236,7 @@ def store_shared(cluster: Cluster) -> Iterator[Finding | Gap]:
         # the node whose directory it is keeps it
         outside = [node for node in sharing if not path.startswith(f"{node.directory}/")]
         guests = outside if len(outside) < len(sharing) else sharing[1:]
+        guests = [node for node in sharing if unit_obstacle(cluster, node)] or guests
         yield node_finding(
             title=f"{listing(names)} use the same store directory",
             detail=f"Their servers overwrite each other's data in {path}. Stop {listing(node.name for node in guests)} "
@@ -244,6 +247,10 @@ def store_shared(cluster: Cluster) -> Iterator[Finding | Gap]:
                 *(use_own_store(node, _lasting(node)) for node in guests if len(guests) < cluster.majority)
             ),
         )
+
+
+def _are_on_one_host(node: Node, other: Node) -> bool:
+    return node.shares_machine_with(other) or are_units_of_one_host(node, other)
 
 
 def _path(store: Store) -> str:
