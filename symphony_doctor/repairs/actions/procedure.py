@@ -276,7 +276,7 @@ def _endangered(step: Step) -> Sequence[str]:
 
 
 def _without_undisturbed(names: Sequence[str], step: Step) -> list[str]:
-    """Leave out the servers that kept running while a step derived their files. The old files may prevent a start."""
+    """Omit the servers that kept running while a step derived their files. The old files may prevent a start."""
     if not all(isinstance(part, DeriveConfiguration | Wait) for part in _decode_steps(step["steps"])):
         return list(names)
     return [name for name in names if name not in split_names(step["running"])]
