@@ -18,7 +18,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.instance import Invocation, Override, UnitStart, Variable
 from symphony_doctor.model.lookup import items_of, meta_view
 from symphony_doctor.model.raft import peer_id
-from symphony_doctor.model.shared_host import are_units_of_one_host
+from symphony_doctor.model.shared_host import are_units_of_one_host, store_sharers
 from symphony_doctor.model.units import unit_start
 from symphony_doctor.safety.node_identity import meta_peers
 
@@ -151,7 +151,9 @@ class _Review:
             if theirs is None or not are_units_of_one_host(self._node, other):
                 continue
             is_theirs = theirs.declared.working_directory == directory and own[0] not in theirs.data_directories
-            if is_theirs and (self._config is None or _has_relative_data(self._config)):
+            # nodes may work in one directory if each has its own store_dir
+            has_their_store = _has_relative_data(self._config) and store_sharers(self._node, (other,))
+            if is_theirs and (self._config is None or has_their_store):
                 correction = f"set WorkingDirectory={own[0]}"
                 if self._works_with("working_directory"):
                     correction += f". Stop {self._node.name} first, at once: two servers destroy one store"
