@@ -95,6 +95,7 @@ def test_a_run_that_is_killed_around_the_restart(lab: HostLab, killed: str, then
     lab["node1"].write("/run/service", script)
     with writing(lab) as acknowledged:
         done = lab["node1"].sh(f"{KILLABLE} credentials --yes --service 'sh /run/service {{action}}'", check=False)
+        assert done.status != 0
         assert "interrupted" in lab["node1"].doctor("fix log").out, done.out + done.err
         if (killed, then) == ("before", "undo"):
             assert "Start all nodes first" in lab["node1"].doctor("fix undo --yes").err
@@ -102,7 +103,8 @@ def test_a_run_that_is_killed_around_the_restart(lab: HostLab, killed: str, then
         lab["node1"].doctor("run --select QU --wait 30s")
         done = lab["node1"].doctor("credentials --yes" if then == "continue" else "fix undo --yes")
     assert done.status == 0, done
-    assert ("start node1" in done.out.lower()) == ((killed, then) == ("before", "continue")), done
+    assert "Restart node1" not in done.out
+    assert ("Start node1" in done.out) == ((killed, then) == ("before", "continue")), done
     restart_all(lab)
     assert set(acknowledged) <= asyncio.run(stored(lab))
     assert access(lab, "node2") == ("system seed" if then == "continue" else "symphony seed")
