@@ -237,10 +237,11 @@ def meta_ghost_peer(cluster: Cluster) -> Iterator[Finding | Gap]:
     is_tight = bool(strangers) and up <= needed
     # the routes of one node can lack a peer by mistake
     reading = () if values else read_first(cluster, Kind.NATS_CONFIG, "whether their routes lead to this peer")
+    outvoted = [loss.words for loss in Holdings(cluster).outvoted_streams()] if strangers else []
     for replica in strangers:
         label = replica.label if replica.has_name else name_of_peer(_id(replica), at_home_names) or replica.label
         removal = remove_peer(label, _id(replica), replica.label)
-        if outvoted := [loss.words for loss in Holdings(cluster).outvoted_streams()]:
+        if outvoted:
             removal = replace(removal, title=f"{removal.title}. This can lose {listing(outvoted)}")
         yield node_finding(
             title=f"Stale peer {label} still counts in the meta group"

@@ -13,7 +13,7 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Assignment, Stream, StreamState
-from symphony_doctor.model.lookup import reported_consumers
+from symphony_doctor.model.lookup import reported_consumers, reported_streams
 from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.replica_sync import ReplicaSync
@@ -126,9 +126,7 @@ class Holdings:
         """
         copies: dict[StreamKey, dict[str, StreamState]] = {}
         for node in self._cluster.nodes:
-            if isinstance(node.jetstream, Missing):
-                continue
-            for state in node.jetstream.value.streams:
+            for state in reported_streams(node):
                 if not state.config.is_file and not is_system_view(state.config.mirror or "", state.config.storage):
                     copies.setdefault(StreamKey(state.account, state.config.name), {})[node.peer_name] = state
         for key, by_server in copies.items():
