@@ -15,7 +15,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
+from nats.aio.client import Client
+
 from symphony_doctor.lab import buckets, control, sample_data
+from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.layout import NodeAddress
 from tests.hosts.lab import DOMAIN
 from tests.hosts.machine import SERVICE_USER
@@ -245,7 +248,16 @@ async def _work_through(site: Site, node: str) -> None:
     async with site.client("bob", node) as client:
         name = f"KV_judge{secrets.token_hex(4)}"
         await buckets.request(client, f"STREAM.CREATE.{name}", buckets.bucket_config(name, site.replicas), within=5)
-        await buckets.request(client, f"STREAM.DELETE.{name}", within=5, attempt=5)
+        await _delete(client, name)
+
+
+async def _delete(client: Client, stream: str) -> None:
+    """Delete a stream. NATS 2.10 can do so without a response if it has no leader yet; a repetition finds it gone."""
+    try:
+        await buckets.request(client, f"STREAM.DELETE.{stream}", within=5)
+    except LabError as error:
+        if "stream not found" not in str(error):
+            raise
 
 
 def missing_keys(site: Site, keys: set[Key], within: float) -> set[Key]:

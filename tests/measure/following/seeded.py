@@ -17,6 +17,7 @@ from symphony_doctor.lab.errors import LabError
 from tests.hosts.lab import lab_of_hosts
 from tests.hosts.operators import Operator
 from tests.measure.remedies.contents import Name
+from tests.support.servers import embedding_server_of, server_of
 
 from . import judge
 from .compose import Compose
@@ -48,6 +49,8 @@ _GIVES_UP_AFTER = 5
 _NOTICED_AFTER = 8.0
 _SETTLES_WITHIN = 45.0
 """Seconds; a mirror takes up to 40 to find its origin after a restart."""
+_RECOVERS_WITHIN = 120.0
+"""Seconds after a restart. On a busy machine, one attempt of the judge can take 20 for each node."""
 
 
 @dataclass
@@ -180,6 +183,9 @@ def site_of(
     shape: Shape, folder: Path, *, log_format: str = "text", is_split: bool = False, **hosts: Any
 ) -> Iterator[Site]:
     """Run a cluster of a shape, with the lab's data. ``hosts`` has options of ``lab_of_hosts``."""
+    for version in shape.versions:
+        # the network of the hosts has no way to a package index
+        (embedding_server_of if shape.has_tls else server_of)(version)
     kind = type("Site", (_SITES[shape.place],), {"shape": shape, "log_format": log_format, "is_split": is_split})
     with lab_of_hosts(folder, len(shape.nodes), tls=shape.has_tls, base=kind, **hosts) as lab:
         yield cast("Site", lab)
@@ -305,6 +311,6 @@ def _trouble_after_restarts(site: Site) -> str:
         site.systemctl(node, "restart")
         if server.alive:
             return f"the service of {node} does not control its server"
-        if trouble := judge.trouble(site, _SETTLES_WITHIN):
+        if trouble := judge.trouble(site, _RECOVERS_WITHIN):
             return f"after a restart of {node}, {trouble}"
     return ""
