@@ -22,6 +22,7 @@ from symphony_doctor.jetstream.server_reports import ServerState, StreamRecord, 
 from symphony_doctor.join.certificates import certificate_copies
 from symphony_doctor.join.context import find_endpoint, request_for, require_tested, with_own_data
 from symphony_doctor.join.copies import free_beside_copy, require_room
+from symphony_doctor.join.directories import require_usable_directories
 from symphony_doctor.join.fence import fenced
 from symphony_doctor.join.memory import NamedLoss, refilled, restart_losses, with_refills
 from symphony_doctor.join.replacement import (
@@ -37,10 +38,9 @@ from symphony_doctor.join.stored_streams import orphan_warning, require_all_serv
 from symphony_doctor.join.torn_members import require_nothing_newer, torn_among
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import doctor_command, repair_advice
+from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.policy import replicas_wanted
-from symphony_doctor.model.restore_points import UNFINISHED_COPY
 from symphony_doctor.model.server import Greeting
 from symphony_doctor.operations.files import FileCopy
 from symphony_doctor.operations.shell import NodeShell
@@ -48,15 +48,9 @@ from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.safety.room import NodeRoom, Room, StreamUse
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.request import Request
-from symphony_doctor.steps.file_commands import DEFINE_MOUNT_OF
 
 _FORGETS_NUMBERED: Final = re.compile(r"2\.10\.")
 """Versions that restore no message of a stream with first_seq: measured with 2.10.26, and not with 2.11.11."""
-
-_FIRST_MOUNT_POINT: Final = (
-    f'{DEFINE_MOUNT_OF}; for p; do [ ! -L "$p" ] && [ -r "$p/." ] && [ -r "$p/.." ] || continue; '
-    '[ "$(mount_of "$p")" = "$(mount_of "$p/..")" ] || { printf %s "$p"; exit; }; done'
-)
 
 
 class JoinPlan(Struct, frozen=True):
@@ -300,22 +294,6 @@ def _must_have_all_members(files: Sequence[NodeFiles], leader: ServerState, repl
             f"{down} {'more ' if replaced else ''}of the {leader.size} nodes of the cluster "
             f"{'is' if down == 1 else 'are'} down. Start each, or add --replace NAME if its machine is lost"
         )
-
-
-async def require_usable_directories(nodes: Sequence[PlannedNode]) -> None:
-    """Raise ``InputError`` if a member's store is an unfinished copy, or a new node's directories cannot be moved."""
-    for node in nodes:
-        if node.is_member:
-            if await node.shell.exists(f"{node.before.store}/{UNFINISHED_COPY}"):
-                raise InputError(f"{node.name}: the copy of its store is not complete. {repair_advice()}")
-            continue
-        paths = {node.before.accounts, node.after.accounts}
-        paths.update(f"{layout.store}/jetstream" for layout in (node.before, node.after))
-        if path := await node.shell.run(_FIRST_MOUNT_POINT, *sorted(paths), what="check its mount points"):
-            raise InputError(
-                f"{node.name}: {path.decode('utf-8', 'replace')} is a mount point, which a join cannot move aside. "
-                "In its nats.config, choose a directory inside that volume"
-            )
 
 
 def _must_be_healthy(cluster: Cluster) -> None:

@@ -15,7 +15,7 @@ from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import BUILT_IN_ACTIONS
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.join.certificates import copies_from_members
-from symphony_doctor.join.plan import require_usable_directories
+from symphony_doctor.join.directories import require_own_directories, require_usable_directories
 from symphony_doctor.model.action import RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.plan import DeclinedStep
@@ -87,6 +87,7 @@ class _Search:
             planned = plan_nodes(await read_nodes(shells, {}), members=members, former=replaced)
             for node in planned:
                 await copies_from_members(node, planned)
+            await require_own_directories(planned)
             await require_usable_directories(planned)
         except NodeFailed:
             return ""

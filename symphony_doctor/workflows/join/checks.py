@@ -13,6 +13,7 @@ from symphony_doctor.derivation.node_files import PlannedNode
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.errors import InputError
 from symphony_doctor.join.certificates import certificate_copies
+from symphony_doctor.join.directories import require_own_directories
 from symphony_doctor.join.plan import JoinPlan
 from symphony_doctor.join.stops import cannot_return, stranded
 from symphony_doctor.model.cluster import Cluster
@@ -87,6 +88,8 @@ class _PlannedHosts(NodeHosts):
 async def check_plan(plan: JoinPlan, session: ChangeSession, *, stops: bool) -> None:
     """Raise ``InputError`` if a join has a new node that the user did not name, or its files would have new errors.
 
+    It also refuses nodes that share a directory.
+
     ``stops`` means that the join stops nodes. Then ``check_stops`` must pass too.
     """
     for node in plan.nodes:
@@ -96,6 +99,7 @@ async def check_plan(plan: JoinPlan, session: ChangeSession, *, stops: bool) -> 
                 f"--ssh found {node.shell.place.place}, which is not known to be in the cluster. Specify all nodes, "
                 "without --ssh"
             )
+    await require_own_directories(plan.nodes)
     checks = choose(load_checks(()), _FILE_CHECK_FAMILIES, ())
     planned = await _cluster_from_files(plan.nodes, session, is_planned=True)
     current = await _cluster_from_files(plan.nodes, session, is_planned=False)

@@ -21,6 +21,7 @@ from symphony_doctor.derivation.node_files import plan_nodes, read_nodes
 from symphony_doctor.errors import DoctorError, InputError, UsageError
 from symphony_doctor.join.context import JoinContext, JoinFailed, find_endpoint, require_tested
 from symphony_doctor.join.copies import require_room_to_continue
+from symphony_doctor.join.directories import require_own_directories
 from symphony_doctor.join.fence import fenced
 from symphony_doctor.join.plan import JoinPlan, plan_join
 from symphony_doctor.join.record import VERSION, JoinRecord, Phase, RecordFile
@@ -343,9 +344,10 @@ def _require_resumable(request: JoinRequest, record: JoinRecord) -> None:
 
 
 async def _verify_resumed_join(context: JoinContext) -> None:
-    """Check the NATS versions, the room and the stops again for the steps ahead. Raises ``InputError``."""
+    """Check the directories, versions, room and stops again for the steps ahead. Raises ``InputError``."""
     record = context.record
     session = context.session
+    await require_own_directories(context.nodes)
     # the version matters only while the files of a new cluster are still to be written
     if not record.grows and Join(context).is_before_start:
         record.server_version = await require_tested(context.nodes, session.request, record.server_version)

@@ -9,7 +9,7 @@ import pytest
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.errors import InputError
 from symphony_doctor.join.context import JoinContext
-from symphony_doctor.join.plan import require_usable_directories
+from symphony_doctor.join.directories import require_usable_directories
 from symphony_doctor.join.record import JoinRecord, Kept, Phase, RecordFile
 from symphony_doctor.join.steps import Join
 from symphony_doctor.model.restore_points import UNFINISHED_COPY

@@ -1,0 +1,69 @@
+"""The directories that a join moves aside and fills: whether each node has its own, and whether they can move."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import permutations
+from typing import Final
+
+from symphony_doctor.derivation.node_files import NodeFiles, PlannedNode
+from symphony_doctor.errors import InputError
+from symphony_doctor.model.command import repair_advice
+from symphony_doctor.model.restore_points import UNFINISHED_COPY
+from symphony_doctor.operations.places import locate
+from symphony_doctor.operations.processes import is_container
+from symphony_doctor.steps.file_commands import DEFINE_MOUNT_OF
+
+_STORE: Final = "jetstream.store_dir"
+
+_FIRST_MOUNT_POINT: Final = (
+    f'{DEFINE_MOUNT_OF}; for p; do [ ! -L "$p" ] && [ -r "$p/." ] && [ -r "$p/.." ] || continue; '
+    '[ "$(mount_of "$p")" = "$(mount_of "$p/..")" ] || { printf %s "$p"; exit; }; done'
+)
+
+
+async def require_usable_directories(nodes: Sequence[PlannedNode]) -> None:
+    """Raise ``InputError`` if a member's store is an unfinished copy, or a new node's directories cannot be moved."""
+    for node in nodes:
+        if node.is_member:
+            if await node.shell.exists(f"{node.before.store}/{UNFINISHED_COPY}"):
+                raise InputError(f"{node.name}: the copy of its store is not complete. {repair_advice()}")
+            continue
+        paths = {node.before.accounts, node.after.accounts}
+        paths.update(f"{layout.store}/jetstream" for layout in (node.before, node.after))
+        if path := await node.shell.run(_FIRST_MOUNT_POINT, *sorted(paths), what="check its mount points"):
+            raise InputError(
+                f"{node.name}: {path.decode('utf-8', 'replace')} is a mount point, which a join cannot move aside. "
+                "In its nats.config, choose a directory inside that volume"
+            )
+
+
+async def require_own_directories(nodes: Sequence[PlannedNode]) -> None:
+    """Raise ``InputError`` if a node would use the store of a neighbour, or move one of its directories aside."""
+    # each container has its own files under the same paths
+    outside_containers = [node for node in nodes if not is_container(node.shell)]
+    neighbours = [
+        (node, other)
+        for node, other in permutations(outside_containers, 2)
+        if node.before.machine == other.before.machine
+    ]
+    distinct = {node.name: node for node, _ in neighbours}
+    before = {name: await _real_paths(node.before) for name, node in distinct.items()}
+    after = {name: await _real_paths(node.after) for name, node in distinct.items()}
+    # a new node is named first, because its files are the ones to change
+    for node, other in sorted(neighbours, key=lambda pair: pair[0].is_member):
+        for setting, path in after[other.name].items():
+            is_shared = path in (before[node.name][setting], after[node.name][setting])
+            # the accounts of a member stay where they are
+            if is_shared and (setting == _STORE or not node.is_member):
+                raise InputError(
+                    f"{node.name}: {setting} leads to {path}, which {other.name} uses. In the nats.config of "
+                    f"{node.name}, choose another directory"
+                )
+
+
+async def _real_paths(files: NodeFiles) -> dict[str, str]:
+    """Return the store and the resolver directory of a node without links, by their settings."""
+    store = await locate(files.shell, f"{files.store}/jetstream")
+    accounts = await locate(files.shell, files.accounts)
+    return {_STORE: store.real_path, "resolver.dir": accounts.real_path}
