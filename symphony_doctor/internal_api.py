@@ -30,6 +30,7 @@ from symphony_doctor.model.log_history import EntryKind
 from symphony_doctor.model.logins import NEW_CREDENTIALS, login_fault
 from symphony_doctor.model.lookup import (
     by_key,
+    hangs,
     items_of,
     meta_leader,
     meta_view,
@@ -42,7 +43,7 @@ from symphony_doctor.model.names import format_address
 from symphony_doctor.model.oidc import plain_issuer
 from symphony_doctor.model.restore_points import SECOND_COPIES, UNFINISHED_COPY
 from symphony_doctor.model.server import ClientLoad
-from symphony_doctor.model.shared_host import are_units_of_one_host, last_ports
+from symphony_doctor.model.shared_host import are_units_of_one_host, last_ports, store_sharers
 from symphony_doctor.model.steps import ChangeOwner, MoveTorn, ScaleStream
 from symphony_doctor.model.subjects import covers, overlap, own_subjects, selects_all, stored_subjects, texts
 from symphony_doctor.model.units import unit_of, unit_start
@@ -191,6 +192,7 @@ __all__ = [
     "format_address",
     "gaps_in",
     "gaps_of",
+    "hangs",
     "has_moved",
     "has_newer_settings",
     "has_vanished_store",
@@ -237,6 +239,7 @@ __all__ = [
     "selects_all",
     "shell_line",
     "store_in_use",
+    "store_sharers",
     "stored_peers",
     "stored_subjects",
     "texts",

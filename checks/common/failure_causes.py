@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from symphony_doctor.api import FatalLine, FatalReason, LogKind, Missing, Node, Seen
-from symphony_doctor.internal_api import QUOTA, failed_path, items_of
+from symphony_doctor.internal_api import QUOTA, failed_path, hangs, items_of
 
 from .ongoing_complaints import events_of
 
@@ -39,7 +39,7 @@ def _last_fatal_line(node: Node) -> FatalLine | None:
     found = [log.fatal for log in items_of(node.log) if log.fatal is not None]
     last = max(found, key=lambda fatal: fatal.at or 0.0, default=None)
     # the process that was started after the line still runs
-    return None if last is not None and last.is_starting and (_hangs(node) or node.loading) else last
+    return None if last is not None and last.is_starting and (hangs(node) or node.loading) else last
 
 
 def _is_outdated(node: Node, fatal: FatalLine) -> bool:
@@ -48,11 +48,7 @@ def _is_outdated(node: Node, fatal: FatalLine) -> bool:
     if fatal.reason is FatalReason.DISK:
         return _has_room_again(node, fatal.text)
     # what hangs is another process; where nothing listens, the port is free again
-    return fatal.reason is FatalReason.ADDRESS_IN_USE and not _hangs(node) and _probed_port(node, fatal)
-
-
-def _hangs(node: Node) -> bool:
-    return isinstance(node.running, Seen) and node.running.value.hangs
+    return fatal.reason is FatalReason.ADDRESS_IN_USE and not hangs(node) and _probed_port(node, fatal)
 
 
 def _probed_port(node: Node, fatal: FatalLine) -> bool:

@@ -25,7 +25,16 @@ from symphony_doctor.api import (
     cannot_start,
     on_each,
 )
-from symphony_doctor.internal_api import StoreDamages, aside_base, denied_data, items_of, rebuild, unit_obstacle
+from symphony_doctor.internal_api import (
+    StoreDamages,
+    aside_base,
+    denied_data,
+    hangs,
+    items_of,
+    rebuild,
+    store_sharers,
+    unit_obstacle,
+)
 
 from ..common.failure_causes import fatal_line
 from ..common.wording import listing, verb
@@ -38,8 +47,8 @@ _CONFIGURATION = "nats.config"
 def bring_up(cluster: Cluster, nodes: Iterable[str]) -> tuple[Remedy, ...]:
     """Return at most one remedy that gets some nodes running again.
 
-    It skips a node whose configuration, unit or file permissions prevent a start, because those are repaired first. It
-    only waits for a server that still loads its streams.
+    It skips a node whose configuration, unit, file permissions or shared store prevent a start, because those are
+    repaired first. It only waits for a server that still loads its streams.
 
     A node is torn if its store lacks files of some streams. Such nodes are skipped while an intact one can start. If
     only torn nodes remain, the first that can be rebuilt from its peers gets that remedy; if none can, they are
@@ -49,6 +58,7 @@ def bring_up(cluster: Cluster, nodes: Iterable[str]) -> tuple[Remedy, ...]:
     loading = [node.name for node in down if node.loading]
     startable = [node for node in down if node.name not in loading and not cannot_start(node) and not denied_data(node)]
     startable = [node for node in startable if not unit_obstacle(cluster, node)]
+    startable = [node for node in startable if not store_sharers(node, cluster.nodes)]
     damages = StoreDamages(cluster)
     torn = [node for node in startable if damages.of(node).streams]
     if len(torn) < len(startable):
@@ -82,7 +92,7 @@ def _start_remedies(cluster: Cluster, nodes: list[Node]) -> Iterator[Remedy]:
 
     # plain starts and restarts come before the manual repairs, because they may restore the quorum
     others = [node for node in nodes if node.name not in fatal_lines]
-    hung = [node.name for node in others if isinstance(node.running, Seen) and node.running.value.hangs]
+    hung = [node.name for node in others if hangs(node)]
     stopped = [node.name for node in others if node.name not in hung]
     if stopped:
         yield start(stopped)

@@ -33,7 +33,6 @@ from symphony_doctor.api import (
     store_reason,
 )
 from symphony_doctor.internal_api import (
-    are_units_of_one_host,
     gaps_in,
     has_vanished_store,
     items_of,
@@ -43,6 +42,7 @@ from symphony_doctor.internal_api import (
     reported_streams,
     require,
     store_in_use,
+    store_sharers,
     unit_obstacle,
 )
 
@@ -214,29 +214,15 @@ def store_shared(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats server report jetstream` shows all replicas current.
     """
     stores = yield from require(cluster, lambda node: node.store)
-    users: dict[tuple[str, str], list[Node]] = {}
-    known_as: dict[str, str] = {}
-    for node in cluster.nodes:
-        if node.name in stores:
-            store = stores[node.name].value
-            share, inode = (store.disk.share, store.disk.inode) if store.disk is not None else ("", "")
-            # one directory of a file server has one inode, and a name for each way in which it is mounted
-            everywhere = known_as.setdefault(inode, share or inode) if inode else share
-            users.setdefault((everywhere, "" if everywhere else _path(store)), []).append(node)
-    for (everywhere, _), nodes in sorted(users.items()):
-        path = _path(stores[nodes[0].name].value)
-        sharing = [
-            node
-            for node in nodes
-            if any(everywhere or _are_on_one_host(node, other) for other in nodes if other is not node)
-        ]
-        if not sharing:
+    reported: set[str] = set()
+    for first in cluster.nodes:
+        sharing = _store_users(first, cluster)
+        if not sharing or first.name in reported:
             continue
+        path = _path(stores[first.name].value)
         names = tuple(node.name for node in sharing)
-        # the node whose directory it is keeps it
-        outside = [node for node in sharing if not path.startswith(f"{node.directory}/")]
-        guests = outside if len(outside) < len(sharing) else sharing[1:]
-        guests = [node for node in sharing if unit_obstacle(cluster, node)] or guests
+        reported.update(names)
+        guests = _guests(cluster, sharing, path)
         yield node_finding(
             title=f"{listing(names)} use the same store directory",
             detail=f"Their servers overwrite each other's data in {path}. Stop {listing(node.name for node in guests)} "
@@ -244,13 +230,37 @@ def store_shared(cluster: Cluster) -> Iterator[Finding | Gap]:
             subject=Subject("setting", "jetstream.store_dir"),
             evidence=(EvidenceEntry(name, stores[name].where, "a separate directory", path) for name in names),
             remedies=together(
-                *(use_own_store(node, _lasting(node)) for node in guests if len(guests) < cluster.majority)
+                *(use_own_store(node, _other_store_dir(node)) for node in guests if len(guests) < cluster.majority)
             ),
         )
 
 
-def _are_on_one_host(node: Node, other: Node) -> bool:
-    return node.shares_machine_with(other) or are_units_of_one_host(node, other)
+def _guests(cluster: Cluster, sharing: list[Node], path: str) -> list[Node]:
+    """Return the nodes that must leave a shared store. Its owner stays, or another server would delete its streams."""
+    if with_wrong_unit := [node for node in sharing if unit_obstacle(cluster, node)]:
+        return with_wrong_unit
+    outside = [node for node in sharing if not path.startswith(f"{node.directory}/")]
+    linked = [node for node in sharing if node.store.get().path != path]
+    stopped = [node for node in sharing if node.is_down]
+    for suspects in (outside, linked, stopped):
+        if 0 < len(suspects) < len(sharing):
+            return suspects
+    return sharing[1:]
+
+
+def _other_store_dir(node: Node) -> str:
+    """Return a store_dir for a node that is not its present one, which can be a link to the shared store."""
+    usual = _lasting(node)
+    return f"{usual}-own" if node.store.get().path == f"{usual}/jetstream" else usual
+
+
+def _store_users(node: Node, cluster: Cluster) -> list[Node]:
+    """Return all nodes that use the store of a node; none if it is the only one. A third can prove it for two."""
+    names = set()
+    for sharer in store_sharers(node, cluster.nodes):
+        names.add(sharer.name)
+        names.update(other.name for other in store_sharers(sharer, cluster.nodes))
+    return [user for user in cluster.nodes if user.name in names]
 
 
 def _path(store: Store) -> str:

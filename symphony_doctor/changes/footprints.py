@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.lookup import hangs
 from symphony_doctor.model.units import found_unit, outside_process
 from symphony_doctor.operations.processes import Footprint
 from symphony_doctor.operations.shell import NodeShell
@@ -43,10 +44,9 @@ def footprint_in(cluster: Cluster, shell: NodeShell) -> Footprint:
     # any other service command is the operator's own way to stop this server
     if shell.service_command("stop").removeprefix("sudo ") == f"systemctl stop {found_unit(node)}":
         footprint = replace(footprint, outside_process=outside_process(node))
-    hangs = isinstance(node.running, Seen) and node.running.value.hangs
     has_own_network = isinstance(node.instance, Seen) and node.instance.value.has_own_network
     # a node can be down just because another program has its port
-    if has_own_network or (node.is_down and not hangs):
+    if has_own_network or (node.is_down and not hangs(node)):
         return replace(footprint, ports=frozenset())
     return footprint
 

@@ -21,7 +21,7 @@ from symphony_doctor.model.command import Operation, repair_advice
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.log import FatalLine
-from symphony_doctor.model.lookup import node_of
+from symphony_doctor.model.lookup import hangs, node_of
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.steps import Goal
@@ -513,11 +513,10 @@ def operation_for(node: Node, command: str = "") -> Operation:
     """
     if command or not node.is_down:
         return Operation.RESTART
-    hangs = isinstance(node.running, Seen) and node.running.value.hangs
     # a pod that keeps failing gets its corrected template only if it is deleted
     pod = pod_of(node)
     is_failing_pod = pod is not None and bool(pod.namespace) and not pod.is_stopped and not node.loading
-    if hangs or is_failing_pod:
+    if hangs(node) or is_failing_pod:
         return Operation.RESTART
     return Operation.START
 

@@ -35,7 +35,6 @@ from symphony_doctor.model.command import Operation, repair_advice
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.restore_points import UNFINISHED_COPY
-from symphony_doctor.model.shared_host import store_sharers
 from symphony_doctor.model.words import join_names
 from symphony_doctor.operations import services
 from symphony_doctor.operations.processes import Footprint, Launch, has_no_process, sign_of_life, unit_state
@@ -349,7 +348,7 @@ class Change:
         risky = set()
         if operation is Operation.RESTART:
             for node in nodes:
-                self._require_own_store(node, operation)
+                self._require_no_veto(node, operation)
             risky = {node.name for node in nodes if (await self.examine(node, operation)).needs_point}
         if ready is not None:
             await ready()
@@ -369,7 +368,7 @@ class Change:
         observed = node_at(cluster, node)
         if not consent.is_outage:
             await self._ask_gate([observed.name if observed else node.name], Operation.START, consent)
-        self._require_own_store(node, Operation.START)
+        self._require_no_veto(node, Operation.START)
         footprint = footprint_in(cluster, node)
         await self._require_whole_store(node, await self.net.find_store(node, cluster))
         if not await sign_of_life(node, footprint):
@@ -399,13 +398,11 @@ class Change:
         if objections := await self.session.objections(names, operation, consent):
             raise GateRefused(names, operation, objections[0])
 
-    def _require_own_store(self, node: NodeShell, operation: Operation) -> None:
-        """Raise ``GateRefused`` if a node would start on the store of another one. No consent covers that."""
+    def _require_no_veto(self, node: NodeShell, operation: Operation) -> None:
+        """Raise ``GateRefused`` if the gate forbids the next start of a node, whatever the consent."""
         cluster = self.session.cluster
         observed = node_at(cluster, node)
-        if observed is not None and (others := store_sharers(observed, cluster.nodes)):
-            text = f"It has the same store as {others[0].name}, and each would delete streams of the other"
-            objection = Objection(Ground.NEXT_START, text, advice="Correct store_dir or the working directory first")
+        if observed is not None and (objection := Gate(cluster).veto(observed)):
             raise GateRefused((node.name,), operation, objection)
 
     @staticmethod

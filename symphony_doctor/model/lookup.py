@@ -83,3 +83,8 @@ def by_key(pairs: Iterable[tuple[K, T]]) -> dict[K, list[T]]:
     for key, value in pairs:
         found.setdefault(key, []).append(value)
     return found
+
+
+def hangs(node: Node) -> bool:
+    """Tell whether the ports of a node's server accept connections, although it does not respond."""
+    return isinstance(node.running, Seen) and node.running.value.hangs

@@ -45,6 +45,8 @@ class PlannedRestart(Struct, frozen=True):
     """only the diagnosis after the steps shows whether it is needed"""
     losses: tuple[str, ...] = ()
     """the positions of consumers that only the node's memory has; the user confirms their loss with its name"""
+    losses_unless_resumed: tuple[str, ...] = ()
+    """the data in the memory of a server that hangs; the user confirms its loss once a resumption has failed"""
 
     @property
     def is_possible(self) -> bool:

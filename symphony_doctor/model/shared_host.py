@@ -39,15 +39,33 @@ def are_units_of_one_host(one: Node, other: Node) -> bool:
 
 
 def store_sharers(node: Node, nodes: Iterable[Node]) -> list[Node]:
-    """Return the other nodes whose files lead to the same store on the same host. NATS does not lock a store."""
-    own = _store_location(node)
-    return [other for other in nodes if other is not node and own is not None and _store_location(other) == own]
+    """Return the other nodes that are known to use the same directory as their store. NATS does not lock a store."""
+    sharers = []
+    for other in nodes:
+        if other.name == node.name:
+            continue
+        if _share_network_store(node, other) or (have_same_store_path(node, other) and _are_on_one_host(node, other)):
+            sharers.append(other)
+    return sharers
 
 
-def _store_location(node: Node) -> tuple[str, str] | None:
-    if not isinstance(node.store, Seen):
-        return None
-    return machine_of(node), node.store.value.real_path or node.store.value.path
+def have_same_store_path(one: Node, other: Node) -> bool:
+    """Tell whether the files of two nodes lead to one store where they were read. They can be copies from two hosts."""
+    if not isinstance(one.store, Seen) or not isinstance(other.store, Seen) or machine_of(one) != machine_of(other):
+        return False
+    return len({store.real_path or store.path for store in (one.store.value, other.store.value)}) == 1
+
+
+def _are_on_one_host(one: Node, other: Node) -> bool:
+    return one.shares_machine_with(other) or are_units_of_one_host(one, other)
+
+
+def _share_network_store(one: Node, other: Node) -> bool:
+    """Tell whether two stores are one directory of a file server. It has one inode, but can have several names."""
+    own, theirs = (node.store.value.disk if isinstance(node.store, Seen) else None for node in (one, other))
+    if own is None or theirs is None:
+        return False
+    return bool((own.inode and own.inode == theirs.inode) or (own.share and own.share == theirs.share))
 
 
 def taken_ports(node: Node, nodes: Iterable[Node]) -> set[int]:

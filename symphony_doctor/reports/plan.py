@@ -90,6 +90,9 @@ def restarts_text(restarts: Iterable[PlannedRestart]) -> str:
         lines.append(f"    {one_line(each.node)}: {one_line(each.command) or 'by hand'}")
         lines += (f"        meanwhile: {one_line(cost)}" for cost in each.costs)
         lines += (f"        loses {one_line(loss)}" for loss in each.losses)
+        if each.losses_unless_resumed:
+            lines.append("        a suspended process is resumed instead. A restart needs a confirmation, because it")
+            lines += (f"        loses {one_line(loss)}" for loss in each.losses_unless_resumed)
         if each.obstacle:
             lines.append(f"        only once this is resolved: {one_line(each.obstacle)}")
     return _text(lines)

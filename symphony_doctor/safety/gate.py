@@ -11,16 +11,17 @@ from typing import Final
 
 from msgspec import Struct
 
-from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation, repair_advice
 from symphony_doctor.model.lookup import is_last_peer
 from symphony_doctor.model.quorum import absent_members, quorum_of
+from symphony_doctor.model.shared_host import have_same_store_path, store_sharers
 from symphony_doctor.model.words import cut_middle, first_few, plural
 from symphony_doctor.safety.lost_machines import separated_holders
 from symphony_doctor.safety.only_copies import PlacedConsumer
 from symphony_doctor.safety.prediction import Danger, Loss, Prediction
 from symphony_doctor.safety.refusal import danger_words
-from symphony_doctor.safety.stopping import StoppedStream, Stopping, stopping
+from symphony_doctor.safety.stopping import StoppedStream, Stopping, shared_stores, stopping
 
 _SCALING_ADVICE: Final = "Scale them to more replicas first, or wait until their replicas are in sync"
 
@@ -203,11 +204,23 @@ class Gate:
 
     def _objections_to_start(self, nodes: tuple[str, ...]) -> Iterator[Objection]:
         """Yield an objection for each certain or possible loss of data at the start of some nodes."""
+        for node, other in shared_stores(self.cluster, nodes):
+            yield _shared_store(node, other)
         for risk in Prediction(self.cluster).forecast(Operation.START, nodes).risks:
             if isinstance(risk, Loss):
                 yield Objection(Ground.NEXT_START, danger_words(risk), danger=risk.danger)
             else:
                 yield Objection(Ground.UNKNOWN, danger_words(risk))
+
+    def veto(self, node: Node) -> Objection | None:
+        """Return the objection to a node's start that no consent covers, not even that to an outage.
+
+        A node that the doctor starts runs where its files were read, so an equal path is the same store.
+        """
+        for other in self.cluster.nodes:
+            if other.name != node.name and (have_same_store_path(node, other) or store_sharers(node, (other,))):
+                return _shared_store(node.name, other.name)
+        return None
 
     def without_consent(self, names: Sequence[str], operation: Operation, consent: Consent) -> tuple[Objection, ...]:
         """Return the objections that a consent does not cover."""
@@ -266,6 +279,8 @@ def objections(effects: Stopping) -> Iterator[Objection]:
     for obstacle in effects.wrong_units:
         text = f"The node would not come back, because {obstacle}"
         yield Objection(Ground.CONFIGURATION, text, advice="Correct the unit first")
+    for node, other in effects.shared_stores:
+        yield _shared_store(node, other)
     for node in effects.denied:
         text = f"{node} may not start again, because another user owns a part of its data"
         yield Objection(Ground.CONFIGURATION, text, advice=repair_advice())
@@ -281,6 +296,11 @@ def objections(effects: Stopping) -> Iterator[Objection]:
     for node, reason in effects.unknown:
         prefix = f"Unknown for {node}" if node else "Unknown"
         yield Objection(Ground.UNKNOWN, f"{prefix}: {reason}")
+
+
+def _shared_store(node: str, other: str) -> Objection:
+    text = f"{node} has the same store as {other}, and each would delete streams of the other at its start"
+    return Objection(Ground.CONFIGURATION, text, advice="Correct store_dir or the working directory first")
 
 
 def _losses(effects: Stopping) -> Iterator[Objection]:

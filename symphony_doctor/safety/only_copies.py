@@ -8,12 +8,13 @@ from functools import cached_property
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Assignment, Stream, StreamState
-from symphony_doctor.model.lookup import reported_consumers, reported_streams
+from symphony_doctor.model.lookup import hangs, reported_consumers, reported_streams
 from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.replica_sync import ReplicaSync
@@ -44,6 +45,8 @@ class OnlyCopy(Struct, frozen=True, order=True):
     account: str
     stream: str
     consumer: str = ""
+    may_survive: bool = False
+    """a minority of its replicas keeps running, and can win the next election"""
 
     @property
     def name(self) -> str:
@@ -53,12 +56,13 @@ class OnlyCopy(Struct, frozen=True, order=True):
     @property
     def words(self) -> str:
         """Describe the lost data, as the object of a sentence."""
-        return {
+        words = {
             Content.STREAM: f"the messages of stream {self.name}",
             Content.MEMORY_STREAM: f"the messages of memory stream {self.name}",
             Content.MIRROR: f"the messages of mirror {self.name} that its origin no longer has",
             Content.CONSUMER: f"the position of consumer {self.name}",
         }[self.content]
+        return f"{words} (unless a running replica keeps them)" if self.may_survive else words
 
 
 class PlacedConsumer(Struct, frozen=True, order=True):
@@ -101,11 +105,16 @@ class Holdings:
         unique_names = tuple(dict.fromkeys(names))
         if operation in {Operation.REMOVE, Operation.REPLACE}:
             return _in_order(self._lost_with_disks(operation, unique_names))
-        # the memory of a node that is down is gone already
-        running = [node for node in self._cluster.nodes if node.name in unique_names and not node.is_down]
-        if not running or operation is Operation.START:
+        if operation is Operation.START:
             return ()
-        return _in_order(self._lost_with_memory(running))
+        named = [node for node in self._cluster.nodes if node.name in unique_names]
+        risks: list[OnlyCopy | PossibleLoss] = []
+        # the memory of a node that is down is gone already, unless its server only hangs
+        if running := [node for node in named if not node.is_down]:
+            risks.extend(self._lost_with_memory(running))
+        if hung := [node for node in named if hangs(node)]:
+            risks.extend(self._lost_with_hung_servers(hung))
+        return _in_order(risks)
 
     def lost_in_turn(self, steps: Iterable[tuple[Operation, str]]) -> tuple[OnlyCopy | PossibleLoss, ...]:
         """Return the data in memory that is lost when nodes are stopped, started and restarted in this order.
@@ -159,6 +168,37 @@ class Holdings:
                 yield _lost_position(consumer)
         for node in nodes:
             yield from self._unknown_data(node.name)
+
+    def _lost_with_hung_servers(self, nodes: list[Node]) -> Iterator[OnlyCopy]:
+        """Yield the data in the memory of servers that hang, unless a majority of its replicas runs elsewhere.
+
+        A minority can lack acknowledged messages, and the restarted, empty replicas can outvote it.
+        """
+        hung_peers = frozenset(self._peer_ids[node.name] for node in nodes)
+        for assignment in self._memory_assignments():
+            running = set(assignment.peers) - self._peers_down
+            if not hung_peers.isdisjoint(assignment.peers) and len(running) <= assignment.replicas // 2:
+                for copy in _lost_assignment(assignment):
+                    yield replace(copy, may_survive=bool(running))
+        for consumer in self.consumers:
+            if consumer.is_in_memory and consumer.peers & hung_peers and consumer.peers <= self._peers_down:
+                yield _lost_position(consumer)
+
+    def _memory_assignments(self) -> Iterator[Assignment]:
+        """Yield the streams in memory with their peers, from the meta log or else from the running servers."""
+        for assignment in self._logged_assignments.values():
+            if assignment.storage != "file":
+                yield assignment
+        for stream, holders in self._memory_streams:
+            config = stream.config
+            is_logged = StreamKey(stream.account, stream.name) in self._logged_assignments
+            if not is_logged and len(holders) < config.num_replicas:
+                # any node that is down can have one of the other replicas
+                peers = tuple(holders | self._peers_down)
+                is_mirror = config.mirror is not None
+                yield Assignment(
+                    stream.account, stream.name, config.num_replicas, config.storage, peers, is_mirror=is_mirror
+                )
 
     def _unreported_memory_streams(self, lost_peers: frozenset[str]) -> Iterator[OnlyCopy]:
         """Yield the loss of the memory streams that are known only from the meta group's log.

@@ -17,6 +17,7 @@ from symphony_doctor.model.lookup import reported_consumers
 from symphony_doctor.model.mirroring import Refill
 from symphony_doctor.model.quorum import Quorum, misnamed_nodes, quorum_of
 from symphony_doctor.model.replica_sync import Group, Shortfall
+from symphony_doctor.model.shared_host import store_sharers
 from symphony_doctor.model.units import unit_start
 from symphony_doctor.model.words import plural
 from symphony_doctor.safety.next_start import cannot_start
@@ -81,6 +82,8 @@ class Stopping(Struct, frozen=True):
     """nodes whose server may not come back, because another user owns a part of its data"""
     wrong_units: tuple[str, ...] = ()
     """for each node whose systemd unit would not bring it back, a clause with the reason"""
+    shared_stores: tuple[tuple[str, str], ...] = ()
+    """nodes that would start on the store of another node, each with that node"""
 
     @property
     def keeps_quorum(self) -> bool:
@@ -106,6 +109,7 @@ class Stopping(Struct, frozen=True):
             or self.unstartable
             or self.denied
             or self.wrong_units
+            or self.shared_stores
             or self.refused
             or self.volatile
             or self.loading
@@ -184,9 +188,17 @@ def _with_next_start(effects: Stopping, cluster: Cluster, running: list[Node]) -
         unstartable=tuple(node.name for node in running if cannot_start(node)),
         denied=tuple(node.name for node in running if denied_data(node) or _changes_user(node)),
         wrong_units=tuple(filter(None, (unit_obstacle(cluster, node) for node in running))),
+        shared_stores=tuple(shared_stores(cluster, [node.name for node in running])),
         refused=tuple((name, flaw) for name, flaw in certificate_flaws if flaw),
         volatile=tuple(node.name for node in running if loses_data(node)),
     )
+
+
+def shared_stores(cluster: Cluster, names: Iterable[str]) -> Iterator[tuple[str, str]]:
+    """Yield each of the named nodes that would start on the store of another node, with the name of that node."""
+    for node in map(cluster.node, names):
+        if node is not None and (others := store_sharers(node, cluster.nodes)):
+            yield node.name, others[0].name
 
 
 def _changes_user(node: Node) -> bool:

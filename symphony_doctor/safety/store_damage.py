@@ -22,7 +22,7 @@ from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.jetstream import Assignment, StoreLayout, Stream, unlisted_accounts
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.log import FatalReason
-from symphony_doctor.model.lookup import is_last_peer, items_of
+from symphony_doctor.model.lookup import hangs, is_last_peer, items_of
 from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.next_start import store_in_use
 from symphony_doctor.safety.node_store import (
@@ -297,7 +297,7 @@ def _is_running(node: Node) -> bool:
     """Tell whether a node's server is up or hangs. In both cases it may still have deleted files open."""
     if node.is_up:
         return True
-    return node.has_process and isinstance(node.running, Seen) and node.running.value.hangs
+    return node.has_process and hangs(node)
 
 
 def _layout(node: Node) -> StoreLayout | None:

@@ -47,6 +47,7 @@ def test_no_node_is_started_on_the_store_of_another(tmp_path):
         host.sh(f"sed -i /WorkingDirectory/s/node1/node2/ {unit}; systemctl daemon-reload")
         host.sh("cd /var/lib/symphony/node2; mv storage /var/tmp; ln -s ../node1/storage storage")
         assert ("JS014", ["node1", "node2"]) in roots(host.doctor("run --node ssh://node1 --json"))
-        done = host.doctor("fix --select QU --restart --yes")
+        assert "Nothing will be changed" in host.doctor("fix --select QU --restart --yes").out
+        done = host.doctor("restart node2 --allow-unknown --yes")
         assert "same store as node1" in done.out + done.err, done.out
         assert not site.process_of("node2").alive

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from symphony_doctor.api import (
     Certificate,
     Cluster,
+    Disk,
     HeldStream,
     Missing,
     Pod,
@@ -54,6 +55,16 @@ def broken_configuration(name: str) -> Cluster:
     return changed(healthy(), name, nats_config=Seen(config, "nats.config"))
 
 
+def shared_store(name: str) -> Cluster:
+    """Return a cluster in which a node has mounted the directory of another one from a file server."""
+    cluster = healthy()
+    other = next(node for node in cluster.nodes if node.name != name)
+    for node in (cluster.node(name), other):
+        store = replace(node.store.get(), disk=Disk(2**40, 2**39, "nfs1:/js"))
+        cluster = changed(cluster, node.name, store=Seen(store, store.path))
+    return cluster
+
+
 def with_tls(signers: dict[str, Signer]) -> Cluster:
     """Return a cluster whose nodes accept ``ROOT``, which signed their certificates unless ``signers`` has another."""
     cluster = healthy()
@@ -88,6 +99,7 @@ STATES: dict[Callable[[str], Cluster], str] = {
     broken_configuration: "could not start again",
     chain_without_intermediate: "would reject its certificate",
     expired_certificate: "has expired",
+    shared_store: "has the same store as",
     still_loading: "still loading",
     pod_without_volume: "persistent volume",
 }

@@ -456,6 +456,7 @@ class Planner:
         used_permits = {Permit.RESTART}
         costs = []
         losses: tuple[str, ...] = ()
+        losses_unless_resumed: tuple[str, ...] = ()
         obstacles = []
         for objection in self._gate.objections((name,), operation):
             if gets_key and objection.ground is Ground.UNKNOWN:
@@ -464,6 +465,8 @@ class Planner:
             elif may_pause and Consent(pauses=True).covers(objection, self._gate.stopping((name,))):
                 used_permits.add(Permit.ALLOW_PAUSE)
                 costs.append(replace(objection, advice="").sentence)
+            elif objection.ground is Ground.MEMORY and name in self._gate.stopping((name,)).down:
+                losses_unless_resumed = objection.items
             elif objection.ground is Ground.MEMORY and self._gate.stopping((name,)).loses_only_positions:
                 losses = objection.items
             elif objection.ground not in waived:
@@ -476,7 +479,14 @@ class Planner:
             return PlannedRestart(name, command, obstacle=obstacles[0])
         if not command:
             return PlannedRestart(name, command)
-        return PlannedRestart(name, command, costs=tuple(costs), permits=frozenset(used_permits), losses=losses)
+        return PlannedRestart(
+            name,
+            command,
+            costs=tuple(costs),
+            permits=frozenset(used_permits),
+            losses=losses,
+            losses_unless_resumed=losses_unless_resumed,
+        )
 
 
 def _restarts_for_findings(

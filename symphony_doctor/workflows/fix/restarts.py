@@ -9,18 +9,20 @@ from symphony_doctor.changes.restarter import Restarter, RestartFailed
 from symphony_doctor.changes.session import ChangeSession, GateRefused
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import Operation
+from symphony_doctor.model.command import Operation, confirmation
 from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.lookup import hangs
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.plan import Outcome, PlannedRestart, PlannedStep, Verdict
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import AnyStep, OkToStop, Wait
+from symphony_doctor.model.words import join_names
 from symphony_doctor.operations.processes import resume
 from symphony_doctor.repairs.plan import first_remedy
 from symphony_doctor.reports._words import listing
 from symphony_doctor.safety.gate import Consent, Gate
 from symphony_doctor.safety.lost_machines import has_lost_store, peers_to_start_first
-from symphony_doctor.safety.only_copies import Content, OnlyCopy, lost_with
+from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
 from symphony_doctor.steps.earlier_commands import typed
 from symphony_doctor.workflows.unfinished import unmarked_copy_warning
 
@@ -151,7 +153,10 @@ async def restart_nodes(
                 if not may_start:
                     continue
 
-            restarter = Restarter(change, _consent(session, [restart for restart in confirmed if restart.node == name]))
+            consent = _consent(session, name, operations[name], confirmed)
+            if consent is None:
+                continue
+            restarter = Restarter(change, consent)
             was_down = _revives(session.cluster, name, operations[name])
             try:
                 before = await restarter.control(shells[name], operations[name])
@@ -173,12 +178,8 @@ async def _resume_suspended(session: ChangeSession, names: Collection[str]) -> l
 
     If that memory is not needed, a restart is better: a resumed server reports timeouts for minutes.
     """
-    hung = [
-        node.name for node in session.cluster.nodes if node.name in names and node.is_down and node.running.get().hangs
-    ]
-    losses = lost_with(session.cluster, Operation.REPLACE, hung) if hung else ()
-    has_only_copy = any(isinstance(loss, OnlyCopy) and loss.content is Content.MEMORY_STREAM for loss in losses)
-    if Gate(session.cluster).has_quorum and not has_only_copy:
+    hung = [node.name for node in session.cluster.nodes if node.name in names and hangs(node)]
+    if Gate(session.cluster).has_quorum and not lost_with(session.cluster, Operation.RESTART, hung):
         return []
     resumed = [name for name in hung if await resume(session.shells[name])]
     if resumed:
@@ -189,10 +190,33 @@ async def _resume_suspended(session: ChangeSession, names: Collection[str]) -> l
     return resumed
 
 
-def _consent(session: ChangeSession, confirmed: Collection[PlannedRestart]) -> Consent:
-    """Return the pauses and losses that the user has accepted with the planned restarts of one node."""
-    pauses = session.options.allow_pause or any(restart.costs for restart in confirmed)
-    return Consent(pauses=pauses, lost_items=frozenset().union(*(restart.losses for restart in confirmed)))
+def _memory_of_hung_server(cluster: Cluster, name: str, operation: Operation) -> list[str]:
+    """Describe the data that an operation loses, if the server of the node hangs."""
+    node = cluster.node(name)
+    if node is None or not hangs(node):
+        return []
+    return [loss.words for loss in lost_with(cluster, operation, (name,)) if isinstance(loss, OnlyCopy)]
+
+
+def _confirms_loss(session: ChangeSession, name: str, losses: list[str]) -> bool:
+    """Ask for the name of a node that still hangs. The plan could not know that it cannot be resumed."""
+    title = f"{name} cannot be resumed. Its restart loses {join_names(losses)}"
+    if name in session.options.confirmed or session.dialogue.agrees_to_loss(title, name):
+        return True
+    session.dialogue.warn(f"{title}. To confirm it, use {confirmation(name)}")
+    return False
+
+
+def _consent(
+    session: ChangeSession, name: str, operation: Operation, confirmed: Collection[PlannedRestart]
+) -> Consent | None:
+    """Return the pauses and losses that the user accepts for a node; ``None`` if a server that hangs must stay."""
+    losses = _memory_of_hung_server(session.cluster, name, operation)
+    if losses and not _confirms_loss(session, name, losses):
+        return None
+    planned = [restart for restart in confirmed if restart.node == name]
+    pauses = session.options.allow_pause or any(restart.costs for restart in planned)
+    return Consent(pauses=pauses, lost_items=frozenset(losses).union(*(restart.losses for restart in planned)))
 
 
 def _report_manual_restarts(session: ChangeSession, names: list[str]) -> None:

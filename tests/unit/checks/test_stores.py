@@ -184,7 +184,16 @@ def test_js014_fault_two_servers_of_one_machine(link: bool) -> None:  # noqa: FB
     """Both configurations name one directory, or links lead there."""
     finding = only("JS014", sharing(ports=(4222, 4223), link=link))
     assert finding.nodes == ("node1", "node2")
-    assert any(line.endswith(": set jetstream.store_dir to /node2/storage") for line in finding.remedies[-1].lines)
+    own = "/node2/storage-own" if link else "/node2/storage"
+    assert any(line.endswith(f": set jetstream.store_dir to {own}") for line in finding.remedies[-1].lines)
+
+
+def test_js014_the_node_with_the_link_or_without_a_server_leaves_the_store() -> None:
+    cluster = sharing(ports=(4222, 4223))
+    link = sharing(ports=(4222, 4223), link=True).node("node1").store
+    stopped = Seen(replace(cluster.node("node1").running.get(), up=False), "")
+    for sign in ({"store": link}, {"running": stopped}):
+        assert only("JS014", changed(cluster, "node1", **sign)).remedies[-1].title.startswith("Give node1 its own")
 
 
 def test_js014_near_miss_the_same_path_on_two_machines() -> None:

@@ -10,9 +10,11 @@ from symphony_doctor.api import (
     Cluster,
     Edit,
     Finding,
+    HeldStream,
     Operation,
     Remedy,
     Restart,
+    Risk,
     Seen,
     Severity,
     Start,
@@ -27,7 +29,7 @@ from symphony_doctor.reports.stopping import stopping_document, stopping_lines
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.stopping import stopping
 from symphony_doctor.testing import changed, healthy
-from symphony_doctor.testing.parts import NOW
+from symphony_doctor.testing.parts import NOW, USER, stream_state
 from tests.support.sessions import obstacle
 
 from .. import forbidding  # noqa: TID252
@@ -155,3 +157,46 @@ def test_the_last_node_of_a_cluster_is_not_restarted(meta, is_refused) -> None:
     remedy = printed(changed(healthy(1), "node1", jetstream=Seen(jetstream, "JSZ")), Restart(node="node1"))
     assert ("node1 is the last node of its cluster" in remedy.title) == is_refused
     assert (RESTART not in remedy.lines) == is_refused
+
+
+def test_no_consent_covers_a_start_on_the_store_of_another_node() -> None:
+    cluster = forbidding.shared_store("node2")
+    gate = Gate(cluster)
+    assert "same store as node1" in gate.veto(cluster.node("node2")).text
+    assert gate.objections(("node2",), Operation.START) == (gate.veto(cluster.node("node2")),)
+    assert gate.veto(cluster.node("node3")) is None
+
+
+def with_absent_servers(names: tuple[str, ...], *, hangs: bool, storage: str = "memory") -> Cluster:
+    """Return a cluster in which node1 reports a stream with three replicas, and some other nodes do not respond."""
+    cluster = healthy()
+    node = cluster.node("node1")
+    state = stream_state("TASKS", USER, ("node1", "node2", "node3"), storage=storage)
+    jetstream = replace(node.jetstream.get(), streams=(*node.jetstream.get().streams, state))
+    held = (*node.streams.get(), HeldStream(USER, state.config, state))
+    cluster = changed(cluster, "node1", jetstream=Seen(jetstream, "JSZ"), streams=Seen(held, "JSZ"))
+    running = Seen(replace(node.running.get(), up=False, hangs=hangs), "")
+    for name in names:
+        cluster = changed(cluster, name, running=running, jetstream=NOT_ASKED, streams=NOT_ASKED)
+    return cluster
+
+
+def test_the_restart_of_a_majority_that_hangs_names_the_streams_in_memory() -> None:
+    cluster = with_absent_servers(("node2", "node3"), hangs=True)
+    loss = "the messages of memory stream TASKS (unless a running replica keeps them)"
+    assert [objection.items for objection in Gate(cluster).objections(("node2",))] == [(loss,)]
+    remedy = printed(cluster, Restart(node="node2"))
+    assert (remedy.title, remedy.risk) == (f"Do it. This loses {loss}", Risk.DESTRUCTIVE)
+
+
+@pytest.mark.parametrize(
+    "cluster",
+    [
+        with_absent_servers(("node2",), hangs=True),
+        with_absent_servers(("node2", "node3"), hangs=False),
+        with_absent_servers(("node2", "node3"), hangs=True, storage="file"),
+    ],
+    ids=["a minority hangs", "the memory is gone already", "a stream on disk"],
+)
+def test_other_absent_servers_have_no_memory_to_lose(cluster: Cluster) -> None:
+    assert Gate(cluster).objections(("node2",)) == ()

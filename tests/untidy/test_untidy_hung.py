@@ -1,0 +1,76 @@
+"""``fix`` while most servers hang, on untidy data and under load."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import signal
+from pathlib import Path
+
+import pytest
+
+from tests.support.program import lab_service
+from tests.support.servers import NEWEST, server_of
+from tests.untidy import audit, clients, commands, repairing, site
+from tests.untidy.site import Site
+
+pytestmark = pytest.mark.cluster
+
+HUNG = ("node2", "node3")
+
+
+async def _suspend(one: Site) -> list[int]:
+    """Suspend two servers, and return the processes of all three."""
+    await clients.until_acknowledged(one)
+    for name in HUNG:
+        os.kill(one.lab.node(name).pid, signal.SIGSTOP)
+    return [node.pid for node in one.lab.nodes]
+
+
+def test_suspended_servers_keep_their_memory_if_fix_is_killed(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=3, single=site.AS_JOINED) as one:
+            command = commands.fix(one, "--select", "QU", "--restart", "--service", lab_service(one.root))
+            status = Path(f"/proc/{one.lab.node(HUNG[0]).pid}/status")
+
+            async def first_resumption() -> None:
+                while "T (stopped)" in await asyncio.to_thread(status.read_text):  # noqa: ASYNC110 - another process
+                    await asyncio.sleep(0.001)
+
+            async with clients.busy(one):
+                processes = await _suspend(one)
+                assert (await commands.run(command, stop_when=first_resumption)).status == -signal.SIGKILL
+                done = await commands.run(command)
+                assert "--yes-destructive" not in done.output
+                # beside a majority that runs again, the last one may be restarted
+                assert [node.pid for node in one.lab.nodes][:2] == processes[:2], done.output
+                await clients.until_acknowledged(one)
+            assert await audit.after_change(one) == []
+
+    asyncio.run(scenario())
+
+
+def test_servers_that_cannot_be_resumed_restart_only_after_a_confirmation(tmp_path: Path) -> None:
+    # under another name, the doctor does not find the process to resume
+    server = Path(shutil.copy(server_of(NEWEST), tmp_path / "other-server"))
+
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=3, single=site.AS_JOINED, server=server) as one:
+            command = repairing.fix_with_one_kill(one, "QU", "start", "node2")
+            async with clients.busy(one):
+                processes = await _suspend(one)
+                refused = await commands.run(command)
+                assert refused.status == 1, refused.output
+                assert "node2 cannot be resumed. Its restart loses the messages of" in refused.output
+                assert "memory stream TASKS" in refused.output
+                assert [node.pid for node in one.lab.nodes] == processes
+
+                repairing.expect_losses_of_all_memory(one)
+                await repairing.run_until_killed(command)
+                done = await repairing.confirmed(command)
+                assert done.status == 0, done.output
+                await clients.until_acknowledged(one)
+            assert await audit.after_change(one) == []
+
+    asyncio.run(scenario())
