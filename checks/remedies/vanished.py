@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from symphony_doctor.api import (
     AnyStep,
     Aside,
@@ -56,7 +58,7 @@ def vanished_store_remedies(cluster: Cluster, vanished: VanishedStores) -> Itera
 
     1. A disk is not mounted: mount it.
     2. The store of a running node was not read: read it.
-    3. A copy of an intact store is needed, and is not known to lose data: restart with it.
+    3. A copy of an intact store is needed, and is not known to lose messages: restart with it.
     4. Otherwise: search for the store, try to back up the streams that only it had, restart, and restore them.
     """
     unmounted = [node for node in vanished.nodes if _mount_point(node)]
@@ -73,23 +75,23 @@ def vanished_store_remedies(cluster: Cluster, vanished: VanishedStores) -> Itera
     # an intact store is copied only if replication cannot refill the nodes
     source = None if vanished.can_peers_refill else vanished.source()
     losses = _describe_losses(vanished, only_copies, source)
-    if source is not None and not losses:
+    lost_streams = [StreamKey(copy.account, copy.stream) for copy in only_copies if not copy.consumer]
+    if source is not None and not lost_streams and not vanished.behind(source):
         yield _restart_with_copy(vanished, source, losses)
-        # some streams of the source could not be compared with the vanished ones
-        may_be_behind = bool(vanished.unknown(source))
-        if may_be_behind:
+        # only the vanished store has the positions of some consumers, or the source may be behind it
+        if losses or vanished.unknown(source):
             yield _find_store(vanished)
         return
 
     yield _find_store(vanished)
-    lost_streams = [StreamKey(copy.account, copy.stream) for copy in only_copies if not copy.consumer]
     if lost_streams:
         yield _try_backup(cluster, lost_streams)
     if source is not None:
-        yield _restart_with_copy(vanished, source, losses)
+        yield _last_resort(_restart_with_copy(vanished, source, losses))
     elif vanished.can_peers_refill or not vanished.others:
         # empty stores cannot outvote any data: the other nodes have a quorum, or all stores have vanished
-        yield _restart_empty(vanished, losses)
+        restart = _restart_empty(vanished, losses)
+        yield _last_resort(restart) if losses else restart
     if lost_streams:
         yield restore_from_backup(cluster, lost_streams, lead="After that restart")
 
@@ -175,9 +177,12 @@ def _set_remains_aside(node: Node) -> MoveTorn:
     return MoveTorn(storage_of(node), ("./jetstream", "./jetstream.new"), aside, node=node.name)
 
 
-def _last_resort(title: str, losses: list[str]) -> str:
-    """Mark a title as the last resort and name the losses, if there are any."""
-    return f"Last resort: {title}. This loses {listing(losses, _MAX_NAMED)}" if losses else title
+def _last_resort(remedy: Remedy) -> Remedy:
+    return replace(remedy, title=f"Last resort: {remedy.title}")
+
+
+def _with_losses(title: str, losses: list[str]) -> str:
+    return f"{title}. This loses {listing(losses, _MAX_NAMED)}" if losses else title
 
 
 def _restart_with_copy(vanished: VanishedStores, source: Node, losses: list[str]) -> Remedy:
@@ -202,7 +207,7 @@ def _restart_with_copy(vanished: VanishedStores, source: Node, losses: list[str]
     steps += step("4. Start the nodes", *on_each((*vanished.names, source.name), PREPARED_START))
     steps += step("5. Wait until the cluster is healthy", WAIT)
     title = f"Restart {listing(vanished.names)} with a copy of the store of {source.name}, which stops meanwhile"
-    title = _last_resort(title, losses)
+    title = _with_losses(title, losses)
     uncompared_streams = vanished.unknown(source)
     if uncompared_streams:
         names = listing(dict.fromkeys(key.name for key in uncompared_streams), _MAX_NAMED)
@@ -226,4 +231,4 @@ def _restart_empty(vanished: VanishedStores, losses: list[str]) -> Remedy:
     if vanished.others:
         changes += step("2. Wait until the other nodes have elected their leaders", Pause(int(timing.ELECTION)))
     title = f"Restart {listing(vanished.names)} with {verb(len(vanished.names), 'an empty store', 'empty stores')}"
-    return Remedy(_last_resort(title, losses), while_stopped(vanished.names, *changes), Risk.DESTRUCTIVE)
+    return Remedy(_with_losses(title, losses), while_stopped(vanished.names, *changes), Risk.DESTRUCTIVE)

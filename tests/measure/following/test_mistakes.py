@@ -89,6 +89,7 @@ INTERRUPTED = {
     101048: "a machine is wiped during an upgrade from NATS 2.10",
     101057: "a node on a shared host gets its ports back",
     101060: "a machine is wiped while its peers have no route",
+    103009: "a store with the only replica of a consumer vanishes",
 }
 
 
