@@ -1,4 +1,4 @@
-"""Marks the nodes to which a procedure copies a store, from its first move or copy until their files are complete."""
+"""Marks the nodes to which a procedure copies a store, from its first change until their files are complete."""
 
 from __future__ import annotations
 
@@ -6,10 +6,12 @@ import posixpath
 from collections.abc import Iterable, Sequence
 
 from symphony_doctor.model.action import ActionIO
-from symphony_doctor.model.steps import Aside, CopyFiles, MakeDirectory, Move, MoveTorn, Restart, Start
+from symphony_doctor.model.cluster import Node
+from symphony_doctor.model.steps import Aside, CopyFiles, MakeDirectory, Move, MoveTorn, Restart, Start, Stop
 from symphony_doctor.operations import copy_marker
 from symphony_doctor.operations.copy_marker import Marker
 from symphony_doctor.repairs.actions._procedure_steps import Executable, changed_node, marked_path, shell_of_node
+from symphony_doctor.safety.node_store import has_vanished_store
 
 
 async def plan_markers(steps: Sequence[Executable], action_io: ActionIO) -> tuple[Marker, ...]:
@@ -30,9 +32,14 @@ async def plan_markers(steps: Sequence[Executable], action_io: ActionIO) -> tupl
     return tuple(markers)
 
 
-def first_change(steps: Sequence[Executable]) -> int | None:
-    """Return the index of the first step that creates, moves or copies a directory; ``None`` without one."""
+def first_change(steps: Sequence[Executable], node: Node | None) -> int | None:
+    """Return the index of the step before which a node is marked: the first that creates, moves or copies a directory.
+
+    If its store has vanished, it is the stop of the node. After that, it would look like any blank node.
+    """
     for index, step in enumerate(steps):
+        if isinstance(step, Stop) and node is not None and step.node == node.name and has_vanished_store(node):
+            return index
         if isinstance(step, MakeDirectory | Move | MoveTorn | CopyFiles):
             return index
     return None

@@ -366,7 +366,8 @@ async def _apply(procedure_step: Step, action_io: ActionIO) -> str:
 
     # compose all files first, so that an error comes before any change
     files_of_steps = await compose_contents(steps, action_io)
-    await require_feasible(steps, action_io, cast("StepIO", action_io).cluster)
+    cluster = cast("StepIO", action_io).cluster
+    await require_feasible(steps, action_io, cluster)
     markers = await plan_markers(steps, action_io)
     replaced = await paths_to_replace(steps, files_of_steps, action_io)
     nodes = split_names(procedure_step["nodes"])
@@ -380,12 +381,11 @@ async def _apply(procedure_step: Step, action_io: ActionIO) -> str:
     awaited_node = nodes[0] if is_repeatable(procedure_step["steps"]) else ""
     may_have_started_node = False
     stopped: list[str] = []
-    marking_index = first_change(steps)
+    marking_index = {marker: first_change(steps, cluster.node(marker.node)) for marker in markers}
     completing_index = {marker: last_change(steps, marker.node) for marker in markers}
     try:
         for index, (step, files) in enumerate(zip(steps, files_of_steps, strict=True)):
-            if index == marking_index:
-                await write_markers(markers, action_io)
+            await write_markers((marker for marker in markers if marking_index[marker] == index), action_io)
             if isinstance(step, Start | Restart):
                 may_have_started_node = True
             await execute_step(step, files, action_io, awaited_node)
