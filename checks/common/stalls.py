@@ -11,6 +11,10 @@ from .samples import earlier_sample
 _ELECTED = (EntryKind.STREAM_LEADER, EntryKind.META_LEADER)
 _AT_ONCE = 0.1
 """Seconds that a running server waits at least before it begins an election (raft.go, minCampaignTimeout)."""
+_SHUTDOWN_SECONDS = 3.0
+"""The time from the handover of a stopping server's streams to the end of its routes."""
+_ROUTES_OF_A_PEER = 3
+"""The default size of a route pool. Fewer connections that end can be probes that have waited during a stall."""
 
 
 def logged_stalls(cluster: Cluster, node: Node, seconds: float) -> tuple[list[float], bool]:
@@ -18,15 +22,21 @@ def logged_stalls(cluster: Cluster, node: Node, seconds: float) -> tuple[list[fl
 
     All its timers expire together: after a silence, it loses its streams and wins others at once. A peer that has
     just taken over streams loses some too, and may name the server as the new meta leader.
+
+    A peer that shuts down hands over its streams, which looks the same. But its routes close right afterwards.
     """
     found: list[tuple[list[float], bool]] = []
     for owner, history in ((each, log.history) for each in cluster.nodes for log in items_of(each.log) if log.history):
         closed = (each.at for each in history.entries if each.peer == node.peer_name)  # as by a restart
         ends = [max(last_start(node), last_start(owner), *closed)]
+        closings = [entry for entry in history.entries if entry.kind is EntryKind.ROUTE_CLOSED]
+        route_losses = [entry.at for entry in closings if entry.count >= _ROUTES_OF_A_PEER]
         is_long = False
         for loss in (each for each in history.entries if each.kind is EntryKind.STALLED):
             # whole seconds do not show who was first
             if loss.at < ends[-1] + timing.HEARTBEAT or abs(cluster.observed_at - loss.at) > seconds or not loss.at % 1:
+                continue
+            if any(0 < at - loss.at < _SHUTDOWN_SECONDS for at in route_losses):
                 continue
             near = [each for each in history.entries if each.until > loss.at - timing.ELECTION_TIMEOUT_MAX]
             before = [each for each in near if each.at < loss.at - timing.HEARTBEAT]

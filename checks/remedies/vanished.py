@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from msgspec.structs import replace
-
 from symphony_doctor.api import (
     AnyStep,
     Aside,

@@ -101,6 +101,14 @@ def test_sv009_near_miss_kills_restarts_and_partitions(path: Path) -> None:
         assert not found("SV009", with_lines(cluster, path.parent.name, lines[:end]))
 
 
+def test_sv009_near_miss_a_peer_hands_over_its_streams_and_stops() -> None:
+    """With five replicas, NATS 2.11 logs a lost quorum for the moment of that election."""
+    lines = (FIXTURES / "stalls/peer-stops.log").read_bytes().splitlines(keepends=True)
+    cluster = sample(read_line(lines[-1], Clock(UTC)).at + 5)
+    assert not found("SV009", with_lines(cluster, "node3", lines))
+    assert found("SV009", with_lines(cluster, "node3", [line for line in lines if b"connection closed" not in line]))
+
+
 def test_sv009_during_the_next_stall_but_not_after_a_stop() -> None:
     cluster = recorded("2.15.1", -20, 30)
     hung = changed(cluster, "node2", running=Seen(Running(up=False, how="no response", hangs=True), "INFO"))
