@@ -119,15 +119,16 @@ def follow_seed(
     *,
     checks_healthy: bool = False,
     trouble: str = "",
+    versions: tuple[str, ...] = (),
 ) -> SeededTrial:
     """Run the trial of a seed in ``folder``. ``transcript`` gets each screen at once.
 
-    ``role`` and ``trouble`` replace those that the seed draws. With ``checks_healthy``, the operator also looks before
-    the mistakes.
+    ``role``, ``trouble`` and ``versions`` replace those that the seed draws. With ``checks_healthy``, the operator also
+    looks before the mistakes.
     """
     workplace = draw_workplace(seed, role)
     shape = draw_shape(seed)
-    shape = replace(shape, trouble=trouble or shape.trouble)
+    shape = replace(shape, trouble=trouble or shape.trouble, versions=versions or shape.versions)
     random = Random(seed)
     trial = SeededTrial(seed, workplace)
     log_format = random.choice(("text", "text", "json"))

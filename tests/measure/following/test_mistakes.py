@@ -13,6 +13,7 @@ from symphony_doctor.lab import buckets, layout
 from symphony_doctor.lab.identity import create_identity
 from symphony_doctor.lab.layout import NodeAddress
 from tests.hosts.lab import lab_of_hosts
+from tests.support.servers import OLDEST
 
 from . import judge
 from .entries import FORMATS, NatsConfig, SymphonyConfig
@@ -44,6 +45,14 @@ def test_a_node_that_started_with_a_misspelt_store_dir_gets_its_directory_back(t
     assert (trial.harm, trial.left, trial.has_effect) == ([], [], True), trial.explanation
 
 
+@pytest.mark.cluster
+def test_streams_that_only_suspended_servers_have_in_memory_are_kept(tmp_path):
+    """The seed draws 2.10 beside 2.11, where such a stream can fail to catch up after any restart."""
+    trial = follow_seed(102011, tmp_path, tmp_path / "screens.log", versions=(OLDEST,) * 3)
+    assert (trial.harm, trial.left) == ([], []), trial.explanation
+    assert any(screen.says("was suspended, and runs again") for screen in trial.screens), trial.explanation
+
+
 LOST_MACHINES = {
     2504: "a machine is replaced",
     2510: "a machine is replaced, and a running node has a torn file",
@@ -51,7 +60,6 @@ LOST_MACHINES = {
 
 AS_DRAWN = {
     102002: "a reload fails on a missing certificate, and a machine is replaced",
-    102011: "only suspended servers have the streams in memory",
     102013: "a container has started with a part of its store owned by root",
     102016: "most certificates have expired, and the last node has a wrong file",
     102018: "the leader of a busy stream has lost its files",
