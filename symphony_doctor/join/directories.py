@@ -40,13 +40,7 @@ async def require_usable_directories(nodes: Sequence[PlannedNode]) -> None:
 
 async def require_own_directories(nodes: Sequence[PlannedNode]) -> None:
     """Raise ``InputError`` if a node would use the store of a neighbour, or move one of its directories aside."""
-    # each container has its own files under the same paths
-    outside_containers = [node for node in nodes if not is_container(node.shell)]
-    neighbours = [
-        (node, other)
-        for node, other in permutations(outside_containers, 2)
-        if node.before.machine == other.before.machine
-    ]
+    neighbours = [pair for pair in permutations(nodes, 2) if _share_file_system(*pair)]
     distinct = {node.name: node for node, _ in neighbours}
     before = {name: await _real_paths(node.before) for name, node in distinct.items()}
     after = {name: await _real_paths(node.after) for name, node in distinct.items()}
@@ -60,6 +54,15 @@ async def require_own_directories(nodes: Sequence[PlannedNode]) -> None:
                     f"{node.name}: {setting} leads to {path}, which {other.name} uses. In the nats.config of "
                     f"{node.name}, choose another directory"
                 )
+
+
+def _share_file_system(node: PlannedNode, other: PlannedNode) -> bool:
+    """Tell whether equal paths of two nodes are one directory. The bind mounts of local containers have host paths."""
+    if node.shell.place.host is None and other.shell.place.host is None:
+        return True
+    if is_container(node.shell) or is_container(other.shell):
+        return False
+    return node.before.machine == other.before.machine
 
 
 async def _real_paths(files: NodeFiles) -> dict[str, str]:

@@ -24,6 +24,7 @@ from symphony_doctor.api import (
     check,
 )
 from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.join.stops import cannot_return
 from symphony_doctor.model.jetstream import MetaView
 from symphony_doctor.reports.stopping import stopping_document, stopping_lines
 from symphony_doctor.safety.gate import Gate
@@ -164,6 +165,7 @@ def test_no_consent_covers_a_start_on_the_store_of_another_node() -> None:
     gate = Gate(cluster)
     assert "same store as node1" in gate.veto(cluster.node("node2")).text
     assert gate.objections(("node2",), Operation.START) == (gate.veto(cluster.node("node2")),)
+    assert cannot_return(cluster, ("node2",)) == [gate.veto(cluster.node("node2"))]
     assert gate.veto(cluster.node("node3")) is None
 
 
