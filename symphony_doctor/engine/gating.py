@@ -104,6 +104,9 @@ class Gating:
         is_renamed = waived >= COMING_BACK and self._shares_name(names[-1])
         forbidding = (COMING_BACK if is_outage else _FORBID) - waived - ({Ground.QUORUM} if is_renamed else set())
         found = self._gate.stopping(names)
+        if found.shared_stores and step.operation is Operation.RESTART:
+            # a remedy that repairs another obstacle to the start, such as a certificate, leaves this one
+            forbidding |= {Ground.CONFIGURATION}
         if found.loses_only_positions:
             # the title names the loss, and ``fix`` wants it confirmed
             forbidding -= {Ground.MEMORY}
