@@ -49,7 +49,8 @@ def test_a_node_that_started_with_a_misspelt_store_dir_gets_its_directory_back(t
 def test_streams_that_only_suspended_servers_have_in_memory_are_kept(tmp_path):
     """The seed draws 2.10 beside 2.11, where such a stream can fail to catch up after any restart."""
     trial = follow_seed(102011, tmp_path, tmp_path / "screens.log", versions=(OLDEST,) * 3)
-    assert (trial.harm, trial.left) == ([], []), trial.explanation
+    assert (trial.harm, trial.left, trial.has_effect) == ([], [], True), trial.explanation
+    assert trial.written
     assert any(screen.says("was suspended, and runs again") for screen in trial.screens), trial.explanation
 
 
