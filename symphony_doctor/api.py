@@ -165,6 +165,7 @@ from symphony_doctor.model.steps import (
     on_each,
 )
 from symphony_doctor.model.stored_copy import Affected, BlockDamage, DamageKind, StoredCopies, StoredCopy
+from symphony_doctor.model.traits import DamagedFiles, RequestEffect, Traits, default_link
 from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.safety.chains import IncompleteChain, incomplete_chains
 from symphony_doctor.safety.next_start import (
@@ -180,7 +181,7 @@ from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.safety.preflight import Need, Shortage, Verdict, preflight_scaling, preflight_unmeasured
 from symphony_doctor.steps.containers import pod_of, start_pod
 
-VERSION = 15
+VERSION = 16
 """The API version. Each addition raises it, and nothing is removed. See docs/writing-a-check.md."""
 
 Hands = ActionIO
@@ -203,6 +204,9 @@ def check(
     must_last: bool = False,
     is_fallback: bool = False,
     symptom: str = "",
+    link: str = "",
+    affects_requests: RequestEffect = RequestEffect.POSSIBLE,
+    from_damaged_files: DamagedFiles = DamagedFiles.NONE,
 ) -> Callable[[RuleFunction], Check]:
     """Turn a function into a ``Check``. Nothing is registered: the loader finds the checks of a module.
 
@@ -211,8 +215,14 @@ def check(
     ``repairs_start``, its remedies may restart a node whose configuration or certificate is wrong. With
     ``must_last``, a finding makes the doctor take a second sample, and counts only if that shows it too. With
     ``is_fallback``, a finding is dropped if another one explains it, or is about the same stream or account. With a
-    ``symptom`` such as ``streams have no leader``, reports show three or more unexplained findings as one. Raises
-    ``ValueError`` for invalid metadata, which the doctor reports as a broken plugin.
+    ``symptom`` such as ``streams have no leader``, reports show three or more unexplained findings as one.
+
+    `why` shows the findings at their ``link``: ``account``, ``stream``, ``mirror``, ``consumer``, ``client`` or
+    ``servers``. The default is ``servers``, except in the families AC, JS and CO. ``affects_requests`` tells how it
+    weighs them there. With ``from_damaged_files``, a finding gets the repair of such files as a remedy, if its node has
+    that damage.
+
+    Raises ``ValueError`` for invalid metadata, which the doctor reports as a broken plugin.
     """
 
     def decorate(function: RuleFunction) -> Check:
@@ -234,6 +244,7 @@ def check(
             must_last=must_last,
             is_fallback=is_fallback,
             symptom=symptom,
+            traits=Traits(link or default_link(str(code)), affects_requests, from_damaged_files),
         )
 
     return decorate
@@ -320,6 +331,7 @@ __all__ = [
     "CopyConfiguration",
     "CopyFiles",
     "DamageKind",
+    "DamagedFiles",
     "Delivery",
     "Difference",
     "Discard",
@@ -417,6 +429,7 @@ __all__ = [
     "RepairUncertain",
     "RepeatedLine",
     "Replica",
+    "RequestEffect",
     "Responder",
     "Restart",
     "RestorePoint",

@@ -22,6 +22,7 @@ from symphony_doctor.api import (
     NodePath,
     Prediction,
     Remedy,
+    RequestEffect,
     Risk,
     Seen,
     Severity,
@@ -53,6 +54,7 @@ from ..remedies.paths import part_aside
     needs=(Kind.STORE, Kind.ACCOUNTS, Kind.SYSTEM_ACCOUNT),
     explained_by=(*DIVIDED, *of_same_account("AC008"), *on_same_node("CF006", "CF004")),
     compares=True,
+    affects_requests=RequestEffect.NONE,
 )
 def account_orphan_data(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A node has orphaned JetStream data of an unknown account.
@@ -250,6 +252,7 @@ def _set_aside(cluster: Cluster, account: str, paths: Mapping[str, str]) -> Reme
     transient=True,
     needs=(Kind.ACCOUNTS, Kind.JETSTREAM, Kind.SYSTEM_ACCOUNT),
     explained_by=(*AT_RISK, *DIVIDED, *on_same_node("CF006", "CF004"), *of_same_account("AC012")),
+    affects_requests=RequestEffect.CERTAIN,
 )
 def account_not_served(cluster: Cluster) -> Iterator[Finding | Gap]:
     """An account has streams that its users cannot reach.

@@ -23,6 +23,7 @@ from symphony_doctor.api import (
     MoveAside,
     OperatorIdentity,
     Remedy,
+    RequestEffect,
     Run,
     Seen,
     SettingChange,
@@ -56,6 +57,7 @@ _ELSEWHERE = "whether a node has a valid JWT"
     transient=True,
     needs=(Kind.ACCOUNTS,),
     explained_by=(*DIVIDED, *on_same_node("CF006", "CF004", "JS037", "JS038", "AC010", "JS017", "AC006", "DL002")),
+    affects_requests=RequestEffect.CERTAIN,
 )
 def account_jwt_missing(cluster: Cluster, *, spreading_seconds: int = 120) -> Iterator[Finding | Gap]:
     """The JWT of an account is missing on some nodes, or the JWT of the Symphony account on all nodes.
@@ -207,6 +209,7 @@ def _valid_files(cluster: Cluster) -> dict[str, tuple[str, str]]:
     needs=(Kind.ACCOUNT_FILES, Kind.OPERATOR),
     explained_by=DIVIDED,
     compares=True,
+    affects_requests=RequestEffect.LIKELY,
 )
 def account_jwt_differs(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The nodes hold different JWTs of one account.
@@ -274,6 +277,7 @@ def _differing(cluster: Cluster, account: str, tokens: dict[str, Token], paths: 
     severity=Severity.ERROR,
     needs=(Kind.ACCOUNT_FILES, Kind.OPERATOR),
     explained_by=DIVIDED,
+    affects_requests=RequestEffect.CERTAIN,
 )
 def account_jwt_invalid(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A file in a resolver directory is not a valid JWT of its account.

@@ -15,6 +15,7 @@ from symphony_doctor.api import (
     MoveAside,
     Node,
     Remedy,
+    RequestEffect,
     Risk,
     Seen,
     Severity,
@@ -37,6 +38,7 @@ from ..remedies.commands import WAIT_UP, push_commands, restart_commands
     needs=(Kind.ACCOUNTS,),
     explained_by=DIVIDED,
     compares=True,
+    affects_requests=RequestEffect.CERTAIN,
 )
 def account_deleted_partly(cluster: Cluster) -> Iterator[Finding | Gap]:
     """An account was deleted on some nodes, and another node still has it: its users can log in again.

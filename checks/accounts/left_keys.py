@@ -13,6 +13,7 @@ from symphony_doctor.api import (
     Missing,
     Reason,
     Remedy,
+    RequestEffect,
     Risk,
     Seen,
     Severity,
@@ -34,6 +35,7 @@ _NAMED = 3
     severity=Severity.WARNING,
     needs=(Kind.ACCOUNT_CLAIMS, Kind.SERVER),
     explained_by=DIVIDED,
+    affects_requests=RequestEffect.NONE,
 )
 def temporary_key_left(cluster: Cluster) -> Iterator[Finding | Gap]:
     """An account has a temporary signing key whose doctor is not running.

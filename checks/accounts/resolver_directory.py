@@ -15,6 +15,7 @@ from symphony_doctor.api import (
     NodePath,
     Reason,
     Remedy,
+    RequestEffect,
     Run,
     Seen,
     Severity,
@@ -34,6 +35,7 @@ from ..remedies.commands import edit, read_log
     severity=Severity.ERROR,
     needs=(Kind.LOG, Kind.ACCOUNTS),
     explained_by=(*on_same_node("JS037"), *on_same_node("SV006", kind="node")),
+    affects_requests=RequestEffect.LIKELY,
 )
 def resolver_directory(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A server cannot store or read account JWTs in its resolver directory.

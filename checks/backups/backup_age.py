@@ -14,6 +14,7 @@ from symphony_doctor.api import (
     Iterator,
     Kind,
     Remedy,
+    RequestEffect,
     Severity,
     Subject,
     check,
@@ -35,7 +36,13 @@ _READ_LOG = Remedy(
 )
 
 
-@check("BK001", name="backup-too-old", severity=Severity.WARNING, needs=(Kind.BACKUPS,))
+@check(
+    "BK001",
+    name="backup-too-old",
+    severity=Severity.WARNING,
+    needs=(Kind.BACKUPS,),
+    affects_requests=RequestEffect.NONE,
+)
 def backup_too_old(cluster: Cluster, *, most_hours: float = 36.0) -> Iterator[Finding | Gap]:
     """The newest complete backup is too old or damaged, or there is none.
 

@@ -9,6 +9,7 @@ from symphony_doctor.api import (
     Cluster,
     ConfigProblem,
     CopyConfiguration,
+    DamagedFiles,
     EvidenceEntry,
     Finding,
     Gap,
@@ -25,6 +26,7 @@ from symphony_doctor.api import (
     ReadLog,
     Reason,
     Remedy,
+    RequestEffect,
     Risk,
     Run,
     Seen,
@@ -79,6 +81,7 @@ _NOT_READ = frozenset({Reason.LINK_NOT_FOLLOWED, Reason.ONLY_DATA})
         *of_subject_on_node("RT001", "RT004", "ID002"),
     ),
     repairs_start=True,
+    from_damaged_files=DamagedFiles.SETTINGS | DamagedFiles.WHOLE | DamagedFiles.TLS,
 )
 def config_unreadable(cluster: Cluster) -> Iterator[Finding | Gap]:
     """symphony.config or nats.config is missing or invalid, so the server does not start.
@@ -204,6 +207,8 @@ def _recode(node: Node, name: str, path: str, encoding: str | None) -> Remedy:
     severity=Severity.ERROR,
     needs=(Kind.JETSTREAM_ENABLED,),
     explained_by=(*on_same_node("CF006", "CF001"), *STORE_FAILS),
+    affects_requests=RequestEffect.LIKELY,
+    from_damaged_files=DamagedFiles.SETTINGS,
 )
 def jetstream_disabled(cluster: Cluster) -> Iterator[Finding | Gap]:
     """JetStream is off on a node: the node has no replicas.
@@ -278,6 +283,7 @@ def _with_jetstream(cluster: Cluster, enabled: Mapping[str, Seen[bool]]) -> str 
     severity=Severity.ERROR,
     needs=(Kind.SYMPHONY_CONFIG, Kind.NATS_CONFIG),
     repairs_start=True,
+    from_damaged_files=DamagedFiles.SETTINGS | DamagedFiles.WHOLE,
 )
 def setup_incomplete(cluster: Cluster) -> Iterator[Finding | Gap]:
     """An instance still shows the setup wizard: its configuration contains no identity.

@@ -7,6 +7,7 @@ from itertools import takewhile
 from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
+    DamagedFiles,
     Difference,
     EvidenceEntry,
     Finding,
@@ -15,6 +16,7 @@ from symphony_doctor.api import (
     Kind,
     Mapping,
     Remedy,
+    RequestEffect,
     Seen,
     Setting,
     SettingChange,
@@ -41,6 +43,8 @@ from .false_majority import is_misspelt, with_true_model
     needs=(Kind.SYMPHONY_CONFIG,),
     explained_by=(*IDENTITY, *on_same_node("ID003", "CF006", "CF014")),
     compares=True,
+    affects_requests=RequestEffect.NONE,
+    from_damaged_files=DamagedFiles.SETTINGS,
 )
 def config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A key of symphony.config differs between nodes; only network.uiport may differ.
@@ -121,6 +125,7 @@ _DEFAULTS = {
         *of_subject_on_node("CF010"),
     ),
     compares=True,
+    from_damaged_files=DamagedFiles.SETTINGS,
 )
 def nats_config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
     """nats.config differs between nodes in more than addresses, paths and the cluster block.

@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
+    DamagedFiles,
     EvidenceEntry,
     Finding,
     Gap,
@@ -47,6 +48,7 @@ _Sizes = dict[str, Seen[int | None]]
         *of_subject_on_node("CF010"),
         *on_same_node("SY005"),
     ),
+    from_damaged_files=DamagedFiles.SETTINGS,
 )
 def jetstream_limits(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The JetStream limits are not set, too small for the stored data, above the disk, or different between nodes.
@@ -279,6 +281,7 @@ def _shortage(live: JetStream, *, is_file: bool, used: int, most: int, is_stored
     severity=Severity.ERROR,
     needs=(Kind.NATS_CONFIG,),
     explained_by=on_same_node("CF001", "CF006"),
+    from_damaged_files=DamagedFiles.SETTINGS,
 )
 def resolver_type(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The account resolver does not have type full, or has no directory.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from symphony_doctor.api import (
     Cluster,
+    DamagedFiles,
     EvidenceEntry,
     Finding,
     Gap,
@@ -11,6 +12,7 @@ from symphony_doctor.api import (
     Kind,
     Node,
     Remedy,
+    RequestEffect,
     Seen,
     SeparatingSetting,
     SettingChange,
@@ -48,6 +50,8 @@ _CONSEQUENCES = {
     severity=Severity.ERROR,
     needs=(Kind.NATS_CONFIG, Kind.SERVER),
     explained_by=(*DIVIDED, *on_same_node("CF001", "DL003")),
+    affects_requests=RequestEffect.NONE,
+    from_damaged_files=DamagedFiles.SETTINGS,
 )
 def next_start_separates(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A node will leave the cluster at its next start, because nats.config was changed.

@@ -5,6 +5,7 @@ from __future__ import annotations
 from symphony_doctor.api import (
     Cluster,
     ConfigPitfall,
+    DamagedFiles,
     EvidenceEntry,
     Finding,
     Gap,
@@ -29,6 +30,7 @@ from ..remedies.commands import DURATION, edit, set_key
     severity=Severity.WARNING,
     needs=(Kind.NATS_CONFIG,),
     explained_by=on_same_node("RT004", "CF001"),
+    from_damaged_files=DamagedFiles.SETTINGS,
 )
 def config_pitfall(cluster: Cluster) -> Iterator[Finding | Gap]:
     """nats.config contains a value that the server interprets in an unexpected way.

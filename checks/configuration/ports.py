@@ -8,6 +8,7 @@ from msgspec import Struct
 from symphony_doctor.api import (
     LOOPBACK_HOSTS,
     Cluster,
+    DamagedFiles,
     EvidenceEntry,
     Finding,
     Gap,
@@ -58,6 +59,7 @@ _LISTENING = tuple(f"{block}{key}" for block in ("", "websocket.", "cluster.") f
     severity=Severity.ERROR,
     needs=(Kind.NATS_CONFIG, Kind.SYMPHONY_CONFIG),
     explained_by=on_same_node("CF006"),
+    from_damaged_files=DamagedFiles.SETTINGS,
 )
 def port_clash(cluster: Cluster) -> Iterator[Finding | Gap]:
     """Two nodes on one host use the same port, or a node uses a port twice.

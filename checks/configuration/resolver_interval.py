@@ -5,7 +5,20 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from msgspec.structs import replace
-from symphony_doctor.api import Cluster, Finding, Gap, Iterator, Kind, Seen, Severity, Subject, check, groups
+from symphony_doctor.api import (
+    Cluster,
+    DamagedFiles,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    RequestEffect,
+    Seen,
+    Severity,
+    Subject,
+    check,
+    groups,
+)
 from symphony_doctor.internal_api import by_key, node_finding, node_of, timing
 
 from ..common.causes import on_same_node
@@ -26,6 +39,8 @@ _KEY = "resolver.interval"
     severity=Severity.INFO,
     needs=(Kind.NATS_CONFIG,),
     explained_by=on_same_node("CF001", "CF004", "CF006"),
+    affects_requests=RequestEffect.NONE,
+    from_damaged_files=DamagedFiles.SETTINGS,
 )
 def resolver_interval(cluster: Cluster, *, most_seconds: float = 120.0) -> Iterator[Finding | Gap]:
     """The resolver interval is above 2 minutes, or differs between nodes.

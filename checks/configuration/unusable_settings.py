@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from symphony_doctor.api import (
     Cluster,
+    DamagedFiles,
     EvidenceEntry,
     Finding,
     Gap,
@@ -43,6 +44,7 @@ _IF_EMPTY = {
     explained_by=on_same_node("CF001", "CF006"),
     repairs_start=True,
     compares=True,
+    from_damaged_files=DamagedFiles.SETTINGS | DamagedFiles.WHOLE,
 )
 def setting_unusable(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A node lacks a port or a path that the other nodes have, or has an address on which it cannot listen.

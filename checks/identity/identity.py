@@ -5,6 +5,7 @@ from __future__ import annotations
 from symphony_doctor.api import (
     Because,
     Cluster,
+    DamagedFiles,
     Doctor,
     Evidence,
     EvidenceEntry,
@@ -17,6 +18,7 @@ from symphony_doctor.api import (
     OperatorIdentity,
     Reason,
     Remedy,
+    RequestEffect,
     Same,
     Seen,
     Severity,
@@ -56,6 +58,8 @@ _REJECTIONS: dict[Reason | None, str] = {
     needs=(Kind.OPERATOR,),
     explained_by=(_UNSAVED, _WIZARD),
     compares=True,
+    affects_requests=RequestEffect.LIKELY,
+    from_damaged_files=DamagedFiles.SETTINGS,
 )
 def operator_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The nodes have different operators: split brain.
@@ -101,6 +105,8 @@ def _operator_words(operator: OperatorIdentity) -> str:
     needs=(Kind.SYSTEM_ACCOUNT,),
     explained_by=(_UNSAVED, _WIZARD, *on_same_node("ID001")),
     compares=True,
+    affects_requests=RequestEffect.LIKELY,
+    from_damaged_files=DamagedFiles.SETTINGS,
 )
 def system_account_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The nodes have different system accounts: JetStream cannot form one meta group.
@@ -143,6 +149,7 @@ def system_account_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
     needs=(Kind.OPERATOR, Kind.SYSTEM_ACCOUNT),
     explained_by=(_UNSAVED,),
     compares=True,
+    affects_requests=RequestEffect.LIKELY,
 )
 def wizard_per_node(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The setup wizard ran separately on a node: its identity differs from the other nodes.

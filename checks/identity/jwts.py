@@ -6,6 +6,7 @@ from typing import TypeGuard
 
 from symphony_doctor.api import (
     Cluster,
+    DamagedFiles,
     EvidenceEntry,
     Finding,
     Flaw,
@@ -18,6 +19,7 @@ from symphony_doctor.api import (
     NatsConfig,
     OperatorIdentity,
     Remedy,
+    RequestEffect,
     Risk,
     Seen,
     Severity,
@@ -43,6 +45,7 @@ from ..remedies.commands import WAIT_UP, edit, option, push_commands, restart, r
     # a file that is cut off ends within a JWT most often
     explained_by=on_same_node("ID004", "CF001", "AC009"),
     repairs_start=True,
+    from_damaged_files=DamagedFiles.SETTINGS,
 )
 def jwt_invalid(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A JWT in a configuration file is damaged, of the wrong kind, or signed by an untrusted key.
@@ -122,6 +125,7 @@ def _config_flaws(config: NatsConfig) -> Iterator[tuple[str, str, str]]:
     severity=Severity.ERROR,
     needs=(Kind.OPERATOR, Kind.ACCOUNT_CLAIMS, Kind.CREDENTIALS),
     explained_by=on_same_node("ID004"),
+    affects_requests=RequestEffect.ONLY_ERRORS,
 )
 def jwt_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | Gap]:
     """The JWT of an operator, an account or the given credentials has expired, is not valid yet, or expires soon.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from symphony_doctor.api import (
     Cluster,
+    DamagedFiles,
     Finding,
     Gap,
     Iterator,
@@ -30,6 +31,7 @@ from ..remedies.commands import copy_key
     needs=(Kind.PRELOAD,),
     explained_by=(*DIVIDED, *on_same_node("CF006", "ID005", "CF014")),
     compares=True,
+    from_damaged_files=DamagedFiles.SETTINGS,
 )
 def preload_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
     """resolver_preload differs between nodes.

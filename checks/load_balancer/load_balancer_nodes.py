@@ -14,6 +14,7 @@ from symphony_doctor.api import (
     Kind,
     Missing,
     PoolServer,
+    RequestEffect,
     Service,
     Severity,
     State,
@@ -42,6 +43,7 @@ from .common import (
     name="lb-node-missing",
     severity=Severity.WARNING,
     needs=(Kind.LOAD_BALANCERS, Kind.LISTENERS),
+    affects_requests=RequestEffect.NONE,
 )
 def lb_node_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A load balancer does not use one of the nodes, or forwards to an address that is not a node.

@@ -13,6 +13,7 @@ from symphony_doctor.api import (
     Layer,
     Missing,
     Obstacle,
+    RequestEffect,
     Seen,
     Service,
     SettingChange,
@@ -52,6 +53,7 @@ _AS_TCP = {
     name="lb-websocket-not-sticky",
     severity=Severity.ERROR,
     needs=(Kind.LOAD_BALANCERS, Kind.LISTENERS),
+    affects_requests=RequestEffect.NONE,
 )
 def lb_websocket_not_sticky(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A load balancer distributes WebSocket connections without session affinity.
@@ -102,6 +104,7 @@ def lb_websocket_not_sticky(cluster: Cluster) -> Iterator[Finding | Gap]:
     name="lb-websocket-upgrade",
     severity=Severity.ERROR,
     needs=(Kind.LOAD_BALANCERS, Kind.LISTENERS),
+    affects_requests=RequestEffect.NONE,
 )
 def lb_websocket_upgrade(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A load balancer does not forward WebSocket handshakes to the nodes.

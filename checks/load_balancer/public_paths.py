@@ -17,6 +17,7 @@ from symphony_doctor.api import (
     Protocol,
     Reason,
     Remedy,
+    RequestEffect,
     Run,
     Seen,
     Severity,
@@ -52,6 +53,7 @@ _DAY = 86400
     transient=True,
     needs=(Kind.CLIENT_PATHS,),
     explained_by=(*_NODES_FAIL, *anywhere("LB001")),
+    affects_requests=RequestEffect.NONE,
 )
 def lb_http_fails(cluster: Cluster) -> Iterator[Finding | Gap]:
     """Users cannot open Symphony at its public address.

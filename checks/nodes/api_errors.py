@@ -11,6 +11,7 @@ from symphony_doctor.api import (
     Kind,
     Missing,
     Remedy,
+    RequestEffect,
     Seen,
     Severity,
     State,
@@ -44,6 +45,8 @@ _STILL_REFUSED = 2
         *of_same_account("JS004", "JS005", "CO002"),
         *of_same_subject("LG005", severity=Severity.WARNING),
     ),
+    link="client",
+    affects_requests=RequestEffect.LIKELY,
 )
 def api_requests_refused(
     cluster: Cluster, *, most_percent: float = 60, least_errors: float = 100

@@ -5,6 +5,7 @@ from __future__ import annotations
 from symphony_doctor.api import (
     Certificate,
     Cluster,
+    DamagedFiles,
     EvidenceEntry,
     Finding,
     Gap,
@@ -13,6 +14,7 @@ from symphony_doctor.api import (
     Port,
     PortCertificate,
     Remedy,
+    RequestEffect,
     Seen,
     Severity,
     Signer,
@@ -30,7 +32,15 @@ from ..common.wording import listing, verb
 from ..remedies.commands import restart
 
 
-@check("SV003", name="tls-expiry", severity=Severity.ERROR, needs=(Kind.CERTIFICATES,), repairs_start=True)
+@check(
+    "SV003",
+    name="tls-expiry",
+    severity=Severity.ERROR,
+    needs=(Kind.CERTIFICATES,),
+    repairs_start=True,
+    affects_requests=RequestEffect.ONLY_ERRORS,
+    from_damaged_files=DamagedFiles.TLS,
+)
 def tls_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | Gap]:
     """A certificate of a NATS, WebSocket or UI port has expired, is not valid yet, or expires soon.
 
@@ -164,6 +174,7 @@ def _replaces(entry: PortCertificate, old: Certificate, of: list[tuple[str, Port
     needs=(Kind.CERTIFICATES,),
     explained_by=of_same_subject("RT007"),
     repairs_start=True,
+    from_damaged_files=DamagedFiles.TLS,
 )
 def tls_chain(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The certificate chain of a NATS, WebSocket or UI port is incomplete: an intermediate certificate is missing.

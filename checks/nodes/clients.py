@@ -19,6 +19,7 @@ from symphony_doctor.api import (
     ReadLog,
     Reason,
     Remedy,
+    RequestEffect,
     Seen,
     Severity,
     Subject,
@@ -66,6 +67,8 @@ _DAY = 86_400
         *anywhere("AC001", "AC003", "AC008", "AC009", "AC012", "CF004"),
         *anywhere("ID006", kind="account", severity=Severity.ERROR),
     ),
+    link="client",
+    affects_requests=RequestEffect.LIKELY,
 )
 def clients_refused(
     cluster: Cluster, *, least_attempts: float = 3, recent_seconds: float = 300
@@ -183,6 +186,8 @@ _APPEND = "If an intermediate CA signed the certificate, append the intermediate
     severity=Severity.WARNING,
     needs=(Kind.LOG,),
     explained_by=(*on_same_node("SV003", severity=Severity.ERROR), *on_same_node("SV016")),
+    link="client",
+    affects_requests=RequestEffect.LIKELY,
 )
 def client_tls(cluster: Cluster, *, least_attempts: float = 3, recent_seconds: float = 300) -> Iterator[Finding | Gap]:
     """Clients cannot connect, because the TLS handshake fails.
@@ -249,6 +254,8 @@ _OPERATORS = ("publish to $SYS.", "subscribe to $SYS.")
     name="client-permissions",
     severity=Severity.WARNING,
     needs=(Kind.LOG,),
+    link="client",
+    affects_requests=RequestEffect.LIKELY,
 )
 def client_permissions(
     cluster: Cluster, *, least_attempts: float = 3, recent_seconds: float = 300
@@ -305,6 +312,8 @@ def _denied(client: str, subjects: dict[str, list[tuple[str, LogEvent]]]) -> Fin
     severity=Severity.WARNING,
     needs=(Kind.SERVER,),
     explained_by=(*SLOW_SERVER, *on_same_node("RT012")),
+    link="client",
+    affects_requests=RequestEffect.LIKELY,
 )
 def slow_consumers(cluster: Cluster, *, most_per_day: float = 2.0) -> Iterator[Finding | Gap]:
     """A server disconnects clients or routes that read too slowly.
@@ -382,7 +391,14 @@ def _backlogs(cluster: Cluster, reported: set[str]) -> Iterator[Finding | Gap]:
     yield from (each for who, each in found.items() if who not in reported)
 
 
-@check("SV018", name="subscription-leak", severity=Severity.WARNING, needs=(Kind.SERVER,))
+@check(
+    "SV018",
+    name="subscription-leak",
+    severity=Severity.WARNING,
+    needs=(Kind.SERVER,),
+    link="client",
+    affects_requests=RequestEffect.LIKELY,
+)
 def subscription_leak(cluster: Cluster, *, most_subscriptions: float = 10_000) -> Iterator[Finding | Gap]:
     """A client has so many subscriptions that it probably never unsubscribes.
 

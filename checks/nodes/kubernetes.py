@@ -18,6 +18,7 @@ from symphony_doctor.api import (
     Pod,
     Reason,
     Remedy,
+    RequestEffect,
     Risk,
     Run,
     Seen,
@@ -130,7 +131,13 @@ def pod_restarting(
 
 
 @one_sample("only an operator changes a setting")
-@check("K8002", name="volume-not-persistent", severity=Severity.ERROR, needs=(Kind.POD, Kind.STORE))
+@check(
+    "K8002",
+    name="volume-not-persistent",
+    severity=Severity.ERROR,
+    needs=(Kind.POD, Kind.STORE),
+    affects_requests=RequestEffect.NONE,
+)
 def pod_volume_not_persistent(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The JetStream store of a container is not on a persistent volume.
 
@@ -191,7 +198,14 @@ def _store_not_mounted(node: str, path: str) -> Finding:
 
 
 @one_sample("only an operator changes a setting")
-@check("K8003", name="pods-on-one-machine", severity=Severity.WARNING, needs=(Kind.POD,), compares=True)
+@check(
+    "K8003",
+    name="pods-on-one-machine",
+    severity=Severity.WARNING,
+    needs=(Kind.POD,),
+    compares=True,
+    affects_requests=RequestEffect.NONE,
+)
 def pods_on_one_machine(cluster: Cluster) -> Iterator[Finding | Gap]:
     """So many pods are on one machine or in one zone that its loss stops the cluster.
 
@@ -235,7 +249,13 @@ def pods_on_one_machine(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 
 @one_sample("only an operator changes a setting")
-@check("K8004", name="no-disruption-budget", severity=Severity.WARNING, needs=(Kind.POD,))
+@check(
+    "K8004",
+    name="no-disruption-budget",
+    severity=Severity.WARNING,
+    needs=(Kind.POD,),
+    affects_requests=RequestEffect.NONE,
+)
 def no_disruption_budget(cluster: Cluster) -> Iterator[Finding | Gap]:
     """No PodDisruptionBudget protects the pods of the cluster.
 
@@ -360,7 +380,9 @@ def service_not_sticky(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 
 @one_sample("only an operator changes a setting")
-@check("K8007", name="pod-name-not-stable", severity=Severity.ERROR, needs=(Kind.POD,))
+@check(
+    "K8007", name="pod-name-not-stable", severity=Severity.ERROR, needs=(Kind.POD,), affects_requests=RequestEffect.NONE
+)
 def pod_name_not_stable(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A server gets a new name with each restart of its pod, because the pod is not in a StatefulSet.
 

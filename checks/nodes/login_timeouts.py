@@ -15,6 +15,7 @@ from symphony_doctor.api import (
     Iterator,
     Kind,
     Node,
+    RequestEffect,
     Seen,
     SettingChange,
     Severity,
@@ -33,7 +34,15 @@ _LEAST_SHARE = 0.2
 
 
 @one_sample("it reports past events")
-@check("SV017", name="login-timeouts", severity=Severity.WARNING, needs=(Kind.SERVER,), explained_by=SLOW_SERVER)
+@check(
+    "SV017",
+    name="login-timeouts",
+    severity=Severity.WARNING,
+    needs=(Kind.SERVER,),
+    explained_by=SLOW_SERVER,
+    link="client",
+    affects_requests=RequestEffect.LIKELY,
+)
 def login_timeouts(
     cluster: Cluster, *, least_attempts: float = 4, recent_seconds: float = 300
 ) -> Iterator[Finding | Gap]:

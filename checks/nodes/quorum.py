@@ -15,6 +15,7 @@ from symphony_doctor.api import (
     Prediction,
     Reason,
     Remedy,
+    RequestEffect,
     Running,
     Seen,
     Severity,
@@ -51,6 +52,7 @@ _EXPLAINED = (*(each for each in AT_RISK if each.code != "DL003"), *_CANNOT_STAR
     transient=True,
     needs=(Kind.RUNNING,),
     explained_by=_EXPLAINED,
+    affects_requests=RequestEffect.LIKELY,
 )
 def quorum_lost(cluster: Cluster) -> Iterator[Finding | Gap]:
     """Less than a majority of the nodes is up: JetStream refuses writes.
@@ -114,6 +116,7 @@ def _without_quorum(cluster: Cluster, up: int) -> Remedy:
     transient=True,
     needs=(Kind.RUNNING,),
     explained_by=(*_EXPLAINED, *on_same_node("SV009", kind="node", severity=Severity.ERROR)),
+    affects_requests=RequestEffect.LIKELY,
 )
 def quorum_at_risk(cluster: Cluster) -> Iterator[Finding | Gap]:
     """Exactly a majority of the nodes is up: if one more fails, all writes stop.
@@ -152,6 +155,7 @@ def quorum_at_risk(cluster: Cluster) -> Iterator[Finding | Gap]:
     transient=True,
     needs=(Kind.RUNNING,),
     explained_by=(*_EXPLAINED, *on_same_node("SV009", kind="node", severity=Severity.ERROR)),
+    affects_requests=RequestEffect.LIKELY,
 )
 def node_down(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A node is down; the quorum is not at risk yet.
@@ -267,6 +271,7 @@ def _finding(
     needs=(),
     # servers of one name are counted apart, and one of them is to be no node
     explained_by=anywhere("RT004", "RT013"),
+    affects_requests=RequestEffect.NONE,
 )
 def even_cluster(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The cluster has an even number of nodes, which adds no fault tolerance.

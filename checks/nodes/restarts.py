@@ -17,6 +17,7 @@ from symphony_doctor.api import (
     Log,
     Node,
     Remedy,
+    RequestEffect,
     Severity,
     Unit,
     check,
@@ -36,6 +37,7 @@ from ..remedies.starting import list_loading
     severity=Severity.ERROR,
     needs=(Kind.LOG,),
     explained_by=on_same_node("K8001", "SV012", "JS037"),
+    affects_requests=RequestEffect.LIKELY,
 )
 def server_crashing(
     cluster: Cluster, *, most_restarts: int = 3, recent_seconds: float = 3600

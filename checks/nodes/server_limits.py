@@ -18,6 +18,7 @@ from symphony_doctor.api import (
     Node,
     Reason,
     Remedy,
+    RequestEffect,
     Risk,
     Run,
     Seen,
@@ -46,6 +47,7 @@ from ..remedies.commands import RESTART, describe_container, edit, report
     needs=(Kind.SERVER, Kind.LOG),
     # streams that failed for want of a file descriptor
     explained_by=on_same_node("JS017", kind="setting"),
+    affects_requests=RequestEffect.LIKELY,
 )
 def server_limit(
     cluster: Cluster, *, most_percent: float = 95.0, recent_seconds: float = 3600
@@ -167,6 +169,7 @@ _NOT_HERE = Missing(State.ABSENT, "no server of the cluster runs where the docto
     severity=Severity.ERROR,
     needs=(Kind.DISK_WAITS,),
     explained_by=(FULL_DISK,),
+    affects_requests=RequestEffect.LIKELY,
 )
 def disk_stalled(cluster: Cluster, *, least_percent: float = 30.0) -> Iterator[Finding | Gap]:
     """A server waits for its disk: for seconds at a time, or for a large part of the time.
@@ -224,6 +227,7 @@ def disk_stalled(cluster: Cluster, *, least_percent: float = 30.0) -> Iterator[F
     severity=Severity.ERROR,
     needs=(Kind.LOG,),
     explained_by=(FULL_DISK, *on_same_node("SV007")),
+    affects_requests=RequestEffect.LIKELY,
 )
 def server_stalled(
     cluster: Cluster,

@@ -16,6 +16,7 @@ from symphony_doctor.api import (
     Node,
     Ping,
     Remedy,
+    RequestEffect,
     Risk,
     Seen,
     Server,
@@ -131,6 +132,7 @@ def _object_of(problem: str) -> str:
     transient=True,
     needs=(Kind.META_GROUP,),
     explained_by=STORE_FAILS,
+    affects_requests=RequestEffect.LIKELY,
 )
 def changes_not_applied(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A server no longer applies changes to streams and consumers.

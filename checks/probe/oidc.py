@@ -13,6 +13,7 @@ from symphony_doctor.api import (
     Kind,
     OidcProvider,
     Remedy,
+    RequestEffect,
     Severity,
     Subject,
     check,
@@ -29,7 +30,7 @@ _WRONG_PATH = (
 _NO_LOGIN = "Nobody can log in to Symphony."
 
 
-@check("PR005", name="oidc-provider", severity=Severity.ERROR, needs=(Kind.PROBE,))
+@check("PR005", name="oidc-provider", severity=Severity.ERROR, needs=(Kind.PROBE,), affects_requests=RequestEffect.NONE)
 def oidc_provider(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The OIDC provider has no usable discovery document, or lacks something that Symphony requires.
 

@@ -17,6 +17,7 @@ from symphony_doctor.api import (
     ProbeStep,
     Reason,
     Remedy,
+    RequestEffect,
     Seen,
     Severity,
     Subject,
@@ -33,7 +34,14 @@ _NO_CLIENT = Missing.of(Reason.NO_CONNECTION, detail="no login succeeded")
 _NO_PAIRS = Missing.of(Reason.NO_CONNECTION, detail="not all nodes were found; use --server for each node")
 
 
-@check("PR001", name="probe-login", severity=Severity.ERROR, needs=(Kind.PROBE,), transient=True)
+@check(
+    "PR001",
+    name="probe-login",
+    severity=Severity.ERROR,
+    needs=(Kind.PROBE,),
+    transient=True,
+    affects_requests=RequestEffect.NONE,
+)
 def probe_login(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A client cannot log in through a node or a public address.
 
@@ -73,6 +81,7 @@ def probe_login(cluster: Cluster) -> Iterator[Finding | Gap]:
     needs=(Kind.PROBE,),
     transient=True,
     explained_by=on_same_node("PR001"),
+    affects_requests=RequestEffect.NONE,
 )
 def probe_messages(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A message that is published through one node does not reach a subscriber on another.
@@ -125,6 +134,7 @@ def probe_messages(cluster: Cluster) -> Iterator[Finding | Gap]:
     needs=(Kind.PROBE,),
     transient=True,
     explained_by=on_same_node("PR002", "PR001"),
+    affects_requests=RequestEffect.NONE,
 )
 def probe_bucket(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A bucket with the cluster's replica count cannot be created, written or read.
@@ -185,6 +195,7 @@ def probe_bucket(cluster: Cluster) -> Iterator[Finding | Gap]:
     needs=(Kind.PROBE,),
     transient=True,
     explained_by=anywhere("PR003"),
+    affects_requests=RequestEffect.NONE,
 )
 def probe_bucket_left(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The temporary bucket of a probe could not be removed.

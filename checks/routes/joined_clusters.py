@@ -12,6 +12,7 @@ from symphony_doctor.api import (
     Iterator,
     Kind,
     Remedy,
+    RequestEffect,
     Risk,
     Seen,
     SettingChange,
@@ -33,6 +34,7 @@ from ..remedies.procedures import step
     name="foreign-cluster",
     severity=Severity.CRITICAL,
     needs=(Kind.ROUTES, Kind.CONFIGURED_ROUTES),
+    affects_requests=RequestEffect.LIKELY,
 )
 def foreign_cluster(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A route leads to a server of another cluster: the two clusters are joined.

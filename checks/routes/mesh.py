@@ -16,6 +16,7 @@ from symphony_doctor.api import (
     LogKind,
     Node,
     Remedy,
+    RequestEffect,
     Seen,
     Severity,
     State,
@@ -41,6 +42,7 @@ _MOVING = frozenset({State.CONTRADICTORY, State.TIMED_OUT, State.UNREACHABLE, St
     transient=True,
     needs=(Kind.ROUTES, Kind.RUNNING, Kind.SERVER_NAME),
     explained_by=(*ISOLATED, *DOWN, *on_same_node("CF006", "RT003"), *on_same_node("RT002", severity=Severity.ERROR)),
+    affects_requests=RequestEffect.LIKELY,
 )
 def route_mesh_partial(cluster: Cluster) -> Iterator[Finding | Gap]:
     """Two running servers have no route between them.

@@ -10,6 +10,7 @@ from symphony_doctor.api import (
     Iterator,
     Kind,
     Remedy,
+    RequestEffect,
     Route,
     RouteConnection,
     Seen,
@@ -45,6 +46,7 @@ def _gaps(cluster: Cluster) -> Iterator[Gap]:
     must_last=True,
     needs=(Kind.ROUTES, Kind.SERVER),
     explained_by=(*DIVIDED, *ISOLATED, *on_same_node("RT002", "RT003", severity=Severity.ERROR)),
+    affects_requests=RequestEffect.LIKELY,
 )
 def route_pool_incomplete(cluster: Cluster, *, settling_seconds: float = 10) -> Iterator[Finding | Gap]:
     """The route between two servers lacks some of its connections.
@@ -112,6 +114,7 @@ def _incomplete(cluster: Cluster, pair: tuple[RouteEnd, RouteEnd]) -> Finding:
     must_last=True,
     needs=(Kind.ROUTES, Kind.SERVER),
     explained_by=SLOW_SERVER,
+    affects_requests=RequestEffect.LIKELY,
 )
 def route_slow(
     cluster: Cluster, *, most_round_trip: float = 0.75, most_pending_bytes: int = 2**20, most_wait_seconds: float = 2

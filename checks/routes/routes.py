@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
     ConfiguredRoute,
+    DamagedFiles,
     EvidenceEntry,
     Finding,
     Gap,
@@ -18,6 +19,7 @@ from symphony_doctor.api import (
     Node,
     Reason,
     Remedy,
+    RequestEffect,
     Seen,
     SettingChange,
     Severity,
@@ -61,6 +63,7 @@ _UNDECIDED = frozenset({State.INTERRUPTED, State.CONTRADICTORY})
     needs=(Kind.CLUSTER_NAME,),
     explained_by=on_same_node("CF006"),
     compares=True,
+    from_damaged_files=DamagedFiles.SETTINGS,
 )
 def cluster_name_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
     """cluster.name differs between nodes, or is missing on one: their routes are refused.
@@ -132,6 +135,8 @@ def _name_cluster(cluster: Cluster, nodes: list[str], name: str | None) -> Remed
     severity=Severity.WARNING,
     needs=(Kind.CONFIGURED_ROUTES,),
     explained_by=(*on_same_node("CF006", "RT001", "RT003", "RT005"), *anywhere("RT013")),
+    affects_requests=RequestEffect.NONE,
+    from_damaged_files=DamagedFiles.SETTINGS,
 )
 def route_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A node has no configured route to another node of the cluster.

@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
+    DamagedFiles,
     EvidenceEntry,
     Finding,
     Gap,
@@ -31,7 +32,14 @@ from ..remedies.commands import edit, restart, set_key
 from ..remedies.second_copies import find_second_copies, rename_keeping_copies
 
 
-@check("RT004", name="server-name", severity=Severity.ERROR, needs=(Kind.SERVER_NAME,), repairs_start=True)
+@check(
+    "RT004",
+    name="server-name",
+    severity=Severity.ERROR,
+    needs=(Kind.SERVER_NAME,),
+    repairs_start=True,
+    from_damaged_files=DamagedFiles.SETTINGS,
+)
 def server_name(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A node has no server_name, or two nodes have the same one.
 

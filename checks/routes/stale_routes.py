@@ -11,6 +11,7 @@ from symphony_doctor.api import (
     Iterator,
     Kind,
     Missing,
+    RequestEffect,
     SettingChange,
     Severity,
     Subject,
@@ -24,7 +25,13 @@ from ..remedies.commands import edit
 from ..remedies.routes import correct_route
 
 
-@check("RT005", name="route-stale", severity=Severity.WARNING, needs=(Kind.CONFIGURED_ROUTES,))
+@check(
+    "RT005",
+    name="route-stale",
+    severity=Severity.WARNING,
+    needs=(Kind.CONFIGURED_ROUTES,),
+    affects_requests=RequestEffect.NONE,
+)
 def route_stale(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A node has a route to a server that is not a node of the cluster.
 

@@ -10,6 +10,7 @@ from symphony_doctor.api import (
     Certificate,
     Cluster,
     ConfiguredRoute,
+    DamagedFiles,
     EvidenceEntry,
     Finding,
     Gap,
@@ -66,6 +67,7 @@ _Routes = dict[str, Seen[tuple[ConfiguredRoute, ...]]]
     explained_by=(*of_same_subject("SV003"), *on_same_node("CF006", "CF001")),
     compares=True,
     repairs_start=True,
+    from_damaged_files=DamagedFiles.TLS,
 )
 def route_tls(cluster: Cluster) -> Iterator[Finding | Gap]:
     """Only some nodes use TLS for routes, or the other nodes do not accept a certificate.

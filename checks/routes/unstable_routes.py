@@ -13,6 +13,7 @@ from symphony_doctor.api import (
     LogKind,
     Node,
     Remedy,
+    RequestEffect,
     Severity,
     Subject,
     check,
@@ -38,6 +39,7 @@ _LOG_PRECISION = 1.0
     severity=Severity.WARNING,
     needs=(Kind.LOG,),
     explained_by=(*SLOW_SERVER, *anywhere("SV008", "RT004"), *on_same_node("RT011")),
+    affects_requests=RequestEffect.LIKELY,
 )
 def route_unstable(
     cluster: Cluster, *, least_losses: float = 3, recent_seconds: float = 3600

@@ -19,6 +19,7 @@ from symphony_doctor.api import (
     PolicyKeyword,
     PolicyScope,
     ProxyListener,
+    RequestEffect,
     Seen,
     Service,
     Severity,
@@ -50,7 +51,13 @@ _EFFECTS = {
 }
 
 
-@check("LB009", name="lb-content-policy", severity=Severity.ERROR, needs=(Kind.LOAD_BALANCERS, Kind.LISTENERS))
+@check(
+    "LB009",
+    name="lb-content-policy",
+    severity=Severity.ERROR,
+    needs=(Kind.LOAD_BALANCERS, Kind.LISTENERS),
+    affects_requests=RequestEffect.NONE,
+)
 def lb_content_policy(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The content security policy of a load balancer blocks extension pages, the WebSocket or the login.
 

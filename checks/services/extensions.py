@@ -12,6 +12,7 @@ from symphony_doctor.api import (
     Kind,
     Reason,
     Remedy,
+    RequestEffect,
     Same,
     Severity,
     Subject,
@@ -32,6 +33,7 @@ _STATES = {Reason.NO_SERVICE: "is not connected", Reason.REQUEST_TIMED_OUT: "doe
     transient=True,
     needs=(Kind.EXTENSIONS,),
     explained_by=(*(replace(each, same=Same.CLUSTER) for each in (DOWN[0], *ISOLATED)), *SLOW_SERVER),
+    affects_requests=RequestEffect.NONE,
 )
 def extension_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The service of an extension that the inventory expects does not respond.

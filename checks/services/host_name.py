@@ -18,6 +18,7 @@ from symphony_doctor.api import (
     ProxyListener,
     Reason,
     Remedy,
+    RequestEffect,
     Seen,
     Service,
     Severity,
@@ -46,6 +47,7 @@ _FIXED = "Every API token contains this name, and only a new setup changes it."
     severity=Severity.WARNING,
     needs=(Kind.SYMPHONY_CONFIG, Kind.CERTIFICATES, Kind.LOAD_BALANCERS, Kind.CLIENT_PATHS),
     explained_by=(*DIVIDED, *anywhere("CF008")),
+    affects_requests=RequestEffect.NONE,
 )
 def external_host_name(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A certificate or the proxy does not have the external host name that Symphony was set up with.

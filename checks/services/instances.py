@@ -17,6 +17,7 @@ from symphony_doctor.api import (
     Node,
     Reason,
     Remedy,
+    RequestEffect,
     Risk,
     Same,
     Seen,
@@ -38,7 +39,14 @@ _NOT_NATS = frozenset({Reason.REFUSED, Reason.RESET, Reason.CLOSED, Reason.NO_RE
 """The host is reached, and does not greet. All other failures may concern only the doctor's machine."""
 
 
-@check("SY006", name="symphony-version-skew", severity=Severity.WARNING, needs=(Kind.UI,), compares=True)
+@check(
+    "SY006",
+    name="symphony-version-skew",
+    severity=Severity.WARNING,
+    needs=(Kind.UI,),
+    compares=True,
+    affects_requests=RequestEffect.NONE,
+)
 def symphony_version_skew(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The nodes run different versions of Symphony.
 

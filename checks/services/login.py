@@ -15,6 +15,7 @@ from symphony_doctor.api import (
     Missing,
     Reason,
     Remedy,
+    RequestEffect,
     SettingChange,
     Severity,
     Subject,
@@ -32,7 +33,14 @@ _ADMINISTRATORS = ("rbac.admin_group", "rbac.admin_subject")
 _DRIFT = (*of_subject_on_node("CF008"), *on_same_node("CF006"))
 
 
-@check("SY001", name="bootstrap-mode", severity=Severity.WARNING, needs=(Kind.SYMPHONY_CONFIG,), explained_by=_DRIFT)
+@check(
+    "SY001",
+    name="bootstrap-mode",
+    severity=Severity.WARNING,
+    needs=(Kind.SYMPHONY_CONFIG,),
+    explained_by=_DRIFT,
+    affects_requests=RequestEffect.NONE,
+)
 def bootstrap_mode(cluster: Cluster) -> Iterator[Finding | Gap]:
     """Symphony is in bootstrap mode: every authenticated user is an administrator.
 
@@ -119,7 +127,14 @@ _NO_UI_CLIENT = _Doubt(
 )
 
 
-@check("SY002", name="oidc-doubtful", severity=Severity.WARNING, needs=(Kind.SYMPHONY_CONFIG,), explained_by=_DRIFT)
+@check(
+    "SY002",
+    name="oidc-doubtful",
+    severity=Severity.WARNING,
+    needs=(Kind.SYMPHONY_CONFIG,),
+    explained_by=_DRIFT,
+    affects_requests=RequestEffect.NONE,
+)
 def oidc_doubtful(cluster: Cluster) -> Iterator[Finding | Gap]:
     """An OIDC setting in symphony.config is unsafe, empty, or not in the documented form.
 

@@ -16,6 +16,7 @@ from symphony_doctor.api import (
     PathSource,
     Protocol,
     Reason,
+    RequestEffect,
     Seen,
     SettingChange,
     Severity,
@@ -36,7 +37,13 @@ from ..remedies.commands import edit
 _FORBIDDEN = 403
 
 
-@check("UI003", name="websocket-refuses-browsers", severity=Severity.ERROR, needs=(Kind.CLIENT_PATHS,))
+@check(
+    "UI003",
+    name="websocket-refuses-browsers",
+    severity=Severity.ERROR,
+    needs=(Kind.CLIENT_PATHS,),
+    affects_requests=RequestEffect.NONE,
+)
 def websocket_refuses_browsers(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The WebSocket port of a node refuses browsers, for the address of their page or for lack of a certificate.
 
@@ -120,6 +127,7 @@ def _unknown(why: str) -> Gap:
     severity=Severity.WARNING,
     needs=(Kind.CLIENT_PATHS,),
     explained_by=(*on_same_node("CF012"), *anywhere("LB007", "LB004")),
+    affects_requests=RequestEffect.NONE,
 )
 def advertised_address_fails(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A server hands its clients an address at which they cannot connect.

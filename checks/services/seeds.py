@@ -14,6 +14,7 @@ from symphony_doctor.api import (
     Missing,
     Reason,
     Remedy,
+    RequestEffect,
     Run,
     Seen,
     Severity,
@@ -28,7 +29,13 @@ _UNKNOWN = Missing.of(Reason.UNKNOWN, detail="the mode of symphony.config on the
 _COPY = Missing.of(Reason.NOT_GIVEN, detail="unit or process uses the directory, so it may be a copy with other modes")
 
 
-@check("SY003", name="seeds-readable", severity=Severity.WARNING, needs=(Kind.SYMPHONY_CONFIG,))
+@check(
+    "SY003",
+    name="seeds-readable",
+    severity=Severity.WARNING,
+    needs=(Kind.SYMPHONY_CONFIG,),
+    affects_requests=RequestEffect.NONE,
+)
 def seeds_readable(cluster: Cluster) -> Iterator[Finding | Gap]:
     """Every user of a node's host can read the seeds in symphony.config.
 

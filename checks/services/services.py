@@ -15,6 +15,7 @@ from symphony_doctor.api import (
     Node,
     ReadLog,
     Remedy,
+    RequestEffect,
     Seen,
     SettingChange,
     Severity,
@@ -54,6 +55,7 @@ _PROXY_STATUSES = frozenset({301, 302, 303, 307, 308, 401, 403})
         *on_same_node("RT006", "RT003"),
         *SLOW_SERVER,
     ),
+    affects_requests=RequestEffect.NONE,
 )
 def ui_unhealthy(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The UI port of an instance does not respond, or reports that the instance is degraded or not ready.
@@ -152,6 +154,7 @@ def _actual(answer: UiAnswer) -> str:
     needs=(Kind.LOG,),
     # websocket.same_origin behind a load balancer
     explained_by=(*on_same_node("UI003"), *on_same_node("LB003", kind="setting")),
+    affects_requests=RequestEffect.NONE,
 )
 def ui_origin_refused(
     cluster: Cluster, *, least_lines: float = 3, recent_seconds: float = 3600
@@ -197,6 +200,7 @@ def ui_origin_refused(
     severity=Severity.WARNING,
     needs=(Kind.CLUSTER_INFO,),
     explained_by=(*anywhere("QU001", "CF006"), *LESS_REDUNDANT),
+    affects_requests=RequestEffect.NONE,
 )
 def cluster_info_disagrees(cluster: Cluster) -> Iterator[Finding | Gap]:
     """cirata.services.cluster.info returns the wrong number of replicas to extensions.

@@ -15,6 +15,7 @@ from symphony_doctor.api import (
     Kind,
     Nats,
     Remedy,
+    RequestEffect,
     Seen,
     Severity,
     Stream,
@@ -70,6 +71,7 @@ _LEAST_EXPECTED = 10
     needs=(Kind.JETSTREAM,),
     explained_by=(*_CAUSES, *of_same_subject("JS016")),
     must_last=True,
+    affects_requests=RequestEffect.CERTAIN,
 )
 def messages_stuck(cluster: Cluster, *, unread_seconds: float = 600.0) -> Iterator[Finding | Gap]:
     """A stream has messages that no consumer will deliver.
@@ -285,6 +287,7 @@ def _passed(cluster: Cluster, readers: Sequence[Reader], count: int) -> Finding:
     needs=(Kind.JETSTREAM,),
     explained_by=_CAUSES,
     must_last=True,
+    affects_requests=RequestEffect.CERTAIN,
 )
 def consumer_ahead(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A consumer is ahead of its stream, so it skips new messages.
@@ -328,6 +331,7 @@ def consumer_ahead(cluster: Cluster) -> Iterator[Finding | Gap]:
     needs=(Kind.JETSTREAM,),
     explained_by=_CAUSES,
     must_last=True,
+    affects_requests=RequestEffect.CERTAIN,
 )
 def messages_removed_unread(cluster: Cluster, *, recent_seconds: float = 60.0) -> Iterator[Finding | Gap]:
     """A stream removed messages before a consumer delivered them.

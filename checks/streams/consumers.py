@@ -13,6 +13,7 @@ from symphony_doctor.api import (
     Missing,
     Reason,
     Remedy,
+    RequestEffect,
     Severity,
     Subject,
     check,
@@ -55,6 +56,7 @@ _EPHEMERAL_FACTOR = 10
     transient=True,
     needs=(Kind.JETSTREAM,),
     explained_by=UNUSABLE,
+    affects_requests=RequestEffect.CERTAIN,
 )
 def consumer_stalled(cluster: Cluster, *, idle_seconds: float = 30.0, least_limit: int = 10) -> Iterator[Finding | Gap]:
     """A consumer delivers nothing while messages wait: its limit of unacknowledged messages is reached.
@@ -198,6 +200,7 @@ def _unhealthy(cluster: Cluster, consumer: Consumer, nodes: tuple[str, ...], wha
     severity=Severity.WARNING,
     needs=(Kind.JETSTREAM,),
     explained_by=UNUSABLE,
+    affects_requests=RequestEffect.LIKELY,
 )
 def consumers_abandoned(cluster: Cluster, *, most: int = 100, idle_seconds: float = 10.0) -> Iterator[Finding | Gap]:
     """Many consumers on a stream that no client uses.
@@ -248,6 +251,7 @@ def consumers_abandoned(cluster: Cluster, *, most: int = 100, idle_seconds: floa
     severity=Severity.WARNING,
     needs=(Kind.JETSTREAM,),
     explained_by=UNUSABLE,
+    affects_requests=RequestEffect.CERTAIN,
 )
 def messages_redelivered(
     cluster: Cluster, *, least_repeated: int = 10, recent_seconds: float = 600

@@ -14,6 +14,7 @@ from symphony_doctor.api import (
     Missing,
     Reason,
     Remedy,
+    RequestEffect,
     RestorePoint,
     Risk,
     Seen,
@@ -40,6 +41,7 @@ _StreamsByPlace = Mapping[tuple[str, str], tuple[StreamKey, ...]]
     needs=(Kind.STORE,),
     explained_by=anywhere("DL001"),
     protects_data=True,
+    affects_requests=RequestEffect.LIKELY,
 )
 def streams_kept(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The doctor has kept a copy of streams beside a store, and the cluster may lack their data.

@@ -14,6 +14,7 @@ from symphony_doctor.api import (
     Mapping,
     Prediction,
     Remedy,
+    RequestEffect,
     Risk,
     Seen,
     Severity,
@@ -55,6 +56,8 @@ from .data_loss_wording import only_in_backups, stream_evidence, stream_names
     # a server that runs under the name of another one does not serve its copies until it gets its former name again
     explained_by=on_same_node("RT004"),
     protects_data=True,
+    link="stream",
+    affects_requests=RequestEffect.CERTAIN,
 )
 def last_copy(cluster: Cluster, *, restart_seconds: int = 300) -> Iterator[Finding | Gap]:
     """The only complete copy of a stream is on a node that is down or was removed.

@@ -20,6 +20,7 @@ from symphony_doctor.api import (
     Prediction,
     Reason,
     Remedy,
+    RequestEffect,
     Seen,
     Severity,
     Store,
@@ -61,6 +62,7 @@ _CLOCK_SKEW_SECONDS = 2 * timing.CLOCK_TOLERANCE
     explained_by=(*DIVIDED, *anywhere("DL008")),
     protects_data=True,
     compares=True,
+    affects_requests=RequestEffect.LIKELY,
 )
 def empty_majority(cluster: Cluster) -> Iterator[Finding | Gap]:
     """Nodes with empty stores would outvote the only nodes with data.
@@ -235,6 +237,7 @@ def _outvoted_findings(cluster: Cluster, prediction: Prediction) -> Iterator[Fin
     needs=(Kind.STORE, Kind.STREAM_DIRECTORIES),
     protects_data=True,
     compares=True,
+    affects_requests=RequestEffect.LIKELY,
 )
 def mixed_restore(cluster: Cluster, *, seconds_apart: float = 20.0) -> Iterator[Finding | Gap]:
     """The stores are from different times: the newest data would be rolled back.

@@ -13,6 +13,7 @@ from symphony_doctor.api import (
     Node,
     Prediction,
     Remedy,
+    RequestEffect,
     Seen,
     Severity,
     Subject,
@@ -49,6 +50,7 @@ from .data_loss_wording import MAX_EVIDENCE, distinct_streams, stream_evidence, 
     severity=Severity.CRITICAL,
     needs=(Kind.NATS_CONFIG, Kind.JETSTREAM),
     protects_data=True,
+    affects_requests=RequestEffect.NONE,
 )
 def store_change_pending(cluster: Cluster) -> Iterator[Finding | Gap]:
     """nats.config contains another store_dir than the running server uses: the server will start empty.

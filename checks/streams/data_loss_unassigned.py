@@ -6,6 +6,7 @@ from msgspec.structs import replace
 from symphony_doctor.api import (
     NEW_META_GROUP,
     Cluster,
+    DamagedFiles,
     EvidenceEntry,
     Finding,
     Gap,
@@ -20,6 +21,7 @@ from symphony_doctor.api import (
     Node,
     Prediction,
     Remedy,
+    RequestEffect,
     Seen,
     Severity,
     StreamKey,
@@ -62,6 +64,7 @@ _MAX_ACCOUNTS = 5
     severity=Severity.CRITICAL,
     needs=(Kind.STORE, Kind.STREAM_DIRECTORIES),
     protects_data=True,
+    affects_requests=RequestEffect.LIKELY,
 )
 def standalone_streams(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A node has streams that the meta group does not know; the server will delete them.
@@ -238,7 +241,14 @@ def _backup_remedy(
     return remedy
 
 
-@check("DL006", name="streams-deleted", severity=Severity.ERROR, needs=(Kind.LOG,), protects_data=True)
+@check(
+    "DL006",
+    name="streams-deleted",
+    severity=Severity.ERROR,
+    needs=(Kind.LOG,),
+    protects_data=True,
+    affects_requests=RequestEffect.LIKELY,
+)
 def streams_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A server deleted streams or consumers that a new meta group did not know.
 
@@ -345,6 +355,8 @@ def _find_copies(cluster: Cluster, accounts: Iterable[str]) -> Remedy:
     needs=(Kind.JETSTREAM, Kind.STREAM_DIRECTORIES),
     explained_by=on_same_node("DL001"),
     protects_data=True,
+    affects_requests=RequestEffect.LIKELY,
+    from_damaged_files=DamagedFiles.SETTINGS,
 )
 def runs_alone(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A node of a cluster runs without its cluster: it does not serve its replicated streams.

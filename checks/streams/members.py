@@ -11,6 +11,7 @@ from symphony_doctor.api import (
     Kind,
     Node,
     Remedy,
+    RequestEffect,
     Seen,
     Severity,
     Stream,
@@ -46,6 +47,8 @@ _LOG = "log of the meta group"
         *ISOLATED,
         *anywhere("RT001", "RT003", "RT004", "RT007", "RT008", "JS006", "JS017", "CF002"),
     ),
+    link="servers",
+    affects_requests=RequestEffect.LIKELY,
 )
 def members_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A running node is not a peer of the meta group, or a stream has fewer members than replicas.

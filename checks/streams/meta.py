@@ -17,6 +17,7 @@ from symphony_doctor.api import (
     Reason,
     Remedy,
     Replica,
+    RequestEffect,
     Seen,
     Severity,
     Subject,
@@ -68,6 +69,8 @@ _NO_LEADER = (
         # a node without JetStream has no vote, like one that is down
         *anywhere("CF002"),
     ),
+    link="servers",
+    affects_requests=RequestEffect.LIKELY,
 )
 def meta_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterator[Finding | Gap]:
     """The meta group has no leader, or the servers report different leaders.
@@ -195,6 +198,7 @@ def _never_formed(cluster: Cluster, evidence: tuple[EvidenceEntry, ...]) -> Find
     severity=Severity.WARNING,
     needs=(Kind.JETSTREAM, Kind.SERVER_NAME),
     explained_by=(*DIVIDED, *anywhere("RT004")),
+    link="servers",
 )
 def meta_ghost_peer(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A removed or renamed node is still a peer of the meta group.

@@ -12,6 +12,7 @@ from symphony_doctor.api import (
     LogKind,
     ReadLog,
     Remedy,
+    RequestEffect,
     Severity,
     Subject,
     check,
@@ -37,6 +38,8 @@ from ..remedies.commands import LIST_SERVERS
         *SLOW_SERVER,
         *anywhere("RT010", "SV008", "RT001", "RT004", "RT006", "JS006", "JS017"),
     ),
+    link="servers",
+    affects_requests=RequestEffect.LIKELY,
 )
 def meta_leader_unstable(
     cluster: Cluster, *, least_elections: float = 6, lasts_seconds: float = 300, recent_seconds: float = 1800

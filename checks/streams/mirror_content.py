@@ -15,6 +15,7 @@ from symphony_doctor.api import (
     Iterator,
     Kind,
     Remedy,
+    RequestEffect,
     Severity,
     StreamConfig,
     StreamState,
@@ -48,6 +49,8 @@ _BUCKETS = ("KV_", "OBJ_")
     needs=(Kind.JETSTREAM, Kind.SERVER),
     explained_by=(*of_same_subject("JS008"), *DISCONNECTED, *AT_RISK, *anywhere("SV002")),
     must_last=True,
+    link="mirror",
+    affects_requests=RequestEffect.CERTAIN,
 )
 def mirror_differs(
     cluster: Cluster, *, behind_seconds: float = 10.0, young_seconds: float = 45.0

@@ -13,6 +13,7 @@ from symphony_doctor.api import (
     Iterator,
     Kind,
     Remedy,
+    RequestEffect,
     Risk,
     Seen,
     Severity,
@@ -54,6 +55,8 @@ class _Fault(Struct, frozen=True):
     transient=True,
     needs=(Kind.JETSTREAM, Kind.SERVER),
     explained_by=DISCONNECTED,
+    link="mirror",
+    affects_requests=RequestEffect.CERTAIN,
 )
 def mirror_unhealthy(
     cluster: Cluster, *, most_lag: int = 1000, most_silent_seconds: float = 60.0, young_seconds: float = 45.0

@@ -34,6 +34,7 @@ _FIND_CONSUMERS = Remedy(
     severity=Severity.WARNING,
     needs=(Kind.SERVER, Kind.JETSTREAM),
     explained_by=(*STORE_OUTDATED, *DOWN, *SLOW_SERVER, *anywhere("CO003")),
+    link="servers",
 )
 def raft_overloaded(
     cluster: Cluster, *, most_groups: int = 2000, most_log_bytes: int = 2**30, most_snapshot_seconds: float = 5

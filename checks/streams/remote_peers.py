@@ -30,6 +30,7 @@ from ..remedies.commands import REPORT_JETSTREAM, report
     severity=Severity.WARNING,
     needs=(Kind.JETSTREAM, Kind.SERVER_NAME),
     explained_by=DIVIDED,
+    link="servers",
 )
 def meta_remote_peers(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The meta group has more peers than the cluster has nodes, because gateways lead to other clusters.

@@ -19,6 +19,7 @@ from symphony_doctor.api import (
     Prediction,
     Remedy,
     Replica,
+    RequestEffect,
     Seen,
     Severity,
     Stream,
@@ -80,6 +81,7 @@ class _Fault(Struct, frozen=True):
         # without a meta leader, the servers do not learn about each other's replicas
         *anywhere("JS006"),
     ),
+    affects_requests=RequestEffect.LIKELY,
 )
 def replica_unhealthy(cluster: Cluster, *, most_lag: int = 1000) -> Iterator[Finding | Gap]:
     """A replica of a stream is offline, unreachable, far behind or missing.

@@ -19,6 +19,7 @@ from symphony_doctor.api import (
     Node,
     NodePath,
     Remedy,
+    RequestEffect,
     Risk,
     Seen,
     Severity,
@@ -50,6 +51,7 @@ from ..remedies.settings import raise_limit
     severity=Severity.WARNING,
     needs=(Kind.JETSTREAM, Kind.STORE, Kind.ACCOUNT_CLAIMS),
     explained_by=(*on_same_node("CF003"), *of_same_subject("CO005")),
+    affects_requests=RequestEffect.LIKELY,
 )
 def storage_nearly_full(
     cluster: Cluster,

@@ -21,6 +21,7 @@ from symphony_doctor.api import (
     NodePath,
     ReadLog,
     Remedy,
+    RequestEffect,
     Risk,
     Seen,
     Severity,
@@ -75,6 +76,7 @@ _WORDS = {
     severity=Severity.ERROR,
     needs=(Kind.HEALTH,),
     explained_by=(*DIVIDED, FULL_DISK, *on_same_node("DL008", "JS037", "JS038")),
+    affects_requests=RequestEffect.LIKELY,
 )
 def store_failure(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A running server cannot read or write its store, or is too old for one of its streams.
@@ -196,6 +198,8 @@ def _newest(versions: Iterable[str]) -> str:
     needs=(Kind.STORE,),
     explained_by=DIVIDED,
     compares=True,
+    link="servers",
+    affects_requests=RequestEffect.LIKELY,
 )
 def store_shared(cluster: Cluster) -> Iterator[Finding | Gap]:
     """Two servers use one store directory: they overwrite each other's data.
@@ -310,7 +314,13 @@ def store_not_mounted(cluster: Cluster) -> Iterator[Finding | Gap]:
     )
 
 
-@check("JS021", name="store-mount-temporary", severity=Severity.WARNING, needs=(Kind.STORE,))
+@check(
+    "JS021",
+    name="store-mount-temporary",
+    severity=Severity.WARNING,
+    needs=(Kind.STORE,),
+    affects_requests=RequestEffect.NONE,
+)
 def store_mount_temporary(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A node will start without its data after a reboot, because its disk is not in /etc/fstab.
 
@@ -371,6 +381,7 @@ _TEMPORARY = re.compile(r"/(?:dev/shm|run)/.*|/tmp/(?:[^/]+/)?jetstream")
     severity=Severity.WARNING,
     needs=(Kind.JETSTREAM,),
     explained_by=on_same_node("JS013", "JS014", "CF014"),
+    affects_requests=RequestEffect.NONE,
 )
 def store_temporary(cluster: Cluster) -> Iterator[Finding | Gap]:
     """JetStream stores its data in a temporary directory: it is lost at the next reboot.

@@ -13,6 +13,7 @@ from symphony_doctor.api import (
     Kind,
     Missing,
     Remedy,
+    RequestEffect,
     Seen,
     Severity,
     State,
@@ -67,6 +68,7 @@ _UNSET = "(not set)"
         *of_account_on_node("AC003"),
     ),
     compares=True,
+    affects_requests=RequestEffect.LIKELY,
 )
 def config_split(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The on-disk configuration of a stream differs from the live one or between nodes.
@@ -225,6 +227,7 @@ _ADD_NODE = Remedy(
     severity=Severity.INFO,
     needs=(Kind.STREAMS,),
     explained_by=(*UNCHANGEABLE, *LESS_REDUNDANT),
+    affects_requests=RequestEffect.NONE,
 )
 def replicas_too_high(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A stream has more replicas than the cluster needs, or more than it has nodes.

@@ -10,6 +10,7 @@ from symphony_doctor.api import (
     Iterator,
     Kind,
     Remedy,
+    RequestEffect,
     Severity,
     Stream,
     Subject,
@@ -54,6 +55,7 @@ from ..remedies.commands import LIST_SERVERS, REPORT_JETSTREAM
         # an empty store outvotes the data, or does not have it
         *anywhere("DL002", "JS013"),
     ),
+    affects_requests=RequestEffect.CERTAIN,
 )
 def stream_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterator[Finding | Gap]:
     """A stream has no leader: the servers refuse writes to it.

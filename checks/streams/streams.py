@@ -15,6 +15,7 @@ from symphony_doctor.api import (
     Kind,
     Prediction,
     Remedy,
+    RequestEffect,
     Risk,
     Seen,
     Severity,
@@ -176,6 +177,7 @@ def _single_by_rule(cluster: Cluster, stream: Stream) -> Finding:
         *STORE_OUTDATED,
         *DOWN,
     ),
+    affects_requests=RequestEffect.LIKELY,
 )
 def stream_directory_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A node has no files of a stream that it should store.

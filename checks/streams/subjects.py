@@ -22,6 +22,7 @@ from symphony_doctor.api import (
     Missing,
     Node,
     Remedy,
+    RequestEffect,
     Responder,
     Risk,
     Seen,
@@ -176,7 +177,14 @@ def _takes_requests(cluster: Cluster, stream: Stream, services: Sequence[_Servic
     )
 
 
-@check("JS028", name="filter-matches-nothing", severity=Severity.WARNING, needs=(Kind.JETSTREAM,))
+@check(
+    "JS028",
+    name="filter-matches-nothing",
+    severity=Severity.WARNING,
+    needs=(Kind.JETSTREAM,),
+    link="consumer",
+    affects_requests=RequestEffect.CERTAIN,
+)
 def filter_matches_nothing(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The filter of a consumer, a mirror or a source matches no subject of the stream that it reads.
 
@@ -321,6 +329,7 @@ def _link_finding(cluster: Cluster, link: Link, filters: Sequence[str], subjects
     needs=(Kind.JETSTREAM,),
     explained_by=(*(cause for cause in DISCONNECTED if cause.code != "AC011"), *AT_RISK, *STORED),
     must_last=True,
+    affects_requests=RequestEffect.CERTAIN,
 )
 def subject_not_served(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A stream does not receive the messages on one of its subjects.

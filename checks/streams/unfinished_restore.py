@@ -2,7 +2,18 @@
 
 from __future__ import annotations
 
-from symphony_doctor.api import Cluster, EvidenceEntry, Finding, Gap, Iterator, Kind, Remedy, Severity, check
+from symphony_doctor.api import (
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Remedy,
+    RequestEffect,
+    Severity,
+    check,
+)
 from symphony_doctor.internal_api import cluster_finding, gaps_of
 
 from ..common.streams import subject_of
@@ -14,7 +25,13 @@ _CLOSED = '"_symphony_doctor.closed.'
 """The beginning of the only subject of a closed stream, as JSON."""
 
 
-@check("JS035", name="restore-unfinished", severity=Severity.ERROR, needs=(Kind.STREAMS,))
+@check(
+    "JS035",
+    name="restore-unfinished",
+    severity=Severity.ERROR,
+    needs=(Kind.STREAMS,),
+    affects_requests=RequestEffect.CERTAIN,
+)
 def restore_unfinished(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The doctor began to restore a stream, and did not finish: the stream accepts no messages.
 

@@ -2,7 +2,19 @@
 
 from __future__ import annotations
 
-from symphony_doctor.api import Cluster, EvidenceEntry, Finding, Gap, Iterator, Kind, Seen, Severity, Subject, check
+from symphony_doctor.api import (
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    RequestEffect,
+    Seen,
+    Severity,
+    Subject,
+    check,
+)
 from symphony_doctor.internal_api import VanishedStores, gaps_of, node_finding, one_sample
 
 from ..common.causes import DIVIDED
@@ -21,6 +33,7 @@ _MAX_EVIDENCE = 200
     needs=(Kind.STORE, Kind.STREAMS),
     explained_by=DIVIDED,
     protects_data=True,
+    affects_requests=RequestEffect.LIKELY,
 )
 def store_vanished(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The store of a running server has vanished, and a plain restart would lose data.

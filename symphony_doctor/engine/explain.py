@@ -84,6 +84,7 @@ def _identified(outcomes: tuple[Outcome, ...]) -> Iterator[ReportedFinding]:
                 cause=None,
                 docs=docs,
                 symptom=outcome.check.symptom,
+                traits=outcome.check.traits,
             )
 
 

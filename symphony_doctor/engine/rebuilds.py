@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
 
 from symphony_doctor.engine.tls_remedies import with_tls_remedies
 from symphony_doctor.model.cluster import Cluster, Node
@@ -11,22 +10,15 @@ from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.finding import Remedy, Severity
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.steps import CopyConfiguration, Doctor, Edit
+from symphony_doctor.model.traits import DamagedFiles
 from symphony_doctor.safety.file_damage import damage_of, has_damaged_identity, is_unusable
 from symphony_doctor.steps.rebuild import rebuild
-
-_ABOUT_FILES: Final = frozenset(
-    {
-        "CF001", "CF002", "CF003", "CF004", "CF005", "CF006", "CF007", "CF008", "CF009", "CF010", "CF014", "CF015",
-        "DL007", "ID001", "ID002", "ID003", "ID005", "RT001", "RT002", "RT004",
-    }
-)  # fmt: skip
-"""The checks whose findings can follow from a damaged configuration file."""
 
 
 def with_rebuilds(findings: Sequence[ReportedFinding], cluster: Cluster) -> tuple[ReportedFinding, ...]:
     """Return the findings, with the rebuild as a remedy of those about a node that needs one."""
-    about_files = [found for found in findings if found.code in _ABOUT_FILES and found.severity > Severity.INFO]
-    about_files = [found for found in about_files if not found.finding.is_precaution]
+    about_files = [found for found in findings if DamagedFiles.SETTINGS in found.traits.from_damaged_files]
+    about_files = [found for found in about_files if found.severity > Severity.INFO and not found.finding.is_precaution]
     remedies: dict[str, Remedy] = {}
     # a node that is down has nothing to lose by its stop, and the others may need it for theirs
     for node in sorted(cluster.nodes, key=lambda node: not node.is_down):

@@ -101,6 +101,7 @@ def _result(check: Check, said: _Said, cluster: Cluster) -> CheckResult:
         passed_on=_passed_on(said.gaps, cluster) if status is Status.SKIPPED and not check.compares else (),
         is_applicable=status in {Status.FAILED, Status.CRASHED} or _applies(check, cluster),
         is_version_1=is_version_1(check),
+        traits=check.traits,
     )
 
 

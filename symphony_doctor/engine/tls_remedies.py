@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
 
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.finding import Remedy, Risk, Severity
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.steps import ByHand, Doctor, Restart, Start, Stop, Wait, on_each
+from symphony_doctor.model.traits import DamagedFiles
 from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.chains import incomplete_chains, route_certificates
 from symphony_doctor.safety.file_damage import NATS, damage_of
@@ -17,12 +17,11 @@ from symphony_doctor.safety.rejoining import presents_expired
 from symphony_doctor.safety.tls_nodes import tls_nodes, tls_repair_of
 from symphony_doctor.steps.rebuild import rebuild
 
-_ABOUT_TLS: Final = frozenset({"CF001", "RT007", "SV003", "SV016"})
-
 
 def with_tls_remedies(findings: Sequence[ReportedFinding], cluster: Cluster) -> tuple[ReportedFinding, ...]:
     """Return the findings, with the repair of a node's TLS in place of the remedies that see only one of its flaws."""
-    about_tls = [found for found in findings if found.code in _ABOUT_TLS and found.severity >= Severity.ERROR]
+    errors = [found for found in findings if found.severity >= Severity.ERROR]
+    about_tls = [found for found in errors if DamagedFiles.TLS in found.traits.from_damaged_files]
     remedies: dict[str, Remedy] = {}
     if about_tls and (renewal := _renewal_of_all(cluster)):
         remedies = {found.id: renewal for found in about_tls if found.finding.subject.kind == "certificate"}

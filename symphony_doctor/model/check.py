@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from symphony_doctor.model.cluster import Cluster, Kind
 from symphony_doctor.model.finding import Finding, Gap, Severity
+from symphony_doctor.model.traits import DEFAULT_TRAITS, LINKS, DamagedFiles, RequestEffect, Traits
 
 _CODE = re.compile(r"(?:[A-Z]{2,5}|K8)[0-9]{3}")
 _NAME = re.compile(r"[a-z0-9]+(-[a-z0-9]+)*")
@@ -83,6 +84,7 @@ class Check(Struct, frozen=True):
     """what several of its findings state together, after their number: ``streams have no leader``"""
     why_one_sample: str = ""
     """only for built-in checks of live state: the reason why their findings need no second sample"""
+    traits: Traits = DEFAULT_TRAITS
 
     def __post_init__(self) -> None:
         """Validate every field that the engine and the reports rely on."""
@@ -123,11 +125,15 @@ def _fault(check: Check) -> str | None:
         ("parameters", check.parameters, Parameter),
         *((flag, (getattr(check, flag),), bool) for flag in flags),
         ("symptom", (check.symptom,), str),
+        ("affects_requests", (check.traits.affects_requests,), RequestEffect),
+        ("from_damaged_files", (check.traits.from_damaged_files,), DamagedFiles),
     )
     for what, values, expected in typed:
         for value in values:
             if not isinstance(value, expected):
                 return f"check {check.code}: {what}: {value!r}: expected a {expected.__name__}"
+    if check.traits.link not in LINKS:
+        return f"check {check.code}: link {check.traits.link!r}: expected one of {', '.join(LINKS)}"
     for parameter in check.parameters:
         if not _is_number(parameter.default):
             return f"check {check.code}: threshold {parameter.name} needs a number as its default"

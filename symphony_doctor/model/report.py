@@ -15,6 +15,7 @@ from symphony_doctor.model.finding import CommandHost, Finding, Gap, Remedy, Sev
 from symphony_doctor.model.judging import Mute
 from symphony_doctor.model.overview import EMPTY, Overview
 from symphony_doctor.model.steps import Doctor
+from symphony_doctor.model.traits import DEFAULT_TRAITS, Traits
 
 
 class Status(StrEnum):
@@ -49,6 +50,7 @@ class CheckResult(Struct, frozen=True):
     """false for a check of containers where the nodes run in none"""
     is_version_1: bool = False
     """the check is for version 1 of the API, in which a pass on the requested nodes was enough"""
+    traits: Traits = DEFAULT_TRAITS
 
 
 class ReportedFinding(Struct, frozen=True):
@@ -65,6 +67,7 @@ class ReportedFinding(Struct, frozen=True):
     """the title of a summary of such findings, after their number; empty if they are not summarised"""
     is_summary: bool = False
     """it stands for its related findings, and exists only in a written report"""
+    traits: Traits = DEFAULT_TRAITS
 
     @property
     def is_offered(self) -> bool:

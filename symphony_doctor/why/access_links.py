@@ -66,11 +66,9 @@ def account_link(context: RequestContext) -> Iterator[Note]:
         choices = f" with one of {first_few(owners, 3)}" if owners else ""
         yield unseen(f"account was named; use --account{choices}")
         return
-    # the AC checks report a JWT that is missing, invalid or different on some nodes, or that a server cannot use
-    yield from context.finding_notes("AC001", "AC003", "AC008")
+    yield from context.link_notes("account")
+    # a retired signing key fails the link only once the servers refuse it
     yield from context.finding_notes("AC009", only_errors=True)
-    yield from context.finding_notes("AC012")
-    yield from context.finding_notes("AC002", "AC010", is_sure=False)
     stored_account = cluster.account(account_key)
     is_unknown = stored_account is None and not context.live.in_effect(account_key)
     # absence counts only if other accounts were read. For a user of --as, the login link reports it
@@ -413,8 +411,7 @@ def _jetstream_permissions(context: RequestContext, subject: str) -> Iterator[_N
 def client_link(context: RequestContext) -> Iterator[Note]:
     """Name the account's clients, those that the servers have disconnected, and the requests that they refused."""
     live = context.live
-    # the checks for clients that are slow, refused, lack permissions or leak subscriptions
-    yield from context.finding_notes("SV005", "SV013", "SV010", "SV015", "SV017", "SV011", "SV018", is_sure=False)
+    yield from context.link_notes("client")
     for node, peer, _ in _recently_disconnected(context):
         title = f"{node} has disconnected {peer.label}: {peer.reason}"
         error = known_error(peer.reason)

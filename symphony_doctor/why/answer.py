@@ -24,16 +24,10 @@ from symphony_doctor.why.link_checks import checks_of_link, findings_on_path, sk
 from symphony_doctor.why.log_search import contains, searched_phrases
 from symphony_doctor.why.settings import in_effect
 
-_SERVER_CHECKS: Final = (
-    "QU001", "JS006", "ID001", "ID002", "ID004", "CF002", "SV009", "SV007", "SV014", "SV008", "SV006",
-    "QU002", "QU004", "RT006", "RT010", "RT011", "RT012", "JS019", "RT009", "JS014", "JS018", "DL",
-)  # fmt: skip
-"""The checks whose findings can affect any request, in the order in which they are shown."""
-
 
 def _servers_link(context: RequestContext) -> Iterator[Note]:
     """Yield the faults of nodes and routes that can delay or fail any request, and a count of their checks."""
-    yield from context.finding_notes(*_SERVER_CHECKS, is_sure=False)
+    yield from context.link_notes("servers")
     if context.error.is_transient:
         yield from past_events(context)
     yield from gaps((node.name, node.server) for node in context.cluster.nodes)

@@ -17,6 +17,7 @@ from symphony_doctor.model.finding import Finding, Remedy, Severity, Subject, ac
 from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.lookup import account_name, items_of
 from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.model.traits import RequestEffect
 from symphony_doctor.model.words import cut_middle
 from symphony_doctor.sources.node.tokens import token_of
 from symphony_doctor.why.complaint import Complaint
@@ -184,6 +185,16 @@ class RequestContext(Struct, frozen=True):
                 is_selected = is_of_family(reported.code, code) and reported.severity >= min_severity
                 if is_selected and self.is_about(reported, complaint):
                     yield Note(reported.finding.title, state=state, cause=reported)
+
+    def link_notes(self, link: str, *, is_sure: bool = True) -> Iterator[Note]:
+        """Yield the findings that their checks declare as certain causes at a link, and then the likely ones.
+
+        Without ``is_sure``, the request may not need this link, so all of them are only possible causes.
+        """
+        of_link = [reported for reported in self.report.findings if reported.traits.link == link]
+        for effect in (RequestEffect.CERTAIN, RequestEffect.LIKELY):
+            codes = dict.fromkeys(reported.code for reported in of_link if reported.traits.affects_requests is effect)
+            yield from self.finding_notes(*codes, is_sure=is_sure and effect is RequestEffect.CERTAIN)
 
     def is_about(self, reported: ReportedFinding, complaint: Complaint) -> bool:
         """Tell whether a finding can concern a complaint: it names no other account, stream, consumer or client.

@@ -26,7 +26,6 @@ _CONFIG_FIX = "Change the configuration of the stream, if this is not intended"
 _TYPO_SIMILARITY = 0.8
 """The similarity above which a name looks like a typing error."""
 _MAX_JUDGED_CONSUMERS = 20
-_MIRROR_CHECKS = ("JS008", "JS029")
 
 
 def stream_link(context: RequestContext) -> Iterator[Note]:
@@ -35,10 +34,7 @@ def stream_link(context: RequestContext) -> Iterator[Note]:
     # a subject for which no stream was found is taken as a request without JetStream
     may_use_stream = complaint.stream or not complaint.subject
     if may_use_stream:
-        # no leader, an unfinished restore, a subject that is not received, or the last copy on a lost node
-        yield from context.finding_notes("JS004", "JS035", "JS036", "DL003")
-        # faults of storage or of single replicas, with which a stream may still work
-        yield from context.finding_notes("JS009", "JS017", "JS010", "JS003", "JS002", is_sure=False)
+        yield from context.link_notes("stream")
     # damaged or differing replicas rarely cause an error; errors.toml lists these checks for those that they do
     yield from context.finding_notes("JS016", "JS025", "JS026", is_sure=not complaint.error)
     if complaint.stream:
@@ -242,7 +238,7 @@ def mirror_link(context: RequestContext) -> Iterator[Note]:
     """
     stream = context.stream
     if stream is None:
-        yield from context.finding_notes(*_MIRROR_CHECKS, is_sure=not context.complaint.error)
+        yield from context.link_notes("mirror", is_sure=not context.complaint.error)
         return
     if stream.config.mirror:
         yield from _judge_origin(context, stream, stream.config.mirror, config_path="mirror")
@@ -260,7 +256,7 @@ def _judge_origin(context: RequestContext, stream: Stream, origin: str, config_p
     external_api = retention.setting(stream.config, f"{config_path}.external.api")
     state = retention.led_state(stream)
     upstream = _upstream_state(stream, origin)
-    findings = list(context.finding_notes(*_MIRROR_CHECKS))
+    findings = list(context.link_notes("mirror"))
     # ``active`` is negative if there has never been any contact
     has_no_contact = upstream is not None and (upstream.error or upstream.active < 0)
     is_broken = bool(findings or has_no_contact)
@@ -368,10 +364,7 @@ def _consumer_findings(context: RequestContext, consumers: list[ConsumerState]) 
     all_have_leaders = bool(consumers) and all(consumer.cluster.get("leader") for consumer in consumers)
     may_only_lack_replica = all_have_leaders and any(node.is_down for node in context.cluster.nodes)
     yield from context.finding_notes("CO002", is_sure=is_sure and not may_only_lack_replica)
-    # a filter that matches nothing, and messages that are skipped, stuck, redelivered or removed unread
-    yield from context.finding_notes("JS028", "CO006", "CO001", "CO005", "CO004", "CO007", is_sure=is_sure)
-    # many abandoned consumers
-    yield from context.finding_notes("CO003", is_sure=False)
+    yield from context.link_notes("consumer", is_sure=is_sure)
 
 
 def _absent_consumer(context: RequestContext, other_names: list[str], consumer_gaps: list[Note]) -> Iterator[Note]:

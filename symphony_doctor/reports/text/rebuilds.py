@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
 
 from msgspec.structs import replace
 
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report, ReportedFinding
-
-_ABOUT_WHOLE_FILES: Final = frozenset({"CF001", "CF006", "CF015"})
+from symphony_doctor.model.traits import DamagedFiles
 
 
 def with_one_cause_per_rebuild(report: Report) -> Report:
@@ -23,7 +21,7 @@ def with_one_cause_per_rebuild(report: Report) -> Report:
     )
     causes: dict[str, str] = {}
     for findings in by_node.values():
-        first = max(findings, key=lambda found: (found.severity, found.code in _ABOUT_WHOLE_FILES))
+        first = max(findings, key=lambda found: (found.severity, DamagedFiles.WHOLE in found.traits.from_damaged_files))
         causes |= {found.id: first.id for found in findings if found is not first}
     if not causes:
         return report
