@@ -62,6 +62,7 @@ from symphony_doctor.model.container_files import keeps_name
 from symphony_doctor.model.content_policy import ContentPolicy, PolicyDirective, PolicyKeyword, PolicyScope
 from symphony_doctor.model.copies import Copies, Vote
 from symphony_doctor.model.copy_comparison import Copy
+from symphony_doctor.model.effective import configured_system_account
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, EvidenceMissing, Missing, Reason, Seen, State
 from symphony_doctor.model.file_access import FileAccess
 from symphony_doctor.model.finding import (
@@ -171,7 +172,6 @@ from symphony_doctor.safety.chains import IncompleteChain, incomplete_chains
 from symphony_doctor.safety.next_start import (
     SeparatingSetting,
     cannot_start,
-    configured_system_account,
     first_problem,
     missing_certificates,
     separating_settings,

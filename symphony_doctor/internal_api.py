@@ -13,7 +13,7 @@ from symphony_doctor.api import Cluster, Evidence, Gap, Kind, Missing, Node, See
 from symphony_doctor.formats.host_port import host_port
 from symphony_doctor.formats.logs.messages import is_refused_login
 from symphony_doctor.formats.nats.known_errors import KnownError, exact_error
-from symphony_doctor.model import retention, timing
+from symphony_doctor.model import effective, retention, timing
 from symphony_doctor.model.access import RefusedLogin
 from symphony_doctor.model.ages import is_new, read_at, reported_at
 from symphony_doctor.model.check import Check
@@ -25,13 +25,15 @@ from symphony_doctor.model.identity import Share
 from symphony_doctor.model.instance import UnitStart
 from symphony_doctor.model.jetstream import OWN_NAME, MetaStore
 from symphony_doctor.model.listeners import ALL_INTERFACES, DEFAULT_UI_PORT
-from symphony_doctor.model.log import INTERNAL_CLIENT_CLOSED, QUOTA, ROUTE_ENDED, SLOW_CLIENT, failed_path
+from symphony_doctor.model.log import INTERNAL_CLIENT_CLOSED, QUOTA, ROUTE_ENDED, SLOW_CLIENT, RepeatedLine, failed_path
 from symphony_doctor.model.log_history import EntryKind
 from symphony_doctor.model.logins import NEW_CREDENTIALS, login_fault
 from symphony_doctor.model.lookup import (
     by_key,
+    consumer_count_words,
     hangs,
     items_of,
+    logged_errors,
     meta_leader,
     meta_view,
     node_of,
@@ -47,6 +49,8 @@ from symphony_doctor.model.shared_host import are_units_of_one_host, last_ports,
 from symphony_doctor.model.steps import ChangeOwner, MoveTorn, ScaleStream
 from symphony_doctor.model.subjects import covers, overlap, own_subjects, selects_all, stored_subjects, texts
 from symphony_doctor.model.units import unit_of, unit_start
+from symphony_doctor.model.unloaded import unloaded_reservations, unloaded_streams
+from symphony_doctor.model.version_defaults import has_consumer_limit, upgrade_risks
 from symphony_doctor.safety.file_damage import (
     is_empty,
     is_unusable,
@@ -76,7 +80,8 @@ from symphony_doctor.safety.node_store import (
     is_store_fixed,
     meta_logs,
 )
-from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
+from symphony_doctor.safety.only_copies import Holdings, OnlyCopy, lost_with
+from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT
 from symphony_doctor.safety.scaling import is_single_by_rule
 from symphony_doctor.safety.second_copies import second_copies
 from symphony_doctor.safety.store_damage import StoreDamage, StoreDamages
@@ -126,6 +131,7 @@ def node_finding(
     is_independent: bool = False,
     decision: str = "",
     former_subjects: tuple[Subject, ...] = (),
+    from_settings: tuple[str, ...] = (),
 ) -> Finding:
     """Return a finding on ``nodes``, by default those of its evidence. The default subject is the first of them."""
     entries = (evidence,) if isinstance(evidence, EvidenceEntry) else tuple(evidence)
@@ -133,7 +139,17 @@ def node_finding(
     nodes = tuple(dict.fromkeys(each.source for each in entries) if nodes is None else nodes)
     subject = subject or Subject("node", nodes[0])
     return Finding(
-        title, detail, subject, nodes, entries, remedies, severity, is_independent, decision, former_subjects
+        title,
+        detail,
+        subject,
+        nodes,
+        entries,
+        remedies,
+        severity,
+        is_independent,
+        decision,
+        former_subjects,
+        from_settings=from_settings,
     )
 
 
@@ -151,6 +167,7 @@ __all__ = [
     "CATCH_UP_SECONDS",
     "DEFAULT_UI_PORT",
     "INTERNAL_CLIENT_CLOSED",
+    "MIN_FAULT_TOLERANT",
     "NEW_CREDENTIALS",
     "OWN_NAME",
     "QUOTA",
@@ -168,6 +185,7 @@ __all__ = [
     "MoveTorn",
     "OnlyCopy",
     "RefusedLogin",
+    "RepeatedLine",
     "ScaleStream",
     "Share",
     "StoreDamage",
@@ -183,16 +201,19 @@ __all__ = [
     "by_key",
     "can_take_store_of",
     "cluster_finding",
+    "consumer_count_words",
     "covers",
     "denied_data",
     "doctor_command",
     "edit_stream",
+    "effective",
     "exact_error",
     "failed_path",
     "format_address",
     "gaps_in",
     "gaps_of",
     "hangs",
+    "has_consumer_limit",
     "has_moved",
     "has_newer_settings",
     "has_vanished_store",
@@ -210,7 +231,9 @@ __all__ = [
     "items_of",
     "keeping_settings",
     "last_ports",
+    "logged_errors",
     "login_fault",
+    "lost_with",
     "meta_leader",
     "meta_logs",
     "meta_peers",
@@ -249,7 +272,10 @@ __all__ = [
     "unit_obstacle",
     "unit_of",
     "unit_start",
+    "unloaded_reservations",
+    "unloaded_streams",
     "unusable_listeners",
+    "upgrade_risks",
     "valid_key_paths",
     "voters",
     "with_condition",

@@ -43,13 +43,23 @@ from symphony_doctor.api import (
     on_each,
     path_argument,
 )
-from symphony_doctor.internal_api import gaps_in, is_absent, items_of, node_finding, one_sample, require, with_condition
+from symphony_doctor.internal_api import (
+    effective,
+    gaps_in,
+    is_absent,
+    items_of,
+    node_finding,
+    one_sample,
+    require,
+    with_condition,
+)
 
 from ..common.causes import DIVIDED, STORE_FAILS, of_subject_on_node, on_same_node
 from ..common.ongoing_complaints import events_of
 from ..common.settings import setting_of
 from ..common.terminating import terminating
 from ..common.unread import read_first
+from ..common.wording import listing
 from ..remedies.commands import RESTART, copy_key, edit, restart, set_key
 from ..remedies.lost_machines import replace_machines
 from ..remedies.starting import lacks_store_key
@@ -371,7 +381,8 @@ def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
     How it is seen: the log shows that the last reload was refused. Servers from 2.11 also report a digest of the
     configuration that they loaded (config_digest). If it differs, and the file was written after the server loaded its
     configuration, the change is not loaded. If it matches the file, there is no finding.
-    An older server shows only its routes.
+    The finding names the names, ports, routes and limits in which the server differs from the file. Only those show
+    the change on an older server. A limit that is reached, and higher in the file, is a related finding.
     For symphony.config, the doctor compares the time of the file with the start of the process, on the same host. A
     newer file is a warning if /api/v1/symphonyinfo announces another OIDC issuer. Otherwise it is only information,
     because the content may be the same. It is not reported if another node has had the same settings since before that
@@ -387,38 +398,44 @@ def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
     for node in cluster.nodes:
         if node.is_down or terminating(node) is not None:
             continue
-        config = node.nats_config
-        server = node.server
-        refused = _refused_reload(node)
-        if isinstance(config, Seen) and isinstance(server, Seen):
-            file = config.value.digest
-            loaded = server.value.config_digest
-            if file and loaded:
-                entry = EvidenceEntry(node.name, server.where, f"config_digest {file[:19]}", loaded[:19])
-                if file != loaded and refused is not None:
-                    yield _not_loaded(node, refused, entry)
-                # a difference alone proves nothing: containers and wrappers may start a server with another file
-                elif file != loaded and (config.value.written_at or 0.0) > server.value.config_loaded_at:
-                    yield _lost_key(node.name, entry) if lacks_store_key(node) else _changed_since(cluster, node, entry)
-                continue
-        if refused is not None:
-            yield _not_loaded(node, refused)
-        elif former_route := _former_route(node):
-            yield _changed_since(cluster, node, former_route)
-        else:
-            yield from gaps_in(node.name, config, server, node.log)
+        state = effective.file_state(node)
+        if state is effective.FileState.LOADED:
+            continue
+        pending = [
+            setting for setting in effective.differing_settings(node) if setting.origin is effective.Origin.FORMER_FILE
+        ]
+        entries = (*_digests(node), *(_difference(node, setting) for setting in pending))
+        if refused := _refused_reload(node):
+            yield _with_differences(_not_loaded(node, refused, *entries), pending)
+        elif state is effective.FileState.CHANGED and lacks_store_key(node):
+            yield _lost_key(node.name, entries[0])
+        elif state is effective.FileState.CHANGED or pending:
+            yield _with_differences(_changed_since(cluster, node, entries), pending)
+        elif not entries:
+            yield from gaps_in(node.name, node.nats_config, node.server, node.log)
 
 
-def _former_route(node: Node) -> EvidenceEntry | None:
-    """Return a route that a server without a digest has loaded, and that its newer file does not have."""
-    config = node.configured("cluster.routes")
-    if not isinstance(config, Seen) or not isinstance(node.server, Seen) or config.value.cluster is None:
-        return None
-    server = node.server.value
-    former = set(server.cluster_routes) - {route.address for route in config.value.cluster.routes}
-    if not former or (config.value.written_at or 0.0) <= server.config_loaded_at:
-        return None
-    return EvidenceEntry(node.name, node.server.where, "the routes of nats.config", min(former))
+def _digests(node: Node) -> tuple[EvidenceEntry, ...]:
+    """Return the digests of the file and of the loaded configuration, if both are known."""
+    file = node.nats_config.value.digest if isinstance(node.nats_config, Seen) else ""
+    loaded = node.server.value.config_digest if isinstance(node.server, Seen) else ""
+    if not file or not loaded:
+        return ()
+    return (EvidenceEntry(node.name, node.server.where, f"config_digest {file[:19]}", loaded[:19]),)
+
+
+def _difference(node: Node, setting: effective.EffectiveSetting) -> EvidenceEntry:
+    running, written = setting.shown
+    return EvidenceEntry(node.name, node.server.where, f"{setting.key} {written}", running)
+
+
+def _with_differences(finding: Finding, pending: list[effective.EffectiveSetting]) -> Finding:
+    """Name the values that the server still has from the former file, and claim the limits that the file raises."""
+    if not pending:
+        return finding
+    values = listing((f"{setting.key} {' instead of '.join(setting.shown)}" for setting in pending), most=3)
+    raised = tuple(setting.key for setting in pending if setting.is_raised_in_file)
+    return replace(finding, detail=f"{finding.detail} The server still runs with {values}.", explains=raised)
 
 
 def _refused_reload(node: Node) -> LogEvent | None:
@@ -426,7 +443,7 @@ def _refused_reload(node: Node) -> LogEvent | None:
     return next(events_of((log for log in items_of(node.log) if not log.stopped), LogKind.RELOAD), None)
 
 
-def _changed_since(cluster: Cluster, node: Node, entry: EvidenceEntry) -> Finding:
+def _changed_since(cluster: Cluster, node: Node, entries: tuple[EvidenceEntry, ...]) -> Finding:
     block = node.nats_config.get().cluster
     running = node.route_tls
     is_changed = block is not None and isinstance(running, Seen) and block.has_tls != running.value
@@ -434,7 +451,7 @@ def _changed_since(cluster: Cluster, node: Node, entry: EvidenceEntry) -> Findin
     return node_finding(
         title=f"The server of {node.name} does not use the present nats.config yet",
         detail="The file has changed since the server loaded it. The change has no effect until Symphony restarts.",
-        evidence=entry,
+        evidence=entries,
         remedies=first or restart((node.name,), "it then loads nats.config"),
     )
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import math
+from collections.abc import Container
+
 from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
@@ -13,6 +16,7 @@ from symphony_doctor.api import (
     JetStream,
     Kind,
     NatsConfig,
+    Node,
     Seen,
     SettingChange,
     Severity,
@@ -21,7 +25,15 @@ from symphony_doctor.api import (
     groups,
     size_words,
 )
-from symphony_doctor.internal_api import by_key, node_finding, node_of, one_sample, require
+from symphony_doctor.internal_api import (
+    by_key,
+    effective,
+    node_finding,
+    node_of,
+    one_sample,
+    require,
+    unloaded_reservations,
+)
 
 from ..common.causes import IDENTITY, of_subject_on_node, on_same_node
 from ..common.streams import largest_reservations
@@ -89,7 +101,7 @@ def jetstream_limits(cluster: Cluster) -> Iterator[Finding | Gap]:
         limits = {node: block[at] for node, block in blocks.items()}
         unset = tuple(sorted(node for node, seen in limits.items() if seen.value is None))
         if unset:
-            yield _unset(limit, unset, limits)
+            yield _with_computed_limit(cluster, limit, _unset(limit, unset, limits), small)
         # a limit that is too small is one problem, also where it is another than the other nodes': it is no model
         held = {node: seen for node, seen in limits.items() if node not in unset and (limit, node) not in small}
         if odd := differing(groups(held, lambda size: size)):
@@ -179,6 +191,50 @@ def _unset(limit: str, nodes: tuple[str, ...], sizes: _Sizes) -> Finding:
     return replace(finding, is_precaution=not largest)
 
 
+def _with_computed_limit(
+    cluster: Cluster, limit: str, unset: Finding, too_small: Container[tuple[str, str]]
+) -> Finding:
+    """Make an unset limit the cause if a server has computed one that is ``too_small``, by limit and node."""
+    key = f"jetstream.{limit}"
+    nodes = [node_of(cluster, name) for name in unset.nodes]
+    settings = {node.name: effective.effective_settings(node)[key] for node in nodes if (limit, node.name) in too_small}
+    computed = [
+        f"{setting.shown[0]} on {name}"
+        for name, setting in settings.items()
+        if setting.origin is effective.Origin.COMPUTED
+    ]
+    if not computed:
+        return unset
+    what = "its memory" if limit == "max_mem" else "the disk space that is free at its start"
+    remedies = unset.remedies
+    if limit == "max_file" and unset.is_precaution and (size := _fitting_max_file(nodes)):
+        change = f"set max_file in the jetstream block to {size_setting(size)}, if no other program needs that room"
+        remedies = (edit("nats.config", unset.nodes, change, setting=SettingChange(key, "set", size_setting(size))),)
+    return replace(
+        unset,
+        title=f"{unset.title}, and the computed limit is too small",
+        detail=f"Without it, a server takes 75 % of {what}: {listing(computed)}. The streams need more. "
+        "A restart computes the limit in the same way.",
+        remedies=remedies,
+        explains=(key,),
+        is_precaution=False,
+    )
+
+
+def _fitting_max_file(nodes: list[Node]) -> int | None:
+    """Return a limit of which the streams need three quarters; ``None`` unless it is known to fit all disks."""
+    needs = []
+    disk_sizes = []
+    for node in nodes:
+        if not isinstance(node.jetstream, Seen) or not isinstance(node.store, Seen) or node.store.value.disk is None:
+            return None
+        live = node.jetstream.value
+        needs.append(max(live.storage, live.reserved_storage) + unloaded_reservations(node))
+        disk_sizes.append(node.store.value.disk.size)
+    size = math.ceil(max(needs) / 0.75 / 2**20) * 2**20
+    return size if size <= 0.9 * min(disk_sizes) else None
+
+
 def _unequal(limit: str, nodes: tuple[str, ...], sizes: _Sizes) -> Finding:
     largest = max((seen.value or 0 for seen in sizes.values()), default=0)
     lower = tuple(sorted(node for node, seen in sizes.items() if (seen.value or 0) < largest))
@@ -238,29 +294,30 @@ def _too_small(
     cluster: Cluster, node: str, seen: Seen[JetStream], configured: tuple[Seen[int | None], ...]
 ) -> Iterator[tuple[str, Finding]]:
     live = seen.value
+    unloaded = unloaded_reservations(node_of(cluster, node))
     numbers = (
         (live.max_memory, live.memory, live.reserved_memory),
-        (live.max_storage, live.storage, live.reserved_storage),
+        (live.max_storage, live.storage, live.reserved_storage + unloaded),
     )
     for limit, (most, stored, reserved), size in zip(_LIMITS, numbers, configured, strict=True):
         used, what = max((stored, "stored"), (reserved, "reserved"))
         if most and used <= most * (_OVERSHOOT if what == "stored" else 1):
             continue
         state = f"lower than the {what} size" if most else "0, so the node cannot store data"
-        yield (
-            limit,
-            node_finding(
-                title=f"jetstream.{limit} on {node} is {state}",
-                detail=_shortage(live, is_file=limit == "max_file", used=used, most=most, is_stored=what == "stored"),
-                subject=Subject("setting", f"nats.config/jetstream.{limit} of {node}"),
-                evidence=(
-                    EvidenceEntry(node, seen.where, f"{limit} above {size_words(used)}", f"{limit} {size_words(most)}"),
-                    *_entries(limit, {node: size}, f"{limit} above {size_words(used)}"),
-                ),
-                remedies=raise_limit(cluster, node, limit, used, f"above {size_words(used)}"),
-                severity=Severity.ERROR if what == "stored" else None,
+        blocks_streams = limit == "max_file" and unloaded > 0
+        finding = node_finding(
+            title=f"jetstream.{limit} on {node} is {state}",
+            detail=_shortage(live, is_file=limit == "max_file", used=used, most=most, is_stored=what == "stored"),
+            subject=Subject("setting", f"nats.config/jetstream.{limit} of {node}"),
+            evidence=(
+                EvidenceEntry(node, seen.where, f"{limit} above {size_words(used)}", f"{limit} {size_words(most)}"),
+                *_entries(limit, {node: size}, f"{limit} above {size_words(used)}"),
             ),
+            remedies=raise_limit(cluster, node, limit, used, f"above {size_words(used)}"),
+            severity=Severity.ERROR if what == "stored" or blocks_streams else None,
+            from_settings=(f"jetstream.{limit}",),
         )
+        yield limit, replace(finding, explains=("JS040",)) if blocks_streams else finding
 
 
 def _shortage(live: JetStream, *, is_file: bool, used: int, most: int, is_stored: bool) -> str:

@@ -152,6 +152,7 @@ def _expired_intermediate(signer: Signer, places: dict[str, str], severity: Seve
             f"Replace the intermediate certificate in cert_file on {listing(places)} with the renewed one, or "
             "reissue the certificate. Then restart Symphony there, one node at a time",
             (),
+            restarts_by_hand=tuple(places),
         ),
         severity=severity,
     )

@@ -193,6 +193,7 @@ def _store_not_mounted(node: str, path: str) -> Finding:
             f"For one node at a time: stop its container, copy {path} out of it (docker cp), mount the copy in "
             "the Compose file, and start it. Do not delete the container before",
             (report("jetstream"),),
+            restarts_by_hand=(node,),
         ),
     )
 

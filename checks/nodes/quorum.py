@@ -6,6 +6,7 @@ from msgspec.structs import replace
 from symphony_doctor.api import (
     SYSTEM_BUCKETS,
     Cluster,
+    Doctor,
     EvidenceEntry,
     Finding,
     Gap,
@@ -31,9 +32,10 @@ from symphony_doctor.internal_api import items_of, node_finding, node_of, requir
 from ..common.causes import AT_RISK, anywhere, on_same_node
 from ..common.failure_causes import fatal_line, outdated_fatal_line
 from ..common.route_targets import host_of
+from ..common.streams import PAIR
 from ..common.wording import listing, verb
 from ..remedies.commands import LIST_SERVERS, lost_peers, rescue
-from ..remedies.lost_machines import replace_machines
+from ..remedies.lost_machines import give_up_nodes, removal_loss, replace_machines
 from ..remedies.network import dial_failure
 from ..remedies.replacing import form_again, has_no_stream
 from ..remedies.starting import bring_up, list_loading
@@ -128,7 +130,7 @@ def quorum_at_risk(cluster: Cluster) -> Iterator[Finding | Gap]:
     What else it could be: a node that is restarting; use --wait to check again later.
 
     By hand: start the node that is down. Do not restart other nodes before it is healthy. If its machine is lost,
-    use `symphony-doctor join --replace`.
+    use `symphony-doctor join --replace`, or `symphony-doctor remove-node NODE` if three nodes remain.
 
     Verify: `nats server list` shows every node.
     """
@@ -214,6 +216,18 @@ def _unavailable(cluster: Cluster, keys: tuple[StreamKey, ...]) -> str:
     return "; ".join(filter(None, (listing(names, most=4) if names else "", counted)))
 
 
+def _blocks_streams(cluster: Cluster, down: tuple[str, ...], unavailable: tuple[StreamKey, ...]) -> bool:
+    """Tell whether streams wait for nodes that show no sign of life. Symphony creates its users' mirrors again."""
+    if any(node.loading or node.has_process for node in cluster.nodes if node.name in down):
+        return False
+    if any(key.name not in SYSTEM_BUCKETS or key.account == cluster.symphony_account for key in unavailable):
+        return True
+    # without the files of a node, the assignments are unknown
+    return any(
+        stream.state and not stream.by_leader and stream.config.num_replicas == PAIR for stream in cluster.streams
+    )
+
+
 def _finding(
     cluster: Cluster,
     values: dict[str, Seen[Running]],
@@ -231,16 +245,25 @@ def _finding(
         f"{name} stopped with: {line.text}. The cause seems to be gone." for name, line in outdated.items() if line
     )
     quorum = quorum_of(cluster)
-    if quorum.votes(quorum.members - {*down}) >= quorum.needed and (
-        lacking := Prediction(cluster).unavailable_without(down)
-    ):
+    has_quorum = quorum.votes(quorum.members - {*down}) >= quorum.needed
+    lacking = Prediction(cluster).unavailable_without(down) if has_quorum else ()
+    if lacking:
         streams = _unavailable(cluster, lacking)
         words.insert(0, f"Unavailable until {listing(down)} {verb(len(down), 'is', 'are')} up: {streams}.")
     words += (f"{name} is loading {list_loading(its)}." for name in down if (its := node_of(cluster, name).loading))
     if stopped:
         ending = verb(len(stopped), f"log of {listing(stopped)} ends", f"logs of {listing(stopped)} end")
         words.append(f"The {ending} with a clean shutdown.")
-    remedies = (*replace_machines(cluster), *bring_up(cluster, down), *further)
+    replacing = replace_machines(cluster)
+    remedies = (*replacing, *bring_up(cluster, down), *further)
+    if has_quorum and remedies and _blocks_streams(cluster, down, lacking):
+        way_out = give_up_nodes(cluster, down)
+        if replacing and not any(
+            isinstance(step, Doctor) and step.command == "remove-node" for step in way_out.commands
+        ):
+            words.append(f"A replacement {removal_loss(cluster, down)}.")
+        else:
+            remedies += (way_out,)
     # nodes that were neither read nor found may be up
     unread = {(name,) for name in down if node_of(cluster, name).directory is None}
     routes = ((node.name, to) for node in cluster.nodes for to in items_of(node.configured_routes))

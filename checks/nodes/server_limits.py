@@ -100,6 +100,7 @@ def _connections(node: str, seen: Seen[Server]) -> Finding:
         if is_full
         else "At max_connections, the server refuses new clients.",
         subject=Subject("setting", f"max_connections of {node}"),
+        from_settings=("max_connections",),
         evidence=EvidenceEntry(node, seen.where, f"fewer than max_connections {limit}", str(used)),
         remedies=(
             Remedy(
@@ -120,6 +121,7 @@ def _replicated(node: str, seen: Seen[Server]) -> Finding:
         detail=("New" if used >= limit else "At the limit, new")
         + " streams get no replica on this node. With too few nodes below their limit, no stream can be created.",
         subject=Subject("setting", f"jetstream.limits.max_ha_assets of {node}"),
+        from_settings=("jetstream.limits.max_ha_assets",),
         evidence=EvidenceEntry(node, seen.where, f"fewer than max_ha_assets {limit}", str(used)),
         remedies=edit("nats.config", (node,), "raise max_ha_assets in the limits block of jetstream"),
         severity=None if used >= limit else Severity.WARNING,

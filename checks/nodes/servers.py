@@ -201,6 +201,7 @@ def version_skew(cluster: Cluster) -> Iterator[Finding | Gap]:
             f"Upgrade {listing(behind)} to {newest}, one node at a time, and wait for each to be healthy",
             (LIST_SERVERS, Wait("", 5)),
             Risk.DISRUPTIVE,
+            restarts_by_hand=behind,
         ),
     )
 

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable
 
 from msgspec.structs import replace
 from symphony_doctor.api import AnyStep, Cluster, Finding, Node, Remedy, Seen, SettingChange
-from symphony_doctor.internal_api import node_of
+from symphony_doctor.internal_api import effective, node_of
 
 from ..common.file_times import is_written_since_start, written_by_own_clock
 from ..common.wording import listing, verb
@@ -109,10 +109,8 @@ def has_loaded(cluster: Cluster, node: Node, file: str) -> bool:
 
     It is if the server reports the digest of the present nats.config, or if the file was not written since the start.
     """
-    if file == "nats.config" and isinstance(node.server, Seen) and isinstance(node.nats_config, Seen):
-        digest = node.nats_config.value.digest
-        if digest and digest == node.server.value.config_digest:
-            return True
+    if file == "nats.config" and effective.file_state(node) is effective.FileState.LOADED:
+        return True
     return is_written_since_start(cluster, node, file) is False
 
 

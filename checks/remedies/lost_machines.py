@@ -1,16 +1,19 @@
-"""The remedy for machines that are gone: `symphony-doctor join --replace`."""
+"""The remedies for machines that are gone: `symphony-doctor join --replace`, and `remove-node`."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 
-from symphony_doctor.api import Cluster, Doctor, Node, Prediction, Remedy, Risk, Seen, peer_id, pod_of
+from symphony_doctor.api import Cluster, Doctor, Node, Operation, Prediction, Remedy, Risk, Seen, peer_id, pod_of
 from symphony_doctor.internal_api import (
+    MIN_FAULT_TOLERANT,
+    OnlyCopy,
     can_take_store_of,
     has_moved,
     is_host_unreachable,
     is_unusable,
+    lost_with,
     name_of,
     stored_peers,
     voters,
@@ -69,6 +72,44 @@ def replace_machines(cluster: Cluster, emptied: Collection[str] = (), loss: str 
     if loss:
         title += f". {loss}"
     return (Remedy(title, (_join_command(cluster, directories, lost_names),), Risk.DISRUPTIVE),)
+
+
+def give_up_nodes(cluster: Cluster, names: Sequence[str]) -> Remedy:
+    """Return the way out if nodes that are down never return, while the others have a quorum, with what it loses.
+
+    A single node is removed if enough others remain. Otherwise new machines replace them.
+    """
+    gone = [node for node in cluster.nodes if node.name in names]
+    staying = _local_first(node for node in cluster.nodes if node.name not in names)
+    them = verb(len(names), "it", "them")
+    steps: tuple[Doctor, ...] = ()
+    if len(gone) == 1 and len(staying) >= MIN_FAULT_TOLERANT:
+        way = "remove it"
+        has_reports = any(isinstance(node.server, Seen) for node in staying)
+        access = ("--temporary-keys",) if has_reports else ("--system-key", "--temporary-keys")
+        # the peer id stands for a name that looks like an option
+        name = peer_id(gone[0].peer_name) if names[0].startswith("-") else names[0]
+        steps = (Doctor("remove-node", (name, *access)),)
+    elif _can_join_replace(staying, len(gone)):
+        hosts = _host_placeholders(len(gone))
+        way = f"install Symphony on {listing(hosts)} and replace {them}"
+        directories = [*map(directory_argument, staying), *(_directory_on_host(host, staying[-1]) for host in hosts)]
+        steps = (_join_command(cluster, directories, [node.peer_name for node in gone]),)
+    elif any(pod_of(node) for node in cluster.nodes):
+        way = f"start {them} with the same name on an empty volume"
+    else:
+        way = f"replace {them} with `symphony-doctor join --replace`"
+    title = f"If {listing(names)} {verb(len(names), 'is', 'are')} permanently lost, {way}"
+    return Remedy(f"{title}. That {removal_loss(cluster, names)}", steps, Risk.DESTRUCTIVE, is_alternative=True)
+
+
+def removal_loss(cluster: Cluster, names: Sequence[str]) -> str:
+    """Return what the removal of some nodes costs, as a phrase that begins with a verb."""
+    risks = lost_with(cluster, Operation.REMOVE, names)
+    lost = [risk.words for risk in risks if isinstance(risk, OnlyCopy)]
+    if not lost:
+        return "can lose streams and consumers with one replica" if risks else "loses no stream or durable consumer"
+    return f"loses {'at least ' if len(lost) < len(risks) else ''}{listing(lost, most=3)}"
 
 
 def _can_join_replace(members: Collection[Node], missing_count: int) -> bool:

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from symphony_doctor.api import (
     AnyStep,
+    ByHand,
     Cluster,
-    Inspect,
     Iterator,
     Mapping,
     Move,
     MoveAside,
     Node,
-    NodePath,
     Remedy,
     Risk,
     Seen,
@@ -43,12 +42,8 @@ def restore_named_storage(cluster: Cluster, former_names: Mapping[str, str]) -> 
     for name in sorted(former_names):
         node = node_of(cluster, name)
         change = SettingChange("server_name", "set", former_names[name])
-        changes += step(
-            "2. Restore the former server_name, and the storage from a backup",
-            edit_file("nats.config", change=change),
-            Inspect(("ls", "-ld", NodePath(storage_of(node)))),
-            node=name,
-        )
+        changes += step("2. Restore the former server_name", edit_file("nats.config", change=change), node=name)
+        changes.append(ByHand(heading=f"Restore {storage_of(node)} on {name} from a backup of its files"))
     return Remedy(
         f"Restore the former server_name and a backup of the storage while {listing(sorted(former_names))} "
         f"{verb(len(former_names), 'is', 'are')} stopped",

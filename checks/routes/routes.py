@@ -96,6 +96,7 @@ def cluster_name_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
         + ("no cluster name" if len(odd) == len(without) else "a different cluster name"),
         detail="Servers accept routes only from servers with the same cluster name.",
         subject=Subject("cluster", "cluster.name"),
+        from_settings=("cluster.name",),
         nodes=odd,
         evidence=(
             *(EvidenceEntry(node, values[node].where, expected, name) for node, name in sorted(names.items())),

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
     DamagedFiles,
@@ -11,25 +10,21 @@ from symphony_doctor.api import (
     Gap,
     Iterator,
     Kind,
-    Missing,
     Node,
-    Prediction,
     ReadLog,
     Remedy,
-    Restart,
     Seen,
     Severity,
     Subject,
     check,
     on_each,
 )
-from symphony_doctor.internal_api import is_absent, node_finding, node_of, require, second_copies
+from symphony_doctor.internal_api import is_absent, node_finding, node_of, require
 
 from ..common.former_names import former_name, renamed_nodes
 from ..common.unread import read_first
 from ..common.wording import listing
-from ..remedies.commands import edit, restart, set_key
-from ..remedies.second_copies import find_second_copies, rename_keeping_copies
+from ..remedies.names import name_server
 
 
 @check(
@@ -71,7 +66,7 @@ def server_name(cluster: Cluster) -> Iterator[Finding | Gap]:
                 title=f"{node.name} has no server_name",
                 detail="Without a name the server is a new peer of the meta group after every restart.",
                 evidence=EvidenceEntry(node.name, node.server_name.where, "a unique server_name", "none"),
-                remedies=_name_server(cluster, node.name),
+                remedies=name_server(cluster, node.name),
             )
     for name, nodes in sorted(by_name.items()):
         if len(nodes) > 1:
@@ -89,6 +84,7 @@ def _duplicate(cluster: Cluster, name: str, nodes: tuple[str, ...], values: dict
         title=f"{listing(nodes)} have the same server_name, {name}",
         detail="They refuse each other's routes and count as one peer in every Raft group.",
         subject=Subject("node", name),
+        from_settings=("server_name",),
         evidence=(EvidenceEntry(node, values[node].where, "a unique name", name) for node in nodes),
         remedies=_apart(cluster, name, nodes),
     )
@@ -98,18 +94,19 @@ def _apart(cluster: Cluster, name: str, nodes: tuple[str, ...]) -> Remedy:
     """Rename the node that had another name, else one without data. If the evidence does not decide, rename none."""
     suspects = renamed_nodes(cluster, name, nodes)
     if len(suspects) == 1:
-        return _name_server(cluster, suspects[0])
+        return name_server(cluster, suspects[0])
     if first := read_first(cluster, Kind.STORE, f"which node had the name {name} first"):
         return first[0]
     empty = [each for each in nodes if _holds_nothing(node_of(cluster, each))]
     if empty and not suspects:
-        return _name_server(cluster, empty[-1])
+        return name_server(cluster, empty[-1])
     inspection = on_each(nodes, ReadLog(grep=("Name:",)))
     if missing_name := former_name(cluster, nodes[0]):
         return Remedy(
             f"Decide which of {listing(nodes)} was called {missing_name}. Set server_name to {missing_name} there, and "
             "restart it. With the wrong choice, a node deletes the streams that only it has",
             inspection,
+            restarts_by_hand=nodes,
         )
     servers = {each: node_of(cluster, each).server for each in nodes}
     started = {each: server.value.started_at for each, server in servers.items() if isinstance(server, Seen)}
@@ -123,45 +120,8 @@ def _apart(cluster: Cluster, name: str, nodes: tuple[str, ...]) -> Remedy:
         f"Check whether {newest}, which started last, is a copy of the other node. If so, stop it and set it up as a "
         "new node, with a different server_name and an empty storage/",
         inspection,
+        restarts_by_hand=(newest,),
     )
-
-
-def _name_server(cluster: Cluster, node: str) -> Remedy:
-    """Set the name under which the meta group knows the node, else a free one."""
-    former = former_name(cluster, node)
-    if former is None:
-        change = "set a server_name that no other node has"
-        # propose the name by which the node goes here, its directory's most often, if no server has it
-        taken = {each.server_name.value for each in cluster.nodes if isinstance(each.server_name, Seen)}
-        if node in taken or not node.isprintable() or any(character in node for character in " /"):
-            return edit("nats.config", (node,), change)
-        return set_key((node,), "server_name", node, f"{change}, such as {node}")
-    streams = second_copies(cluster, node_of(cluster, node), Prediction(cluster).assignments)
-    if isinstance(streams, Missing):
-        return find_second_copies(cluster, node_of(cluster, node), former)
-    if streams:
-        return rename_keeping_copies(cluster, node_of(cluster, node), former, streams)
-    named = (
-        restart((node,), f"nats.config has its former name {former}, but the server still runs under another")
-        if _is_pending(node_of(cluster, node), former)
-        else set_key((node,), "server_name", former, f"set server_name to {former}, its former name in the meta group")
-    )
-    # under this name the server keeps its copies
-    return replace(
-        named,
-        commands=tuple(
-            replace(each, is_prepared=True) if isinstance(each, Restart) else each for each in named.commands
-        ),
-    )
-
-
-def _is_pending(node: Node, name: str) -> bool:
-    """Tell whether nats.config has a name that the server does not run under yet."""
-    if not isinstance(node.nats_config, Seen):
-        return False
-    written = node.nats_config.value.server_name
-    running = next((each.value.server_name for each in (node.server, node.greeting) if isinstance(each, Seen)), name)
-    return written is not None and written.value == name != running
 
 
 def _holds_nothing(node: Node) -> bool:

@@ -179,6 +179,7 @@ def _one_sided(cluster: Cluster, sides: dict[str, Seen[bool]]) -> Iterator[Findi
                 "Alternatively, disable TLS for routes on all nodes. Their traffic is then not encrypted",
                 (),
                 Risk.DISRUPTIVE,
+                restarts_by_hand=tuple(sorted(sides.keys() - set(without))),
             ),
         ),
     )
@@ -290,6 +291,7 @@ def _expired_authorities(trusts: dict[str, RouteTrust], now: float) -> Iterator[
                         for node, path in places.items()
                     ),
                     Risk.DISRUPTIVE,
+                    restarts_by_hand=tuple(nodes),
                 ),
                 severity=severity,
             )

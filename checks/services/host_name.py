@@ -144,6 +144,7 @@ def _not_in_certificate(name: Located[str], entries: list[EvidenceEntry]) -> Fin
             f"Reissue the certificate of {listing(nodes)} with {name.value} and all its present names. Then "
             "restart Symphony there, one node at a time",
             (),
+            restarts_by_hand=tuple(nodes),
         ),
     )
 

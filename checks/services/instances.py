@@ -85,6 +85,7 @@ def symphony_version_skew(cluster: Cluster) -> Iterator[Finding | Gap]:
             f"Upgrade Symphony on {listing(behind)} to {ordered[-1]}, one node at a time",
             (*one_by_one(behind, upgrade), WAIT),
             Risk.DISRUPTIVE,
+            restarts_by_hand=behind,
         ),
     )
 

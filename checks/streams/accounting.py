@@ -233,12 +233,12 @@ def _given_up_finding(cluster: Cluster, readers: Sequence[Reader], stuck: int) -
     count = _given_up(worst) or stuck
     others = [each.consumer.name for each in readers if each is not worst]
     words = (
-        f"The client did not acknowledge {verb(count, 'it', 'them')} in "
+        f"The server recorded no acknowledgement of {verb(count, 'it', 'them')} in "
         f"{plural(worst.delivery.max_deliver, 'attempt')} (max_deliver). The stream still has "
         f"{verb(count, 'it', 'them')}, but there is no further delivery."
     ) + (f" The same applies to {listing(others)}." if others else "")
     title = f"Consumer {worst.consumer.name} gave up {plural(count, 'message')} of stream {stream.name}"
-    remedies = deliver_again(cluster, worst, "Correct the client first, or it gives them up again. ")
+    remedies = deliver_again(cluster, worst, "Find the cause first, or the consumer gives them up again. ")
     return _finding(cluster, stream, worst.state, readers, title, words, *remedies)
 
 

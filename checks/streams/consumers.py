@@ -61,16 +61,17 @@ _EPHEMERAL_FACTOR = 10
 def consumer_stalled(cluster: Cluster, *, idle_seconds: float = 30.0, least_limit: int = 10) -> Iterator[Finding | Gap]:
     """A consumer delivers nothing while messages wait: its limit of unacknowledged messages is reached.
 
-    What it means: a client received messages and does not acknowledge them. The server delivers no further message
-    until it does, or until ack_wait is over.
+    What it means: the server has delivered messages, and has recorded no acknowledgement of them. It delivers no
+    further message until it records one, or until ack_wait is over.
 
     How it is seen: num_ack_pending has reached max_ack_pending, messages wait, and nothing was delivered or
     acknowledged for idle_seconds, or between two samples (--samples 2). Consumers with a limit below least_limit
     process one message after the other: two samples do not prove that they stall.
 
-    What else it could be: a client that needs a long time for each message.
+    What else it could be: a client that needs a long time for each message. Or its acknowledgements have no effect: it
+    lacks the permission for $JS.ACK, or the server ignores them.
 
-    By hand: find the client that reads this consumer, and check why it does not acknowledge.
+    By hand: find the client that reads this consumer, and check whether it acknowledges.
 
     Verify: `nats consumer info STREAM CONSUMER` shows fewer outstanding acks than the maximum.
     """
@@ -88,8 +89,8 @@ def consumer_stalled(cluster: Cluster, *, idle_seconds: float = 30.0, least_limi
         yield node_finding(
             title=f"Consumer {each.name} of stream {each.stream} is stalled: {each.unacknowledged} of "
             f"{each.limit} messages are unacknowledged",
-            detail=f"{plural(each.waiting, 'message')} {'is' if each.waiting == 1 else 'are'} waiting. The client has "
-            f"not acknowledged any message for {duration(idle)}.",
+            detail=f"{plural(each.waiting, 'message')} {'is' if each.waiting == 1 else 'are'} waiting. The server has "
+            f"recorded no acknowledgement for {duration(idle)}.",
             subject=consumer_subject(each),
             evidence=EvidenceEntry(
                 node,
@@ -99,7 +100,7 @@ def consumer_stalled(cluster: Cluster, *, idle_seconds: float = 30.0, least_limi
             ),
             remedies=(
                 Remedy(
-                    "Find the client that does not acknowledge messages, and restart it. "
+                    "Check whether the client acknowledges its messages, and may publish to $JS.ACK. "
                     + login(cluster, each.account),
                     (consumer_info(each),),
                 ),
@@ -218,19 +219,21 @@ def consumers_abandoned(cluster: Cluster, *, most: int = 100, idle_seconds: floa
 
     Verify: `nats consumer report STREAM` shows the consumers in use.
     """
-    yield from consumer_gaps(cluster)
+    gaps = tuple(consumer_gaps(cluster))
+    yield from gaps
     found: dict[tuple[str, str], list[tuple[str, Consumer]]] = {}
     young = {node.name for node in cluster.nodes if is_young(cluster, node.name, _STARTED)}
     for node, each in led_consumers(cluster):
         if not each.has_client and node not in young and reported_at(cluster, node) - each.active_at >= idle_seconds:
             found.setdefault((each.account, each.stream), []).append((node, each))
+    at_least = "at least " if gaps or young else ""
     for (account, stream), consumers in sorted(found.items()):
         # each new leader restarts the timer that removes an ephemeral one; older bundles do not tell them apart
         lasting = sum(each.is_durable or each.is_kept or each.delivery is None for _, each in consumers)
         if lasting <= most and len(consumers) <= _EPHEMERAL_FACTOR * most:
             continue
         yield node_finding(
-            title=f"Stream {stream} has {len(consumers):,} consumers that no client uses",
+            title=f"Stream {stream} has {at_least}{len(consumers):,} consumers that no client uses",
             detail="They use memory and slow down the cluster.",
             subject=Subject("stream", stream, account),
             nodes=sorted({node for node, _ in consumers}),
@@ -256,14 +259,14 @@ def consumers_abandoned(cluster: Cluster, *, most: int = 100, idle_seconds: floa
 def messages_redelivered(
     cluster: Cluster, *, least_repeated: int = 10, recent_seconds: float = 600
 ) -> Iterator[Finding | Gap]:
-    """A consumer delivers the same messages repeatedly, because its client does not acknowledge them.
+    """A consumer delivers the same messages repeatedly: the server records no acknowledgement in time.
 
-    What it means: the client fails while it processes a message, often always the same one. It does its work several
+    What it means: usually the client fails while it processes a message, often the same one. It does its work several
     times, and other messages wait. After max_deliver attempts, the message is never processed.
 
     How it is seen: since the last acknowledged position, the consumer delivered at least least_repeated messages more
     than the stream contains (JSZ), the last one within recent_seconds. Or between two samples it makes that many
-    repetitions, and at least as many as first deliveries. The client then acknowledges, but too late.
+    repetitions, and at least as many as first deliveries. Acknowledgements then arrive, but too late.
 
     What else it could be: a client that asks for a later delivery on purpose.
 
@@ -281,14 +284,14 @@ def messages_redelivered(
         is_repeating = delivered - passed >= max(least_repeated, passed)
         if each.repeated >= least_repeated and idle <= recent_seconds:
             detail = (
-                "The client receives the same messages again and does not acknowledge them: "
+                "The server delivers the same messages again, and has recorded no acknowledgement of "
                 f"{plural(each.unacknowledged, 'message')} after position {each.acknowledged}."
             )
             yield _repeats(cluster, node, each, each.repeated, detail)
         elif is_repeating and before is not None:
             detail = (
                 f"It made {delivered:,} deliveries for at most {plural(passed, 'new message')} in "
-                f"{seconds_between(cluster):.0f} s. The client refuses them, or acknowledges them after ack_wait."
+                f"{seconds_between(cluster):.0f} s. The server records no acknowledgement within ack_wait."
             )
             yield _repeats(cluster, node, each, delivered - passed, detail)
         elif is_repeating and is_active(cluster, each) and isinstance(cluster.earlier, Missing):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
 from symphony_doctor.api import (
     AnyStep,
     Cluster,
@@ -175,8 +176,11 @@ def _limits(cluster: Cluster, node: str, seen: Seen[JetStream], most: float, ful
             subject=Subject("node", node)
             if what == "stored" and percent >= _REACHED
             else Subject("setting", f"jetstream.{name} of {node}"),
+            from_settings=(f"jetstream.{name}",),
             evidence=EvidenceEntry(node, seen.where, f"less than {most:g} % of {name}", f"{percent:.0f} % {what}"),
-            remedies=(raising, _LIMIT_STREAM) if largest else (_FIND_LARGEST, raising),
+            remedies=(raising, replace(_LIMIT_STREAM, restarts_by_hand=(node,)))
+            if largest
+            else (_FIND_LARGEST, raising),
             severity=_severity(percent, full) if what == "stored" else None,
             decision=f"Decide whether to raise {name} on all nodes or to delete "
             + ("data" if what == "stored" else "streams that reserve space"),

@@ -180,6 +180,7 @@ def _too_old(cluster: Cluster, node: Node, streams: dict[StreamKey, EvidenceEntr
             f"Upgrade {node.name} to the version of the other nodes" + (f", {newest}" if newest else ""),
             (LIST_SERVERS, Wait("", 5)),
             Risk.DISRUPTIVE,
+            restarts_by_hand=(node.name,),
         ),
     )
 
@@ -425,6 +426,7 @@ def store_temporary(cluster: Cluster) -> Iterator[Finding | Gap]:
             f"Find the store of {listing(unknown)} in its log. Stop the node, move that directory to a permanent "
             "place, set store_dir to it, and start the node",
             on_each(unknown, ReadLog(grep=("Store Directory",))),
+            restarts_by_hand=tuple(unknown),
         ),
     )
 

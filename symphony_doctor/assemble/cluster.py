@@ -9,20 +9,25 @@ from itertools import groupby, repeat
 from operator import attrgetter, itemgetter
 from typing import TypeAlias, TypeVar
 
+from msgspec.structs import replace
+
 from symphony_doctor.model.accounts import Account
 from symphony_doctor.model.cluster import Cluster, HeldStream, Node
 from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.model.jetstream import Stream, StreamDirectory, reported_accounts
 from symphony_doctor.model.keys import keys_trusted_by
-from symphony_doctor.model.lookup import by_key, items_of
+from symphony_doctor.model.lookup import by_key, items_of, reported_consumers
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
+from symphony_doctor.model.unloaded import unloaded_streams
 
 
 def build_cluster(nodes: Iterable[Node], observed_at: float) -> Cluster:
     """Build the cluster of its nodes; everything else in it is derived from them."""
     everyone = tuple(nodes)
     accounts = _accounts(everyone)
-    streams = _streams(everyone, {account.key: account.name for account in accounts})
+    account_names = {account.key: account.name for account in accounts}
+    streams = _with_unloaded(_streams(everyone, account_names), everyone, account_names)
+    streams = _with_all_consumers(streams, everyone)
     return Cluster(
         observed_at=observed_at,
         name=_name(everyone),
@@ -136,6 +141,51 @@ def _streams(nodes: tuple[Node, ...], account_names: dict[str, str]) -> tuple[St
             )
         )
     return tuple(found)
+
+
+def _with_unloaded(
+    streams: tuple[Stream, ...], nodes: tuple[Node, ...], account_names: dict[str, str]
+) -> tuple[Stream, ...]:
+    """Add the streams that are assigned and stored, and that no server lists because none has loaded them."""
+    assigned = by_key((key, node.name) for node in nodes for key in unloaded_streams(node))
+    if not assigned:
+        return streams
+    unlisted = assigned.keys() - {(stream.account, stream.name) for stream in streams}
+    configs = by_key(
+        ((directory.account, directory.name), (node.name, directory.config))
+        for node in nodes
+        for directory in items_of(node.stream_directories)
+        if directory.config is not None and (directory.account, directory.name) in unlisted
+    )
+    added = [
+        Stream(
+            account=account,
+            account_name=account_names.get(account, ""),
+            config=stored[0][1],
+            state=None,
+            by_leader=False,
+            leaders=(),
+            listed_by=frozenset(),
+            directories=frozenset(node for node, _ in stored),
+            assigned=frozenset(assigned[account, name]),
+        )
+        for (account, name), stored in configs.items()
+    ]
+    return tuple(sorted((*streams, *added), key=attrgetter("account", "name")))
+
+
+def _with_all_consumers(streams: tuple[Stream, ...], nodes: tuple[Node, ...]) -> tuple[Stream, ...]:
+    """Count the consumers on all servers. The state from one server omits those that have no replica there."""
+    names = {(consumer.account, consumer.stream, consumer.name) for consumer in reported_consumers(*nodes)}
+    counts = Counter((account, stream) for account, stream, _ in names)
+
+    def counted(stream: Stream) -> Stream:
+        count = counts[stream.account, stream.name]
+        if stream.state is None or count <= stream.state.consumers:
+            return stream
+        return replace(stream, state=replace(stream.state, consumers=count))
+
+    return tuple(map(counted, streams)) if counts else streams
 
 
 def _symphony_account(nodes: tuple[Node, ...], streams: tuple[Stream, ...]) -> str | None:

@@ -21,7 +21,7 @@ from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.jetstream.responses import State, StreamInfo
 from symphony_doctor.jetstream.snapshots import Head
-from symphony_doctor.safety.scaling import version_numbers
+from symphony_doctor.model.version_defaults import version_numbers
 
 Advance = Callable[[int], None]
 """Receives the number of bytes that were written."""

@@ -105,7 +105,15 @@ _SENTENCES: Final = frozenset(
 )
 """Fields that hold sentences; all others hold names."""
 
-_EXACT: Final = frozenset({"NatsConfig.fingerprints", "SymphonyConfig.fingerprints", "Override.option", "Override.key"})
+_EXACT: Final = frozenset(
+    {
+        "NatsConfig.fingerprints",
+        "SymphonyConfig.fingerprints",
+        "Override.option",
+        "Override.key",
+        "Server.jetstream_limits",
+    }
+)
 """Fields that the doctor makes itself, and that must be equal in several bundles."""
 
 _SERVER_FIELDS: Final = frozenset(

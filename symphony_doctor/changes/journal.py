@@ -46,6 +46,9 @@ UNDONE = "undone"
 ADDED = "added"
 REMOVED = "removed"
 
+INEFFECTIVE = "ineffective"
+"""The only phase of the entry for a remedy whose finding has stayed."""
+
 _MAX_BYTES = 256 * 1024 * 1024
 
 
@@ -185,8 +188,8 @@ class Journal:
         if is_new_file:
             synchronise(self.directory)
 
-    def entries(self) -> tuple[JournalEntry, ...]:
-        """Read all complete entries, oldest first. Raises ``InputError`` if the journal cannot be read."""
+    def entries(self, containing: bytes = b"") -> tuple[JournalEntry, ...]:
+        """Read the complete entries whose lines contain a text, oldest first. Raises ``InputError``."""
         content = read_file(self.path, _MAX_BYTES)
         if isinstance(content, Missing):
             if content.is_absence:
@@ -194,6 +197,8 @@ class Journal:
             raise InputError(f"cannot read the journal: {content.why}")
         entries = []
         for line in content.value.splitlines():
+            if containing not in line:
+                continue
             try:
                 # a newer line cannot be skipped: an undo could then restore a state that this line has replaced
                 if msgspec.json.decode(line, type=_Versioned).version > VERSION:

@@ -24,6 +24,7 @@ from symphony_doctor.formats.nats.raft_state import RaftStateError, parse_peers
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import repair_advice
+from symphony_doctor.model.effective import configured_system_account
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.lookup import reported_consumers
 from symphony_doctor.model.restore_points import COMPARED_SUFFIX, POINT_PREFIX, RestorePoint
@@ -35,7 +36,6 @@ from symphony_doctor.operations.restore_points import StreamFiles, list_streams
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.safety import risky_start
 from symphony_doctor.safety.copy_room import lack_of_room, reserved_on
-from symphony_doctor.safety.next_start import configured_system_account
 from symphony_doctor.safety.node_store import StreamKey, will_be_clustered
 from symphony_doctor.safety.risky_start import LastRun
 

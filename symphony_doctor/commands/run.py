@@ -340,7 +340,7 @@ def diagnose(
     if output is not None:
         check_writable(output)
     repair_options = replace(options, findings=findings)
-    request = replace(request, repair_credentials=repair_options.credentials)
+    request = replace(request, repair_credentials=repair_options.credentials, journal=options.journal)
     secrets = new_secrets()
     problems = not_loaded(loaded)
     journal = options.journal or default_directory(request.environment)

@@ -10,6 +10,7 @@ from symphony_doctor import __version__
 from symphony_doctor.engine.expiry import certificate_expiries, jwt_expiries
 from symphony_doctor.engine.explain import explain
 from symphony_doctor.engine.fallback import without_explained
+from symphony_doctor.engine.ineffective import Ineffective, with_earlier_attempts
 from symphony_doctor.engine.lasting import run_lasting
 from symphony_doctor.engine.mute import mute
 from symphony_doctor.engine.overview import overview_of
@@ -48,10 +49,13 @@ def diagnose(
     deadline: float = DEADLINE,
     judging: Judging = DEFAULT_JUDGING,
     surroundings: Surroundings | None = None,
+    ineffective: Ineffective | None = None,
 ) -> Report:
     """Run ``checks`` over ``cluster`` and return the report, root causes first, and without what is muted."""
     outcomes = run_lasting(checks, cluster, deadline=deadline, parameters=judging.parameters)
-    return report_of(outcomes, cluster, problems=problems, judging=judging, surroundings=surroundings)
+    return report_of(
+        outcomes, cluster, problems=problems, judging=judging, surroundings=surroundings, ineffective=ineffective
+    )
 
 
 def report_of(
@@ -62,6 +66,7 @@ def report_of(
     problems: Iterable[str] = (),
     judging: Judging = DEFAULT_JUDGING,
     surroundings: Surroundings | None = None,
+    ineffective: Ineffective | None = None,
 ) -> Report:
     """Return the report of checks that have run. A second sample, ``later``, decides which remedies are safe."""
     outcomes = without_explained(outcomes, cluster)
@@ -94,6 +99,9 @@ def report_of(
         certificates=certificate_expiries(cluster),
         jwts=jwt_expiries(cluster),
     )
+    if ineffective:
+        reviewed = (with_earlier_attempts(reported, cluster, ineffective) for reported in report.findings)
+        report = replace(report, findings=tuple(reviewed))
     report = share_restart(mute(report, selected_checks, judging.mutes))
     renderer = Renderer(cluster, surroundings)
     findings, muted = (

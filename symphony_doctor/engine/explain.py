@@ -113,7 +113,7 @@ class _Candidates:
     """The findings by code and by what must be shared with them, so that many of them are matched fast."""
 
     def __init__(self, found: Iterable[ReportedFinding]) -> None:
-        self._by_code = by_key((item.code, item) for item in found)
+        self._by_code = by_key((name, item) for item in found for name in _names(item))
         self._tables: dict[Because, dict[_Shared, list[ReportedFinding]]] = {}
 
     def of(self, item: ReportedFinding, because: Because) -> Iterator[ReportedFinding]:
@@ -134,6 +134,11 @@ class _Candidates:
                 are_streams = subject.kind == other.finding.subject.kind == "stream"
                 if not are_streams or subject == other.finding.subject:
                     yield other
+
+
+def _names(item: ReportedFinding) -> tuple[str, ...]:
+    """Return the names by which ``Finding.explains`` can refer to a finding."""
+    return (item.code, *item.finding.from_settings)
 
 
 def _fits(item: ReportedFinding, because: Because) -> bool:
@@ -159,7 +164,7 @@ def _cause(item: ReportedFinding, check: Check, candidates: _Candidates, causes:
         for other in candidates.of(item, because):
             # an informational finding does not cause a problem
             can_explain = other.severity > Severity.INFO or item.severity is Severity.INFO
-            is_own_symptom = other.code in item.finding.explains
+            is_own_symptom = any(name in item.finding.explains for name in _names(other))
             if can_explain and not is_own_symptom and not _leads_to(other.id, item.id, causes):
                 return other.id
     return None

@@ -1,4 +1,4 @@
-"""Puts every step that stops a node behind the gate.
+"""Puts every remedy that stops a node behind the gate, also one that says so only in words.
 
 A restart that the gate refuses is not printed, and the title shows why. Where a restart only pauses some streams, or
 where the doctor cannot tell, a person decides. Any other restart follows ``ok-to-stop``, which asks again when the
@@ -18,7 +18,18 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation, doctor_command
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Remedy, Risk
-from symphony_doctor.model.steps import AnyStep, ChangeOwner, CopyConfiguration, DeriveConfiguration, Edit, OkToStop
+from symphony_doctor.model.steps import (
+    AnyStep,
+    ChangeOwner,
+    CopyConfiguration,
+    DeriveConfiguration,
+    Edit,
+    OkToStop,
+    Restart,
+    Start,
+    Wait,
+    on_each,
+)
 from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.gate import Gate, Ground, Objection
 from symphony_doctor.safety.next_start import cannot_start
@@ -26,6 +37,7 @@ from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
 from symphony_doctor.safety.prediction import PossibleLoss
 from symphony_doctor.safety.refusal import danger_words
 from symphony_doctor.safety.rejoining import expired_peers
+from symphony_doctor.safety.stopping import shared_stores
 
 COMING_BACK: Final = frozenset({Ground.CONFIGURATION, Ground.CERTIFICATE})
 
@@ -43,10 +55,14 @@ class Gating:
 
     def remedy(self, remedy: Remedy, repaired: Collection[Ground] = ()) -> Remedy:
         """Return a remedy with the decisions of the gate. ``repaired`` are objections that its own steps remove."""
+        if refusal := self._refused_start(remedy.procedure):
+            return Remedy(f"{refusal}. Then run symphony-doctor again", ())
+        if remedy.restarts_by_hand:
+            remedy = self._in_words(remedy, repaired)
         if _STOPS.isdisjoint(each.operation for each in remedy.procedure):
             return remedy
         steps = self.steps(remedy.procedure, repaired)
-        refusal = next((each.refusal for each in steps if isinstance(each, OkToStop) and each.refusal), "")
+        refusal = _first_refusal(steps)
         if not refusal:
             return self._with_losses(replace(remedy, procedure=steps))
         if any(each.operation is Operation.STOP for each in steps):
@@ -56,6 +72,29 @@ class Gating:
         edit = remedy.without_restart
         title = f"{edit}. {refusal}" if edit else f"{refusal}. Then: {remedy.title}"
         return replace(remedy, title=title, procedure=steps)
+
+    def _in_words(self, remedy: Remedy, repaired: Collection[Ground]) -> Remedy:
+        """Put the decision on the restarts that a remedy only describes into its title."""
+        steps = self.steps(on_each(remedy.restarts_by_hand, Restart()), repaired)
+        if refusal := _first_refusal(steps):
+            return replace(remedy, title=f"{refusal}. Then: {remedy.title}", procedure=(), commands=())
+        title = self._with_losses(replace(remedy, procedure=steps)).title
+        asked = [step.nodes[-1] for step in steps if isinstance(step, OkToStop)]
+        if asked:
+            question = doctor_command("ok-to-stop", asked[0] if len(asked) == 1 else "NODE")
+            title += f". Before a stop, run {question}"
+        return replace(remedy, title=title)
+
+    def _refused_start(self, steps: Iterable[AnyStep]) -> str:
+        """Return why a node must not start on the store of another, unless an earlier step changes something."""
+        for step in steps:
+            if isinstance(step, Start) and step.node is not None:
+                if any(shared_stores(self._cluster, (step.node,))):
+                    objection = self._gate.objections((step.node,), Operation.START)[0]
+                    return f"Do not start {step.node} yet. {objection.sentence}"
+            elif not step.only_reads and not isinstance(step, Wait):
+                break
+        return ""
 
     def steps(self, steps: Iterable[AnyStep], repaired: Collection[Ground] = ()) -> tuple[AnyStep, ...]:
         """Return some steps with the decision of the gate before each one that stops a node."""
@@ -142,6 +181,10 @@ class Gating:
             return remedy
         title = f"{remedy.title.rstrip('.')}. {words[0].upper()}{words[1:]}"
         return replace(remedy, title=title, risk=Risk.DESTRUCTIVE if lost else remedy.risk)
+
+
+def _first_refusal(steps: Iterable[AnyStep]) -> str:
+    return next((step.refusal for step in steps if isinstance(step, OkToStop) and step.refusal), "")
 
 
 def _stopped_together(steps: Iterable[AnyStep]) -> list[tuple[str, ...]]:

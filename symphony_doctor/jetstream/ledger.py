@@ -16,7 +16,7 @@ record to match.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -174,10 +174,11 @@ class Ledger(Struct, frozen=True):
         """Return the present copies of the recorded streams."""
         return await self._read(record.account, {stream.name for stream in record.streams})
 
-    async def record(self, key: str, streams: Iterable[str]) -> Record:
+    async def record(self, key: str, streams: Iterable[str], blocked: Collection[str] = ()) -> Record:
         """Record streams as their servers report them, without the consumers of a server that is down.
 
-        ``take_record`` fails on those. Raises ``RepairFailed`` if a stream has no leader.
+        ``take_record`` fails on those. Raises ``RepairFailed`` if a stream has no leader. The ``blocked`` streams
+        cannot elect one, and are recorded from their only running replica.
         """
         pending = set(streams)
         recorded = list[StreamCopy]()
@@ -185,7 +186,11 @@ class Ledger(Struct, frozen=True):
             reading = await self._read(key, pending)
             pending.difference_update(reading.absent)
             for name in sorted(pending):
-                if (leader := reading.leader(name)) is not None:
+                copies = reading.copies.get(name, {})
+                if name in blocked and len(copies) == 1:
+                    recorded.extend(copies.values())
+                    pending.remove(name)
+                elif (leader := reading.leader(name)) is not None:
                     recorded.append(replace(leader, consumers=_leading_consumers(reading.copies[name])))
                     pending.remove(name)
             if not pending:

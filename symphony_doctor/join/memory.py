@@ -25,8 +25,8 @@ from symphony_doctor.jetstream.snapshots import back_up, last_sequence, opened, 
 from symphony_doctor.jetstream.trials import trial_name, try_archive, try_consumers, try_settings
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
+from symphony_doctor.model.version_defaults import version_numbers
 from symphony_doctor.polling import poll
-from symphony_doctor.safety.scaling import version_numbers
 
 _HELD: Final = "held"
 _PLACEHOLDER: Final = "placeholder"

@@ -11,9 +11,9 @@ from typing import Final
 
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.configuration import NatsConfig
+from symphony_doctor.model.effective import configured_system_account
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.safety.gate import Consent, Gate, Ground, Objection, objections
-from symphony_doctor.safety.next_start import configured_system_account
 
 _NO_RETURN: Final = frozenset({Ground.CONFIGURATION, Ground.CERTIFICATE})
 

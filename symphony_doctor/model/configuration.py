@@ -246,6 +246,8 @@ class NatsConfig(Struct, frozen=True):
     """``None`` without TLS, or if the certificate and its key share a file"""
     tls_files: TlsFiles | None = None
     """the condition of these files; also ``None`` if the doctor cannot locate them"""
+    keys_with_variables: tuple[str, ...] = ()
+    """the settings whose values come from the environment"""
 
     def lacking(self, *keys: str) -> Missing | None:
         """Return the reason why one of the settings, such as ``cluster.name``, is unknown; ``None`` if all are known.

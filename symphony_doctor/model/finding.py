@@ -108,6 +108,10 @@ class Remedy(Struct, frozen=True):
     """the node that this remedy derives from its peers. `fix` prefers such a remedy, and applies it once for a node"""
     fix_host: CommandHost | None = None
     """the machine for ``fix_arguments``, if it is not that of the doctor"""
+    restarts_by_hand: tuple[str, ...] = ()
+    """the nodes that it stops or restarts only in its words, one at a time. The gate judges these too"""
+    is_alternative: bool = False
+    """it applies instead of the first remedy under a condition that only a person knows, so screens show both"""
 
     @property
     def fix_command(self) -> str:
@@ -160,9 +164,12 @@ class Finding(Struct, frozen=True):
     former_subjects: tuple[Subject, ...] = ()
     """the subjects under which earlier releases reported this finding; their mutes and baselines still apply"""
     explains: tuple[str, ...] = ()
-    """the codes of findings on the same node that follow from this one, unless their own check names a cause"""
+    """the findings on the same node that follow from this one, unless their own check names a cause: by their codes,
+    or by a key in their ``from_settings``"""
     is_precaution: bool = False
     """it warns of a setup that works: it explains no other finding"""
+    from_settings: tuple[str, ...] = ()
+    """the keys of nats.config whose running values lead to this finding, such as a limit that is reached"""
 
 
 class Gap(Struct, frozen=True):

@@ -100,3 +100,5 @@ class Instance(Struct, frozen=True):
     """the data that this user cannot use, because another user owns it"""
     start: UnitStart | None = None
     """``None`` without root, without a unit, or if the unit starts a wrapper"""
+    overrides: tuple[Override, ...] = ()
+    """the options of its running process that replace settings of nats.config"""

@@ -260,6 +260,8 @@ class Log(Struct, frozen=True):
     client_port: int | None = None
     websocket_port: int | None = None
     """the ports that the server has opened last"""
+    last_errors: tuple[RepeatedLine, ...] = ()
+    """the latest warnings and errors since the start that are too rare for ``repeated``, except routine ones"""
 
     def since(self, at: float) -> Log:
         """Return the digest without the events that last occurred before ``at``, in Unix seconds."""

@@ -7,7 +7,8 @@ from typing import TypeVar
 
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Evidence, Seen
-from symphony_doctor.model.jetstream import Consumer, MetaView, StreamState
+from symphony_doctor.model.jetstream import Consumer, MetaView, Stream, StreamState
+from symphony_doctor.model.log import RepeatedLine
 from symphony_doctor.model.server import Route
 
 K = TypeVar("K")
@@ -88,3 +89,19 @@ def by_key(pairs: Iterable[tuple[K, T]]) -> dict[K, list[T]]:
 def hangs(node: Node) -> bool:
     """Tell whether the ports of a node's server accept connections, although it does not respond."""
     return isinstance(node.running, Seen) and node.running.value.hangs
+
+
+def logged_errors(node: Node) -> list[RepeatedLine]:
+    """Return the warnings and errors of a server since its start that have no ``LogKind``, the latest last."""
+    lines = [line for log in items_of(node.log) for line in (*(log.repeated or ()), *log.last_errors)]
+    return sorted(lines, key=lambda line: max(line.times, default=0.0))
+
+
+def consumer_count_words(cluster: Cluster, stream: Stream) -> str:
+    """Return the number of a stream's consumers, with "at least" if a server may have further ones."""
+    count = f"{stream.state.consumers if stream.state else 0:,}"
+    reports = [node.jetstream for node in cluster.nodes if node.name in stream.listed_by]
+    listing = [report for report in reports if isinstance(report, Seen) and not report.value.consumers_lacking]
+    # each server counts only the consumers that it has a replica of
+    is_complete = stream.config.num_replicas <= max(1, len(listing))
+    return count if is_complete else f"at least {count}"

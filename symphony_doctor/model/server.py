@@ -134,6 +134,8 @@ class Server(Struct, frozen=True):
     """the imports in effect, for a sample of the accounts (ACCOUNTZ)"""
     key_owners: tuple[tuple[str, bool | None], ...] = ()
     """for each temporary signing key in the resolvers, whether its doctor is connected here; ``None`` if unknown"""
+    jetstream_limits: tuple[tuple[str, int], ...] = ()
+    """the settings of ``jetstream.limits`` that are in effect, by name"""
 
     def listener(self, port: Port) -> Listener | None:
         """Return the listener of that port; ``None`` if the server has none."""

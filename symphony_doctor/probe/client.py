@@ -16,8 +16,8 @@ from msgspec import Struct
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.probe import ProbeStep
+from symphony_doctor.model.version_defaults import version_numbers
 from symphony_doctor.polling import poll
-from symphony_doctor.safety.scaling import version_numbers
 from symphony_doctor.sources.channel import Channel
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.nats.monitoring import Envelope, UserInfo

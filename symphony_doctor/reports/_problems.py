@@ -38,6 +38,7 @@ class Repair(Struct, frozen=True):
     """it is the first remedy of a finding; the others are for the case that it does not help"""
     fix_lead: str = ""
     """the sentence above ``fix_commands`` that names their machine; empty for the doctor's own"""
+    is_alternative: bool = False
 
     @property
     def blocks(self) -> tuple[Block, ...]:
@@ -264,6 +265,7 @@ def repairs_of(every: Iterable[tuple[Remedy, ...]]) -> tuple[Repair, ...]:
             by_hand=tuple(dict.fromkeys(filter(None, map(by_hand, remedies)))),
             is_first=(title, risk, host) in first,
             fix_lead=_lead(host),
+            is_alternative=any(remedy.is_alternative for remedy in remedies),
         )
         for (title, risk, host), remedies in alike.items()
     )

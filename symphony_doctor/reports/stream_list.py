@@ -12,7 +12,7 @@ from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.model.jetstream import Consumer, Stream
-from symphony_doctor.model.lookup import by_key, reported_consumers
+from symphony_doctor.model.lookup import by_key, consumer_count_words, reported_consumers
 from symphony_doctor.model.overview import FAULTY, Copy, CopyState, Placement
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.model.sizes import size_words
@@ -40,6 +40,8 @@ class StreamRow(Struct, frozen=True):
     stream: Stream
     placement: Placement
     wanted: int | None
+    consumers: str = ""
+    """their number as it is shown; empty for none"""
 
     @property
     def is_faulty(self) -> bool:
@@ -52,7 +54,12 @@ def stream_rows(cluster: Cluster, placements: Iterable[Placement], chosen: Filte
     placed = {(each.account, each.stream): each for each in placements}
     wanted = replicas_wanted(cluster.size)
     rows = (
-        StreamRow(stream, placed[stream.account, stream.name], wanted if stream.config.is_file else None)
+        StreamRow(
+            stream,
+            placed[stream.account, stream.name],
+            wanted if stream.config.is_file else None,
+            consumer_count_words(cluster, stream) if stream.state and stream.state.consumers else "",
+        )
         for stream in cluster.streams
     )
     kept = (row for row in rows if _is_chosen(row, chosen))
@@ -135,7 +142,7 @@ def _cells(row: StreamRow, nodes: list[str]) -> list[str]:
         *(one_line(", ".join((*each, *strangers))) for each in (others, faulty)),
         f"{state.messages:,}" if state is not None else "",
         size_words(state.stored_bytes, is_short=True) if state is not None else "",
-        f"{state.consumers:,}" if state is not None and state.consumers else "",
+        row.consumers,
         one_line(on_disk),
     ]
 

@@ -7,39 +7,28 @@ from typing import Final
 
 from msgspec import Struct
 
-from symphony_doctor.model.certificate import Port
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.configuration import ConfigProblem, NatsConfig
+from symphony_doctor.model.effective import (
+    CLUSTER_NAME,
+    MEMBERSHIP,
+    ROUTE_TLS,
+    SERVER_NAME,
+    FileState,
+    effective_settings,
+    file_state,
+    written_values,
+)
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
-from symphony_doctor.model.identity import Located, Token
+from symphony_doctor.model.identity import Located
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.server import Greeting, Server
 
-SERVER_NAME: Final = "server_name"
-CLUSTER_NAME: Final = "cluster.name"
-ROUTE_TLS: Final = "cluster.tls"
-OPERATOR: Final = "operator"
-SYSTEM_ACCOUNT: Final = "system_account"
 STORE_DIR: Final = "jetstream.store_dir"
 _DEFAULT_STORE: Final = "/nats/jetstream"
 """The end of the store's path without store_dir; the temporary directory of the system precedes it."""
 
 _UNCHANGEABLE: Final = frozenset({SERVER_NAME, CLUSTER_NAME})
-
-
-def configured_system_account(config: NatsConfig) -> str | None:
-    """Return the system account that a server gets from its nats.config, or from the operator JWT in it.
-
-    ``None`` if neither names one, or if the doctor could not resolve the setting, which overrides the JWT.
-    """
-    if config.system_account is not None:
-        return config.system_account.value
-    if config.lacking("system_account") is not None:
-        return None
-    for operator in config.operators:
-        if isinstance(operator.value, Token) and operator.value.system_account:
-            return operator.value.system_account
-    return None
 
 
 def first_problem(node: Node, config: NatsConfig) -> ConfigProblem | None:
@@ -168,12 +157,11 @@ def _changed_settings(cluster: Cluster, node: Node) -> tuple[SeparatingSetting, 
             return ()
         return tuple(_separating(config, running={SERVER_NAME: node.peer_name}, other_files=[]))
     server = node.server.value
-    is_loaded = bool(config.digest) and config.digest == server.config_digest
-    if is_loaded or (config.written_at or 0.0) <= server.config_loaded_at:
+    if file_state(node) not in {FileState.CHANGED, FileState.NEWER}:
         return ()
     running_values = _settings_to_keep(cluster, node, server)
     other_files = [
-        dict(_written_settings(other.nats_config.value))
+        dict(written_values(other.nats_config.value))
         for other in cluster.nodes
         if other is not node and isinstance(other.nats_config, Seen)
     ]
@@ -185,14 +173,14 @@ def _settings_to_keep(cluster: Cluster, node: Node, server: Server) -> dict[str,
 
     These are its server name, unless that is unusable, and the cluster settings on which all servers agree.
     """
-    running = dict(_running_settings(server))
+    running = _membership(node)
     if _needs_new_name(cluster, node, server):
         del running[SERVER_NAME]
     for other in cluster.nodes:
         if other is node or not isinstance(other.server, Seen):
             continue
         # if the servers already differ, the change in the file may be the repair
-        other_values = dict(_running_settings(other.server.value))
+        other_values = _membership(other)
         running = {key: value for key, value in running.items() if key == SERVER_NAME or other_values.get(key) == value}
     return running
 
@@ -213,7 +201,7 @@ def _separating(
     ``other_files`` are the settings in the files of the other nodes, as far as they were read. If none of those keeps
     the running value, the change applies to the whole cluster. That is allowed, except for server and cluster names.
     """
-    for key, written in _written_settings(config):
+    for key, written in dict(written_values(config)).items():
         running_value = running.get(key)
         if not running_value or running_value == written.value:
             continue
@@ -226,35 +214,6 @@ def _separating(
             yield SeparatingSetting(key, running=running_value, written=written.value, where=written.where)
 
 
-def _running_settings(server: Server) -> Iterator[tuple[str, str]]:
-    """Yield the key and the value in use of each setting that ties a running server to its cluster."""
-    yield SERVER_NAME, server.server_name
-    yield CLUSTER_NAME, server.cluster_name
-    yield OPERATOR, ", ".join(sorted(server.operator_keys))
-    yield SYSTEM_ACCOUNT, server.system_account or ""
-    routes = server.listener(Port.ROUTE)
-    if routes is not None:
-        yield ROUTE_TLS, _describe_tls(is_on=routes.tls)
-
-
-def _written_settings(config: NatsConfig) -> Iterator[tuple[str, Located[str]]]:
-    """Yield the settings in nats.config that tie a server to its cluster. Missing and unknown ones are omitted."""
-    if config.server_name is not None:
-        yield SERVER_NAME, config.server_name
-    if config.cluster is not None:
-        if config.cluster.name is not None:
-            yield CLUSTER_NAME, config.cluster.name
-        # lacking() returns None if the doctor could resolve these settings
-        if config.lacking(ROUTE_TLS, "tls") is None:
-            yield ROUTE_TLS, Located(_describe_tls(is_on=config.cluster.has_tls), config.cluster.where)
-    operators = [operator.value.subject for operator in config.operators if isinstance(operator.value, Token)]
-    if operators and len(operators) == len(config.operators):
-        yield OPERATOR, Located(", ".join(sorted(operators)), config.operators[0].where)
-    account = configured_system_account(config)
-    if account is not None:
-        where = config.system_account.where if config.system_account is not None else config.operators[0].where
-        yield SYSTEM_ACCOUNT, Located(account, where)
-
-
-def _describe_tls(*, is_on: bool) -> str:
-    return "TLS" if is_on else "no TLS"
+def _membership(node: Node) -> dict[str, str]:
+    """Return the value in use of each setting that ties a running server to its cluster."""
+    return {key: setting.value for key, setting in effective_settings(node).items() if key in MEMBERSHIP}

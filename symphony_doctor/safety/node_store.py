@@ -8,12 +8,13 @@ from msgspec import Struct
 
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.effective import configured_system_account
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.instance import DeniedData
 from symphony_doctor.model.jetstream import Assignment, MetaStore, Store, StreamState, UnusedStore
 from symphony_doctor.model.lookup import is_healthy, items_of, reported_streams
 from symphony_doctor.model.raft import peer_id
-from symphony_doctor.safety.next_start import configured_system_account, store_in_use
+from symphony_doctor.safety.next_start import store_in_use
 
 _MIN_CLUSTER_SIZE: Final = 2
 """The smallest number of nodes that has a meta group."""

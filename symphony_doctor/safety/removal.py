@@ -76,6 +76,8 @@ class StreamPlan(Struct, frozen=True):
     """the reason why it keeps one or two replicas"""
     is_marked: bool = False
     """an interrupted command was changing it"""
+    is_blocked: bool = False
+    """one of its two replicas is on the stopped node, so that it has no leader until the peer is removed"""
 
     @property
     def changes(self) -> bool:
@@ -445,14 +447,14 @@ class _StreamPlanner:
         """Return a plan for each stream, or a refusal. Streams that are ``lost`` with a stopped node get no plan.
 
         Each stream is taken off the node to remove. Those with one or two replicas get more where that is possible. The
-        result is a refusal if a stream has no leader, or no place on the remaining nodes.
+        result is a refusal if a stream lacks a leader for another reason, or has no place on the remaining nodes.
         """
         lost_streams = {(copy.account, copy.stream) for copy in lost if not copy.consumer}
         streams = [stream for stream in self._cluster.streams if (stream.account, stream.name) not in lost_streams]
         # once the node is down or has left, ignore the streams that no server reports
         if not self._is_up:
             streams = [stream for stream in streams if stream.state is not None]
-        if leaderless := [stream.name for stream in streams if not stream.by_leader]:
+        if leaderless := [stream.name for stream in streams if not stream.by_leader and not self._is_blocked(stream)]:
             return Unready(f"No server leads these streams: {first_few(leaderless, 3)}. {repair_advice()}")
         # Symphony's own streams come first, in case the room is not enough for all
         streams.sort(key=lambda stream: stream.account != self._cluster.symphony_account)
@@ -464,6 +466,14 @@ class _StreamPlanner:
         if problems := list(self._problems(plans)):
             return Refusal("\n".join(problems))
         return tuple(replace(plan, consumers=self._consumers_to_raise(plan)) for plan in plans.values())
+
+    def _is_blocked(self, stream: Stream) -> bool:
+        """Tell whether a stream lacks its quorum only for the stopped peer.
+
+        With two replicas, each acknowledged message is on both. A new, empty one needs the other's vote to lead.
+        """
+        is_pair = stream.config.num_replicas == MIN_FAULT_TOLERANT - 1 and len(stream.listed_by) == 1
+        return is_pair and self._is_peer and not self._is_up and self._is_on_node(stream)
 
     def _is_on_node(self, stream: Stream) -> bool:
         """Tell whether the peer to remove is the leader or a follower of a stream."""
@@ -506,6 +516,7 @@ class _StreamPlanner:
             size=stream.state.stored_bytes if stream.state else 0,
             is_interest=setting(stream.config, "retention") == "interest" or is_held,
             is_marked=mark is not None,
+            is_blocked=self._is_blocked(stream),
         )
 
     def _may_raise(self, stream: Stream, plans: dict[Key, StreamPlan]) -> bool:

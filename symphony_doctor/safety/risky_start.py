@@ -14,13 +14,14 @@ from msgspec import Struct
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import SettingChange
 from symphony_doctor.model.configuration import NatsConfig
+from symphony_doctor.model.effective import configured_system_account
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.lookup import meta_leader, meta_view, reported_streams
 from symphony_doctor.model.names import is_account_key
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.steps import AnyStep, CopyFiles, Edit, Move, MoveAside, MoveTorn
+from symphony_doctor.model.version_defaults import version_numbers
 from symphony_doctor.safety.gate import Gate
-from symphony_doctor.safety.next_start import configured_system_account
 from symphony_doctor.safety.node_store import (
     StreamKey,
     assignments_in,
@@ -29,7 +30,6 @@ from symphony_doctor.safety.node_store import (
     store_change,
     stream_directories,
 )
-from symphony_doctor.safety.scaling import version_numbers
 from symphony_doctor.safety.second_copies import last_server_name
 
 _REPLACES_BLOCKS_SINCE: Final = (2, 12)

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from symphony_doctor.model.jetstream import Stream, StreamConfig, StreamState
 from symphony_doctor.model.retention import number, setting
+from symphony_doctor.model.version_defaults import version_numbers
 
 _STAGED_SINCE: Final = (2, 15)
 """From this version on, a stream gets its replicas before its consumers do, and stores how far it read its sources."""
@@ -26,11 +26,6 @@ _COMPLETE_CATCH_UP_SINCE: Final = (2, 11)
 _NEARLY_FULL_FRACTION: Final = 0.8
 
 ONLY_ONE_REPLICA: Final = "a stream with persist_mode async can have only one replica"
-
-
-def version_numbers(version: str) -> tuple[int, ...]:
-    """Return the major and the minor number of a server version."""
-    return tuple(int(digits) for digits in re.findall(r"[0-9]{1,6}", version)[:2])
 
 
 def is_staged(version: str) -> bool:

@@ -14,6 +14,7 @@ from symphony_doctor.model.backups import Backups
 from symphony_doctor.model.certificate import Certificate, PortCertificate
 from symphony_doctor.model.client_path import ClientPath
 from symphony_doctor.model.configuration import NatsConfig, SymphonyConfig
+from symphony_doctor.model.effective import configured_system_account
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen, State
 from symphony_doctor.model.identity import Located, Token
 from symphony_doctor.model.instance import Instance
@@ -36,7 +37,6 @@ from symphony_doctor.model.server import (
 )
 from symphony_doctor.model.services import ClusterInfo, Extension, Ui
 from symphony_doctor.model.stored_copy import StoredCopies
-from symphony_doctor.safety.next_start import configured_system_account
 
 REJECTED: Final = frozenset({Reason.CREDENTIALS_REFUSED, Reason.IDENTITY_REFUSED})
 

@@ -68,6 +68,8 @@ class Request(Struct, frozen=True):
     logs_since: float | None = None
     uis: tuple[Address, ...] = ()
     judging: Judging = DEFAULT_JUDGING
+    journal: Path | None = None
+    """the directory of the journal, if it is not the default one"""
     control: ProgressControl = field(default_factory=ProgressControl)
     debug_image: str | None = None
     """the image of debug pods; empty for that of each node, ``None`` if none may be started"""

@@ -73,8 +73,11 @@ def _bucket_options(config: StreamConfig | None, option: str) -> tuple[str, ...]
 def edit_stream(
     stream: str, config: StreamConfig | None, option: str, value: int | str, *, bucket_option: str | None = None
 ) -> Nats:
-    """Change one number of a stream. For a bucket `stream edit` asks a question, so `kv edit` is used where it can."""
-    options = _bucket_options(config, option)
+    """Change one number of a stream. For a bucket `stream edit` asks a question, so `kv edit` is used where it can.
+
+    ``bucket_option`` is the name of the option there; empty if it has none.
+    """
+    options = None if bucket_option == "" else _bucket_options(config, option)
     if options is not None:
         options = (bucket_option or option, str(value), *options)
         version = "0.3.2" if _ONLY_NEW_VERSIONS in options else ""

@@ -214,7 +214,7 @@ def _general_filling(context: RequestContext, state: StreamState, contents: Cont
     if state.config.name.startswith("OBJ_"):
         return Filling(detail, "Delete the objects that are not needed")
     if retention.removes_acknowledged(state.config):
-        return Filling(detail, "Find out which consumer does not acknowledge, with --consumer")
+        return Filling(detail, "Find out which consumer has unacknowledged messages, with --consumer")
     verb = "lower" if retention.number(state.config, "max_age") else "set"
     fix = (
         f"If old messages are not needed, {verb} max_age or purge their subjects. "

@@ -62,7 +62,7 @@ def _causes(context: RequestContext, evidence: Evidence[list[Event]]) -> Iterato
     losses = [event for event in events if event.type.endswith(("max_deliver", "terminated"))]
     if losses:
         loss = losses[0]
-        fix = "Find out why its client does not acknowledge them. The server does not deliver them again"
+        fix = "Check whether its client acknowledges them in time. The server does not deliver them again"
         yield possible(f"Consumer {loss.consumer} of stream {loss.stream} has given up messages", fix)
 
 

@@ -9,8 +9,8 @@ from typing import Any, Final
 from msgspec import Struct, ValidationError, convert
 
 from symphony_doctor.model.timing import NANOSECONDS
+from symphony_doctor.model.version_defaults import version_numbers
 from symphony_doctor.model.words import first_few
-from symphony_doctor.safety.scaling import version_numbers
 from symphony_doctor.why.responses import PullRefusal, parsed
 
 _HIGHEST_PRIORITY: Final = 9

@@ -237,7 +237,7 @@ def _conclusion(result: Result, width: int, *, verbose: bool, is_short: bool = F
 
 
 def _with_first_repair(problem: Problem, *, is_short: bool) -> Problem:
-    """Keep only the first repair of a problem. Drop its manual steps if `fix` can do them, or if room is short."""
+    """Keep the first repair and its alternatives. Drop its manual steps if `fix` can do them, or if room is short."""
     if not problem.repairs:
         return problem
     repair = problem.repairs[0]
@@ -245,7 +245,8 @@ def _with_first_repair(problem: Problem, *, is_short: bool) -> Problem:
         repair = replace(repair, by_hand=())
     elif is_short and repair.by_hand:
         repair = replace(repair, title=f"{repair.title} (-v shows the steps)", by_hand=())
-    return replace(problem, repairs=(repair,))
+    alternatives = [other for other in problem.repairs[1:] if other.is_alternative]
+    return replace(problem, repairs=(repair, *alternatives))
 
 
 def _add_hints(page: ReportPage, result: Result) -> None:

@@ -13,7 +13,7 @@ from symphony_doctor.model import retention
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Consumer, Stream
-from symphony_doctor.model.lookup import by_key, items_of, reported_consumers
+from symphony_doctor.model.lookup import by_key, consumer_count_words, items_of, reported_consumers
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.subjects import overlap, own_subjects
 from symphony_doctor.model.timing import NANOSECONDS
@@ -31,7 +31,7 @@ _DURATION_SUFFIXES: Final = (
     "_heartbeat",
     "max_expires",
 )
-_STATE_FIELDS: Final = ("messages", "stored_bytes", "first_sequence", "last_sequence", "consumers")
+_STATE_FIELDS: Final = ("messages", "stored_bytes", "first_sequence", "last_sequence")
 _JETSTREAM_FIELDS: Final = ("max_storage", "reserved_storage", "max_memory", "reserved_memory")
 _SIZE_SUFFIXES: Final = ("bytes", "storage", "memory", "payload", "_size")
 _UNLIMITED: Final = "-1"
@@ -257,6 +257,7 @@ def _stream_settings(context: RequestContext, subjects: list[str]) -> Iterator[t
             yield "stream", {path: value.strip('"') for path, value in config.shown.items()}
             if state:
                 yield "state", {key: getattr(state, key) for key in _STATE_FIELDS}
+                yield "state.consumers", state.consumers and consumer_count_words(context.cluster, stream)
     yield "account", used_bytes
     yield "account", _largest_streams(streams)
 
@@ -304,5 +305,6 @@ def _node_settings(cluster: Cluster) -> Iterator[tuple[str, object]]:
         if isinstance(node.server, Seen):
             server = node.server.value
             yield "server", dict(server.settings) | {"version": server.version, "tags": list(server.tags or ())}
+            yield "server", dict(server.jetstream_limits)
         if isinstance(node.jetstream, Seen):
             yield "jetstream", {key: getattr(node.jetstream.value, key) for key in _JETSTREAM_FIELDS}

@@ -425,8 +425,8 @@ def _judge_backlog(context: RequestContext, consumer: ConsumerState) -> Iterator
         context, "consumer.ack_wait", "consumer.backoff", "consumer.max_deliver", "consumer.max_ack_pending"
     )
     if consumer.num_pending and consumer.num_ack_pending == config.get("max_ack_pending"):
-        fix = "Let the client acknowledge each message, or raise max_ack_pending"
-        yield possible(f"{name} delivers no more until its client acknowledges", fix, ack_settings)
+        fix = "Check whether the client acknowledges each message. If it only needs more time, raise max_ack_pending"
+        yield possible(f"{name} delivers no more until the server records an acknowledgement", fix, ack_settings)
     if consumer.num_redelivered:
         fix = "Acknowledge in time, fetch fewer messages at once, or raise ack_wait. After max_deliver, delivery ends"
         yield possible(f"{name} has redelivered {plural(consumer.num_redelivered, 'message')}", fix, ack_settings)

@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
+from symphony_doctor.changes.attempts import read_ineffective
+from symphony_doctor.changes.journal import default_directory
 from symphony_doctor.changes.node_services import services_in
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.changes.unfinished_work import abandoned_work
@@ -21,6 +23,7 @@ from symphony_doctor.console.output import is_ascii, is_colored, write_clean
 from symphony_doctor.console.progress import checking_notice
 from symphony_doctor.console.wait_messages import tell_interrupted, tell_waiting
 from symphony_doctor.engine.diagnose import diagnose, report_of
+from symphony_doctor.engine.ineffective import Ineffective
 from symphony_doctor.engine.summarise import summarise
 from symphony_doctor.formats.secrets.document_texts import Form
 from symphony_doctor.model.access import Means
@@ -201,6 +204,7 @@ async def _diagnose_once(
             problems=load_problems,
             judging=judging,
             surroundings=surroundings,
+            ineffective=_earlier_attempts(sampler.request) if has_findings else None,
         )
     return replace(report, is_interrupted=judged.is_interrupted), judged.later or cluster
 
@@ -212,7 +216,21 @@ def judge(request: Request, checks: Iterable[Check], cluster: Cluster, *, proble
     """
     surroundings = surroundings_of(request, cluster)
     with checking_notice(cluster):
-        return diagnose(checks, cluster, problems=problems, judging=request.judging, surroundings=surroundings)
+        return diagnose(
+            checks,
+            cluster,
+            problems=problems,
+            judging=request.judging,
+            surroundings=surroundings,
+            ineffective=_earlier_attempts(request),
+        )
+
+
+def _earlier_attempts(request: Request) -> Ineffective:
+    """Return the remedies that did not help, by the journal of this machine. It does not apply to a bundle."""
+    if request.bundles:
+        return {}
+    return read_ineffective(request.journal or default_directory(request.environment))
 
 
 def surroundings_of(request: Request, cluster: Cluster) -> Surroundings:

@@ -63,7 +63,8 @@ class StreamWork(Struct, frozen=True):
         ]
 
         async def record_account(account_ledger: Ledger, plans: Sequence[StreamPlan]) -> Record:
-            return await account_ledger.record(plans[0].account, (plan.name for plan in plans))
+            blocked = {plan.name for plan in plans if plan.is_blocked}
+            return await account_ledger.record(plans[0].account, (plan.name for plan in plans), blocked)
 
         return tuple(await self._for_each_account(streams, record_account))
 
@@ -96,7 +97,8 @@ class StreamWork(Struct, frozen=True):
                 await evacuation.hold(account_ledger.account, plan.name, peer)
 
         affected = (*self.removal.treated(Treatment.REPLACE), *self.removal.treated(Treatment.LOWER))
-        at_risk = [plan for plan in affected if plan.is_interest or plan.consumers]
+        # a stream without a leader takes no change; `compare` refills a new replica that has dropped messages
+        at_risk = [plan for plan in affected if (plan.is_interest or plan.consumers) and not plan.is_blocked]
         await self._for_each_stream(at_risk, protect_stream)
 
     async def complete(self, records: Iterable[Record]) -> None:

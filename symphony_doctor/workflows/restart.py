@@ -27,6 +27,7 @@ from symphony_doctor.model.command import Operation, confirmation
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import trusted_signers
 from symphony_doctor.model.lookup import node_of
+from symphony_doctor.model.version_defaults import upgrade_risks
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.reports._words import listing
@@ -390,6 +391,11 @@ class RollingRestart:
         unreachable = self._in_state(State.UNREACHABLE)
         if unreachable:
             yield f"{listing(unreachable)} cannot be restarted from here. {how_to_reach()}."
+
+        for risk in upgrade_risks(cluster) if self._options.command else ():
+            yield from wrapped(
+                one_line(f"WARNING, if this is an upgrade: {risk.title}. {risk.detail} {risk.default.advice}.")
+            )
 
         if self._key_plan:
             yield from self._key_plan.lines

@@ -20,7 +20,9 @@ from symphony_doctor.sources.request import Request
 from symphony_doctor.timeline.episodes import timeline_of
 from symphony_doctor.workflows.gather import observe
 
-_PHASES_WITHOUT_CHANGE = frozenset({journals.PLANNED, journals.REFUSED, journals.ADDED, journals.REMOVED})
+_PHASES_WITHOUT_CHANGE = frozenset(
+    {journals.PLANNED, journals.REFUSED, journals.ADDED, journals.REMOVED, journals.INEFFECTIVE}
+)
 
 
 async def read_timeline(

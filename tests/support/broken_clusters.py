@@ -8,13 +8,14 @@ from __future__ import annotations
 import fcntl
 import os
 import pickle
+import re
 import subprocess
 import sys
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, TypeAlias
 
-from symphony_doctor.api import Check, Cluster
+from symphony_doctor.api import Check, Cluster, Operation
 from symphony_doctor.engine.run import Outcome, run
 from symphony_doctor.testing import judging
 
@@ -29,11 +30,28 @@ Broken: TypeAlias = dict[Shape, Cluster]
 _found: Broken = {}
 
 
+_FORBIDDING = re.compile(r"(?i)\b(do not|never|no|before you|before the next|without a|a) (start or )?(restart|stop)\b")
+_OF_OTHERS = re.compile(r"(?i)\b(restart|stop|upgrade) (the|its|these) (client|process|proxy|load balancer|extension)")
+_STOPPING = re.compile(r"(?i)(^|[.:,] |\b(then|and|or) )(restart|stop|upgrade|downgrade|reboot|shut down)\b")
+
+
+def stops_in_words(remedy) -> bool:
+    """Tell whether the title of a remedy orders the stop of a node, while none of its steps stands for that."""
+    for step in remedy.procedure or remedy.commands:
+        if step.operation in {Operation.STOP, Operation.RESTART} or getattr(step, "command", "") in {"restart", "join"}:
+            return False
+    return _STOPPING.search(_OF_OTHERS.sub("", _FORBIDDING.sub("", remedy.title))) is not None
+
+
 def shape_of(outcome: Outcome) -> Shape:
     """Return which commands a check gave, without names from the cluster."""
     steps = [each for found in outcome.findings for remedy in found.remedies for each in remedy.commands]
     words = ((type(each).__name__, *getattr(each, "arguments", getattr(each, "words", ()))[:2]) for each in steps)
-    return outcome.check.code, frozenset(tuple(word for word in each if isinstance(word, str)) for each in words)
+    remedies = [remedy for found in outcome.findings for remedy in found.remedies]
+    # a stop in words is a kind of its own, also without any command
+    described = [("words", remedy.title.split()[0]) for remedy in remedies if stops_in_words(remedy)]
+    commands = [tuple(word for word in each if isinstance(word, str)) for each in words]
+    return outcome.check.code, frozenset((*commands, *described))
 
 
 def _recording(checks: Iterable[Check], cluster: Cluster, **options: Any) -> tuple[Outcome, ...]:

@@ -15,8 +15,8 @@ import nats.errors
 from symphony_doctor.formats.nats.stream_archive import END, MAGIC, S2_HEAD, Archive, ArchiveEntry, chunks_of
 from symphony_doctor.jetstream.closing import TRIAL
 from symphony_doctor.jetstream.trials import trial_name
+from symphony_doctor.model.version_defaults import version_numbers
 from symphony_doctor.polling import now
-from symphony_doctor.safety.scaling import version_numbers
 from symphony_doctor.testing.parts import NOW, USER
 
 NODES = ("node1", "node2", "node3")

@@ -31,8 +31,8 @@ from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import FAILURES, RequestFailed
 from symphony_doctor.jetstream.responses import Config, StreamInfo
 from symphony_doctor.model.action import Access
+from symphony_doctor.model.version_defaults import version_numbers
 from symphony_doctor.safety.ledger import settings_changed
-from symphony_doctor.safety.scaling import version_numbers
 from symphony_doctor.sources.backups import Backup
 
 _POSITION_ERROR = "Cannot keep the position of {} in its source: {}"

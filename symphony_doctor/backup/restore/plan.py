@@ -29,9 +29,9 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.keys import newest_token, operator_keys, system_account, trusted_signers
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
+from symphony_doctor.model.version_defaults import version_numbers
 from symphony_doctor.model.words import first_few
 from symphony_doctor.safety.room import Room
-from symphony_doctor.safety.scaling import version_numbers
 from symphony_doctor.sources.node.tokens import token_of
 
 RECREATED: Final = "symphony.buckets"

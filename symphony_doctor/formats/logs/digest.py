@@ -54,6 +54,7 @@ _MAX_STORES: Final = 8
 _MAX_NAMES: Final = 8
 _MAX_STARTS: Final = 50
 _MAX_LOSSES: Final = 20
+_MAX_LAST_ERRORS: Final = 16
 _LONG_HISTORY: Final = 10_000
 _IDENTIFYING: Final = frozenset({b"Starting nats-server", b"Name:   ", b"Initiating Shutdown"})
 _REPEATS: Final = 3
@@ -444,9 +445,15 @@ class LogDigest:
                 for concern, tally in service.tallies.by_concern.items()
                 if tally.count >= _REPEATS
             ),
+            last_errors=self._last_errors(service.tallies),
             routed_at=self._routed_at(service),
             history=replace(service.history.result(self._shown), written_at=self._clock.written_at // 1 or None),
         )
+
+    def _last_errors(self, tallies: Tallies) -> tuple[RepeatedLine, ...]:
+        rare = [concern for concern, tally in tallies.by_concern.items() if tally.count < _REPEATS]
+        latest = [concern for concern in rare if not concern.is_routine][-_MAX_LAST_ERRORS:]
+        return tuple(self._repeated(concern, tallies.by_concern[concern]) for concern in latest)
 
     def _repeated(self, concern: Concern, tally: Tally) -> RepeatedLine:
         message = self._shown(tally.message)

@@ -284,7 +284,8 @@ class ReportPage(Page):
         ordered = sorted(repairs, key=lambda repair: not repair.is_first)
         for repair, following in zip_longest(ordered, ordered[1:]):
             caution = [(f" ({repair.caution})", "yellow")] if repair.caution else []
-            label = "Fix: " if repair.is_first else "Otherwise: "
+            later_label = "Or: " if repair.is_alternative else "Otherwise: "
+            label = "Fix: " if repair.is_first else later_label
             self.wrap([(label, "bold green"), (repair.title, ""), *caution], indent=2, hanging=2)
             shares_command = following and following.is_first and following.fix_commands == repair.fix_commands
             if shares_command and not repair.by_hand:
@@ -293,7 +294,7 @@ class ReportPage(Page):
                 self.wrap([(repair.fix_lead, "")], indent=2)
             for command in repair.fix_commands:
                 self.add(("    ", ""), (command, "cyan"))
-            if repair.by_hand and (repair.is_first or verbose):
+            if repair.by_hand and (repair.is_first or repair.is_alternative or verbose):
                 self._by_hand(repair, verbose=verbose)
 
     def _by_hand(self, repair: Repair, *, verbose: bool) -> None:

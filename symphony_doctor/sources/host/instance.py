@@ -6,8 +6,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from enum import IntEnum
 from pathlib import Path
 
-from symphony_doctor.formats.services.command_line import is_server
-from symphony_doctor.model.instance import Instance
+from symphony_doctor.formats.services.command_line import is_server, overriding_options
+from symphony_doctor.model.instance import Instance, Override
 from symphony_doctor.sources.discovery.search import FILES, SYMPHONY, directories_in
 from symphony_doctor.sources.discovery.systemd import SymphonyUnit, units
 from symphony_doctor.sources.host.machine import Machine, Process
@@ -47,6 +47,7 @@ def instance_of(node: NodeDirectory, machine: Machine) -> Instance | None:
         started_at=latest_start(process.started_at for process in own),
         user=_user_of(unit, own, machine),
         start=start,
+        overrides=overrides_in(process.words for process in own),
     )
 
 
@@ -73,6 +74,11 @@ def environment_of(node: NodeDirectory, machine: Machine) -> dict[str, str]:
     if start is not None and start.is_edited:
         running = {name: value for name, value in running.items() if name not in declared or "%" in declared[name]}
     return {**declared, **running}
+
+
+def overrides_in(command_lines: Iterable[Sequence[str]]) -> tuple[Override, ...]:
+    """Return the options of a node's processes that replace settings of nats.config."""
+    return tuple(Override(*option) for words in command_lines for option in overriding_options(words))
 
 
 def latest_start(starts: Iterable[float | None]) -> float | None:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from symphony_doctor.formats.services.command_line import is_server, program_of
 from symphony_doctor.model.instance import Instance
 from symphony_doctor.sources.discovery.search import directories_in
-from symphony_doctor.sources.host.instance import latest_start
+from symphony_doctor.sources.host.instance import latest_start, overrides_in
 from symphony_doctor.sources.node.directory import NodeDirectory
 
 if TYPE_CHECKING:
@@ -33,7 +33,13 @@ def container_instance(node: NodeDirectory, reported: Iterable[ServerProcess]) -
         return None
     working = {process.directory for process in own if process.directory}
     started_at = latest_start(process.started_at for process in own)
-    return Instance("", working.pop() if len(working) == 1 else "", is_running=True, started_at=started_at)
+    return Instance(
+        "",
+        working.pop() if len(working) == 1 else "",
+        is_running=True,
+        started_at=started_at,
+        overrides=overrides_in(process.words for process in own),
+    )
 
 
 def _directories(process: ServerProcess) -> list[str]:

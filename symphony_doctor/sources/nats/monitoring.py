@@ -106,6 +106,9 @@ class _VarzJetStreamStats(msgspec.Struct):
 
 class _VarzJetStreamLimits(msgspec.Struct):
     max_ha_assets: Whole = 0
+    max_ack_pending: Whole = 0
+    max_request_batch: Whole = 0
+    default_max_consumers: Whole = 0
 
 
 class _VarzJetStream(msgspec.Struct):
@@ -292,7 +295,13 @@ def server(varz: Varz, read_token: Callable[[str], Token | Flaw], asked_at: floa
         unique_tag=str((varz.jetstream.config or {}).get("unique_tag") or "") if varz.jetstream else "",
         route_pool_size=varz.cluster.pool_size,
         gateways=_gateways(varz.gateway),
+        jetstream_limits=_jetstream_limits(varz.jetstream),
     )
+
+
+def _jetstream_limits(jetstream: _VarzJetStream | None) -> tuple[tuple[str, int], ...]:
+    limits = msgspec.structs.asdict(jetstream.limits) if jetstream and jetstream.limits else {}
+    return tuple((name, limit) for name, limit in limits.items() if limit)
 
 
 def _gateways(gateway: _VarzGateway) -> tuple[str, ...] | None:

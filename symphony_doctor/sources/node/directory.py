@@ -409,12 +409,14 @@ class NodeReader:
 
     def _nats_config(self, path: Path, content: bytes) -> Evidence[NatsConfig]:
         from symphony_doctor.formats.nats import config as nats_config  # noqa: PLC0415 - the grammar is built where there is a file
+        from symphony_doctor.formats.nats.config.tree import unset_variables  # noqa: PLC0415
         from symphony_doctor.formats.nats.settings import nats_settings  # noqa: PLC0415
         from symphony_doctor.sources.node.startup import read_tls_files  # noqa: PLC0415
 
         read = partial(nats_config.parse, content, str(path), read_include=self._include, keep_unknown=True)
         tree = read(environment={})
         digest = nats_config.digest(tree)
+        variable_keys = {key for key, _ in unset_variables(tree)}
         if nats_config.has_unknown(tree):
             tree = read(environment=self.find_environment())
         problems = [each for each in nats_config.problems(tree) if not each.warning]
@@ -434,6 +436,9 @@ class NodeReader:
         )
         if config.has_client_tls:
             config = replace(config, tls_files=read_tls_files(tree, self._locator(tree), self.files, self._user))
+        # an unknown key can be a secret, and is masked only in the settings
+        shown_keys = variable_keys.intersection(setting.key for setting in config.settings)
+        config = replace(config, keys_with_variables=tuple(sorted(shown_keys)))
         return Seen(replace(config, digest=digest, written_at=self.files.written_at(path)), str(path))
 
     def _start_problems(self, tree: Map) -> Iterator[Problem]:

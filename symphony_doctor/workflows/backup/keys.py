@@ -30,7 +30,7 @@ from symphony_doctor.jetstream.errors import FAILURES, Code, RequestFailed
 from symphony_doctor.model.action import Access, RepairFailed, RepairRefused
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.safety.scaling import version_numbers
+from symphony_doctor.model.version_defaults import version_numbers
 from symphony_doctor.sources.backups import Backup, is_fuller, other_backups
 from symphony_doctor.workflows.access_step import (
     accounts_needing_keys,

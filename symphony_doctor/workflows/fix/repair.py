@@ -12,9 +12,11 @@ from contextlib import AsyncExitStack
 
 from msgspec.structs import replace
 
+from symphony_doctor.changes.attempts import record_ineffective
 from symphony_doctor.changes.restarter import RestartFailed
 from symphony_doctor.changes.session import ChangeSession, GateRefused, Outdated
 from symphony_doctor.changes.system_access import KeyFailed, KeyPlan, adding_key
+from symphony_doctor.engine.ineffective import attempt_key
 from symphony_doctor.engine.providers import Provider
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.finding import Severity
@@ -32,6 +34,7 @@ from symphony_doctor.workflows.fix.agreement import Agreement
 from symphony_doctor.workflows.fix.differences import with_differences
 from symphony_doctor.workflows.fix.display import PlanDisplay, command_printer
 from symphony_doctor.workflows.fix.execution import all_actions, execute_plan, keeping_node_names
+from symphony_doctor.workflows.fix.ineffective import ineffective_remedies
 from symphony_doctor.workflows.fix.planner import Planner, WholePlan, permits_of
 from symphony_doctor.workflows.fix.progress import Progress
 from symphony_doctor.workflows.fix.restarts import restart_nodes
@@ -54,17 +57,24 @@ async def diagnose_and_repair(
     ``providers`` supply the actions of plugins. The first diagnosis waits up to ``wait`` seconds for a healthy cluster.
     ``shown`` are the checks of the report that the caller prints afterwards; empty if it prints none.
     """
-    report = await _diagnose(session, chosen, wait)
+    first_report = await _diagnose(session, chosen, wait)
 
     repair = Repair(session, providers)
     was_aborted = False
     try:
         with repair.work.recorded({check.code for check in chosen}):
-            report = await repair.in_rounds(report, chosen)
+            report = await repair.in_rounds(first_report, chosen)
     except (Outdated, GateRefused, KeyFailed, RestartFailed) as error:
         session.dialogue.tell(f"{error}.")
         report, _ = await session.diagnose(chosen)
         was_aborted = True
+
+    if ineffective := list(ineffective_remedies(first_report, report, repair.progress)):
+        for reported, remedy in ineffective:
+            record_ineffective(
+                session.journal, reported.id, remedy.title, attempt_key(reported, remedy, session.cluster)
+            )
+        report, _ = await session.diagnose(chosen, 0.0)
 
     return await report_result(
         session, repair.progress, repair.actions, report, chosen=chosen, shown=shown, was_aborted=was_aborted

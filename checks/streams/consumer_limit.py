@@ -1,0 +1,88 @@
+"""The limit of consumers that the servers apply to a stream without one."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Node,
+    Remedy,
+    Severity,
+    Stream,
+    check,
+)
+from symphony_doctor.internal_api import (
+    consumer_count_words,
+    edit_stream,
+    effective,
+    gaps_of,
+    has_consumer_limit,
+    node_finding,
+)
+
+from ..common.causes import DIVIDED
+from ..common.streams import subject_of
+from ..common.wording import login
+from ..remedies.requests import with_request
+
+
+@check(
+    "CO008", name="consumer-limit", severity=Severity.ERROR, needs=(Kind.SERVER, Kind.JETSTREAM), explained_by=DIVIDED
+)
+def consumer_limit(cluster: Cluster, *, most_percent: float = 90.0) -> Iterator[Finding | Gap]:
+    """A stream has as many consumers as the servers allow by default, or nearly.
+
+    What it means: new consumers and watchers fail with 'maximum consumers limit reached', err_code 10026. Existing ones
+    work. From 2.15 on, the default is 1,000 for a stream whose own limit and whose account's limit are not positive.
+
+    How it is seen: default_max_consumers of the servers (VARZ), and the consumers on all of them (JSZ). The lowest
+    limit counts, because each server can become the meta leader. From most_percent on it is a warning. AC007 reports
+    the limit of an account.
+
+    What else it could be: clients that leave consumers behind. CO003 reports those.
+
+    By hand: set max_consumers of the stream to a positive number. Or raise jetstream.limits.default_max_consumers on
+    all nodes.
+
+    Verify: `nats stream info STREAM` shows the maximum and the number of consumers.
+    """
+    yield from gaps_of(cluster, Kind.SERVER, Kind.JETSTREAM)
+    limits = []
+    for node in cluster.nodes:
+        setting = effective.effective_settings(node).get(effective.DEFAULT_MAX_CONSUMERS)
+        if setting is not None and int(setting.value) > 0:
+            limits.append((node, setting))
+    if not limits:
+        return
+    node, lowest = min(limits, key=lambda pair: int(pair[1].value))
+    least_reported = most_percent * int(lowest.value) / 100
+    for stream in cluster.streams:
+        if stream.state and stream.state.consumers >= least_reported and not has_consumer_limit(cluster, stream):
+            yield _finding(cluster, stream, stream.state.consumers, node, lowest)
+
+
+def _finding(cluster: Cluster, stream: Stream, count: int, node: Node, setting: effective.EffectiveSetting) -> Finding:
+    limit = int(setting.value)
+    origin = "" if setting.origin is effective.Origin.UNKNOWN else f" It comes from {setting.origin.value}."
+    wanted = 2 * max(count, limit)
+    remedy = Remedy(
+        f"Set max_consumers of the stream to {wanted:,}; -1 does not help. {login(cluster, stream.account)}",
+        # `kv edit` has no such option
+        (edit_stream(stream.name, stream.config, "--max-consumers", wanted, bucket_option=""),),
+    )
+    return node_finding(
+        title=f"Stream {stream.name} has {consumer_count_words(cluster, stream)} consumers; "
+        f"the default limit is {limit:,}",
+        detail=f"{'New' if count >= limit else 'At the limit, new'} consumers fail with err_code 10026. Neither the "
+        f"stream nor its account sets a limit, so default_max_consumers applies.{origin}",
+        subject=subject_of(stream),
+        evidence=EvidenceEntry(node.name, node.server.where, f"fewer than default_max_consumers {limit}", str(count)),
+        remedies=with_request(remedy, "update", stream, max_consumers=wanted),
+        severity=None if count >= limit else Severity.WARNING,
+        decision="Decide whether the stream needs so many consumers",
+        from_settings=(setting.key,),
+    )

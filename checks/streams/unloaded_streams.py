@@ -1,0 +1,125 @@
+"""Streams that the meta group has assigned, and that their servers have not loaded."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Node,
+    Remedy,
+    RequestEffect,
+    Severity,
+    Subject,
+    check,
+)
+from symphony_doctor.internal_api import RepeatedLine, by_key, gaps_of, logged_errors, node_finding, unloaded_streams
+
+from ..common.causes import (
+    AT_RISK,
+    DIVIDED,
+    ISOLATED,
+    STORE_OUTDATED,
+    STORED,
+    anywhere,
+    of_same_account,
+    of_same_subject,
+)
+from ..common.clocks import electing
+from ..common.wording import account_words, listing, verb
+from ..remedies.commands import check_log, read_log, restart
+
+_LOAD_FAILURES = ("Error recreating stream", "Stream create failed")
+_LACK_OF_ROOM = "insufficient"
+"""In the errors for the limits of a server and of an account."""
+
+
+@check(
+    "JS040",
+    name="stream-not-loaded",
+    severity=Severity.ERROR,
+    transient=True,
+    must_last=True,
+    needs=(Kind.HEALTH,),
+    explained_by=(
+        *DIVIDED,
+        *AT_RISK,
+        *ISOLATED,
+        *STORE_OUTDATED,
+        *STORED,
+        *of_same_account("AC004", "AC005", "AC008", "JS009"),
+        *of_same_subject("JS010", "JS035"),
+        *anywhere("AC009", "QU001", "JS006"),
+    ),
+    affects_requests=RequestEffect.LIKELY,
+)
+def stream_not_loaded(cluster: Cluster, *, settling_seconds: int = 10) -> Iterator[Finding | Gap]:
+    """A stream is assigned, but no server has loaded it, or a server has refused it for a limit.
+
+    What it means: a server that fails to load a stream does not try again before its next start. If none has it,
+    clients get no response, and the stream is missing from the lists of the servers.
+
+    How it is seen: the health check of a server misses the stream in two samples (HEALTHZ). The log has the reason.
+    JS003 reports a single replica that is missing for another reason than a limit.
+
+    What else it could be: a server that has just started. The check is skipped until settling_seconds after that.
+
+    By hand: remove the cause that the log names, and then restart the node. Do not delete the stream.
+
+    Verify: `nats stream info STREAM` shows a leader and current replicas.
+    """
+    yield from gaps_of(cluster, Kind.HEALTH)
+    nodes_by_stream = by_key((key, node) for node in cluster.nodes for key in unloaded_streams(node))
+    if nodes_by_stream and (young := tuple(electing(cluster, settling_seconds))):
+        yield from young
+        return
+    for (account, name), nodes in sorted(nodes_by_stream.items()):
+        stream = cluster.stream(account, name)
+        is_served = stream is not None and bool(stream.listed_by)
+        failures = {node.name: line for node in nodes if (line := _load_failure(node, account, name))}
+        if not is_served or any(_LACK_OF_ROOM in line.message for line in failures.values()):
+            names = [node.name for node in nodes]
+            yield _finding(cluster, Subject("stream", name, account), names, failures)
+
+
+def _load_failure(node: Node, account: str, stream: str) -> RepeatedLine | None:
+    """Return the last line since the start of a server on why it did not load a stream."""
+    for line in reversed(logged_errors(node)):
+        if line.stream == stream and line.account in {"", account} and line.message.startswith(_LOAD_FAILURES):
+            return line
+    return None
+
+
+def _finding(cluster: Cluster, subject: Subject, nodes: list[str], failures: dict[str, RepeatedLine]) -> Finding:
+    detail = f"The stream is assigned to {verb(len(nodes), 'this node', 'these nodes')}."
+    remedies: tuple[Remedy, ...] = (
+        restart(nodes, "the server then tries to load the stream again"),
+        check_log(nodes, 200),
+    )
+    if failures:
+        node, line = min(failures.items())
+        detail += f" Reported by {node}: {line.message.partition(': ')[2]}."
+        # the next start fails in the same way
+        cause = (
+            "Raise the storage limit of the account or the server"
+            if _LACK_OF_ROOM in line.message
+            else "Correct that error"
+        )
+        title = f"{cause}. Only then restart {listing(nodes)}, one node at a time. Do not delete the stream"
+        remedies = (Remedy(title, read_log((node,), 200), restarts_by_hand=tuple(nodes)),)
+    finding = node_finding(
+        title=f"Stream {subject.name} of account {account_words(cluster, subject.account or '')} "
+        f"is not loaded on {listing(nodes)}",
+        detail=detail,
+        subject=subject,
+        evidence=(
+            *(EvidenceEntry(name, "HEALTHZ", "a loaded stream", "stream not found") for name in nodes),
+            *(EvidenceEntry(name, failure.where, "no error", failure.text) for name, failure in failures.items()),
+        ),
+        remedies=remedies,
+    )
+    return replace(finding, explains=("SV004", "JS002", "JS003", "JS004"))

@@ -1,0 +1,112 @@
+"""Moves a remedy behind the others if `fix` has applied it in the same circumstances, and its finding has stayed."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator, Mapping
+from typing import Final, TypeAlias
+
+from msgspec.structs import replace
+
+from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.command import Operation
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.finding import Remedy, Risk
+from symphony_doctor.model.keys import system_account
+from symphony_doctor.model.log import LogKind
+from symphony_doctor.model.lookup import items_of, logged_errors
+from symphony_doctor.model.report import ReportedFinding
+from symphony_doctor.model.steps import ByHand, ReadLog, on_each
+from symphony_doctor.model.units import unit_start
+from symphony_doctor.model.words import join_names
+
+Ineffective: TypeAlias = Mapping[str, Mapping[str, str]]
+"""When remedies were applied without effect, in RFC 3339: by the ID of the finding, and then by ``attempt_key``."""
+
+_NOT_ERRORS: Final = frozenset({LogKind.META_LEADER, LogKind.OTHER})
+"""Elections and closed routes are logged as information."""
+
+
+def attempt_key(reported: ReportedFinding, remedy: Remedy, cluster: Cluster) -> str:
+    """Identify a remedy with its circumstances. Once a file, a unit or a version has changed, it may help."""
+    effects = [(step.operation.value, step.subject) for step in remedy.procedure if step.operation]
+    circumstances = [tuple(_circumstances(node)) for node in _nodes_of(reported, cluster)]
+    down = [node.name for node in cluster.nodes if node.is_down]
+    parts = (system_account(cluster), remedy.action, remedy.parameters, effects, circumstances, down)
+    return hashlib.sha256(ascii(parts).encode()).hexdigest()[:16]
+
+
+def _nodes_of(reported: ReportedFinding, cluster: Cluster) -> list[Node]:
+    return [node for node in cluster.nodes if node.name in reported.finding.nodes]
+
+
+def _circumstances(node: Node) -> Iterator[object]:
+    yield node.name
+    if isinstance(node.version, Seen):
+        yield node.version.value
+    for config in (node.nats_config, node.symphony_config):
+        if isinstance(config, Seen):
+            yield int(config.value.written_at or 0)
+    if isinstance(node.nats_config, Seen):
+        yield node.nats_config.value.digest  # it covers included files
+    for entry in items_of(node.certificates):
+        if not entry.live and isinstance(entry.certificate, Seen):
+            yield entry.certificate.value.digest
+    if start := unit_start(node):
+        yield start.declared, start.is_edited
+
+
+def with_earlier_attempts(reported: ReportedFinding, cluster: Cluster, ineffective: Ineffective) -> ReportedFinding:
+    """Say that a remedy did not help, quote the server's last error, and put the next remedy first."""
+    times = ineffective.get(reported.id)
+    if not times:
+        return reported
+    finding = reported.finding
+    applied_at = {remedy: times.get(attempt_key(reported, remedy, cluster), "") for remedy in finding.remedies}
+    tried = [remedy for remedy in finding.remedies if applied_at[remedy]]
+    if not tried:
+        return reported
+    last = max(tried, key=applied_at.__getitem__)
+    moment = applied_at[last][:16].replace("T", " ")
+    sentences = [finding.detail, f"`fix` {_describe(last)} at {moment} UTC, and this finding stayed."]
+    for node in _nodes_of(reported, cluster):
+        if error := _last_error(node):
+            if error not in finding.detail:
+                sentences.append(f"The last error of {node.name}: {error}")
+            break
+    reported = replace(reported, finding=replace(finding, detail=" ".join(sentences)))
+    # a node that is down loses nothing by another attempt, and its cause may be gone unseen
+    if all(node.is_down for node in _nodes_of(reported, cluster)) and any(step.operation for step in last.procedure):
+        return reported
+
+    others = [remedy for remedy in finding.remedies if remedy not in tried]
+    if finding.nodes and (not others or others[0].risk is Risk.DESTRUCTIVE):
+        title = f"Look for the cause in the log of {join_names(finding.nodes)}"
+        others.insert(0, Remedy(title, (), procedure=on_each(finding.nodes, ReadLog(200))))
+    return reported.with_remedies((*others, *map(_only_by_hand, tried)))
+
+
+def _describe(remedy: Remedy) -> str:
+    started = [step.node for step in remedy.procedure if step.node and step.operation is Operation.START]
+    restarted = [step.node for step in remedy.procedure if step.node and step.operation is Operation.RESTART]
+    if remedy.action or not (started or restarted):
+        return "applied its repair"
+    return f"restarted {join_names(restarted)}" if restarted else f"started {join_names(started)}"
+
+
+def _only_by_hand(remedy: Remedy) -> Remedy:
+    """Return a remedy that `fix` does not apply, and that a person can still repeat."""
+    steps = (ByHand(heading="Remove the cause first"), *remedy.procedure)
+    title = f"Only after you have removed the cause, try again: {remedy.title}"
+    return Remedy(title, (), remedy.risk, procedure=steps)
+
+
+def _last_error(node: Node) -> str:
+    """Return the fatal line of a server, else its last warning or error since its start; empty without one."""
+    lines = [(max(line.times, default=0.0), line.message) for line in logged_errors(node) if not line.is_routine]
+    for log in items_of(node.log):
+        if log.fatal is not None:
+            return log.fatal.text
+        complaints = [event for event in log.events if event.count and event.kind not in _NOT_ERRORS]
+        lines += [(event.last_at or 0.0, event.text) for event in complaints]
+    return max(lines)[1] if lines else ""
