@@ -25,7 +25,7 @@ from symphony_doctor.model.identity import Share
 from symphony_doctor.model.instance import UnitStart
 from symphony_doctor.model.jetstream import OWN_NAME, MetaStore
 from symphony_doctor.model.listeners import ALL_INTERFACES, DEFAULT_UI_PORT
-from symphony_doctor.model.log import INTERNAL_CLIENT_CLOSED, QUOTA, ROUTE_ENDED, SLOW_CLIENT, RepeatedLine, failed_path
+from symphony_doctor.model.log import INTERNAL_CLIENT_CLOSED, QUOTA, ROUTE_ENDED, SLOW_CLIENT, failed_path
 from symphony_doctor.model.log_history import EntryKind
 from symphony_doctor.model.logins import NEW_CREDENTIALS, login_fault
 from symphony_doctor.model.lookup import (
@@ -49,7 +49,7 @@ from symphony_doctor.model.shared_host import are_units_of_one_host, last_ports,
 from symphony_doctor.model.steps import ChangeOwner, MoveTorn, ScaleStream
 from symphony_doctor.model.subjects import covers, overlap, own_subjects, selects_all, stored_subjects, texts
 from symphony_doctor.model.units import unit_of, unit_start
-from symphony_doctor.model.unloaded import unloaded_reservations, unloaded_streams
+from symphony_doctor.model.unloaded import missed_streams, unloaded_reservations, unloaded_streams
 from symphony_doctor.model.version_defaults import has_consumer_limit, upgrade_risks
 from symphony_doctor.safety.file_damage import (
     is_empty,
@@ -185,7 +185,6 @@ __all__ = [
     "MoveTorn",
     "OnlyCopy",
     "RefusedLogin",
-    "RepeatedLine",
     "ScaleStream",
     "Share",
     "StoreDamage",
@@ -238,6 +237,7 @@ __all__ = [
     "meta_logs",
     "meta_peers",
     "meta_view",
+    "missed_streams",
     "name_of",
     "nats_models",
     "node_finding",

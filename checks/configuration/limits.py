@@ -317,7 +317,7 @@ def _too_small(
             severity=Severity.ERROR if what == "stored" or blocks_streams else None,
             from_settings=(f"jetstream.{limit}",),
         )
-        yield limit, replace(finding, explains=("JS040",)) if blocks_streams else finding
+        yield limit, replace(finding, explains=finding.from_settings)
 
 
 def _shortage(live: JetStream, *, is_file: bool, used: int, most: int, is_stored: bool) -> str:

@@ -107,6 +107,7 @@ def server_unhealthy(cluster: Cluster, *, settling_seconds: int = 10) -> Iterato
                 check_log((node,), 200),
             ),
             severity=Severity.INFO if is_copying else None,
+            from_settings=("jetstream.max_file",) if "insufficient storage" in problems[0] else (),
         )
 
 

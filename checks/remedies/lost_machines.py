@@ -10,6 +10,7 @@ from symphony_doctor.internal_api import (
     MIN_FAULT_TOLERANT,
     OnlyCopy,
     can_take_store_of,
+    doctor_command,
     has_moved,
     is_host_unreachable,
     is_unusable,
@@ -98,7 +99,7 @@ def give_up_nodes(cluster: Cluster, names: Sequence[str]) -> Remedy:
     elif any(pod_of(node) for node in cluster.nodes):
         way = f"start {them} with the same name on an empty volume"
     else:
-        way = f"replace {them} with `symphony-doctor join --replace`"
+        way = f"replace {them} with {doctor_command('join')} and its option --replace"
     title = f"If {listing(names)} {verb(len(names), 'is', 'are')} permanently lost, {way}"
     return Remedy(f"{title}. That {removal_loss(cluster, names)}", steps, Risk.DESTRUCTIVE, is_alternative=True)
 

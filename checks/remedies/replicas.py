@@ -200,7 +200,9 @@ def rebuild(cluster: Cluster, copies: Copies, node: Node, votes: list[Vote]) -> 
     has_interest = any(retention.setting(vote.stream.config, "retention") == "interest" for vote in votes)
     may_fetch = not needs_step_down and not has_interest
     if may_fetch and _can_fetch(cluster, node) and _can_discard_raft_logs(cluster, copies, node, votes):
-        return (fetch_again(cluster, node, [vote.stream for vote in votes]),)
+        # a leader whose Raft log is newer than its messages sends a new replica nothing; scaling makes a new log
+        fallbacks = () if wrongly_led else (refill(cluster, votes[0].stream),)
+        return fetch_again(cluster, node, [vote.stream for vote in votes]), *fallbacks
     if wrongly_led:
         return tuple(_move_leaders(cluster, wrongly_led[:_MAX_REMEDIES]))
     if not _can_fetch(cluster, node):

@@ -17,7 +17,7 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
-from symphony_doctor.internal_api import RepeatedLine, by_key, gaps_of, logged_errors, node_finding, unloaded_streams
+from symphony_doctor.internal_api import by_key, gaps_of, logged_errors, missed_streams, node_finding, unloaded_streams
 
 from ..common.causes import (
     AT_RISK,
@@ -28,6 +28,7 @@ from ..common.causes import (
     anywhere,
     of_same_account,
     of_same_subject,
+    on_same_node,
 )
 from ..common.clocks import electing
 from ..common.wording import account_words, listing, verb
@@ -49,6 +50,7 @@ _LACK_OF_ROOM = "insufficient"
         *DIVIDED,
         *AT_RISK,
         *ISOLATED,
+        *on_same_node("CF003", severity=Severity.ERROR),
         *STORE_OUTDATED,
         *STORED,
         *of_same_account("AC004", "AC005", "AC008", "JS009"),
@@ -80,33 +82,35 @@ def stream_not_loaded(cluster: Cluster, *, settling_seconds: int = 10) -> Iterat
     for (account, name), nodes in sorted(nodes_by_stream.items()):
         stream = cluster.stream(account, name)
         is_served = stream is not None and bool(stream.listed_by)
-        failures = {node.name: line for node in nodes if (line := _load_failure(node, account, name))}
-        if not is_served or any(_LACK_OF_ROOM in line.message for line in failures.values()):
+        failures = {node.name: failure for node in nodes if (failure := _load_failure(node, account, name))}
+        if not is_served or any(_LACK_OF_ROOM in failure.actual for failure in failures.values()):
             names = [node.name for node in nodes]
             yield _finding(cluster, Subject("stream", name, account), names, failures)
 
 
-def _load_failure(node: Node, account: str, stream: str) -> RepeatedLine | None:
-    """Return the last line since the start of a server on why it did not load a stream."""
+def _load_failure(node: Node, account: str, stream: str) -> EvidenceEntry | None:
+    """Return why a server did not load a stream: from its health check, else from its log since its start."""
+    if reason := missed_streams(node.health)[account, stream]:
+        return EvidenceEntry(node.name, "HEALTHZ", "no error", reason)
     for line in reversed(logged_errors(node)):
         if line.stream == stream and line.account in {"", account} and line.message.startswith(_LOAD_FAILURES):
-            return line
+            return EvidenceEntry(node.name, line.where, "no error", line.message.partition(": ")[2])
     return None
 
 
-def _finding(cluster: Cluster, subject: Subject, nodes: list[str], failures: dict[str, RepeatedLine]) -> Finding:
+def _finding(cluster: Cluster, subject: Subject, nodes: list[str], failures: dict[str, EvidenceEntry]) -> Finding:
     detail = f"The stream is assigned to {verb(len(nodes), 'this node', 'these nodes')}."
     remedies: tuple[Remedy, ...] = (
         restart(nodes, "the server then tries to load the stream again"),
         check_log(nodes, 200),
     )
     if failures:
-        node, line = min(failures.items())
-        detail += f" Reported by {node}: {line.message.partition(': ')[2]}."
+        node, failure = min(failures.items())
+        detail += f" Reported by {node}: {failure.actual}."
         # the next start fails in the same way
         cause = (
             "Raise the storage limit of the account or the server"
-            if _LACK_OF_ROOM in line.message
+            if _LACK_OF_ROOM in failure.actual
             else "Correct that error"
         )
         title = f"{cause}. Only then restart {listing(nodes)}, one node at a time. Do not delete the stream"
@@ -117,8 +121,8 @@ def _finding(cluster: Cluster, subject: Subject, nodes: list[str], failures: dic
         detail=detail,
         subject=subject,
         evidence=(
-            *(EvidenceEntry(name, "HEALTHZ", "a loaded stream", "stream not found") for name in nodes),
-            *(EvidenceEntry(name, failure.where, "no error", failure.text) for name, failure in failures.items()),
+            *(EvidenceEntry(name, "HEALTHZ", "a loaded stream", "not loaded") for name in nodes),
+            *failures.values(),
         ),
         remedies=remedies,
     )

@@ -25,6 +25,7 @@ from symphony_doctor.model.lookup import hangs, node_of
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.steps import Goal
+from symphony_doctor.model.unloaded import unloaded_streams
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.safety.blind_restart import is_blind, is_cut_off
@@ -268,6 +269,8 @@ class Restarter:
         async for attempt in polling.poll(every=1):
             diagnosis = await self._session.diagnose()
             await self._require_process(name)
+            if is_repair:
+                diagnosis = _without_streams_of_later_restarts(diagnosis, name)
             obstacle = recovery.assess(diagnosis, is_up_enough=is_up_enough)
             if not obstacle:
                 if not _has_health_error(self._session.report, name):
@@ -275,7 +278,8 @@ class Restarter:
                     return True
                 # if the doctor could not see the streams before, errors that outlast an election count as old
                 reveals_old_faults = recovery.has_gained_access(self.cluster) and attempt.waited > timing.ELECTION
-                if is_up_enough or recovery.is_over or reveals_old_faults:
+                needs_other_nodes = not _has_health_error(diagnosis[0], name)
+                if is_up_enough or recovery.is_over or reveals_old_faults or needs_other_nodes:
                     self.tell(f"{name}: restarted; some findings remain")
                     return False
             if recovery.is_over:
@@ -538,6 +542,21 @@ def _without_findings_on(diagnosis: Diagnosis, name: str) -> Diagnosis:
     report, cluster = diagnosis
     other_findings = tuple(reported for reported in report.findings if name not in reported.finding.nodes)
     return replace(report, findings=other_findings), cluster
+
+
+def _without_streams_of_later_restarts(diagnosis: Diagnosis, name: str) -> Diagnosis:
+    """Drop the findings on streams that only other nodes have not loaded, with their symptoms: no wait cures those."""
+    report, cluster = diagnosis
+    unloaded = {node.name: unloaded_streams(node) for node in cluster.nodes}
+    elsewhere = {key for keys in unloaded.values() for key in keys}.difference(unloaded.get(name, ()))
+    dropped_ids: set[str] = set()
+    # a cause precedes its symptoms
+    for reported in report.findings:
+        subject = reported.finding.subject
+        if (subject.account, subject.name) in elsewhere or reported.cause in dropped_ids:
+            dropped_ids.add(reported.id)
+    kept = tuple(reported for reported in report.findings if reported.id not in dropped_ids)
+    return replace(report, findings=kept), cluster
 
 
 def _describe_moves(moved: Moved) -> str:

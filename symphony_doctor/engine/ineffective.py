@@ -87,11 +87,11 @@ def with_earlier_attempts(reported: ReportedFinding, cluster: Cluster, ineffecti
 
 
 def _describe(remedy: Remedy) -> str:
-    started = [step.node for step in remedy.procedure if step.node and step.operation is Operation.START]
-    restarted = [step.node for step in remedy.procedure if step.node and step.operation is Operation.RESTART]
-    if remedy.action or not (started or restarted):
+    operations = {step.operation for step in remedy.procedure if step.operation}
+    if remedy.action or operations not in ({Operation.START}, {Operation.RESTART}):
         return "applied its repair"
-    return f"restarted {join_names(restarted)}" if restarted else f"started {join_names(started)}"
+    nodes = join_names(step.node for step in remedy.procedure if step.node and step.operation)
+    return f"started {nodes}" if Operation.START in operations else f"restarted {nodes}"
 
 
 def _only_by_hand(remedy: Remedy) -> Remedy:

@@ -103,6 +103,8 @@ def effective_settings(node: Node) -> dict[str, EffectiveSetting]:
     settings = {}
     for key, value in _running_values(node):
         option = options[key] if key in options and options[key].value == value else None
+        if key == "port" and option is None:
+            continue  # VARZ has the advertised port, if there is one
         origin = Origin.COMMAND_LINE if option else _origin(node, key, value, written.get(key))
         settings[key] = EffectiveSetting(key, value, origin, written.get(key), option)
     return settings

@@ -125,6 +125,7 @@ class _NewErrors:
     def __init__(self, steps: Sequence[Step], action: Action, report_before: Report, cluster_before: Cluster) -> None:
         """Note the facts from before the ``steps`` that can clear them of the blame for a later error."""
         self._earlier_ids = {reported.id for reported in report_before.findings}
+        self._severities = {result.code: result.severity for result in report_before.results}
         self._revealed = RevealedFaults(steps, report_before, cluster_before) if action.reveals_faults else None
         """recognises old faults that become visible, if the action brings nodes or stores back"""
         self._nodes_to_restart = _nodes_to_restart_for_accounts(steps)
@@ -141,7 +142,9 @@ class _NewErrors:
         # a symptom of an earlier fault can appear late
         if reported.id in self._earlier_ids or reported.cause in self._earlier_ids:
             return False
-        return reported.severity >= Severity.ERROR
+        # a pending restart can take its severity from an earlier finding that it explains
+        own_severity = reported.finding.severity or self._severities.get(reported.code) or reported.severity
+        return (own_severity if reported.finding.explains else reported.severity) >= Severity.ERROR
 
 
 def _nodes_to_restart_for_accounts(steps: Iterable[Step]) -> set[str | None]:

@@ -54,6 +54,7 @@ class Ground(Enum):
     CONFIGURATION = auto()
     CERTIFICATE = auto()
     LOADING = auto()
+    """the node is loading its streams, or must not load one before other nodes have"""
     REPLICAS = auto()
     """a stream or a consumer with several replicas loses its quorum until the nodes are back"""
     SINGLE_COPY = auto()
@@ -273,6 +274,15 @@ def objections(effects: Stopping) -> Iterator[Objection]:
         # is_blind: the quorum depends on nodes whose state is unknown
         yield Objection(Ground.UNKNOWN, "Unknown: whether enough other nodes are up to keep the quorum")
     yield from _losses(effects)
+    yield from _obstacles_to_return(effects)
+    yield from _outages(effects)
+    for node, reason in effects.unknown:
+        prefix = f"Unknown for {node}" if node else "Unknown"
+        yield Objection(Ground.UNKNOWN, f"{prefix}: {reason}")
+
+
+def _obstacles_to_return(effects: Stopping) -> Iterator[Objection]:
+    """Yield the reasons why the nodes would not come back as sound members."""
     for node in effects.unstartable:
         text = f"{node} could not start again with its present configuration"
         yield Objection(Ground.CONFIGURATION, text, advice=repair_advice())
@@ -292,10 +302,9 @@ def objections(effects: Stopping) -> Iterator[Objection]:
         yield Objection(
             Ground.LOADING, f"{node} is still loading its streams. If you stop it, the next start begins again"
         )
-    yield from _outages(effects)
-    for node, reason in effects.unknown:
-        prefix = f"Unknown for {node}" if node else "Unknown"
-        yield Objection(Ground.UNKNOWN, f"{prefix}: {reason}")
+    for node, stream in effects.older_copies:
+        text = f"{node} has an older copy of {stream}, which could lead and drop the newer messages"
+        yield Objection(Ground.LOADING, text, advice="Let the other nodes load the stream first")
 
 
 def _shared_store(node: str, other: str) -> Objection:

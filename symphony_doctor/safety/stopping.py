@@ -19,6 +19,7 @@ from symphony_doctor.model.quorum import Quorum, misnamed_nodes, quorum_of
 from symphony_doctor.model.replica_sync import Group, Shortfall
 from symphony_doctor.model.shared_host import store_sharers
 from symphony_doctor.model.units import unit_start
+from symphony_doctor.model.unloaded import reloadable_copies, unloaded_streams
 from symphony_doctor.model.words import plural
 from symphony_doctor.safety.next_start import cannot_start
 from symphony_doctor.safety.node_store import denied_data
@@ -84,6 +85,8 @@ class Stopping(Struct, frozen=True):
     """for each node whose systemd unit would not bring it back, a clause with the reason"""
     shared_stores: tuple[tuple[str, str], ...] = ()
     """nodes that would start on the store of another node, each with that node"""
+    older_copies: tuple[tuple[str, str], ...] = ()
+    """nodes that would load an older copy of a stream before the newest ones run, each with that stream"""
 
     @property
     def keeps_quorum(self) -> bool:
@@ -110,6 +113,7 @@ class Stopping(Struct, frozen=True):
             or self.denied
             or self.wrong_units
             or self.shared_stores
+            or self.older_copies
             or self.refused
             or self.volatile
             or self.loading
@@ -189,6 +193,7 @@ def _with_next_start(effects: Stopping, cluster: Cluster, running: list[Node]) -
         denied=tuple(node.name for node in running if denied_data(node) or _changes_user(node)),
         wrong_units=tuple(filter(None, (unit_obstacle(cluster, node) for node in running))),
         shared_stores=tuple(shared_stores(cluster, [node.name for node in running])),
+        older_copies=tuple(_older_copies(cluster, running)),
         refused=tuple((name, flaw) for name, flaw in certificate_flaws if flaw),
         volatile=tuple(node.name for node in running if loses_data(node)),
     )
@@ -199,6 +204,13 @@ def shared_stores(cluster: Cluster, names: Iterable[str]) -> Iterator[tuple[str,
     for node in map(cluster.node, names):
         if node is not None and (others := store_sharers(node, cluster.nodes)):
             yield node.name, others[0].name
+
+
+def _older_copies(cluster: Cluster, nodes: list[Node]) -> Iterator[tuple[str, str]]:
+    for (account, stream), newest in reloadable_copies(cluster).items():
+        for node in nodes:
+            if newest and node.name not in newest and (account, stream) in unloaded_streams(node):
+                yield node.name, stream
 
 
 def _changes_user(node: Node) -> bool:
@@ -350,7 +362,14 @@ def _doubts_about_streams(cluster: Cluster, names: tuple[str, ...]) -> Iterator[
     deleted = frozenset(deleted_accounts(cluster))
     served = [stream for stream in cluster.streams if stream.account not in deleted]
     leaderless = [stream for stream in served if stream.state is None or not stream.by_leader]
-    if leaderless:
+    # the same holds for a stream that its servers have failed to load
+    reloadable = reloadable_copies(cluster)
+    unloaded = [stream for stream in leaderless if (stream.account, stream.name) in reloadable]
+    for stream in unloaded:
+        holders = stream.directories | stream.listed_by
+        for name in sorted(holders.intersection(names) - reloadable[stream.account, stream.name]):
+            yield name, f"whether the newest copy of {stream.name} would lead after its start"
+    if len(leaderless) > len(unloaded):
         yield "", f"no server leads {len(leaderless)} of {len(cluster.streams)} streams"
 
 

@@ -23,6 +23,7 @@ from symphony_doctor.model.jetstream import Assignment, StoreLayout, Stream, unl
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.log import FatalReason
 from symphony_doctor.model.lookup import hangs, is_last_peer, items_of
+from symphony_doctor.model.unloaded import reloadable_copies, unloaded_streams
 from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.next_start import store_in_use
 from symphony_doctor.safety.node_store import (
@@ -77,6 +78,7 @@ class StoreDamages:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._prediction = Prediction(cluster)
+        self._reloadable = reloadable_copies(cluster)
         self._system_account = system_account(cluster)
         self._damage_by_node: dict[str, StoreDamage] = {}
         """a cache of the data that is missing from each store, by node name"""
@@ -164,6 +166,8 @@ class StoreDamages:
             needs_log = bool(raft_group) and not is_last_peer(node)
             # the layout is None if the store was not listed completely
             may_have_log = layout is None or raft_group in layout.raft_groups
+            if has_messages and node.name in self._reloadable.get((key.account, key.name), ()):
+                continue  # the server has deleted the log itself, and a plain start makes a new one
             if _is_running(node):
                 is_torn = not has_messages or (needs_log and not may_have_log)
             else:
@@ -263,7 +267,8 @@ class StoreDamages:
         for node in self._cluster.nodes:
             if self._is_sound(node):
                 torn_streams = {torn.key for torn in self._torn_parts(node).streams}
-                intact_by_node[node.name] = self._streams_by_node[node.name] - torn_streams
+                unloaded = {StreamKey(*key) for key in unloaded_streams(node)}
+                intact_by_node[node.name] = self._streams_by_node[node.name] - torn_streams - unloaded
         return intact_by_node
 
     def _is_sound(self, node: Node) -> bool:

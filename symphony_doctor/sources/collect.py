@@ -282,6 +282,7 @@ async def _with_states(
         deadline,
         read_config,
         is_stopped=store_state.has_no_leader(seen),
+        unloaded=store_state.unloaded_in(seen),
         is_changing=any(isinstance(each, ServerAnswers) and isinstance(each.greeting, Seen) for each in seen),
     )
     return await request.control.do("stores", "state of the meta group", request.seconds, reading, lambda _: files)

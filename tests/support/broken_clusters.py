@@ -30,6 +30,9 @@ Broken: TypeAlias = dict[Shape, Cluster]
 _found: Broken = {}
 
 
+NOT_A_MEMBER = {"RT013": "a replaced machine", "SV008": "a second process of a node"}
+"""Checks whose words stop something that is not a member of the cluster."""
+
 _FORBIDDING = re.compile(r"(?i)\b(do not|never|no|before you|before the next|without a|a) (start or )?(restart|stop)\b")
 _OF_OTHERS = re.compile(r"(?i)\b(restart|stop|upgrade) (the|its|these) (client|process|proxy|load balancer|extension)")
 _STOPPING = re.compile(r"(?i)(^|[.:,] |\b(then|and|or) )(restart|stop|upgrade|downgrade|reboot|shut down)\b")

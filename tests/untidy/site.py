@@ -71,6 +71,7 @@ async def running(
     server: Path | None = None,
     encrypted: bool = False,
     single: frozenset[Name] | None = None,
+    streams: tuple[Stream, ...] = data.STREAMS,
 ) -> AsyncIterator[Site]:
     """Start a lab, fill it with the data set in single replicas, and stop all of its nodes at the end.
 
@@ -85,7 +86,7 @@ async def running(
 
     options = {"user_accounts": 1, "mirror_replicas": 1 if single is None else 3}
     lab = await Configured.create(root, nodes=nodes, server=server, detached=True, **options)
-    site = Site(lab.root)
+    site = Site(lab.root, streams=streams)
     try:
         await data.add_accounts(lab)
         await fill(site, single)
@@ -238,7 +239,7 @@ async def _record(site: Site, connections: dict[str, Client]) -> None:
         record.messages = [
             sent.get(each.identity, each) for each in await reading.messages(connections[name[0]], name[1])
         ]
-        for each in detail.get("consumer_detail") or ():
+        for each in (consumer for copy in held.values() for consumer in copy.get("consumer_detail") or ()):
             if each["name"] in record.consumers:
                 record.consumers[each["name"]].config = each["config"]
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import signal
+from collections import Counter
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -36,7 +38,7 @@ async def _assert_three_nodes(one: Site) -> None:
     assert await audit.after_change(one) == []
 
 
-async def _kill_in(one: Site, name: str, phase: str, delay: float) -> None:
+async def _kill_in(one: Site, name: str, phase: str, delay: float, *options: str) -> None:
     """Run the removal, and kill it some seconds after a phase has begun."""
     journal = one.root / "journal" / "journal.jsonl"
     known = len(journal.read_text()) if journal.exists() else 0
@@ -46,7 +48,9 @@ async def _kill_in(one: Site, name: str, phase: str, delay: float) -> None:
             await asyncio.sleep(0.02)
         await asyncio.sleep(delay)
 
-    assert (await commands.run(commands.remove_node(one, name), stop_when=has_begun)).status == -signal.SIGKILL
+    assert (
+        await commands.run(commands.remove_node(one, name, *options), stop_when=has_begun)
+    ).status == -signal.SIGKILL
 
 
 @pytest.mark.safety
@@ -147,6 +151,44 @@ def test_a_dead_node_costs_only_what_was_confirmed(tmp_path: Path, version: str)
             async with clients.busy(one):
                 done = await commands.run(commands.remove_node(one, "node4", "--yes-destructive", "node4"))
             assert (done.status, "backup restore" in done.output) == (0, True)
+            variants.expect_replicated_consumers(one)
+            assert await audit.after_change(one) == []
+
+    server = server_of(version)
+    asyncio.run(scenario())
+
+
+_PAIRS = ("ORDERS", "EVENTS", "JOBS", "TASKS", "KV_prices", "COPY")
+
+
+@pytest.mark.drawn("version")
+@every_version
+def test_a_dead_node_that_blocks_streams_with_two_replicas_is_removed(tmp_path: Path, version: str) -> None:
+    """The node dies while clients write. The removal is killed right after the peer is gone."""
+
+    async def scenario() -> None:
+        streams = tuple(
+            replace(stream, settings={**stream.settings, "num_replicas": 2 if stream.name in _PAIRS else 3})
+            for stream in data.STREAMS
+            if stream.name in {*_PAIRS, "AUDIT", "RECENT"}
+        )
+        async with site.running(tmp_path / "lab", nodes=4, server=server, streams=streams) as one:
+            held = await reading.replicas(one.lab)
+            blocked = Counter(node for name in _PAIRS for node in held["alice", name])
+            dead = max(held["alice", "EVENTS"], key=lambda node: (node in held["alice", "ORDERS"], blocked[node]))
+            async with clients.busy(one):
+                await asyncio.sleep(3)
+                await one.lab.stop_node(dead, kill=True)
+                await asyncio.sleep(25)
+                plan = await commands.run(commands.remove_node(one, dead, "--dry-run"))
+                assert (plan.status, "the messages of" in plan.output) == (0, False)
+                for name, record in one.records.items():
+                    record.may_be_lost = list(held[name]) == [dead]
+                    for consumer, recorded in record.consumers.items():
+                        recorded.may_restart = f"{name[1]} > {consumer}" in plan.output
+                await _kill_in(one, dead, _PHASES[3], 0.0, "--yes-destructive", dead)
+                assert (await commands.run(commands.remove_node(one, dead, "--yes-destructive", dead))).status == 0
+            assert {len((await reading.replicas(one.lab))["alice", name]) for name in _PAIRS} == {3}
             variants.expect_replicated_consumers(one)
             assert await audit.after_change(one) == []
 

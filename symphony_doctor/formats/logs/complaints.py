@@ -59,6 +59,8 @@ _ROUTINE: Final = lazy_pattern(
     r"|Did not receive |out of order remote|create (?:mirror|source) consumer|Peer selection: "
     # JWTs that are on their way
     r"|DirResolver|Account fetch failed|[Uu]nknown account|look(?:ing )?up|authentication"
+    # once at each start
+    r"|DO NOT USE IN PRODUCTION|Plaintext passwords"
     # peaks of load
     r"| took |Producer was stalled"
 )

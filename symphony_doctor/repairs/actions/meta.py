@@ -139,8 +139,9 @@ async def _apply_remove(step: Step, action_io: ActionIO) -> str:
     if not matching:
         raise RepairRefused(f"the cluster changed since the plan: {peer_id or name} is not a peer of the meta group")
     peer = matching[0]
-    # ``active`` is the time since the last contact, in nanoseconds
-    has_lost_contact = peer.offline or peer.active > timing.LOST_QUORUM * timing.NANOSECONDS
+    # ``active`` is the time since the last contact, in nanoseconds. It is 0 if the leader has never heard the peer, as
+    # when that was the former leader: the servers need minutes to mark a killed peer as offline
+    has_lost_contact = peer.offline or not peer.active or peer.active > timing.LOST_QUORUM * timing.NANOSECONDS
     if peer.current or not has_lost_contact:
         raise RepairRefused(f"the meta leader has contact with {name}. Never remove a peer that still responds")
     action_io.began({"peer": name, "peer_id": peer.peer, "cluster_size": view.cluster_size})

@@ -27,6 +27,7 @@ from symphony_doctor.model.lookup import by_key, items_of
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.reason import Reason
+from symphony_doctor.model.unloaded import missed_streams
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import MAX_ENTRIES, FileSystem, UnreachedError
 from symphony_doctor.sources.node.store import LARGEST_BLOCK, META_LIMIT, SAMPLE, block_names, unused_store
@@ -45,7 +46,7 @@ _APPLIED_WITHIN: Final = 0.3
 """Seconds within which a server creates or deletes the directory of a stream, after the meta group has decided so."""
 
 
-def is_needed(files: Iterable[NodeFiles], observations: Iterable[Observation]) -> bool:
+def is_needed(files: Iterable[NodeFiles], observations: Sequence[Observation]) -> bool:
     """Tell whether a server does not answer for its store or follows no leader, or a stream on disk is not served."""
     nodes = list(files)
     answered = [
@@ -65,9 +66,21 @@ def is_needed(files: Iterable[NodeFiles], observations: Iterable[Observation]) -
         not stream.raft_group and stream.config.is_file for each in answered for stream in each.streams
     ):
         return True
+    if unloaded_in(observations):
+        return True
     # servers leave out the streams of accounts that they do not know
     served = {(stream.account, stream.config.name) for each in answered for stream in each.streams}
     return any((each.account, each.name) not in served for node in nodes for each in items_of(node.stream_directories))
+
+
+def unloaded_in(observations: Iterable[Observation]) -> set[tuple[str, str]]:
+    """Return the streams that the health check of any server misses, and of which no server knows a leader."""
+    answers = [observation for observation in observations if isinstance(observation, ServerAnswers)]
+    missed = {key for answer in answers for key in missed_streams(answer.health)}
+    for answer in answers:
+        if missed and isinstance(answer.jetstream, Seen):
+            missed -= {(state.account, state.config.name) for state in answer.jetstream.value.streams if state.leader}
+    return missed
 
 
 def has_no_leader(observations: Iterable[Observation]) -> bool:
@@ -104,14 +117,16 @@ async def with_states(
     *,
     is_stopped: bool = True,
     is_changing: bool = False,
+    unloaded: Container[tuple[str, str]] = (),
 ) -> list[NodeFiles]:
     """Read the state of every store. What cannot be read is missing with its reason; nothing raises.
 
     Pass ``read_config`` if servers are running but cannot be queried for their streams. ``is_stopped`` means that no
     server is known to follow a leader: the stores then decide which messages the next start keeps. With
-    ``is_changing``, a server is running, so clients may have deleted streams since the directories were listed.
+    ``is_changing``, a server is running, so clients may have deleted streams since the directories were listed. The
+    positions of the ``unloaded`` streams are read in addition to the sample.
     """
-    shared = _in_several(nodes)
+    shared = _in_several(nodes, unloaded)
     read_assigned = partial(_read_assignments, read_config.answered if read_config is not None else None)
     found = {node.directory: node for node in nodes}
 
@@ -453,7 +468,7 @@ def _blocks(folder: str, files: FileSystem) -> Iterator[Evidence[bytes]]:
     yield from files.read_files(folder, block_names(names.value), LARGEST_BLOCK)
 
 
-def _in_several(nodes: Iterable[NodeFiles]) -> list[StreamDirectory]:
+def _in_several(nodes: Iterable[NodeFiles], wanted: Container[tuple[str, str]]) -> list[StreamDirectory]:
     """Choose replicated streams that several stores hold: the same ones on every node."""
     stores = [node.stream_directories.value for node in nodes if isinstance(node.stream_directories, Seen)]
     counts: dict[tuple[str, str], tuple[int, StreamDirectory]] = {}
@@ -464,7 +479,9 @@ def _in_several(nodes: Iterable[NodeFiles]) -> list[StreamDirectory]:
                 counts[each.account, each.name] = count + 1, each
     every = [counts[key][1] for key in sorted(counts) if counts[key][0] > 1]
     step = max(1, len(every) // SAMPLE)
-    return every[::step]
+    return [
+        stream for index, stream in enumerate(every) if index % step == 0 or (stream.account, stream.name) in wanted
+    ]
 
 
 async def with_unused(

@@ -17,6 +17,14 @@ from symphony_doctor.workflows.fix.restarts import applied, nodes_with_new_files
 _UNTOUCHED = frozenset({Verdict.REFUSED, Verdict.NOT_NEEDED, Verdict.LEFT_OUT})
 
 
+class Round(Struct, frozen=True):
+    """The report that a round was planned from, the outcomes of its steps, and the nodes that it has restarted."""
+
+    report: Report
+    outcomes: tuple[Outcome, ...]
+    restarted: frozenset[str]
+
+
 class Progress(Struct):
     """The state that one call of `fix` carries from round to round, and into its final report."""
 
@@ -25,6 +33,7 @@ class Progress(Struct):
     has_changed: bool = False
     has_restarted: bool = False
     outcomes: list[Outcome] = field(default_factory=list)
+    rounds: list[Round] = field(default_factory=list)
     seen_ids: set[str] = field(default_factory=set)
     """the findings that existed when any of the plans was made"""
     attempted_ids: set[str] = field(default_factory=set)
@@ -63,6 +72,7 @@ class Progress(Struct):
         Each ``restarted`` node counts as tried for every root finding. After a restart, only the successful steps count
         as tried. Without one, all steps do, except those that need a new plan.
         """
+        self.rounds.append(Round(report, tuple(outcomes), frozenset(restarted)))
         if restarted:
             self.has_restarted = True
             self.has_changed = True

@@ -57,28 +57,39 @@ async def diagnose_and_repair(
     ``providers`` supply the actions of plugins. The first diagnosis waits up to ``wait`` seconds for a healthy cluster.
     ``shown`` are the checks of the report that the caller prints afterwards; empty if it prints none.
     """
-    first_report = await _diagnose(session, chosen, wait)
+    report = await _diagnose(session, chosen, wait)
 
     repair = Repair(session, providers)
     was_aborted = False
     try:
         with repair.work.recorded({check.code for check in chosen}):
-            report = await repair.in_rounds(first_report, chosen)
+            report = await repair.in_rounds(report, chosen)
     except (Outdated, GateRefused, KeyFailed, RestartFailed) as error:
         session.dialogue.tell(f"{error}.")
         report, _ = await session.diagnose(chosen)
         was_aborted = True
 
-    if ineffective := list(ineffective_remedies(first_report, report, repair.progress)):
-        for reported, remedy in ineffective:
-            record_ineffective(
-                session.journal, reported.id, remedy.title, attempt_key(reported, remedy, session.cluster)
-            )
-        report, _ = await session.diagnose(chosen, 0.0)
-
+    report = await _with_next_remedies(session, repair.progress, report, chosen)
     return await report_result(
         session, repair.progress, repair.actions, report, chosen=chosen, shown=shown, was_aborted=was_aborted
     )
+
+
+async def _with_next_remedies(
+    session: ChangeSession, progress: Progress, report: Report, chosen: Sequence[Check]
+) -> Report:
+    """Write the remedies that did not help to the journal, and return a report that has the next ones."""
+    titles = {}
+    for reported, remedy in ineffective_remedies(progress.rounds, report):
+        record_ineffective(session.journal, reported.id, remedy.title, attempt_key(reported, remedy, session.cluster))
+        titles[reported.id] = reported.finding.remedies[0].title
+    if not titles:
+        return report
+    report, _ = await session.diagnose(chosen, 0.0)
+    for reported in report.roots:
+        if reported.id in titles and all(remedy.title != titles[reported.id] for remedy in reported.finding.remedies):
+            progress.attempted_ids.discard(reported.id)  # so that its next remedy gets a command
+    return report
 
 
 async def _diagnose(session: ChangeSession, checks: Sequence[Check], wait: float) -> Report:

@@ -12,7 +12,7 @@ from symphony_doctor.api import CopyConfiguration, Edit, Finding, Operation, Rem
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.run import run
 from symphony_doctor.testing import healthy, installed_checks
-from tests.support.broken_clusters import broken_clusters
+from tests.support.broken_clusters import NOT_A_MEMBER, broken_clusters, stops_in_words
 from tests.unit import forbidding
 
 NODES = {node.name for node in healthy().nodes}
@@ -91,3 +91,22 @@ def test_every_restart_that_is_allowed_follows_the_question(remedies: list) -> N
         for at, command in enumerate(commands):
             if command.operation is Operation.RESTART:
                 assert commands[at - 1].arguments == ("symphony-doctor", "ok-to-stop", command.node), original.code
+
+
+def test_every_stop_in_words_is_declared_and_obeys_the_gate(tmp_path_factory) -> None:
+    checks = {each.code: each for each in installed_checks()}
+    undeclared = set()
+    crossed = set()
+    for (code, _), cluster in broken_clusters(tmp_path_factory).items():
+        findings = run([checks[code]], cluster)[0].findings if code not in NOT_A_MEMBER else ()
+        for remedy in filter(stops_in_words, (remedy for finding in findings for remedy in finding.remedies)):
+            if not remedy.restarts_by_hand:
+                undeclared.add(f"{code} {remedy.title}")
+            for node in NODES.intersection(remedy.restarts_by_hand):
+                for state in forbidding.STATES.keys() - (COMING_BACK if checks[code].repairs_start else set()):
+                    shown = printed(checks[code], remedy, state(node))
+                    assert (shown.title[:14], shown.lines) == ("Do not restart", ()), (code, shown.title)
+                assert "ok-to-stop" in printed(checks[code], remedy, healthy()).title
+                crossed.add(code)
+    assert sorted(undeclared) == []
+    assert {"SV001", "SY006", "JS040"} <= crossed

@@ -33,6 +33,7 @@ KEY = bytes(range(32))
 EXEMPT = {
     "Setting.path": "keys of a configuration, which are never renamed",
     "Override.option": "one of the server's known options",
+    "Server.jetstream_limits": "the names of four fields that the doctor reads",
     "Override.key": "the setting that this option replaces",
     "SymphonyConfig.fingerprints": "made by the doctor of the bundle's key",
     "NatsConfig.fingerprints": "made by the doctor of the bundle's key",

@@ -97,8 +97,8 @@ def test_cf011_near_miss_a_node_that_is_down() -> None:
 def test_a_server_without_a_digest_shows_a_former_file_by_its_routes(is_former, written_after):
     cluster = digests("sha256:1", "", written_after=written_after)
     node = cluster.node("node2")
-    route = "gone:6222" if is_former else node.nats_config.get().cluster.routes[0].address
-    cluster = changed(cluster, "node2", server=Seen(replace(node.server.get(), cluster_routes=(route,)), "VARZ"))
+    routes = ("gone:6222",) if is_former else tuple(route.address for route in node.nats_config.get().cluster.routes)
+    cluster = changed(cluster, "node2", server=Seen(replace(node.server.get(), cluster_routes=routes), "VARZ"))
     assert only("CF011", cluster) if is_former and written_after else silent("CF011", cluster)
 
 

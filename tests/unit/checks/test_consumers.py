@@ -40,7 +40,7 @@ def test_co001_fault_the_limit_is_reached() -> None:
     """Its client has acknowledged nothing for minutes."""
     finding = only("CO001", having(BILLING))
     assert finding.title == ("Consumer billing of stream ORDERS is stalled: 50 of 50 messages are unacknowledged")
-    assert finding.detail == "1950 messages are waiting. The client has not acknowledged any message for 5 min."
+    assert finding.detail == "1950 messages are waiting. The server has recorded no acknowledgement for 5 min."
     assert "nats consumer info ORDERS billing" in finding.remedies[0].lines
 
 

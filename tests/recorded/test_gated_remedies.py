@@ -1,0 +1,35 @@
+"""In no recording does a check advise a stop that the gate has not judged, or one that ends the quorum."""
+
+from __future__ import annotations
+
+import pytest
+
+from symphony_doctor.api import Operation
+from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.safety.gate import Gate, Ground
+from symphony_doctor.sources.bundle import read_bundle
+from symphony_doctor.testing import installed_checks
+from symphony_doctor.workflows.gather import cluster_of
+from tests.support.broken_clusters import NOT_A_MEMBER, stops_in_words
+from tests.support.recordings import recordings
+
+RECORDINGS = [recorded for folder in ("lab", "hosts", "healthy", "checks") for recorded in recordings(folder)]
+
+
+@pytest.mark.quick_cases(10)
+@pytest.mark.parametrize("recorded", RECORDINGS, ids=str)
+def test_every_stop_has_passed_the_gate(recorded) -> None:
+    for name in recorded.record["bundles"]:
+        cluster = cluster_of(read_bundle(recorded.bundle(name)).snapshot)
+        gate = Gate(cluster, is_preview=True)
+        for found in diagnose(installed_checks(), cluster).findings:
+            for remedy in found.finding.remedies:
+                if found.code in NOT_A_MEMBER or remedy.title.startswith("Do not "):
+                    continue
+                assert remedy.restarts_by_hand or not stops_in_words(remedy), (name, found.code, remedy.title)
+                operations = [command for command in remedy.commands if getattr(command, "operation", None)]
+                restarted = [first.node for first in operations[:1] if first.operation is Operation.RESTART]
+                # of two servers with one name, one adds nothing to the quorum
+                for node in () if found.code in {"RT004", "CF018"} else (*restarted, *remedy.restarts_by_hand):
+                    grounds = {objection.ground for objection in gate.objections((node,))}
+                    assert Ground.QUORUM not in grounds, (name, found.code, remedy.title)

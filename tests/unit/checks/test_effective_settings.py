@@ -1,0 +1,192 @@
+"""The origin of each running value, and the findings that follow from a difference or from a default."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from symphony_doctor.api import Disk, Health, Missing, Reason, Seen, Setting, Severity
+from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.model.effective import Origin, effective_settings
+from symphony_doctor.model.instance import Instance, Override
+from symphony_doctor.model.jetstream import Position
+from symphony_doctor.safety.gate import Gate, Ground
+from symphony_doctor.testing import NOW, changed, healthy, installed_checks
+
+from .judging import causes, only, silent, with_log, with_server, with_streams
+
+NODES = ("node1", "node2", "node3")
+BUCKET = "KV_symphony_roles"
+
+
+def with_config(cluster, name, **changes):
+    config = cluster.node(name).nats_config
+    return changed(cluster, name, nats_config=replace(config, value=replace(config.value, **changes)))
+
+
+def limited(written, **changes):
+    """Return a cluster whose node2 is at its limit of 10 connections."""
+    cluster = with_server(healthy(), "node2", settings=(("max_connections", "10"),), max_connections=10, connections=10)
+    settings = (Setting(("max_connections",), written, "nats.config:4"),) if written else ()
+    return with_config(cluster, "node2", settings=settings, **changes)
+
+
+def with_option(cluster, name, *override):
+    return changed(cluster, name, instance=Seen(Instance(is_running=True, overrides=(Override(*override),)), "/proc"))
+
+
+@pytest.mark.parametrize(
+    ("written", "changes", "origin"),
+    [
+        ("10", {}, Origin.FILE),
+        ("10", {"keys_with_variables": ("max_connections",)}, Origin.ENVIRONMENT),
+        ("99", {"written_at": NOW - 5}, Origin.FORMER_FILE),
+        ("99", {"digest": "sha256:0", "written_at": NOW - 5}, Origin.START),
+        ("99", {"digest": "sha256:1"}, Origin.UNKNOWN),
+        ("", {}, Origin.VERSION_DEFAULT),
+        ("0", {}, Origin.VERSION_DEFAULT),
+        ("", {"digest": "sha256:1", "written_at": NOW - 5}, Origin.UNKNOWN),
+    ],
+)
+def test_the_origin_of_a_value(written, changes, origin):
+    assert effective_settings(limited(written, **changes).node("node2"))["max_connections"].origin is origin
+
+
+@pytest.mark.parametrize(
+    ("written", "changes", "cause"),
+    [
+        ("99", {"written_at": NOW - 5}, "CF011"),
+        ("99", {"digest": "sha256:0"}, "CF018"),
+        ("5", {"written_at": NOW - 5}, ""),
+    ],
+)
+def test_a_reached_limit_is_a_symptom_only_if_the_file_has_a_higher_one(written, changes, cause):
+    assert list(causes(limited(written, **changes), "SV006", "CF011", "CF018").values()) == [cause]
+
+
+def test_cf018_absent():
+    assert silent("CF018", limited("10", digest="sha256:0"))
+
+
+def test_cf018_near_miss_an_option_repeats_the_file():
+    """The command line has the same name as nats.config, or the server advertises another port."""
+    assert silent("CF018", with_option(healthy(), "node2", "--name", "server_name", "node2"))
+    assert silent("CF018", with_server(limited("10", digest="sha256:0"), "node2", client_port=443))
+
+
+def test_a_name_under_which_a_server_has_joined_is_kept():
+    cluster = with_server(with_option(healthy(), "node2", "-n", "server_name", "east"), "node2", server_name="east")
+    (remedy,) = only("CF018", cluster).remedies
+    assert remedy.title.startswith("Keep the name in use: set server_name to east")
+    assert not any(step.operation for step in remedy.procedure)
+
+
+def test_a_value_that_the_program_may_set_on_all_nodes_is_information():
+    assert only("CF018", limited("5", digest="sha256:0")).severity is Severity.INFO
+
+
+def unloaded(*names, problem="stream not found"):
+    cluster = with_streams(
+        healthy(), lambda node, state: None if node in names and state.config.name == BUCKET else state
+    )
+    text = f"JetStream stream '{cluster.symphony_account} > {BUCKET}' is not current: {problem}"
+    for name in names:
+        cluster = changed(cluster, name, health=Seen(Health(ok=False, problems=(text,)), "HEALTHZ"))
+    return cluster
+
+
+def test_js040_absent():
+    assert silent("JS040", healthy())
+
+
+def test_js040_near_miss_one_replica_is_missing():
+    """The other servers have loaded the stream, and no limit is named. JS003 reports that."""
+    assert silent("JS040", unloaded("node2"))
+
+
+def test_a_stream_that_no_server_has_loaded_is_counted():
+    cluster = unloaded(*NODES)
+    assert cluster.stream(cluster.symphony_account, BUCKET).assigned == set(NODES)
+    assert only("JS040", cluster).remedies[0].title.startswith("Restart")
+    for name in NODES:
+        cluster = changed(cluster, name, stream_directories=Missing.of(Reason.NO_DIRECTORY))
+    assert diagnose([], cluster).overview.may_lack_streams
+    assert only("JS040", cluster).nodes == NODES
+
+
+def test_a_stream_that_failed_at_this_start_gets_no_plain_restart():
+    reason = "insufficient storage resources available (10047)"
+    logged = with_log(unloaded("node2"), (60, f'[WRN]   Error recreating stream "{BUCKET}": {reason}'))
+    for cluster in (logged, unloaded("node2", problem=f"stream assignment error: {reason}")):
+        found = only("JS040", cluster)
+        assert found.detail.endswith(f"Reported by node2: {reason}.")
+        assert not any(step.operation for remedy in found.remedies for step in remedy.procedure)
+
+
+@pytest.mark.parametrize(
+    ("sequences", "grounds"),
+    [((9, 9, 9), set()), ((5, 9, 9), {Ground.LOADING, Ground.UNKNOWN}), ((9, 9), {Ground.UNKNOWN})],
+)
+def test_only_the_newest_copies_of_an_unloaded_stream_may_return(sequences, grounds):
+    cluster = unloaded(*NODES)
+    for name, last in zip(NODES, sequences, strict=False):
+        store = replace(
+            cluster.node(name).store.get(), positions=(Position(cluster.symphony_account, BUCKET, last, NOW - 99),)
+        )
+        cluster = changed(cluster, name, store=Seen(store, store.path))
+    assert {objection.ground for objection in Gate(cluster).objections(("node1",))} == grounds
+
+
+@pytest.mark.parametrize(("disk_mb", "advice"), [(200, "to 160MB"), (150, "to one value that suits all nodes")])
+def test_a_computed_limit_that_is_too_small_is_the_root_cause(disk_mb, advice):
+    cluster = healthy()
+    for node in cluster.nodes:
+        cluster = with_config(cluster, node.name, jetstream=replace(node.nats_config.get().jetstream, max_file=None))
+        jetstream = replace(node.jetstream.get(), max_storage=60 << 20, storage=120 << 20)
+        store = replace(node.store.get(), disk=Disk(disk_mb << 20, (disk_mb - 120) << 20))
+        cluster = changed(cluster, node.name, jetstream=Seen(jetstream, "JSZ"), store=Seen(store, store.path))
+    (root,) = diagnose([check for check in installed_checks() if check.code == "CF003"], cluster).roots
+    assert (root.severity, "60 MB on node1" in root.finding.detail) == (Severity.ERROR, True)
+    assert advice in root.finding.remedies[0].title
+
+
+def with_consumers(count, version="2.15.1", default=1000, own=-1):
+    def change(_, state):
+        config = replace(state.config, settings=(("max_consumers", str(own)),))
+        return replace(state, consumers=count, config=config) if state.config.name == BUCKET else state
+
+    cluster = with_streams(healthy(), change)
+    for name in NODES:
+        cluster = with_server(cluster, name, jetstream_limits=(("default_max_consumers", default),) if default else ())
+        cluster = changed(cluster, name, version=Seen(version, "VARZ"))
+    return cluster
+
+
+def test_co008_absent():
+    assert silent("CO008", with_consumers(899))
+
+
+def test_co008_near_miss_the_default_does_not_apply():
+    """The stream has its own limit, or the servers have none."""
+    assert silent("CO008", with_consumers(1020, own=5000))
+    assert silent("CO008", with_consumers(1020, default=-1))
+
+
+def test_a_count_without_the_consumers_of_one_server_is_a_lower_bound():
+    cluster = with_consumers(950)
+    capped = replace(
+        cluster.node("node3").jetstream.get(), consumers_lacking=Missing.of(Reason.NOT_READ, "JSZ", "many")
+    )
+    assert "has 950 consumers" in only("CO008", cluster).title
+    assert "has at least 950 consumers" in only("CO008", changed(cluster, "node3", jetstream=Seen(capped, "JSZ"))).title
+
+
+def test_sv020_absent():
+    assert silent("SV020", with_consumers(999, "2.14.6", 0))
+    assert only("SV020", with_consumers(1000, "2.14.6", 0)).nodes == NODES
+
+
+def test_sv020_near_miss_an_upgrade_changes_nothing():
+    """The stream has its own limit, or the servers have the default already."""
+    assert silent("SV020", with_consumers(1020, "2.14.6", 0, own=5000))
+    assert silent("SV020", with_consumers(1020))
