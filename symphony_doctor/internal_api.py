@@ -68,7 +68,7 @@ from symphony_doctor.safety.lost_machines import (
     stored_peers,
     voters,
 )
-from symphony_doctor.safety.next_start import route_tls_key, store_in_use
+from symphony_doctor.safety.next_start import refused_system_account, route_tls_key, store_in_use
 from symphony_doctor.safety.node_identity import meta_peers
 from symphony_doctor.safety.node_store import (
     aside_base,
@@ -250,6 +250,7 @@ __all__ = [
     "plain_issuer",
     "read_at",
     "rebuild",
+    "refused_system_account",
     "reported_at",
     "reported_streams",
     "require",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
 from symphony_doctor.api import (
     Account,
     Cluster,
@@ -18,10 +19,10 @@ from symphony_doctor.api import (
     check,
     replicas_wanted,
 )
-from symphony_doctor.internal_api import node_finding, require
+from symphony_doctor.internal_api import node_finding, refused_system_account, require
 
 from ..common.causes import DIVIDED, of_same_account, on_same_node
-from ..common.wording import account_words
+from ..common.wording import account_words, listing
 from ..remedies.commands import option, reissue
 
 
@@ -40,7 +41,8 @@ def account_no_jetstream(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     How it is seen: the newest JWT of the account has neither memory nor disk storage, nor a tier with storage. If the
     limits of an account depend on the number of replicas, one of them must match the number that this cluster needs.
-    The system account never has JetStream and is not checked, nor is a former one of the same name.
+    For the system account the opposite holds: if its JWT allows JetStream, no server starts. A former system account of
+    the same name is not checked.
 
     What else it could be: an account for messages only, without a Symphony user.
 
@@ -53,6 +55,7 @@ def account_no_jetstream(cluster: Cluster) -> Iterator[Finding | Gap]:
     exempt = {seen.value for seen in systems.values()}
     if not systems:
         return
+    yield from _system_account_with_jetstream(cluster)
     # the resolvers keep the JWT of a former system account, which had the same name
     former = {account.name for account in cluster.accounts if account.key in exempt and account.name}
     holders = {node: {account.key for account in seen.value} for node, seen in claims.items()}
@@ -83,6 +86,26 @@ def account_no_jetstream(cluster: Cluster) -> Iterator[Finding | Gap]:
             remedies=_grant(cluster, account, wanted if lacks_tier else 0),
             decision="Decide whether the account may use JetStream, and with which limits",
         )
+
+
+def _system_account_with_jetstream(cluster: Cluster) -> Iterator[Finding]:
+    accounts = {node.name: account for node in cluster.nodes if (account := refused_system_account(node))}
+    if not accounts:
+        return
+    key = next(iter(accounts.values())).key
+    remedy = reissue(key, "no JetStream limits")
+    if down := [node.name for node in cluster.nodes if node.is_down and node.name in accounts]:
+        remedy = replace(remedy, title=f"{remedy.title}. Then copy it into the resolver directory of {listing(down)}")
+    finding = node_finding(
+        title=f"The JWT of the system account has JetStream limits on {listing(accounts)}",
+        detail="With this JWT, a server exits at its start. Do not restart a node before you have replaced it.",
+        subject=Subject("account", key),
+        evidence=(
+            EvidenceEntry(node, account.where, "no JetStream", "JetStream limits") for node, account in accounts.items()
+        ),
+        remedies=remedy,
+    )
+    yield replace(finding, explains=("QU001", "QU002", "QU004", "SV008"))
 
 
 def _grant(cluster: Cluster, account: Account, tier: int) -> Remedy:

@@ -19,9 +19,10 @@ from symphony_doctor.api import (
     check,
     plural,
 )
-from symphony_doctor.internal_api import OWN_NAME, Share, by_key, covers, gaps_of, node_finding, overlap
+from symphony_doctor.internal_api import OWN_NAME, Share, by_key, covers, gaps_of, node_finding, overlap, with_condition
 
 from ..common.causes import DIVIDED, on_same_node
+from ..common.origins import Links
 from ..common.trust import account_holders
 from ..common.wording import account_words, listing, verb
 from ..remedies.commands import reissue
@@ -30,6 +31,7 @@ _Reason = tuple[str, str]
 """Why an import is refused, and what the importer's JWT needs."""
 
 _NO_EXPORT = ("The exporter has no export for it.", "an exported subject in this import (or add the export)")
+_FLOW_CONTROL = "$JS.FC.>"
 _ACTIVATION = "a new activation token of the exporter in this import (nsc generate activation)"
 
 
@@ -47,6 +49,7 @@ def account_import_broken(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     How it is seen: a server lacks an import of the newest JWT, or marks it as invalid (ACCOUNTZ, for 8 accounts). For
     the other accounts the JWTs decide: no export covers the import, or a private one has no valid activation token.
+    Or a mirror reports that it has stalled on flow control, and its account lacks the import of $JS.FC.> for that.
 
     What else it could be: an import or a mirror that is no longer used, or access that was withdrawn on purpose.
 
@@ -69,6 +72,7 @@ def account_import_broken(cluster: Cluster) -> Iterator[Finding | Gap]:
             exports = tokens[exporter].exports if exporter in tokens else None
             if exports is not None and kind not in exports:
                 lacking.setdefault(exporter, set()).add(key)
+    yield from _without_flow_control(cluster, tokens)
     refused = list(_refused(cluster, tokens))
     unexported = by_key((it, key) for key, it, reason, _ in refused if reason is _NO_EXPORT)
     removed = {it: keys for it, keys in unexported.items() if len(keys) > 1 or it.account in lacking}
@@ -80,6 +84,36 @@ def account_import_broken(cluster: Cluster) -> Iterator[Finding | Gap]:
     others = by_key((each[0], each[1:]) for each in refused if each[1] not in removed)
     for key, nodes in account_holders(cluster, sorted(others.keys() - lacking.keys())).items():
         yield _not_in_effect(cluster, key, nodes, *others[key][0])
+
+
+def _without_flow_control(cluster: Cluster, tokens: dict[str, Token]) -> Iterator[Finding]:
+    """Report the streams that have stalled because their replies to flow control cannot reach the other account."""
+    stalled = [
+        stream
+        for stream in cluster.streams
+        if stream.state and any("flow control" in (upstream.error or "") for upstream in stream.state.upstreams)
+    ]
+    if not stalled:
+        return
+    links = Links(cluster)
+    for link in (link for stream in stalled for link in links.of(stream)):
+        importer = link.stream.account
+        exporter = link.origin.account
+        shares = tokens[importer].shares if importer in tokens and importer != exporter else None
+        if shares is None or any(
+            share.account == exporter and overlap(share.subject, _FLOW_CONTROL) for share in shares
+        ):
+            continue
+        exporter_name = account_words(cluster, exporter)
+        remedy = reissue(importer, f"a service import of {_FLOW_CONTROL} from that account")
+        yield node_finding(
+            title=f"Account {account_words(cluster, importer)} does not import {_FLOW_CONTROL} from {exporter_name}",
+            detail=f"Stream {link.stream.name} has stalled on flow control: its replies cannot reach its origin.",
+            subject=Subject("stream", link.stream.name, importer),
+            evidence=_held(sorted(link.stream.listed_by), f"JWT of {importer}", "a service import", "none"),
+            remedies=with_condition(f"Export {_FLOW_CONTROL} as a service from {exporter_name}. Then:", remedy),
+            severity=Severity.WARNING,
+        )
 
 
 def _refused(cluster: Cluster, tokens: dict[str, Token]) -> Iterator[tuple[str, Share, _Reason | None, list[str]]]:

@@ -408,16 +408,18 @@ def _move_aside(files: Mapping[str, list[str]]) -> tuple[AnyStep, ...]:
 
 
 def _data_test(cluster: Cluster) -> Callable[[str], bool]:
-    """Return the test whether streams of an account are known, or some node was not looked at."""
+    """Return the test whether an account has streams or refused clients, or some node was not looked at."""
     is_unknown = any(gaps_in(node.name, node.stream_directories) for node in cluster.nodes)
     owners = cache(lambda: {each.account for node in cluster.nodes for each in held_streams(node)})
-    return lambda account: is_unknown or account in owners()
+    refused = [client.user for node in cluster.nodes for client in items_of(node.lost_clients) if client.user]
+    with_clients = {user.account or user.issuer for user in refused}
+    return lambda account: is_unknown or account in with_clients or account in owners()
 
 
 def _without_valid(account: str, files: Mapping[str, list[str]], *, has_data: bool) -> Remedy:
     """Renew the JWT of an account with data. Move a JWT without data aside, such as one of a former operator."""
     if has_data:
-        return reissue(account, "the operator of this cluster")
+        return reissue(account, "a key that the operator JWT in nats.config lists")
     title = f"If the account is no longer needed, move its file aside on {listing(files)}. The account has no data"
     title += ". If it is needed, sign it with a key that the operator JWT in nats.config lists, and push it"
     return Remedy(title, _move_aside(files))

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from msgspec import Struct
 from symphony_doctor.api import Remedy
+from symphony_doctor.internal_api import doctor_command
 
 from .ongoing_complaints import Complaint
 
@@ -24,7 +25,7 @@ class HandshakeCause(Struct, frozen=True):
     @property
     def remedy(self) -> Remedy:
         """Return the remedy. It has no commands, because a log names the other node only by an address."""
-        return Remedy(f"{self.change}. {_RESTART}", ())
+        return Remedy(f"{self.change}. {_RESTART}, and only if {doctor_command('ok-to-stop', 'NODE')} agrees", ())
 
 
 _CAUSES = {

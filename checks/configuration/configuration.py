@@ -243,6 +243,9 @@ def jetstream_disabled(cluster: Cluster) -> Iterator[Finding | Gap]:
             continue
         block = node.nats_config.value.jetstream if isinstance(node.nats_config, Seen) else None
         configured = block is not None and block.enabled
+        if block is None and effective.option_for(node, "jetstream.enabled") and effective.was_reloaded(node):
+            yield _off_after_reload(node, seen.where)
+            continue
         by_itself = configured and node.is_up
         still_on = not configured and isinstance(node.jetstream, Seen) and node.jetstream.value.enabled
         yield node_finding(
@@ -271,6 +274,19 @@ def jetstream_disabled(cluster: Cluster) -> Iterator[Finding | Gap]:
                 else _enable(node, _with_jetstream(cluster, values))
             ),
         )
+
+
+def _off_after_reload(node: Node, where: str) -> Finding:
+    """Report a server that has JetStream only from its command line: a reload can forget that option."""
+    store = effective.option_for(node, "jetstream.store_dir")
+    directory = store.value if store else "the present directory of its data"
+    finding = node_finding(
+        title=f"JetStream is off on {node.name} after a reload",
+        detail="Only its command line enables JetStream. A reload applies nats.config, which has no jetstream block.",
+        evidence=EvidenceEntry(node.name, where, "JetStream on", "JetStream off"),
+        remedies=edit("nats.config", (node.name,), f"add a jetstream block whose store_dir is {directory}"),
+    )
+    return replace(finding, explains=("AC006",))
 
 
 def _enable(node: Node, model: str | None) -> Remedy:

@@ -17,7 +17,7 @@ def name_server(cluster: Cluster, node: str) -> Remedy:
     if former is None:
         change = "set a server_name that no other node has"
         # propose the name by which the node goes here, its directory's most often, if no server has it
-        taken = {each.server_name.value for each in cluster.nodes if isinstance(each.server_name, Seen)}
+        taken = {other.server_name.value for other in cluster.nodes if isinstance(other.server_name, Seen)}
         if node in taken or not node.isprintable() or any(character in node for character in " /"):
             return edit("nats.config", (node,), change)
         return set_key((node,), "server_name", node, f"{change}, such as {node}")
@@ -35,7 +35,7 @@ def name_server(cluster: Cluster, node: str) -> Remedy:
     return replace(
         named,
         commands=tuple(
-            replace(each, is_prepared=True) if isinstance(each, Restart) else each for each in named.commands
+            replace(step, is_prepared=True) if isinstance(step, Restart) else step for step in named.commands
         ),
     )
 

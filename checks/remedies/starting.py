@@ -32,6 +32,7 @@ from symphony_doctor.internal_api import (
     hangs,
     items_of,
     rebuild,
+    refused_system_account,
     store_sharers,
     unit_obstacle,
 )
@@ -57,7 +58,7 @@ def bring_up(cluster: Cluster, nodes: Iterable[str]) -> tuple[Remedy, ...]:
     down = [node for node in map(cluster.node, nodes) if node is not None]
     loading = [node.name for node in down if node.loading]
     startable = [node for node in down if node.name not in loading and not cannot_start(node) and not denied_data(node)]
-    startable = [node for node in startable if not unit_obstacle(cluster, node)]
+    startable = [node for node in startable if not unit_obstacle(cluster, node) and not refused_system_account(node)]
     startable = [node for node in startable if not store_sharers(node, cluster.nodes)]
     damages = StoreDamages(cluster)
     torn = [node for node in startable if damages.of(node).streams]

@@ -16,6 +16,7 @@ from symphony_doctor.api import (
     Nats,
     Remedy,
     RequestEffect,
+    Risk,
     Seen,
     Severity,
     Stream,
@@ -254,7 +255,15 @@ def _unselected(cluster: Cluster, stream: Stream, state: StreamState, readers: S
     if any(each.delivery.sequence >= state.first_sequence for each in readers):
         words += " A filter that is added later does not select the messages that its consumer has passed: create"
         words += " that consumer again."
-    return _finding(cluster, stream, state, readers, title, f"{words} No client receives these messages.", remedy)
+    purge = Remedy(
+        "If their consumer was removed on purpose, purge only these subjects (`nats stream purge --subject`)",
+        (),
+        Risk.DESTRUCTIVE,
+        is_alternative=True,
+    )
+    return _finding(
+        cluster, stream, state, readers, title, f"{words} No client receives these messages.", remedy, purge
+    )
 
 
 def _is_leaving_2_10(cluster: Cluster) -> bool:

@@ -32,6 +32,7 @@ from symphony_doctor.assemble.server_state import fading_servers, server_state_o
 from symphony_doctor.model.accounts import Account
 from symphony_doctor.model.certificate import Certificate
 from symphony_doctor.model.cluster import ConfiguredRoute, Node
+from symphony_doctor.model.effective import option_for
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen
 from symphony_doctor.model.identity import Flaw, OperatorIdentity, Preloaded, Token
 from symphony_doctor.model.jetstream import StreamListing
@@ -221,7 +222,7 @@ def _preload(node: Node) -> Evidence[tuple[Preloaded, ...]]:
 def _jetstream_enabled(node: Node) -> Evidence[bool]:
     config = node.nats_config
     unknown = config.value.lacking("jetstream.enabled") if isinstance(config, Seen) else None
-    if isinstance(config, Seen) and unknown is None:
+    if isinstance(config, Seen) and unknown is None and option_for(node, "jetstream.enabled") is None:
         block = config.value.jetstream
         if block is None:
             return Seen(value=False, where=config.where)

@@ -547,8 +547,10 @@ def _without_findings_on(diagnosis: Diagnosis, name: str) -> Diagnosis:
 def _without_streams_of_later_restarts(diagnosis: Diagnosis, name: str) -> Diagnosis:
     """Drop the findings on streams that only other nodes have not loaded, with their symptoms: no wait cures those."""
     report, cluster = diagnosis
-    unloaded = {node.name: unloaded_streams(node) for node in cluster.nodes}
-    elsewhere = {key for keys in unloaded.values() for key in keys}.difference(unloaded.get(name, ()))
+    elsewhere: set[tuple[str, str]] = set()
+    for node in cluster.nodes:
+        elsewhere |= unloaded_streams(node)
+    elsewhere -= unloaded_streams(node_of(cluster, name))
     dropped_ids: set[str] = set()
     # a cause precedes its symptoms
     for reported in report.findings:

@@ -98,11 +98,11 @@ class EffectiveSetting(Struct, frozen=True):
 def effective_settings(node: Node) -> dict[str, EffectiveSetting]:
     """Return by key the settings that the server of a node reports. Every client sees the names in its greeting."""
     written = dict(written_values(node.nats_config.value)) if isinstance(node.nats_config, Seen) else {}
-    overrides = node.instance.value.overrides if isinstance(node.instance, Seen) else ()
-    options = {override.key: override for override in overrides}
     settings = {}
     for key, value in _running_values(node):
-        option = options[key] if key in options and options[key].value == value else None
+        option = option_for(node, key)
+        if option is not None and option.value != value:
+            option = None
         if key == "port" and option is None:
             continue  # VARZ has the advertised port, if there is one
         origin = Origin.COMMAND_LINE if option else _origin(node, key, value, written.get(key))
@@ -146,11 +146,14 @@ def _origin(node: Node, key: str, value: str, written: Located[str] | None) -> O
     if state in {FileState.CHANGED, FileState.NEWER}:
         return Origin.FORMER_FILE
     # a reload can accept a file without applying all of it
-    return Origin.START if state is FileState.LOADED and not _was_reloaded(node.server.get()) else Origin.UNKNOWN
+    return Origin.START if state is FileState.LOADED and not was_reloaded(node) else Origin.UNKNOWN
 
 
-def _was_reloaded(server: Server) -> bool:
-    return server.config_loaded_at - server.started_at > timing.SAME_START
+def was_reloaded(node: Node) -> bool:
+    """Tell whether a server reports that it has loaded its configuration again since its start."""
+    if not isinstance(node.server, Seen):
+        return False
+    return node.server.value.config_loaded_at - node.server.value.started_at > timing.SAME_START
 
 
 def _running_values(node: Node) -> Iterator[tuple[str, str]]:
@@ -239,3 +242,9 @@ def configured_system_account(config: NatsConfig) -> str | None:
         if isinstance(operator.value, Token) and operator.value.system_account:
             return operator.value.system_account
     return None
+
+
+def option_for(node: Node, key: str) -> Override | None:
+    """Return the option of a running server that sets a key. The last one counts."""
+    overrides = node.instance.value.overrides if isinstance(node.instance, Seen) else ()
+    return next((override for override in reversed(overrides) if override.key == key), None)

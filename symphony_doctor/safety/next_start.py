@@ -7,6 +7,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from symphony_doctor.model.accounts import Account
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.configuration import ConfigProblem, NatsConfig
 from symphony_doctor.model.effective import (
@@ -217,3 +218,11 @@ def _separating(
 def _membership(node: Node) -> dict[str, str]:
     """Return the value in use of each setting that ties a running server to its cluster."""
     return {key: setting.value for key, setting in effective_settings(node).items() if key in MEMBERSHIP}
+
+
+def refused_system_account(node: Node) -> Account | None:
+    """Return the system account of a node if its JWT there grants JetStream: the server then exits at its start."""
+    if not isinstance(node.system_account, Seen):
+        return None
+    accounts = (account for account in items_of(node.account_claims) if account.key == node.system_account.get())
+    return next((account for account in accounts if account.token.grants_jetstream), None)

@@ -21,7 +21,7 @@ from symphony_doctor.model.shared_host import store_sharers
 from symphony_doctor.model.units import unit_start
 from symphony_doctor.model.unloaded import reloadable_copies, unloaded_streams
 from symphony_doctor.model.words import plural
-from symphony_doctor.safety.next_start import cannot_start
+from symphony_doctor.safety.next_start import cannot_start, refused_system_account
 from symphony_doctor.safety.node_store import denied_data
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy, PlacedConsumer, unknown_origin
 from symphony_doctor.safety.prediction import Loss, PossibleLoss, Prediction
@@ -189,7 +189,7 @@ def _with_next_start(effects: Stopping, cluster: Cluster, running: list[Node]) -
         effects,
         down=tuple(node.name for node in named if node.is_down),
         loading=tuple(node.name for node in named if node.loading),
-        unstartable=tuple(node.name for node in running if cannot_start(node)),
+        unstartable=tuple(node.name for node in running if cannot_start(node) or refused_system_account(node)),
         denied=tuple(node.name for node in running if denied_data(node) or _changes_user(node)),
         wrong_units=tuple(filter(None, (unit_obstacle(cluster, node) for node in running))),
         shared_stores=tuple(shared_stores(cluster, [node.name for node in running])),

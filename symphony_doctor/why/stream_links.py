@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from symphony_doctor.formats.nats.known_errors import KnownError, known_error
-from symphony_doctor.model import retention
+from symphony_doctor.model import retention, timing
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.evidence import Missing, Reason, Seen
@@ -282,6 +282,19 @@ def _judge_origin(context: RequestContext, stream: Stream, origin: str, config_p
         yield failed(title, "Examine the origin with --stream", upstream.error or "", is_sure=bool(upstream.error))
     else:
         yield Note(f"{plural(upstream.lag, 'message')} behind {origin}")
+        yield from () if external_api or state is None else _newer_origin(context, state, origin)
+
+
+def _newer_origin(context: RequestContext, state: StreamState, name: str) -> Iterator[Note]:
+    """Doubt the reported lag if an origin has messages, and was created after the last one that the stream has stored.
+
+    The checks wait until such an origin is older. Here a user has complained.
+    """
+    origin = retention.led_state(context.cluster.stream(state.account, name))
+    if origin is not None and origin.messages and 0 < state.last_at < origin.created_at - timing.CLOCK_TOLERANCE:
+        title = f"{state.config.name} has stored nothing since its origin {name} was created"
+        detail = "If the origin was created again, its sequences began again, and the stream waits for a former one."
+        yield possible(title, f"If this lasts for a minute, {doctor_command('run')} shows the repair", detail)
 
 
 def _is_stream_finding(note: Note) -> bool:
@@ -446,4 +459,4 @@ def _judge_backlog(context: RequestContext, consumer: ConsumerState) -> Iterator
             context, "consumer.deliver_policy", "consumer.opt_start*", "consumer.filter_subject*", "stream.subjects"
         )
         fix = "If messages are expected, check its filter and its deliver policy. A fetch without messages times out"
-        yield possible(f"{name} has no message to deliver", fix, detail)
+        yield possible(f"{name} reports no message to deliver", fix, detail)

@@ -72,6 +72,9 @@ def refusal_reasons(
     yield from _validity_faults(cluster, user, name, now)
     yield from _signing_faults(cluster, user, name)
     rights = rights_of(user, account_claims)
+    for subject in _invalid_subjects(rights):
+        fix = "Reissue the user. In a shell, put a subject that begins with $ in single quotation marks"
+        yield f"The permissions of user {name} have the invalid subject {subject[:100]!r}", fix
     account_limits = account_claims.get("limits") or {}
     if rights.get("bearer_token") and account_limits.get("disallow_bearer"):
         yield f"User {name} has a bearer token, which its account forbids", "Reissue the user without bearer_token"
@@ -79,6 +82,16 @@ def refusal_reasons(
         if rights.get(key):
             yield f"User {name} may connect only {phrase} {rights[key]}", f"Check {key} in its JWT against the client"
     yield f"The server refuses user {name}", "Check that the client signs with the seed of this JWT. Else reissue both"
+
+
+def _invalid_subjects(rights: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the subjects with an empty token, for which servers refuse the whole JWT (jwt, ``Subject.Validate``)."""
+    for rules in (rights.get("pub"), rights.get("sub")):
+        if not isinstance(rules, dict):
+            continue
+        for subjects in rules.values():
+            if isinstance(subjects, list):
+                yield from (subject for subject in map(str, subjects) if "" in subject.split("."))
 
 
 def _validity_faults(cluster: Cluster, user: Jwt, user_name: str, now: float) -> Iterator[tuple[str, str]]:

@@ -392,7 +392,8 @@ class RollingRestart:
         if unreachable:
             yield f"{listing(unreachable)} cannot be restarted from here. {how_to_reach()}."
 
-        for risk in upgrade_risks(cluster) if self._options.command else ():
+        risks = upgrade_risks(cluster) if self._options.command else ()
+        for risk in risks:
             yield from wrapped(
                 one_line(f"WARNING, if this is an upgrade: {risk.title}. {risk.detail} {risk.default.advice}.")
             )

@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from symphony_doctor.workflows import check_selection
 from tests.support.program import call
 from tests.support.recordings import recording, recordings
 from tests.support.weaker_answers import stronger_statements, violations
@@ -80,3 +81,29 @@ def test_the_comparison_notices_a_link_that_is_ruled_out_wrongly():
 def test_a_skipped_check_rules_nothing_out():
     answer = report_of("why", *BUCKET, "--bundle", recording("lab/resolver-interval").bundle("files"))
     assert {link["state"] for link in answer["links"]} == {"not seen"}
+
+
+PLUGIN = '''
+from symphony_doctor.api import Finding, RequestEffect, Severity, Subject, check
+
+API_VERSION = 16
+
+
+@check("ACME001", name="x", severity=Severity.ERROR, needs=(), link="client", affects_requests=RequestEffect.{})
+def always(cluster):
+    """A rule of the site is broken."""
+    yield Finding("A rule is broken", "", Subject("cluster", "rule"), (), (), ())
+'''
+
+
+@pytest.mark.parametrize(
+    ("effect", "fails", "is_shown"), [("CERTAIN", True, True), ("LIKELY", False, True), ("NONE", False, False)]
+)
+def test_a_plugin_declares_its_link_and_its_effect(tmp_path, monkeypatch, effect, fails, is_shown):
+    (tmp_path / "rule.py").write_text(PLUGIN.format(effect))
+    installed = check_selection.providers((tmp_path,))
+    monkeypatch.setattr(check_selection, "installed_providers", lambda: installed)
+    bundle = recording("lab/advertise-copied").bundle("both")
+    screen = call("why", "--account", "alice", "--bundle", bundle).stdout
+    assert screen.startswith("Why:")
+    assert ("The first link that fails: client" in screen, "A rule is broken" in screen) == (fails, is_shown)

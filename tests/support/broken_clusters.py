@@ -30,7 +30,7 @@ Broken: TypeAlias = dict[Shape, Cluster]
 _found: Broken = {}
 
 
-NOT_A_MEMBER = {"RT013": "a replaced machine", "SV008": "a second process of a node"}
+NOT_A_MEMBER = {"RT013": "a replaced machine", "EX002": "an extension", "SV008": "a second process of a node"}
 """Checks whose words stop something that is not a member of the cluster."""
 
 _FORBIDDING = re.compile(r"(?i)\b(do not|never|no|before you|before the next|without a|a) (start or )?(restart|stop)\b")
@@ -40,6 +40,9 @@ _STOPPING = re.compile(r"(?i)(^|[.:,] |\b(then|and|or) )(restart|stop|upgrade|do
 
 def stops_in_words(remedy) -> bool:
     """Tell whether the title of a remedy orders the stop of a node, while none of its steps stands for that."""
+    # it names no node and asks the gate itself, or a later remedy has its restart
+    if ("ok-to-stop" in remedy.title and not remedy.restarts_by_hand) or remedy.alone:
+        return False
     for step in remedy.procedure or remedy.commands:
         if step.operation in {Operation.STOP, Operation.RESTART} or getattr(step, "command", "") in {"restart", "join"}:
             return False

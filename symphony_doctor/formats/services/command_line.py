@@ -49,6 +49,9 @@ def overriding_options(words: Sequence[str]) -> Iterator[tuple[str, str, str]]:
     for option, value in _options(words):
         if key := _OVERRIDES.get(option.lstrip("-")):
             yield option, key, value
+    for word in words[1:]:
+        if word.startswith("-") and word.lstrip("-") in {"js", "jetstream"}:
+            yield word, "jetstream.enabled", "true"
 
 
 def _options(words: Sequence[str]) -> Iterator[tuple[str, str]]:

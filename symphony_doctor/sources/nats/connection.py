@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+import re
 import ssl
 import time
 from collections.abc import AsyncIterator, Callable
@@ -275,6 +276,11 @@ class _Sent(msgspec.Struct):
     server: Identified
 
 
+def _is_before_raftz(version: str) -> bool:
+    """Tell whether a server has RAFTZ only on its monitoring port."""
+    return [int(number) for number in re.findall(r"[0-9]{1,6}", version)[:3]] < [2, 10, 26]
+
+
 def _sender(reply: bytes) -> str:
     """Return the id of the server that a reply is from."""
     return msgspec.json.decode(reply, type=_Sent).server.id
@@ -353,7 +359,7 @@ class Connection:
         except (TimeoutError, nats.errors.TimeoutError):
             return Missing.of(Reason.REQUEST_TIMED_OUT, endpoint)
         except nats.errors.NoRespondersError:
-            return self._not_system() if server_id == self.server_id else Missing.of(Reason.NO_RESPONDER, endpoint)
+            return self._without_responder(server_id, endpoint)
         except NOT_JSON as error:
             return Missing.of(Reason.UNEXPECTED_RESPONSE, endpoint, f"an unexpected response: {error}")
         except (OSError, nats.errors.Error) as error:
@@ -373,6 +379,13 @@ class Connection:
             reply = await self._client.request(subject, body, timeout=_NO_TIMEOUT)
         deadline.note_progress()
         return reply.data
+
+    def _without_responder(self, server_id: str, endpoint: str) -> Missing:
+        if server_id != self.server_id:
+            return Missing.of(Reason.NO_RESPONDER, endpoint)
+        if endpoint == "RAFTZ" and _is_before_raftz(self.greeting.version):
+            return Missing.of(Reason.NOT_READ, endpoint, "needs nats-server 2.10.26 or later")
+        return self._not_system()
 
     def _not_system(self) -> Missing:
         account = f"account {self.account}" if self.account else "an account"

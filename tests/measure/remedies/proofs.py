@@ -105,6 +105,9 @@ SAME: Mapping[str, str] = {
     "JS026 fetch_again": "JS016 fetch_again",
     "DL004 edit": "CF010 edit",
     "AC010 edit": "CF010 edit",
+    "CF018 edit": "CF010 edit",
+    "CF018 restore_in_file": "DL003 restore_in_file",
+    "JS040 restart": "AC006 restart",
     "CF011 edit": "CF010 edit",
     "CF013 edit": "CF010 edit",
     "ID005 edit": "CF001 edit",
@@ -147,6 +150,7 @@ ELSEWHERE: Mapping[str, str] = {
     "JS039 restart": "tests/hosts/test_stalled_replica.py",
     "K8008 _deadlocks": "tests/integration/sources/test_kubernetes.py",
     "CF015 edit": "tests/hosts/test_rebuild_files.py",
+    "CF018 rename_keeping_copies": "tests/hosts/test_second_copies.py",
     "RT004 rename_keeping_copies": "tests/hosts/test_second_copies.py",
     "CF001 _recode": "tests/unit/checks/test_saved_files.py",
     **dict.fromkeys(("JS036 reconnect", "JS036 restart"), "tests/integration/checks/test_in_effect.py"),
@@ -167,9 +171,7 @@ ELSEWHERE: Mapping[str, str] = {
         ),
         "tests/integration/checks/test_accounting.py",
     ),
-    **dict.fromkeys(
-        ("CF018 restart", "CF018 _remedy", "CO008 _finding"), "tests/integration/checks/test_running_settings.py"
-    ),
+    **dict.fromkeys(("CF018 restart", "CO008 _finding"), "tests/integration/checks/test_running_settings.py"),
     "SV014 restart": "tests/integration/checks/test_stuck_changes.py",
     **dict.fromkeys(
         ("LB005 _reload", "LB006 _reload", "LB007 _reload", "UI003 edit", "UI004 edit"),

@@ -11,7 +11,7 @@ from symphony_doctor.model.effective import Origin, effective_settings
 from symphony_doctor.model.instance import Instance, Override
 from symphony_doctor.model.jetstream import Position
 from symphony_doctor.safety.gate import Gate, Ground
-from symphony_doctor.testing import NOW, changed, healthy, installed_checks
+from symphony_doctor.testing import NOW, changed, healthy, installed_checks, rebuilt
 
 from .judging import causes, only, silent, with_log, with_server, with_streams
 
@@ -153,7 +153,11 @@ def test_a_computed_limit_that_is_too_small_is_the_root_cause(disk_mb, advice):
 def with_consumers(count, version="2.15.1", default=1000, own=-1):
     def change(_, state):
         config = replace(state.config, settings=(("max_consumers", str(own)),))
-        return replace(state, consumers=count, config=config) if state.config.name == BUCKET else state
+        return (
+            replace(state, consumers=count, config=config)
+            if state.config.name == BUCKET and not state.config.mirror
+            else state
+        )
 
     cluster = with_streams(healthy(), change)
     for name in NODES:
@@ -190,3 +194,44 @@ def test_sv020_near_miss_an_upgrade_changes_nothing():
     """The stream has its own limit, or the servers have the default already."""
     assert silent("SV020", with_consumers(1020, "2.14.6", 0, own=5000))
     assert silent("SV020", with_consumers(1020))
+
+
+def test_a_reload_can_turn_off_what_only_an_option_has_enabled():
+    cluster = with_config(with_option(healthy(), "node2", "-js", "jetstream.enabled", "true"), "node2", jetstream=None)
+    cluster = changed(cluster, "node2", jetstream_enabled=Seen(value=False, where="JSZ"))
+    assert only("CF002", cluster).title == "JetStream is off on node2"
+    assert only("CF002", with_server(cluster, "node2", config_loaded_at=NOW - 9)).title.endswith("after a reload")
+
+
+def test_no_node_is_restarted_with_a_system_account_that_has_jetstream():
+    node = healthy().node("node2")
+    accounts = tuple(replace(it, token=replace(it.token, grants_jetstream=True)) for it in node.account_claims.get())
+    cluster = changed(healthy(), "node2", account_claims=Seen(accounts, "accounts"))
+    assert only("AC004", cluster).title == "The JWT of the system account has JetStream limits on node2"
+    assert [objection.ground for objection in Gate(cluster).objections(("node2",))] == [Ground.CONFIGURATION]
+
+
+@pytest.mark.parametrize(("size", "command"), [(3, "join"), (5, "remove-node")])
+def test_a_node_that_blocks_a_stream_can_be_started_or_given_up(size, command):
+    def block(node, state):
+        if state.config.name != BUCKET or state.config.mirror:
+            return state
+        return replace(state, leader="", config=replace(state.config, num_replicas=2)) if node == "node1" else None
+
+    def remedies(cluster):
+        cluster = rebuilt(
+            cluster,
+            [
+                replace(node, directory=f"ssh://{node.name}/opt", pod=Missing.of(Reason.NO_CONTAINER))
+                for node in cluster.nodes
+            ],
+        )
+        down = Seen(replace(cluster.node("node2").running.get(), up=False), "")
+        return only("QU002" if size == 3 else "QU004", changed(cluster, "node2", running=down)).remedies
+
+    start, give_up = remedies(with_streams(healthy(size), block))
+    assert start.title.startswith("Start Symphony on node2")
+    assert give_up.is_alternative
+    assert give_up.lines[0].startswith(f"symphony-doctor {command} ")
+    assert "That loses" in give_up.title or "That can lose" in give_up.title
+    assert remedies(healthy(size)) == (start,)
