@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from symphony_doctor.formats.nats.known_errors import KnownError, known_error
-from symphony_doctor.model import retention, timing
+from symphony_doctor.model import retention
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.evidence import Missing, Reason, Seen
@@ -288,13 +288,16 @@ def _judge_origin(context: RequestContext, stream: Stream, origin: str, config_p
 def _newer_origin(context: RequestContext, state: StreamState, name: str) -> Iterator[Note]:
     """Doubt the reported lag if an origin has messages, and was created after the last one that the stream has stored.
 
-    The checks wait until such an origin is older. Here a user has complained.
+    The checks wait until such an origin is older, and allow for clocks that differ. Here a user has complained.
     """
     origin = retention.led_state(context.cluster.stream(state.account, name))
-    if origin is not None and origin.messages and 0 < state.last_at < origin.created_at - timing.CLOCK_TOLERANCE:
+    if origin is not None and origin.messages and 0 < state.last_at < origin.created_at:
         title = f"{state.config.name} has stored nothing since its origin {name} was created"
         detail = "If the origin was created again, its sequences began again, and the stream waits for a former one."
-        yield possible(title, f"If this lasts for a minute, {doctor_command('run')} shows the repair", detail)
+        fix = f"If this lasts for a minute, {doctor_command('run')} shows the repair"
+        if not state.config.mirror:
+            fix = f"If this lasts, give source {name} a new filter_subject that names all its subjects"
+        yield possible(title, fix, detail)
 
 
 def _is_stream_finding(note: Note) -> bool:

@@ -8,7 +8,18 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.api import CopyConfiguration, Edit, Finding, Operation, Remedy, Risk, Severity, Subject, check
+from symphony_doctor.api import (
+    CopyConfiguration,
+    Edit,
+    Finding,
+    Operation,
+    Remedy,
+    Risk,
+    Severity,
+    Start,
+    Subject,
+    check,
+)
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.run import run
 from symphony_doctor.testing import healthy, installed_checks
@@ -110,3 +121,10 @@ def test_every_stop_in_words_is_declared_and_obeys_the_gate(tmp_path_factory) ->
                 crossed.add(code)
     assert sorted(undeclared) == []
     assert {"SV001", "SY006", "JS040"} <= crossed
+
+
+def test_no_start_is_printed_on_the_store_of_another_node() -> None:
+    start = Remedy("Start node2", (Start(node="node2"),))
+    shown = printed(installed_checks()[0], start, forbidding.shared_store("node2"))
+    assert (shown.title.startswith("Do not start node2 yet"), shown.lines) == (True, ())
+    assert printed(installed_checks()[0], start, healthy()).lines
