@@ -220,6 +220,8 @@ def _blocks_streams(cluster: Cluster, down: tuple[str, ...], unavailable: tuple[
     """Tell whether streams wait for nodes that show no sign of life. Symphony creates its users' mirrors again."""
     if any(node.loading or node.has_process for node in cluster.nodes if node.name in down):
         return False
+    if any(name in Prediction(cluster).emptied for name in down):
+        return False  # its machine exists, and DL003 fills its new disk
     if any(key.name not in SYSTEM_BUCKETS or key.account == cluster.symphony_account for key in unavailable):
         return True
     # without the files of a node, the assignments are unknown

@@ -10,7 +10,6 @@ from symphony_doctor.internal_api import (
     MIN_FAULT_TOLERANT,
     OnlyCopy,
     can_take_store_of,
-    doctor_command,
     has_moved,
     is_host_unreachable,
     is_unusable,
@@ -21,7 +20,7 @@ from symphony_doctor.internal_api import (
 )
 
 from ..common.wording import listing, verb
-from .commands import option
+from .commands import READ_ALL, option
 from .paths import directory_argument
 
 _NEW_HOST = "NEW-HOST"
@@ -99,9 +98,12 @@ def give_up_nodes(cluster: Cluster, names: Sequence[str]) -> Remedy:
     elif any(pod_of(node) for node in cluster.nodes):
         way = f"start {them} with the same name on an empty volume"
     else:
-        way = f"replace {them} with {doctor_command('join')} and its option --replace"
+        way = f"replace {them} with `join --replace`; this shows its arguments"
+        steps = (READ_ALL,)
     title = f"If {listing(names)} {verb(len(names), 'is', 'are')} permanently lost, {way}"
-    return Remedy(f"{title}. That {removal_loss(cluster, names)}", steps, Risk.DESTRUCTIVE, is_alternative=True)
+    return Remedy(
+        f"{title}. Giving {them} up {removal_loss(cluster, names)}", steps, Risk.DESTRUCTIVE, is_alternative=True
+    )
 
 
 def removal_loss(cluster: Cluster, names: Sequence[str]) -> str:

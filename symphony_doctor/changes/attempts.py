@@ -23,7 +23,7 @@ def record_ineffective(journal: Journal, finding_id: str, title: str, key: str) 
 
 
 def read_ineffective(directory: Path) -> dict[str, dict[str, str]]:
-    """Return the times of the last day's attempts, by finding and key. A diagnosis goes on without the journal."""
+    """Return the times of the last day's attempts, by finding and key. An unreadable journal has none."""
     try:
         entries = Journal(directory, lambda _: ()).entries(containing=ACTION.encode())
     except InputError:

@@ -85,7 +85,7 @@ def plan_replacement(
     lost_streams = tuple(
         LostStream(loss.account, loss.stream)
         for loss in found
-        if isinstance(loss, OnlyCopy) and loss.content is Content.STREAM
+        if isinstance(loss, OnlyCopy) and loss.content is Content.STREAM and not loss.may_survive
     )
     losses = [_named(loss, gone) for loss in found]
     if inherits:

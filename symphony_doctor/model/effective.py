@@ -37,7 +37,7 @@ _SIZES: Final = frozenset({MAX_FILE, MAX_MEMORY, "max_payload", "max_pending"})
 
 
 class Origin(Enum):
-    """Where a running server has a value from. Each value completes the sentence "It comes from"."""
+    """The source of a running value. Each value completes the sentence "It comes from"."""
 
     FILE = "nats.config"
     FORMER_FILE = "nats.config as it was when the server loaded it"

@@ -51,7 +51,7 @@ class UpgradeRisk(Struct, frozen=True):
 
     @property
     def detail(self) -> str:
-        """Return a sentence that names what is affected."""
+        """Return a sentence that names the affected streams or accounts."""
         return f"This affects {first_few(self.affected, 10)}."
 
 
@@ -113,7 +113,7 @@ def upgrade_risks(cluster: Cluster) -> Iterator[UpgradeRisk]:
 
 
 def _would_get(node: Node, default: VersionDefault) -> bool:
-    """Tell whether a node runs an older series, and its nats.config is not known to replace the default."""
+    """Tell whether a node runs an older series, and has no known setting that replaces the default."""
     if not isinstance(node.version, Seen) or version_numbers(node.version.value) >= version_numbers(default.series):
         return False
     settings = node.nats_config.value.settings if isinstance(node.nats_config, Seen) else ()

@@ -237,6 +237,7 @@ class Holdings:
         yield from self._streams_only_on(lost_peers, names)
         if operation is Operation.REMOVE:
             yield from self.outvoted_streams()
+            yield from self._streams_mostly_on(lost_peers)
         for consumer in self.consumers:
             if consumer.peers <= lost_peers:
                 yield _lost_position(consumer)
@@ -245,6 +246,18 @@ class Holdings:
                 yield from possible_losses
                 # the node's data is not fully known, but its stream directories can still prove some losses
                 yield from self._only_directories(name, names)
+
+    def _streams_mostly_on(self, lost_peers: frozenset[str]) -> Iterator[OnlyCopy]:
+        """Yield the streams that keep only a minority of their replicas, while the meta group keeps its quorum.
+
+        A minority can lack acknowledged messages, and the new, empty replicas can outvote it.
+        """
+        if len(self._reporting_peers - lost_peers) <= len(lost_peers):
+            return
+        for assignment in self._logged_assignments.values():
+            lost_count = len(lost_peers.intersection(assignment.peers))
+            if lost_count < len(assignment.peers) < 2 * lost_count:
+                yield from (replace(copy, may_survive=True) for copy in _lost_assignment(assignment))
 
     def _streams_only_on(self, lost_peers: frozenset[str], names: tuple[str, ...]) -> Iterator[OnlyCopy | PossibleLoss]:
         """Yield the loss of each stream whose replicas are all on ``lost_peers``, the ids of the nodes ``names``.

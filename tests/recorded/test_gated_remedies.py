@@ -11,7 +11,7 @@ from symphony_doctor.sources.bundle import read_bundle
 from symphony_doctor.testing import installed_checks
 from symphony_doctor.workflows.gather import cluster_of
 from tests.support.broken_clusters import NOT_A_MEMBER, stops_in_words
-from tests.support.recordings import recordings
+from tests.support.recordings import recording, recordings
 
 RECORDINGS = [recorded for folder in ("lab", "hosts", "healthy", "checks") for recorded in recordings(folder)]
 
@@ -33,3 +33,9 @@ def test_every_stop_has_passed_the_gate(recorded) -> None:
                 for node in () if found.code in {"RT004", "CF018"} else (*restarted, *remedy.restarts_by_hand):
                     grounds = {objection.ground for objection in gate.objections((node,))}
                     assert Ground.QUORUM not in grounds, (name, found.code, remedy.title)
+
+
+def test_giving_up_most_replicas_of_a_stream_names_that_stream() -> None:
+    bundle = recording("checks/js004_fault_two_of_three_members_down").bundle("JS004-found")
+    (root,) = diagnose(installed_checks(), cluster_of(read_bundle(bundle).snapshot)).roots
+    assert "stream KV_three (unless a running replica keeps them)" in root.finding.remedies[-1].title

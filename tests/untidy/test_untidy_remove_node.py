@@ -165,16 +165,18 @@ _PAIRS = ("ORDERS", "EVENTS", "JOBS", "TASKS", "KV_prices", "COPY")
 @every_version
 def test_a_dead_node_that_blocks_streams_with_two_replicas_is_removed(tmp_path: Path, version: str) -> None:
     """The node dies while clients write. The removal is killed right after the peer is gone."""
+    # on 2.10, a third replica of a busy work queue can keep acknowledged messages: see docs/maintenance.md
+    pairs = [name for name in _PAIRS if name != "JOBS" or version != OLDEST]
 
     async def scenario() -> None:
         streams = tuple(
-            replace(stream, settings={**stream.settings, "num_replicas": 2 if stream.name in _PAIRS else 3})
+            replace(stream, settings={**stream.settings, "num_replicas": 2 if stream.name in pairs else 3})
             for stream in data.STREAMS
-            if stream.name in {*_PAIRS, "AUDIT", "RECENT"}
+            if stream.name in {*pairs, "AUDIT", "RECENT"}
         )
         async with site.running(tmp_path / "lab", nodes=4, server=server, streams=streams) as one:
             held = await reading.replicas(one.lab)
-            blocked = Counter(node for name in _PAIRS for node in held["alice", name])
+            blocked = Counter(node for name in pairs for node in held["alice", name])
             dead = max(held["alice", "EVENTS"], key=lambda node: (node in held["alice", "ORDERS"], blocked[node]))
             async with clients.busy(one):
                 await asyncio.sleep(3)
@@ -188,7 +190,7 @@ def test_a_dead_node_that_blocks_streams_with_two_replicas_is_removed(tmp_path: 
                         recorded.may_restart = f"{name[1]} > {consumer}" in plan.output
                 await _kill_in(one, dead, _PHASES[3], 0.0, "--yes-destructive", dead)
                 assert (await commands.run(commands.remove_node(one, dead, "--yes-destructive", dead))).status == 0
-            assert {len((await reading.replicas(one.lab))["alice", name]) for name in _PAIRS} == {3}
+            assert {len((await reading.replicas(one.lab))["alice", name]) for name in pairs} == {3}
             variants.expect_replicated_consumers(one)
             assert await audit.after_change(one) == []
 

@@ -36,7 +36,7 @@ printf '%s\\0' "${0##*/}" "$@" "$END" >> "$NOTES"
 READ_FILES = {"awk", "tr"}
 """Programs whose input is a file of the cluster, which is not here: the shell does not start them."""
 
-WITHOUT_COMMANDS = {"AC013", "DL009", "EX002", "JS022", "RT013", "SV018", "SY004"}
+WITHOUT_COMMANDS = {"AC013", "DL009", "EX002", "JS022", "RT013", "SV018", "SV020", "SY004"}
 """Their repairs are on a machine outside the cluster, only in a plan of `fix`, or at a CA and in the DNS."""
 
 CONSTANT = {
@@ -225,7 +225,8 @@ def is_option(run: list[str], at: int) -> bool:
 
 
 def test_no_name_runs_anything_and_each_arrives_whole(tmp_path: Path, tmp_path_factory) -> None:
-    broken = broken_clusters(tmp_path_factory)
+    recorded = broken_clusters(tmp_path_factory)
+    broken = {shape: cluster for shape, cluster in recorded.items() if any(kind != "words" for kind, *_ in shape[1])}
     expected = {check.code for check in installed_checks()} - WITHOUT_COMMANDS
     assert {code for code, _ in broken} == expected, "a check without any command"
     shell = Shell(tmp_path)

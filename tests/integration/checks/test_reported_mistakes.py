@@ -25,7 +25,7 @@ def push(lab, account, signer=None, **shares):
         async with lab.system_client() as system:
             await control.push_account(system, jwt, expect=1)
 
-    claims = jwt_make.account_claims(account.key, account.name, **shares)
+    claims = jwt_make.account_claims(account.key, account.name, jetstream=jwt_make.UNLIMITED_JETSTREAM, **shares)
     jwt = jwt_make.encode(claims, signer or lab.keys.identity.operator_signing_seed, issued_at=int(time.time()))
     lab.credentials_of(account.name).write_text(credentials(account, "user"))
     asyncio.run(send())

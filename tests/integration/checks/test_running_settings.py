@@ -39,7 +39,7 @@ def findings(lab, *codes):
 
 def request(lab, subject, body=None):
     async def send():
-        async with lab.client("alice") as client:
+        async with Lab.open(lab.root).client("alice") as client:
             return await buckets.request(client, subject, body, within=60)
 
     return asyncio.run(send())
@@ -108,6 +108,7 @@ def test_each_changed_setting_is_named_with_its_origin(start_detached, version):
 
 @pytest.mark.parametrize(("option", "symptom"), [("--name node2", "RT004"), ("--cluster_name=other", "RT001")])
 def test_cf018_fault_an_option_replaces_a_name(start_detached, option, symptom):
+    """node3 starts with a name on its command line, and its nats.config is right."""
     lab = start_detached()
     set_arguments(lab, "node3", option.split())
     restart(lab, "node3")
@@ -153,7 +154,7 @@ def test_a_restart_that_did_not_help_is_not_repeated(start_detached):
 
 def publish(lab, count):
     async def send():
-        async with lab.client("alice") as client:
+        async with Lab.open(lab.root).client("alice") as client:
             for _ in range(count):
                 await client.jetstream().publish("ORDERS", b"order", timeout=10)
 
@@ -163,7 +164,7 @@ def publish(lab, count):
 
 def copies(lab):
     async def read(name):
-        async with lab.system_client(name) as system:
+        async with Lab.open(lab.root).system_client(name) as system:
             options = json.dumps({"accounts": True, "streams": True, "server_name": name}).encode()
             data = json.loads((await system.request("$SYS.REQ.SERVER.PING.JSZ", options, timeout=10)).data)["data"]
         streams = [stream for account in data["account_details"] for stream in account.get("stream_detail", ())]
@@ -208,7 +209,7 @@ def test_js040_fault_a_lower_limit_keeps_all_servers_from_loading_a_stream(start
 
 def add_consumers(lab, numbers):
     async def create():
-        async with lab.client("alice") as client:
+        async with Lab.open(lab.root).client("alice") as client:
             for number in numbers:
                 body = {"stream_name": "EVENTS", "config": {"durable_name": f"c{number}", "num_replicas": 1}}
                 await buckets.request(client, f"CONSUMER.CREATE.EVENTS.c{number}", body, within=60)
@@ -217,6 +218,7 @@ def add_consumers(lab, numbers):
 
 
 def test_co008_fault_consumers_on_all_servers_count(start_detached):
+    """A stream has 1,000 consumers with one replica, spread over three servers."""
     lab = start_detached()
     request(lab, "STREAM.CREATE.EVENTS", {"name": "EVENTS", "num_replicas": 3})
     add_consumers(lab, range(1000))
@@ -228,6 +230,7 @@ def test_co008_fault_consumers_on_all_servers_count(start_detached):
 
 
 def test_sv020_fault_is_named_before_an_upgrade(start_detached):
+    """A server of 2.11 has a stream with 1,020 consumers, and has logged a request with an unknown field."""
     lab = start_detached(nodes=1, server=server_of("2.11.11"))
     request(lab, "STREAM.CREATE.EVENTS", {"name": "EVENTS", "no_such_field": 1})
     add_consumers(lab, range(1020))

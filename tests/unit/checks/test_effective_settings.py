@@ -65,6 +65,7 @@ def test_a_reached_limit_is_a_symptom_only_if_the_file_has_a_higher_one(written,
 
 
 def test_cf018_absent():
+    """The server runs with the value of its file."""
     assert silent("CF018", limited("10", digest="sha256:0"))
 
 
@@ -96,6 +97,7 @@ def unloaded(*names, problem="stream not found"):
 
 
 def test_js040_absent():
+    """All servers have loaded their streams."""
     assert silent("JS040", healthy())
 
 
@@ -167,6 +169,7 @@ def with_consumers(count, version="2.15.1", default=1000, own=-1):
 
 
 def test_co008_absent():
+    """The stream has less than 90 % of the default limit."""
     assert silent("CO008", with_consumers(899))
 
 
@@ -186,6 +189,7 @@ def test_a_count_without_the_consumers_of_one_server_is_a_lower_bound():
 
 
 def test_sv020_absent():
+    """The stream is one consumer below the later default."""
     assert silent("SV020", with_consumers(999, "2.14.6", 0))
     assert only("SV020", with_consumers(1000, "2.14.6", 0)).nodes == NODES
 
@@ -233,5 +237,5 @@ def test_a_node_that_blocks_a_stream_can_be_started_or_given_up(size, command):
     assert start.title.startswith("Start Symphony on node2")
     assert give_up.is_alternative
     assert give_up.lines[0].startswith(f"symphony-doctor {command} ")
-    assert "That loses" in give_up.title or "That can lose" in give_up.title
+    assert "up loses" in give_up.title or "up can lose" in give_up.title
     assert remedies(healthy(size)) == (start,)
