@@ -180,7 +180,7 @@ def test_js040_fault_a_lower_limit_keeps_all_servers_from_loading_a_stream(start
     publish(lab, 20)
     for node in lab.nodes:
         edit_nats_config(lab, node.name, "max_file: 1GB", "max_file: 100MB")
-        time.sleep(3)
+        time.sleep(7)  # the meta leader deletes a stream that fails within 5 s of its creation
         restart(lab, node.name)
         time.sleep(12)
         if node.name == "node1":
