@@ -76,7 +76,7 @@ class Gating:
     def _in_words(self, remedy: Remedy, repaired: Collection[Ground]) -> Remedy:
         """Put the decision on the restarts that a remedy only describes into its title."""
         steps = self.steps(on_each(remedy.restarts_by_hand, Restart()), repaired)
-        if refusal := _first_refusal(steps):
+        if refusal := _first_refusal(steps) or self._harmful_next_start(remedy.restarts_by_hand):
             return replace(remedy, title=f"{refusal}. Then: {remedy.title}", procedure=(), commands=())
         title = self._with_losses(replace(remedy, procedure=steps)).title
         asked = [step.nodes[-1] for step in steps if isinstance(step, OkToStop)]
@@ -84,6 +84,14 @@ class Gating:
             question = doctor_command("ok-to-stop", asked[0] if len(asked) == 1 else "NODE")
             title += f". Before a stop, run {question}"
         return replace(remedy, title=title)
+
+    def _harmful_next_start(self, names: Iterable[str]) -> str:
+        """Return why the next start of one of some nodes would lose data. For steps, ``safeguard`` decides that."""
+        for name in names:
+            for objection in self._gate.objections((name,)):
+                if objection.ground is Ground.NEXT_START:
+                    return f"Do not restart {name} yet. {objection.sentence}"
+        return ""
 
     def _refused_start(self, steps: Iterable[AnyStep]) -> str:
         """Return why a node must not start on the store of another, unless an earlier step changes something."""

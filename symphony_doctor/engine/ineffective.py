@@ -79,7 +79,8 @@ def with_earlier_attempts(reported: ReportedFinding, cluster: Cluster, ineffecti
     if all(node.is_down for node in _nodes_of(reported, cluster)) and any(step.operation for step in last.procedure):
         return reported
 
-    others = [remedy for remedy in finding.remedies if remedy not in tried]
+    # a later remedy can have a condition that only a person knows
+    others = [replace(remedy, is_choice=True) for remedy in finding.remedies if remedy not in tried]
     if finding.nodes and (not others or others[0].risk is Risk.DESTRUCTIVE):
         title = f"Look for the cause in the log of {join_names(finding.nodes)}"
         others.insert(0, Remedy(title, (), procedure=on_each(finding.nodes, ReadLog(200))))

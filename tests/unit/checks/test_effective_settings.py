@@ -239,3 +239,12 @@ def test_a_node_that_blocks_a_stream_can_be_started_or_given_up(size, command):
     assert give_up.lines[0].startswith(f"symphony-doctor {command} ")
     assert "up loses" in give_up.title or "up can lose" in give_up.title
     assert remedies(healthy(size)) == (start,)
+
+
+def test_no_upgrade_is_advised_for_a_node_whose_next_start_loses_data():
+    cluster = changed(healthy(), "node3", version=Seen("2.15.9", "VARZ"))
+    assert only("SV001", cluster).remedies[0].title.startswith("Upgrade node1 and node2")
+    name = replace(cluster.node("node2").nats_config.get().server_name, value="east")
+    renamed = with_config(cluster, "node2", server_name=name, written_at=NOW - 5)
+    (found,) = diagnose([check for check in installed_checks() if check.code == "SV001"], renamed).findings
+    assert found.finding.remedies[0].title.startswith("Do not restart node2 yet")
