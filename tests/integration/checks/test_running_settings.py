@@ -7,12 +7,15 @@ import json
 import re
 import signal
 import time
+from contextlib import suppress
 
 import pytest
+from nats.js.errors import NoStreamResponseError
 
 from symphony_doctor.lab import buckets, sample_data
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults.common import edit_nats_config
+from symphony_doctor.polling import poll
 from tests.support.diagnosing import Doctor
 from tests.support.fixing import Repairer
 from tests.support.program import lab_service
@@ -156,9 +159,12 @@ def publish(lab, count):
     async def send():
         async with Lab.open(lab.root).client("alice") as client:
             for _ in range(count):
-                await client.jetstream().publish("ORDERS", b"order", timeout=10)
+                async for _attempt in poll(60):
+                    # without a leader, no server has received the message
+                    with suppress(NoStreamResponseError):
+                        await client.jetstream().publish("ORDERS", b"order", timeout=10)
+                        break
 
-    request(lab, "STREAM.INFO.ORDERS")
     asyncio.run(send())
 
 
