@@ -100,6 +100,7 @@ def pastes(cluster: Cluster, account: str, system: str, store: str) -> Iterator[
     for name in ("KV_own", "orders", "atomic"):
         yield edit(name, "--max-bytes", "max_bytes", 2 * 10**7)
     yield edit("orders", "--max-msgs", "max_msgs", 200)
+    yield edit("orders", "--max-consumers", "max_consumers", 2000)
     for name in ("orders", "atomic", "fast"):
         add = nats("stream", "add", name=name, options=("--config", f"{store}/{name}/meta.inf", "--replicas", "1"))
         add = keeping_settings(add, config_of(cluster, StreamKey(account, name)))
