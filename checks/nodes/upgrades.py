@@ -1,4 +1,4 @@
-"""What an upgrade to a newer series of nats-server would change."""
+"""Checks streams and accounts against the defaults of newer nats-server versions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Puts every remedy that stops a node behind the gate, also one that says so only in words.
+"""Applies the restart safety gate to every remedy that stops a node, including manual restarts.
 
 A restart that the gate refuses is not printed, and the title shows why. Where a restart only pauses some streams, or
 where the doctor cannot tell, a person decides. Any other restart follows ``ok-to-stop``, which asks again when the

@@ -1,4 +1,4 @@
-"""What a check declares about its findings, for the parts of the doctor that use them."""
+"""Check metadata that controls how `why` and file repairs use a finding."""
 
 from __future__ import annotations
 
