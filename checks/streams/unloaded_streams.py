@@ -79,19 +79,23 @@ def stream_not_loaded(cluster: Cluster, *, settling_seconds: int = 10) -> Iterat
     if nodes_by_stream and (young := tuple(electing(cluster, settling_seconds))):
         yield from young
         return
+    reasons = {node.name: missed_streams(node.health) for node in cluster.nodes}
     for (account, name), nodes in sorted(nodes_by_stream.items()):
         stream = cluster.stream(account, name)
         is_served = stream is not None and bool(stream.listed_by)
-        failures = {node.name: failure for node in nodes if (failure := _load_failure(node, account, name))}
+        failures = {}
+        for node in nodes:
+            if failure := _load_failure(node, account, name, reasons[node.name][account, name]):
+                failures[node.name] = failure
         if not is_served or any(_LACK_OF_ROOM in failure.actual for failure in failures.values()):
             names = [node.name for node in nodes]
             yield _finding(cluster, Subject("stream", name, account), names, failures)
 
 
-def _load_failure(node: Node, account: str, stream: str) -> EvidenceEntry | None:
+def _load_failure(node: Node, account: str, stream: str, health_reason: str) -> EvidenceEntry | None:
     """Return why a server did not load a stream: from its health check, else from its log since its start."""
-    if reason := missed_streams(node.health)[account, stream]:
-        return EvidenceEntry(node.name, "HEALTHZ", "no error", reason)
+    if health_reason:
+        return EvidenceEntry(node.name, "HEALTHZ", "no error", health_reason)
     for line in reversed(logged_errors(node)):
         if line.stream == stream and line.account in {"", account} and line.message.startswith(_LOAD_FAILURES):
             return EvidenceEntry(node.name, line.where, "no error", line.message.partition(": ")[2])

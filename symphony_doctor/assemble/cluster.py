@@ -18,7 +18,7 @@ from symphony_doctor.model.jetstream import Stream, StreamDirectory, reported_ac
 from symphony_doctor.model.keys import keys_trusted_by
 from symphony_doctor.model.lookup import by_key, items_of, reported_consumers
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
-from symphony_doctor.model.unloaded import unloaded_streams
+from symphony_doctor.model.unloaded import unloaded_copies
 
 
 def build_cluster(nodes: Iterable[Node], observed_at: float) -> Cluster:
@@ -147,7 +147,7 @@ def _with_unloaded(
     streams: tuple[Stream, ...], nodes: tuple[Node, ...], account_names: dict[str, str]
 ) -> tuple[Stream, ...]:
     """Add the streams that are assigned and stored, and that no server lists because none has loaded them."""
-    assigned = by_key((key, node.name) for node in nodes for key in unloaded_streams(node))
+    assigned = unloaded_copies(nodes)
     if not assigned:
         return streams
     unlisted = assigned.keys() - {(stream.account, stream.name) for stream in streams}

@@ -25,7 +25,7 @@ from symphony_doctor.model.lookup import hangs, node_of
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.steps import Goal
-from symphony_doctor.model.unloaded import unloaded_streams
+from symphony_doctor.model.unloaded import unloaded_copies, unloaded_streams
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.safety.blind_restart import is_blind, is_cut_off
@@ -547,10 +547,7 @@ def _without_findings_on(diagnosis: Diagnosis, name: str) -> Diagnosis:
 def _without_streams_of_later_restarts(diagnosis: Diagnosis, name: str) -> Diagnosis:
     """Drop the findings on streams that only other nodes have not loaded, with their symptoms: no wait cures those."""
     report, cluster = diagnosis
-    elsewhere: set[tuple[str, str]] = set()
-    for node in cluster.nodes:
-        elsewhere |= unloaded_streams(node)
-    elsewhere -= unloaded_streams(node_of(cluster, name))
+    elsewhere = unloaded_copies(cluster.nodes).keys() - unloaded_streams(node_of(cluster, name))
     dropped_ids: set[str] = set()
     # a cause precedes its symptoms
     for reported in report.findings:

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.effective import was_reloaded
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.log import Log, LogEvent, LogKind
 from symphony_doctor.model.lookup import items_of
@@ -35,7 +36,7 @@ def _of_node(node: Node) -> Iterator[Moment]:
         starts = [log.started_at for log in logs if log.started_at is not None]
         if not any(abs(each - server.started_at) <= timing.SAME_START for each in starts):
             yield _moment(node.name, MomentKind.STARTED, server.started_at, where)
-        if server.config_loaded_at - server.started_at > timing.SAME_START:
+        if was_reloaded(node):
             yield _moment(node.name, MomentKind.RELOADED, server.config_loaded_at, where)
 
 

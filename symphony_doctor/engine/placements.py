@@ -24,7 +24,7 @@ from symphony_doctor.model.lookup import account_name
 from symphony_doctor.model.overview import Copy, CopyState, Placement
 from symphony_doctor.model.quorum import quorum_of
 from symphony_doctor.model.raft import peer_id
-from symphony_doctor.model.unloaded import unloaded_streams
+from symphony_doctor.model.unloaded import unloaded_copies
 from symphony_doctor.safety.node_store import assignments_in, meta_logs
 from symphony_doctor.safety.prediction import Prediction
 
@@ -43,7 +43,7 @@ def placements_of(cluster: Cluster) -> tuple[Placement, ...]:
 
 def may_lack_streams(cluster: Cluster) -> bool:
     """Tell whether there can be streams that the snapshot does not have, because a peer did not report its own."""
-    if any(cluster.stream(*key) is None for node in cluster.nodes for key in unloaded_streams(node)):
+    if any(cluster.stream(*key) is None for key in unloaded_copies(cluster.nodes)):
         return True
     if not quorum_of(cluster).removed and all(_has_reported_streams(node) for node in cluster.nodes):
         return False
@@ -97,7 +97,7 @@ class _Places:
         self._server_names = {node.name: node.peer_name for node in cluster.nodes}
         self._nodes = {server: name for name, server in self._server_names.items()}
         self._peers = {peer_id(server): name for server, name in self._nodes.items()}
-        self._unloaded = {key for node in cluster.nodes for key in unloaded_streams(node)}
+        self._unloaded = set(unloaded_copies(cluster.nodes))
         self._alike: dict[tuple[object, ...], tuple[Copy, ...]] = {}
         self._unlisted = {
             node.name: accounts for node in cluster.nodes if (accounts := unlisted_accounts(node.stream_directories))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from typing import Final
 
 from symphony_doctor.model import retention
@@ -34,6 +35,11 @@ def unloaded_streams(node: Node) -> frozenset[tuple[str, str]]:
     return frozenset(missed.difference((state.account, state.config.name) for state in reported_streams(node)))
 
 
+def unloaded_copies(nodes: Iterable[Node]) -> dict[tuple[str, str], list[str]]:
+    """Return for each stream the names of the nodes that have not loaded it."""
+    return by_key((key, node.name) for node in nodes for key in unloaded_streams(node))
+
+
 def unloaded_reservations(node: Node) -> int:
     """Return the bytes that the unloaded streams on the disk of a node would reserve through max_bytes."""
     unloaded = unloaded_streams(node)
@@ -51,7 +57,7 @@ def reloadable_copies(cluster: Cluster) -> dict[tuple[str, str], frozenset[str]]
     copy is the newest. So only the newest ones may return, and only while no older one runs.
     """
     reloadable = {}
-    for key, names in by_key((key, node.name) for node in cluster.nodes for key in unloaded_streams(node)).items():
+    for key, names in unloaded_copies(cluster.nodes).items():
         stream = cluster.stream(*key)
         if stream is None:
             continue

@@ -19,7 +19,7 @@ from symphony_doctor.model.quorum import Quorum, misnamed_nodes, quorum_of
 from symphony_doctor.model.replica_sync import Group, Shortfall
 from symphony_doctor.model.shared_host import store_sharers
 from symphony_doctor.model.units import unit_start
-from symphony_doctor.model.unloaded import reloadable_copies, unloaded_streams
+from symphony_doctor.model.unloaded import reloadable_copies, unloaded_copies
 from symphony_doctor.model.words import plural
 from symphony_doctor.safety.next_start import cannot_start, refused_system_account
 from symphony_doctor.safety.node_store import denied_data
@@ -207,10 +207,11 @@ def shared_stores(cluster: Cluster, names: Iterable[str]) -> Iterator[tuple[str,
 
 
 def _older_copies(cluster: Cluster, nodes: list[Node]) -> Iterator[tuple[str, str]]:
+    names_by_stream = unloaded_copies(nodes)
     for (account, stream), newest in reloadable_copies(cluster).items():
-        for node in nodes:
-            if newest and node.name not in newest and (account, stream) in unloaded_streams(node):
-                yield node.name, stream
+        for name in names_by_stream.get((account, stream), ()):
+            if newest and name not in newest:
+                yield name, stream
 
 
 def _changes_user(node: Node) -> bool:
