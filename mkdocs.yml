@@ -54,6 +54,11 @@ nav:
   - Reference:
       - Options and exit status: options.md
       - Inventory: inventory.md
+      - Access to NATS: reference/access.md
+      - Access to hosts: reference/hosts.md
+      - Remedies in a report: reference/remedies.md
+      - Repairs: reference/repairs.md
+      - Scaling streams: reference/scaling.md
       - Limits: limits.md
       - Measurements: measurements.md
   - Development:

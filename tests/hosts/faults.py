@@ -25,7 +25,7 @@ from tests.support.recordings import fullest_last
 from .lab import HostLab, lab_of_hosts, roots
 from .machine import SERVICE_USER
 
-PAGE = Path(__file__).parents[2] / "docs" / "access.md"
+PAGE = Path(__file__).parents[2] / "docs" / "reference" / "access.md"
 
 _ATTEMPTS = 3
 

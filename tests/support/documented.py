@@ -11,8 +11,9 @@ PAGES = tuple(
     path.relative_to(ROOT).as_posix()
     for path in (ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md")))
 )
-USER_PAGES = tuple(each for each in PAGES if re.fullmatch(r"README\.md|docs/(?!rules\.md)[^/]+", each))
-"""The README and the manual. The commands in reference/checks.md are remedies; see tests/measure/remedies."""
+_USER_PAGE = re.compile(r"README\.md|docs/(reference/)?(?!(rules|checks|symptoms|api|licences)\.md)[^/]+")
+USER_PAGES = tuple(filter(_USER_PAGE.fullmatch, PAGES))
+"""The README and the manual, without generated pages. tests/measure/remedies runs the commands of the checks."""
 
 _PROGRAM = re.compile(r"(?:^|(?<=[\s/(]))symphony-doctor +(?=[a-z-])")
 _FENCED = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)

@@ -114,7 +114,7 @@ def test_the_reference_has_every_method_that_an_action_can_call() -> None:
 
 
 def test_the_table_of_repairs_has_every_action() -> None:
-    page = (ROOT / "docs" / "repairs.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "reference" / "repairs.md").read_text(encoding="utf-8")
     listed = re.findall(r"^\| ([a-z]+\.[a-z-]+) \|", page, re.MULTILINE)
     assert sorted(listed) == sorted(load_actions([BUILT_IN_ACTIONS]).actions)
 

@@ -4,7 +4,7 @@ The operator of this run is root on node1, and has SSH to the other hosts. symph
 and of the Symphony account. The nodes have no system seed, credentials file or monitoring port. Each trial takes these
 steps:
 
-1. It starts a cluster on hosts with systemd, and makes one fault of the table in docs/access.md.
+1. It starts a cluster on hosts with systemd, and makes one fault of the table in docs/reference/access.md.
 2. From then on, a client of each node writes new keys to the buckets of one user, up to three in a second.
 3. It types `symphony-doctor run`. Then it types the first `run`, `fix`, `credentials` or `restart` on the screen that
    it has not typed yet, even from the steps by hand. It adds `--yes` and `--yes-destructive`.

@@ -31,7 +31,8 @@ def test_following_the_screen(fault: str, tmp_path: Path) -> None:
 
 
 def test_only_the_documented_faults_may_need_a_person() -> None:
-    section = (ROOT / "docs/repairs.md").read_text().partition("## Faults that need a person")[2].partition("\n## ")[0]
+    page = (ROOT / "docs/reference/repairs.md").read_text()
+    section = page.partition("## Faults that need a person")[2].partition("\n## ")[0]
     assert INSTRUCTIONS.keys() - set(re.findall(r"`([a-z-]+)`", section)) <= {"dead-host", "slow-consumers"}
 
 

@@ -12,7 +12,7 @@ from tests.measure.remedies.scenarios import SCENARIOS
 
 from .trial import heal
 
-PAGE = Path(__file__).parents[3] / "docs" / "repairs.md"
+PAGE = Path(__file__).parents[3] / "docs" / "reference" / "repairs.md"
 
 
 def test_the_faults_that_need_a_person_are_faults_of_the_lab() -> None:
