@@ -54,11 +54,27 @@ nav:
   - Reference:
       - Options and exit status: options.md
       - Inventory: inventory.md
-      - Access to NATS: reference/access.md
-      - Access to hosts: reference/hosts.md
-      - Remedies in a report: reference/remedies.md
-      - Repairs: reference/repairs.md
-      - Scaling streams: reference/scaling.md
+      - Access:
+          - Access to NATS: reference/access.md
+          - Access to hosts: reference/hosts.md
+          - Containers: reference/containers.md
+      - Diagnosis:
+          - Settings, symptoms and logs: reference/diagnosis.md
+          - Failing requests: reference/why.md
+          - Client connections: reference/client-paths.md
+          - Support bundles: reference/bundles.md
+          - Metrics and SARIF: reference/monitoring.md
+      - Repairs:
+          - Actions and refusals: reference/repairs.md
+          - Remedies in a report: reference/remedies.md
+          - Scaling streams: reference/scaling.md
+          - The data of a node: reference/node-data.md
+          - Copies of a stream: reference/stream-copies.md
+      - Operations:
+          - Maintenance: reference/maintenance.md
+          - Joining nodes: reference/join.md
+          - Backups: reference/backups.md
+          - Restore: reference/restore.md
       - Limits: limits.md
       - Measurements: measurements.md
   - Development:

@@ -165,7 +165,7 @@ _PAIRS = ("ORDERS", "EVENTS", "JOBS", "TASKS", "KV_prices", "COPY")
 @every_version
 def test_a_dead_node_that_blocks_streams_with_two_replicas_is_removed(tmp_path: Path, version: str) -> None:
     """The node dies while clients write. The removal is killed right after the peer is gone."""
-    # on 2.10, a third replica of a busy work queue can keep acknowledged messages: see docs/maintenance.md
+    # on 2.10, a third replica of a busy work queue can keep acknowledged messages: see docs/reference/maintenance.md
     pairs = [name for name in _PAIRS if name != "JOBS" or version != OLDEST]
 
     async def scenario() -> None:

@@ -171,7 +171,7 @@ def test_lg005_near_miss_harmless_lines(line: str) -> None:
 
 
 def test_the_documentation_has_the_reason_for_each_harmless_line() -> None:
-    page = (Path(__file__).parents[3] / "docs" / "troubleshooting.md").read_text()
+    page = (Path(__file__).parents[3] / "docs" / "reference" / "diagnosis.md").read_text()
     assert [reason for _, reason in HARMLESS if reason not in page] == []
 
 
