@@ -83,6 +83,7 @@ nav:
       - From a response to an undo: development/walkthrough.md
       - Add a field of evidence: development/evidence.md
       - Tests: development/testing.md
+      - Repeat a measurement: development/measuring.md
       - Design: development/design.md
       - Observations on real servers: development/nats-observations.md
   - Generated reference:
