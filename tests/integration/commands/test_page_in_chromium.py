@@ -13,6 +13,8 @@ from typing import Any
 
 import pytest
 
+from symphony_doctor.model.command import Command
+from symphony_doctor.model.finding import Remedy
 from symphony_doctor.model.report import Report
 from symphony_doctor.reports.html.page import to_html
 from tests.unit.reports import builder, page, scenes
@@ -126,6 +128,30 @@ def test_a_button_copies_the_command_as_it_is(tmp_path: Path) -> None:
 
     commands = builder.wizard()[0].finding.remedies[0].lines
     assert said == {"copied": [" &&\n".join(commands)], "label": "Copied", "said": "Copied"}
+
+
+@pytest.mark.parametrize("width", [390, 1280])
+@pytest.mark.parametrize("node", [None, "node2"])
+def test_long_steps_are_shown_and_copied_whole(tmp_path: Path, width: int, node: str | None) -> None:
+    commands = tuple(Command(("ls", "/storage" * 30 + str(number)), node=node) for number in range(20))
+    remedy = Remedy("List the stores", commands)
+    report = builder.report(builder.found("XX001", "x", "X", remedies=(remedy,)))
+    result = steps(tmp_path, report, f"view.frameElement.width = {width};" + """
+        const copied = [];
+        Object.defineProperty(view.navigator, "clipboard", { value: { writeText: async (text) => copied.push(text) } });
+        page.querySelector(".copy").click();
+        const button = page.querySelector(".copy").getBoundingClientRect();
+        const code = page.querySelector(".command code").getBoundingClientRect();
+        const overflows = (box) => box.scrollWidth > box.clientWidth || box.scrollHeight > box.clientHeight;
+        return {
+          copied,
+          covered: button.left < code.right && button.bottom > code.top,
+          overflows: Array.from(page.querySelectorAll(".repair *")).some(overflows),
+        };
+    """)  # fmt: skip
+
+    (block,) = remedy.blocks
+    assert result == {"copied": ["\n".join(block.lines)], "covered": False, "overflows": False}
 
 
 def test_three_thousand_streams_can_be_searched(tmp_path: Path) -> None:

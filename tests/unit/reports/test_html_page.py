@@ -120,6 +120,20 @@ def test_what_stands_in_place_of_a_command_has_no_button() -> None:
     assert explanation.text_content().startswith(r"No command for 'a\nb': ")
 
 
+@pytest.mark.parametrize(
+    ("count", "fix_arguments", "is_folded"),
+    [(20, ("symphony-doctor", "fix"), True), (20, (), False), (2, ("symphony-doctor", "fix"), False)],
+)
+def test_only_a_long_alternative_to_fix_is_folded(count: int, fix_arguments: tuple[str, ...], is_folded: bool) -> None:
+    commands = tuple(Command(("touch", f"file{number}")) for number in range(count))
+    remedy = Remedy("Create the files", commands, fix_arguments=fix_arguments)
+    read = page.read(builder.report(builder.found("XX001", "x", "X", remedies=(remedy,))))
+
+    folded = " ".join(page.texts(read, "//details[not(@open)]//code"))
+    assert ("touch file0" in folded) is is_folded
+    assert "symphony-doctor fix" not in folded
+
+
 def test_evidence_is_a_table_of_its_four_parts() -> None:
     read = page.read(builder.report(builder.account_missing()))
 
@@ -343,7 +357,7 @@ def test_many_commands_of_one_repair_have_one_button() -> None:
     read = page.read(builder.report(*scenes.one_replica(*names)))
 
     assert len(read.xpath(f"//button[{has('copy')}]")) == 1
-    assert len(read.xpath(f"//div[{has('long')}]//code")[0].text_content().splitlines()) == 50
+    assert len(read.xpath(f"//div[{has('command')}]//code")[0].text_content().splitlines()) == 50
 
 
 def test_the_search_for_secrets_finds_one_in_the_page() -> None:
