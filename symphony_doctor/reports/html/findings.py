@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from itertools import chain, repeat
 from typing import Final
 
@@ -85,12 +85,17 @@ class Findings(Struct, frozen=True):
     count: int
 
 
-def findings_of(report: Report) -> Findings:
-    """Return the problems of a report in its order, worst and root causes first; notes stand at the end."""
+def numbered_problems(report: Report) -> dict[int, Problem]:
+    """Return the problems by the numbers of their cards, in the order of the report, with the notes last."""
     problems = problems_of(report, verbose=False)
     ordered = sorted(problems, key=lambda problem: problem.is_note)
+    return dict(enumerate(ordered, 1))
+
+
+def findings_of(report: Report, problems: Mapping[int, Problem]) -> Findings:
+    """Return a card for each numbered problem, and the choices of the filters."""
     nodes = _Nodes(report)
-    cards = tuple(nodes.card(number, problem) for number, problem in enumerate(ordered, 1))
+    cards = tuple(nodes.card(number, problem) for number, problem in problems.items())
     concerned = dict.fromkeys(name for found in report.findings for name in found.finding.nodes)
     return Findings(
         cards=cards,

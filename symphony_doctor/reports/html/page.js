@@ -51,6 +51,15 @@ function filterFindings() {
 
   form.addEventListener("input", apply);
   form.addEventListener("reset", () => setTimeout(apply));
+  // A link to a card that the filter hides shows all cards first.
+  for (const link of document.querySelectorAll('a[href^="#problem-"]')) {
+    link.addEventListener("click", () => {
+      const card = document.querySelector(link.getAttribute("href")).closest(".card");
+      if (!card.hidden) return;
+      form.reset();
+      apply();
+    });
+  }
   form.addEventListener("submit", (event) => event.preventDefault());
   reveal(form);
 }

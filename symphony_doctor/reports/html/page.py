@@ -10,14 +10,16 @@ from typing import Final
 
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from markupsafe import Markup
+from msgspec import Struct
 
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report
 from symphony_doctor.reports._summary import Verdict, earlier_words, footer, heading, made_by, skipped_words, verdict
 from symphony_doctor.reports.areas import areas_of
+from symphony_doctor.reports.html.causes import Cause, causes_of
 from symphony_doctor.reports.html.chart import chart_of
-from symphony_doctor.reports.html.findings import findings_of
+from symphony_doctor.reports.html.findings import findings_of, numbered_problems
 from symphony_doctor.reports.html.matrix import matrix_of
 from symphony_doctor.reports.html.timeline import timeline_of
 from symphony_doctor.reports.html.topology import topology_of
@@ -33,10 +35,20 @@ MARKS: Final = {
 _FOLDED: Final = frozenset({"Skipped", "Incomplete", "Unavailable"})
 
 
+class Headline(Struct, frozen=True):
+    """The first line of the page, which is also the title of its tab."""
+
+    text: str
+    css_class: str
+    mark: str
+
+
 def to_html(report: Report) -> str:
     """Render a report as a page. The same report gives the same bytes: its times are the report's own."""
     judged = verdict(report)
-    verdict_class, verdict_mark = _class_and_mark(judged)
+    problems = numbered_problems(report)
+    causes = causes_of(problems)
+    headline = _headline(judged, causes)
     lines = footer(report, verbose=False)
     style = _asset("page.css")
     script = _asset("page.js")
@@ -46,8 +58,8 @@ def to_html(report: Report) -> str:
         heading=heading(report),
         made_by=made_by(report),
         verdict=judged,
-        verdict_class=verdict_class,
-        verdict_mark=verdict_mark,
+        headline=headline,
+        causes=causes,
         doubts=[line for line in lines if line.loud and line.label not in _FOLDED],
         skipped=[line for line in lines if line.loud and line.label in _FOLDED],
         skipped_words=skipped_words(report),
@@ -55,7 +67,7 @@ def to_html(report: Report) -> str:
         chart=chart_of(report.overview.timeline) if report.overview.timeline is not None else None,
         lines=lines,
         areas=areas_of(report),
-        findings=findings_of(report),
+        findings=findings_of(report, problems),
         explanations={each.code: each.explanation.split("\n\n")[1:] for each in report.results if each.explanation},
         topology=topology_of(report.overview),
         matrix=matrix_of(report.overview),
@@ -103,8 +115,14 @@ def _digest(text: str) -> str:
     return f"'sha256-{base64.b64encode(hashlib.sha256(text.encode()).digest()).decode()}'"
 
 
-def _class_and_mark(judged: Verdict) -> tuple[str, str]:
+def _headline(judged: Verdict, causes: tuple[Cause, ...]) -> Headline:
+    """Return the first root cause, or the verdict if there is none."""
+    if causes:
+        first = causes[0]
+        return Headline(first.title, first.severity.word, MARKS[first.severity])
     if judged.proven:
-        return "healthy", "✔"
+        return Headline(judged.text, "healthy", "✔")
     worst = judged.severity or Severity.INFO
-    return ("unproven", "?") if worst is Severity.INFO else (worst.word, MARKS[worst])
+    if worst is Severity.INFO:
+        return Headline(judged.text, "unproven", "?")
+    return Headline(judged.text, worst.word, MARKS[worst])

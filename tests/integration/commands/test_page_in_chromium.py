@@ -116,6 +116,18 @@ def test_findings_are_filtered_by_severity_node_and_check(tmp_path: Path) -> Non
     }
 
 
+def test_a_link_shows_a_card_that_the_filter_hides(tmp_path: Path) -> None:
+    visible = steps(tmp_path, builder.report(*builder.wizard(), builder.account_missing()), """
+        change(page.getElementById("filters").elements.rule, { value: "ID004" });
+        const before = seen(page, "#problem-2");
+        page.addEventListener("click", (event) => event.preventDefault());
+        page.querySelector(".other-causes a").click();
+        return [before, seen(page, "#problem-2")];
+    """)  # fmt: skip
+
+    assert visible == [0, 1]
+
+
 def test_a_button_copies_the_command_as_it_is(tmp_path: Path) -> None:
     said = steps(tmp_path, builder.report(*builder.wizard()), """
         const copied = [];

@@ -40,13 +40,43 @@ EVERY = [
 ]
 
 
-@pytest.mark.parametrize("report", EVERY)
-def test_the_headline_is_that_of_the_terminal(report: Report) -> None:
+def test_the_headline_is_the_root_cause_with_the_verdict_below() -> None:
+    report = builder.report(scenes.note(), *builder.wizard())
+    title = builder.wizard()[0].finding.title
+    read = page.read(report)
+
+    assert page.texts(read, "//h1") == [f"✖ {title}"]
+    assert read.findtext(".//title").endswith(title)
+    assert page.texts(read, "//h1/following-sibling::*[1]") == [verdict(report).text]
+    assert read.xpath(f"//ul[{has('other-causes')}]") == []
+
+
+def test_the_headline_of_similar_findings_names_the_first() -> None:
+    buckets = scenes.one_replica("a", "b", "c")
+    read = page.read(builder.report(*buckets))
+
+    assert page.texts(read, "//h1") == [f"✖ {buckets[0].finding.title} (2 more like it)"]
+
+
+def test_other_root_causes_link_to_their_cards() -> None:
+    causes = [builder.found(f"XX00{number}", "x", f"Fault {number}") for number in range(1, 7)]
+    read = page.read(builder.report(*causes, scenes.note()))
+
+    links = read.xpath(f"//ul[{has('other-causes')}]//a")
+    assert [link.text for link in links] == ["Fault 2", "Fault 3", "Fault 4", "and 2 more"]
+    for number, link in enumerate(links, 2):
+        card_title = read.get_element_by_id(link.get("href").removeprefix("#"))
+        assert page.words(card_title).endswith(f"Fault {number}")
+
+
+@pytest.mark.parametrize("report", [scenes.healthy(), scenes.skipped(), builder.report(scenes.note())])
+def test_without_a_problem_the_headline_is_the_verdict(report: Report) -> None:
     read = page.read(report)
 
     (headline,) = page.texts(read, "//h1")
     assert headline.partition(" ")[2] == " ".join(verdict(report).text.split())
     assert verdict(report).text.split()[0] in read.findtext(".//title")
+    assert read.xpath(f"//p[{has('verdict')}]") == []
 
 
 @pytest.mark.parametrize(
@@ -62,7 +92,7 @@ def test_the_headline_looks_like_what_it_says(report: Report, mark: str, style: 
     (headline,) = page.read(report).xpath("//h1")
 
     assert page.words(headline).startswith(mark)
-    assert headline.get("class") == f"verdict {style}"
+    assert headline.get("class") == f"headline {style}"
 
 
 def test_what_takes_something_from_the_verdict_stands_beneath_it() -> None:
