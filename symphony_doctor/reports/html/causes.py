@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 from msgspec import Struct
 
 from symphony_doctor.formats.printable import one_line
-from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.finding import Severity, Subject
+from symphony_doctor.model.overview import RouteView
 from symphony_doctor.reports._problems import Problem, with_others
 
 
@@ -16,9 +17,17 @@ class Cause(Struct, frozen=True):
 
     card_number: int
     severity: Severity
-    """the worst severity of its findings, including the related ones"""
+    """the severity of its card; for a note, that of the worst finding that it explains"""
     code: str
     title: str
+    nodes: frozenset[str]
+    """the nodes of the root findings. Related findings also name healthy nodes that only observe the fault"""
+    subjects: frozenset[Subject]
+    """the subjects of its findings, including the related ones, but not those of notes"""
+
+    def names_route(self, route: RouteView) -> bool:
+        """Tell whether one of its findings is about this route."""
+        return not self.subjects.isdisjoint(_route_subjects(route))
 
 
 def causes_of(problems: Mapping[int, Problem]) -> tuple[Cause, ...]:
@@ -28,10 +37,24 @@ def causes_of(problems: Mapping[int, Problem]) -> tuple[Cause, ...]:
 
 def _cause(card_number: int, problem: Problem) -> Cause:
     findings = (*problem.roots, *problem.explained)
+    faults = [reported for reported in findings if reported.severity > Severity.INFO]
+    # a note marks no node, but the faults that it explains do
+    origins = faults if problem.severity is Severity.INFO else problem.roots
     first_title = one_line(problem.roots[0].finding.title)
     return Cause(
         card_number=card_number,
-        severity=max(reported.severity for reported in findings),
+        severity=max(reported.severity for reported in origins),
         code=problem.code,
         title=with_others(first_title, len(problem.roots) - 1),
+        nodes=frozenset(node for reported in origins for node in reported.finding.nodes),
+        subjects=frozenset(reported.finding.subject for reported in faults),
     )
+
+
+def _route_subjects(route: RouteView) -> Iterator[Subject]:
+    """Yield the subjects by which checks identify a route. The name of one node stands for all its routes."""
+    for source, target in ((route.one, route.other), (route.other, route.one)):
+        yield Subject("route", source)
+        yield Subject("route", f"{source} -> {target}")
+        yield Subject("route", f"{source} <-> {target}")
+        yield Subject("route", f"{source} {target}")

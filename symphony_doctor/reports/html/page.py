@@ -69,7 +69,7 @@ def to_html(report: Report) -> str:
         areas=areas_of(report),
         findings=findings_of(report, problems),
         explanations={each.code: each.explanation.split("\n\n")[1:] for each in report.results if each.explanation},
-        topology=topology_of(report.overview),
+        topology=topology_of(report.overview, causes),
         matrix=matrix_of(report.overview),
         probe=matrix(report.overview.probe) if report.overview.probe is not None else [],
         probe_legend=LEGEND,

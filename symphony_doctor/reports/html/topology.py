@@ -1,4 +1,4 @@
-"""The drawing of the cluster: nodes on a circle, and the routes between them."""
+"""The drawing of the cluster: nodes on a circle, the routes between them, and the marks of root causes."""
 
 from __future__ import annotations
 
@@ -9,16 +9,25 @@ from typing import Final
 from msgspec import Struct
 
 from symphony_doctor.formats.printable import one_line
+from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.overview import NodeState, NodeView, Overview, RouteState, RouteView
+from symphony_doctor.model.words import join_names
 from symphony_doctor.reports._words import clock, plural, shorten
+from symphony_doctor.reports.html.causes import Cause
 
 _WIDTH: Final = 340
-_HEIGHT: Final = 260
+_HEIGHT: Final = 290
+"""Height of the drawing if nodes stand at the top and at the bottom of the circle."""
 _RADIUS: Final = 22
+_LINE_HEIGHT: Final = 16
+_MARGIN: Final = _RADIUS + 2 * _LINE_HEIGHT + 8
+"""Room between the centre of a node and the edge, for its name and its caption."""
 _LONGEST: Final = 18
 """Characters of a name that fit beside its node."""
 
 _MARKS: Final = {NodeState.UP: "✔", NodeState.DOWN: "✖", NodeState.UNKNOWN: "?"}
+_CAUSE_MARKS: Final = {Severity.CRITICAL: "!", Severity.ERROR: "!", Severity.WARNING: "▲"}
+"""Marks of what a root cause names. The cross is reserved for a node that is down and a route that is broken."""
 
 
 class Spot(Struct, frozen=True):
@@ -30,12 +39,31 @@ class Spot(Struct, frozen=True):
     x: float
     y: float
     label_y: float
-    mark: str
+    caption_y: float
     heard: str
+    causes: tuple[Cause, ...]
+    """the root causes that name this node, worst first"""
+
+    @property
+    def mark(self) -> str:
+        """Return the symbol in the circle."""
+        if self.causes and self.node.state is not NodeState.DOWN:
+            return _CAUSE_MARKS[self.causes[0].severity]
+        return _MARKS[self.node.state]
+
+    @property
+    def caption(self) -> str:
+        """Return the reason for the mark: ``down``, or the code of the worst cause and the number of others."""
+        if self.node.state is NodeState.DOWN:
+            return "down"
+        if not self.causes:
+            return ""
+        worst, *others = self.causes
+        return f"{worst.code} +{len(others)}" if others else worst.code
 
 
 class Line(Struct, frozen=True):
-    """A route in the drawing, from the centre of a node to that of another; a broken one has a mark half way."""
+    """A route in the drawing, from the centre of a node to that of another."""
 
     route: RouteView
     words: str
@@ -43,6 +71,15 @@ class Line(Struct, frozen=True):
     y1: float
     x2: float
     y2: float
+    causes: tuple[Cause, ...]
+    """the root causes that name this route, worst first"""
+
+    @property
+    def mark(self) -> str:
+        """Return the symbol in the middle of the line; empty if there is none."""
+        if self.route.state is RouteState.BROKEN:
+            return "✖"
+        return _CAUSE_MARKS[self.causes[0].severity] if self.causes else ""
 
     @property
     def middle(self) -> tuple[float, float]:
@@ -62,44 +99,61 @@ class Topology(Struct, frozen=True):
 
     @property
     def faults(self) -> tuple[Line, ...]:
-        """Return the routes that are not open, or will not be again after a restart."""
-        return tuple(line for line in self.lines if line.route.state is not RouteState.OPEN)
+        """Return the routes that a root cause names, are not open, or will not be open after a restart."""
+        return tuple(line for line in self.lines if line.causes or line.route.state is not RouteState.OPEN)
 
 
-def topology_of(overview: Overview) -> Topology:
-    """Lay the nodes out on a circle, the first on top."""
-    spots = tuple(_spot(at, node, len(overview.nodes)) for at, node in enumerate(overview.nodes))
+def topology_of(overview: Overview, causes: tuple[Cause, ...]) -> Topology:
+    """Lay the nodes out on a circle, the first on top, and mark the nodes and routes that the causes name."""
+    worst_first = sorted(causes, key=lambda cause: -cause.severity)
+    spots = tuple(_spot(at, node, len(overview.nodes), worst_first) for at, node in enumerate(overview.nodes))
     by_name = {spot.node.name: spot for spot in spots}
-    lines = tuple(
-        Line(
-            route,
-            f"{one_line(route.one)} and {one_line(route.other)}: {one_line(route.why)}",
-            *(by_name[route.one].x, by_name[route.one].y, by_name[route.other].x, by_name[route.other].y),
-        )
-        for route in overview.routes
+    lines = tuple(_line(route, by_name[route.one], by_name[route.other], worst_first) for route in overview.routes)
+    lowest = max((spot.y for spot in spots), default=0)
+    summary = _cause_words(spots) + _topology_words(overview)
+    return Topology(_WIDTH, round(lowest + _MARGIN), _RADIUS, spots, lines, summary)
+
+
+def _line(route: RouteView, start: Spot, end: Spot, causes: list[Cause]) -> Line:
+    return Line(
+        route=route,
+        words=f"{start.name} and {end.name}: {one_line(route.why)}",
+        x1=start.x,
+        y1=start.y,
+        x2=end.x,
+        y2=end.y,
+        causes=tuple(cause for cause in causes if cause.names_route(route)),
     )
-    return Topology(_WIDTH, _HEIGHT, _RADIUS, spots, lines, _topology_words(overview))
 
 
-def _spot(at: int, node: NodeView, count: int) -> Spot:
+def _spot(at: int, node: NodeView, count: int, causes: list[Cause]) -> Spot:
     angle = 2 * pi * at / count - pi / 2
     # two stand side by side, and one in the middle
     if count == 2:  # noqa: PLR2004
         angle += pi / 2
-    across, down = (0, 0) if count == 1 else (_WIDTH / 2 - 60, _HEIGHT / 2 - _RADIUS - 24)
+    across, down = (0, 0) if count == 1 else (_WIDTH / 2 - 60, _HEIGHT / 2 - _MARGIN)
     y = round(_HEIGHT / 2 + down * sin(angle), 1)
     # a name stands on the side of its node where no route ends
     above = y < _HEIGHT / 2 and count > 2  # noqa: PLR2004
+    label_y = y - _RADIUS - 8 if above else y + _RADIUS + 17
+    caption_y = label_y - _LINE_HEIGHT if above else label_y + _LINE_HEIGHT
     return Spot(
         node=node,
         name=one_line(node.name),
         short=shorten(node.name, _LONGEST),
         x=round(_WIDTH / 2 + across * cos(angle), 1),
         y=y,
-        label_y=round(y - _RADIUS - 8 if above else y + _RADIUS + 17, 1),
-        mark=_MARKS[node.state],
+        label_y=round(label_y, 1),
+        caption_y=round(caption_y, 1),
         heard="" if node.heard_at is None else f"last contact {clock(node.heard_at)} UTC",
+        causes=tuple(cause for cause in causes if node.name in cause.nodes),
     )
+
+
+def _cause_words(spots: tuple[Spot, ...]) -> str:
+    """Name the marked nodes in a sentence that another one follows; empty if there are none."""
+    names = [spot.name for spot in spots if spot.causes]
+    return f"Problem on {join_names(names)}. " if names else ""
 
 
 def _topology_words(overview: Overview) -> str:

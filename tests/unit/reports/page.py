@@ -49,6 +49,18 @@ def has(name: str) -> str:
     return f"contains(concat(' ', normalize-space(@class), ' '), ' {name} ')"
 
 
+def node_marks(root: Any) -> dict[str, str]:
+    """Return the symbol of each node in the drawing that a root cause names."""
+    nodes = root.xpath(f"//g[{has('node')}][@data-cause]")
+    return {node.findtext("text[@class='name']"): node.findtext("text[@class='mark']") for node in nodes}
+
+
+def route_marks(root: Any) -> dict[str, str]:
+    """Return the symbol of each route in the drawing that a root cause names, by "node1 and node2"."""
+    routes = root.xpath(f"//g[{has('route')}][@data-cause]")
+    return {route.findtext("title").partition(":")[0]: route.findtext("text") for route in routes}
+
+
 def overview(*streams: Placement, names: tuple[str, ...] = ("node1", "node2", "node3")) -> Overview:
     """Return three nodes, of which the first and the second have no route to each other."""
     one, other, third = names

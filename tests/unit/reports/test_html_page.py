@@ -154,7 +154,9 @@ def test_what_stands_in_place_of_a_command_has_no_button() -> None:
     ("count", "fix_arguments", "is_folded"),
     [(20, ("symphony-doctor", "fix"), True), (20, (), False), (2, ("symphony-doctor", "fix"), False)],
 )
-def test_only_a_long_alternative_to_fix_is_folded(count: int, fix_arguments: tuple[str, ...], is_folded: bool) -> None:
+def test_only_a_long_alternative_to_fix_is_folded(
+    count: int, fix_arguments: tuple[str, ...], *, is_folded: bool
+) -> None:
     commands = tuple(Command(("touch", f"file{number}")) for number in range(count))
     remedy = Remedy("Create the files", commands, fix_arguments=fix_arguments)
     read = page.read(builder.report(builder.found("XX001", "x", "X", remedies=(remedy,))))
