@@ -131,7 +131,9 @@ class _Review:
                 correction = f"correct WorkingDirectory, or mount or create {directory}"
             yield UnitFault("WorkingDirectory", f"works in {directory}, which does not exist", correction)
             return
-        if directory in with_data or not _has_relative_data(self._config) or self._works_with("working_directory"):
+        if not _has_relative_data(self._config) or self._works_with("working_directory"):
+            return
+        if directory in with_data and not self._was_edited_to_leave(usual):
             return
         # Symphony may resolve relative paths itself, so something must show that the directory matters
         if usual in with_data or (with_data and self._depends_on_directory()):
@@ -139,6 +141,10 @@ class _Review:
         elif directory == "/" and self._peers and self._depends_on_directory():
             correction = "set WorkingDirectory to the directory with its accounts and storage"
             yield UnitFault("WorkingDirectory", "works in /, but its peers work in their data directories", correction)
+
+    def _was_edited_to_leave(self, usual: str) -> bool:
+        """Tell whether the server still works in the ``usual`` directory of its peers, but its next start will not."""
+        return bool(self._peers) and self._former is not None and self._former.working_directory == usual
 
     def _directory_of_neighbor(self) -> Iterator[UnitFault]:
         """Yield a fault if the unit works in the data directory of another node, and its own data is elsewhere."""
@@ -152,7 +158,8 @@ class _Review:
                 continue
             is_theirs = theirs.declared.working_directory == directory and own[0] not in theirs.data_directories
             # nodes may work in one directory if each has its own store_dir
-            has_their_store = _has_relative_data(self._config) and store_sharers(self._node, (other,))
+            shares_store = store_sharers(self._node, (other,)) or _will_share_store(self._node, other)
+            has_their_store = _has_relative_data(self._config) and shares_store
             if is_theirs and (self._config is None or has_their_store):
                 correction = f"set WorkingDirectory={own[0]}"
                 if self._works_with("working_directory"):
@@ -217,6 +224,24 @@ class _Review:
         # a server that has joined under a new name keeps it: it has deleted its replicas, and the quorum needs it
         candidates = (declared, self._node.peer_name, self._start.host.partition(".")[0])
         return next((name for name in candidates if name and peer_id(name) in peers), "")
+
+
+def _will_share_store(node: Node, other: Node) -> bool:
+    """Tell whether two units lead to one store. A running server still uses the store from before an edit."""
+    own = _next_store(node)
+    # a damaged nats.config of the other node does not free its store
+    their_store = posixpath.dirname(other.store.value.path) if isinstance(other.store, Seen) else ""
+    return bool(own) and own in {_next_store(other), their_store}
+
+
+def _next_store(node: Node) -> str:
+    """Return the store of a node after the next start of its unit; empty if it is unknown."""
+    start = unit_start(node)
+    if start is None or not isinstance(node.nats_config, Seen):
+        return ""
+    options = {override.key: override.value for override in start.declared.overrides}
+    path = options.get("jetstream.store_dir") or _written(node.nats_config.value, "jetstream.store_dir")
+    return posixpath.normpath(posixpath.join(start.declared.working_directory, path)) if path else ""
 
 
 def _agreed(values: Iterable[str]) -> str:

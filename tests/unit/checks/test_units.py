@@ -3,8 +3,11 @@
 from msgspec.structs import replace
 
 from symphony_doctor.api import Seen
+from symphony_doctor.model.command import Operation
 from symphony_doctor.model.instance import Instance, Invocation, UnitStart
+from symphony_doctor.safety.gate import Gate
 from symphony_doctor.testing import changed, healthy
+from tests.support.sessions import obstacle
 
 from .judging import only, silent
 
@@ -27,3 +30,34 @@ def test_a_server_outside_of_its_unit_is_handed_back():
     assert silent("CF017", with_unit())
     finding = only("CF017", with_unit(outside_process=99))
     assert finding.remedies[0].title.startswith("Stop the server of node2, and start its unit")
+
+
+def edited_to(directory, own_directories, store_dir="storage"):
+    """Return running nodes, of which node2 has a unit that was changed to another directory with data."""
+    cluster = healthy()
+    for node, own in zip(cluster.nodes, own_directories, strict=True):
+        running = replace(COMMAND, working_directory=own)
+        start = replace(START, declared=running, running=running, data_directories=(own,))
+        if node.name == "node2":
+            declared = replace(running, working_directory=directory)
+            start = replace(start, declared=declared, is_edited=True, data_directories=(directory, own))
+        config = node.nats_config.get()
+        store = replace(config.jetstream.store_dir, value=store_dir.format(node.name))
+        config = replace(config, jetstream=replace(config.jetstream, store_dir=store))
+        instance = Instance(f"symphony-{node.name}", is_running=True, start=start)
+        cluster = changed(cluster, node.name, instance=Seen(instance, ""), nats_config=Seen(config, ""))
+    return cluster
+
+
+def test_a_running_server_must_not_restart_into_the_store_of_its_neighbor():
+    directories = ("/srv/1", "/srv/2", "/srv/3")
+    cluster = edited_to("/srv/1", directories)
+    assert only("CF016", cluster).title == "The unit of node2 works in /srv/1, with the data of node1"
+    assert "with the data of node1" in obstacle(Gate(cluster), "node2", Operation.RESTART)
+    assert silent("CF016", edited_to("/srv/2", directories))
+    assert silent("CF016", edited_to("/srv/1", directories, store_dir="/data/{}"))
+
+
+def test_a_running_server_must_not_restart_into_an_old_copy():
+    finding = only("CF016", edited_to("/srv/old", ["/srv/data"] * 3))
+    assert finding.title == "The unit of node2 works in /srv/old, but its data is in /srv/data"
