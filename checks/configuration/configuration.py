@@ -374,7 +374,9 @@ _FILE_CHECKS = (
 )  # fmt: skip
 """Checks of settings in nats.config: their findings are more specific than a file that is not loaded."""
 
-_TLS_FILE_ERROR = re.compile(r"X509 certificate/key pair|root ca certificate")
+_TLS_FILE_ERROR = re.compile(
+    r"X509 certificate/key pair|root ca certificate|: open .*: (permission denied|no such file)"
+)
 _NEEDS_START = "not supported"
 """In the reason of a refused reload: the file is valid, and only a start loads it."""
 
@@ -488,8 +490,8 @@ def _is_corrected(node: Node, refused: LogEvent) -> bool:
     if not isinstance(node.nats_config, Seen) or cannot_start(node):
         return False
     config = node.nats_config.value
-    if _TLS_FILE_ERROR.search(refused.about):
-        return config.tls_files is not None
+    if _TLS_FILE_ERROR.search(refused.about) and config.tls_files is not None:
+        return True
     # a log can round its times down to the second
     return refused.last_at is not None and (config.written_at or 0.0) > refused.last_at + 1
 
