@@ -501,6 +501,13 @@ class JoinContext:
 
     # --- streams in memory -------------------------------------------------------------------------------------------
 
+    def ask_about(self, losses: Sequence[NamedLoss]) -> None:
+        """Let a person at a terminal confirm losses that the plan could not show."""
+        for loss in losses:
+            is_open = loss.key not in self.record.confirmed and loss.name not in self.confirmed
+            if is_open and self.session.dialogue.agrees_to_loss(loss.text, loss.name):
+                self.record.confirmed += (loss.key,)
+
     def require_confirmed(self, losses: Sequence[NamedLoss]) -> None:
         """Record losses that the plan could not show. Raises ``JoinFailed`` unless the user has confirmed them."""
         new_losses = [loss for loss in losses if loss.key not in self.record.confirmed]

@@ -291,6 +291,11 @@ class Join:
         self.record.is_unstarted = False
         context.save()
         await self._get_system_account()
+        if self.record.replaced and context.session.dialogue.can_ask:
+            async with context.system() as system:
+                losses = outvoted_streams(await context.streams(system, self.record.members))
+            # an answer takes time, so the streams are read again below
+            context.ask_about(losses)
         async with context.system() as system:
             if self.record.replaced:
                 context.require_confirmed(outvoted_streams(await context.streams(system, self.record.members)))
