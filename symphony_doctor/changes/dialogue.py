@@ -5,8 +5,9 @@ from __future__ import annotations
 import select
 import sys
 from collections.abc import Callable, Iterable
+from contextlib import AbstractAsyncContextManager
 from functools import partial
-from typing import Final
+from typing import IO, Final
 
 import click
 from msgspec import Struct
@@ -14,6 +15,8 @@ from msgspec import Struct
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import one_line, printable
 from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.terminal.prose import width_of, wrapped_for
+from symphony_doctor.terminal.wait_line import Wait, erase_wait_line, wait_line
 
 APPLY: Final = "Apply this plan?"
 
@@ -41,7 +44,17 @@ class Dialogue(Struct, frozen=True):
             return
         # with JSON output, standard output is reserved for the document
         write = self.err if self.is_json else self.out
-        write(self._clean(text).rstrip("\n"))
+        erase_wait_line()
+        write(wrapped_for(self._stream, self._clean(text).rstrip("\n")))
+
+    @property
+    def width(self) -> int | None:
+        """Return the columns of the terminal that ``tell`` prints to; ``None`` without one."""
+        return width_of(self._stream)
+
+    @property
+    def _stream(self) -> IO[str]:
+        return sys.stderr if self.is_json else sys.stdout
 
     def show(self, lines: Iterable[str]) -> None:
         """Print lines with their indentation. A line break inside one, as in a name, does not start a new line."""
@@ -53,7 +66,12 @@ class Dialogue(Struct, frozen=True):
 
     def warn(self, text: str) -> None:
         """Print one line of progress, or a warning."""
-        self.err(self._clean(one_line(text)))
+        erase_wait_line()
+        self.err(wrapped_for(sys.stderr, self._clean(one_line(text))))
+
+    def waiting(self, goal: str) -> AbstractAsyncContextManager[Wait]:
+        """Show a wait during a block. ``goal`` follows the word "waiting", as in ``for node2``."""
+        return wait_line(goal, lambda line: self._clean(one_line(line)), lambda line: self.tell(one_line(line)))
 
     @property
     def can_ask(self) -> bool:
@@ -90,7 +108,8 @@ class Dialogue(Struct, frozen=True):
 
     def ask(self, question: str) -> str:
         """Print a question, and return the answer. Raises ``click.Abort`` at the end of the input."""
-        click.echo(self._clean(question), nl=False, err=True)
+        prompt = wrapped_for(sys.stderr, self._clean(question).rstrip())
+        click.echo(f"{prompt} ", nl=False, err=True)
         # poll, because `input` misses a Ctrl-C that arrives right before it blocks
         while True:
             readable, _, _ = select.select([sys.stdin], [], [], _INPUT_POLL_SECONDS)

@@ -42,8 +42,6 @@ _GIVE_UP_SECONDS: Final = 10.0
 _STALL_SECONDS: Final = 20.0
 """Seconds without progress after which a replica gets another leader."""
 
-_PROGRESS_SECONDS: Final = 15.0
-"""Seconds between two messages during a wait."""
 
 _HEALTH_CHECKS: Final = frozenset(Goal.CURRENT.value.split(","))
 """Checks that must find nothing new before the next node is restarted."""
@@ -139,8 +137,8 @@ class Restarter:
         def have_accounts_arrived(report: Report) -> bool:
             return finding_ids.isdisjoint(_missing_account_findings(report))
 
-        self.tell(f"Waiting up to {self.within:g} s until all nodes have {plural(len(finding_ids), 'new account')} ...")
-        if not await self._session.wait_for(have_accounts_arrived, self.within):
+        goal = f"until all nodes have {plural(len(finding_ids), 'new account')}"
+        if not await self._session.wait_for(have_accounts_arrived, self.within, goal=goal):
             self.tell(f"Some nodes still lack new accounts. {repair_advice()}")
 
     async def _restart(self, name: str, command: str, *, is_up_enough: bool) -> None:
@@ -263,32 +261,30 @@ class Restarter:
             await self._require_kept_streams()
         awaits_replicas = not is_repair or _is_healthy_and_serving(before, name)
         recovery = _Recovery(name, before, former, self.within, awaits_replicas=awaits_replicas)
-        last_message_at = 0.0
         tried_groups: set[GroupKey] = set()
         obstacle = ""
-        async for attempt in polling.poll(every=1):
-            diagnosis = await self._session.diagnose()
-            await self._require_process(name)
-            if is_repair:
-                diagnosis = _without_streams_of_later_restarts(diagnosis, name)
-            obstacle = recovery.assess(diagnosis, is_up_enough=is_up_enough)
-            if not obstacle:
-                if not _has_health_error(self._session.report, name):
-                    self.tell(f"{name}: healthy")
-                    return True
-                # if the doctor could not see the streams before, errors that outlast an election count as old
-                reveals_old_faults = recovery.has_gained_access(self.cluster) and attempt.waited > timing.ELECTION
-                needs_other_nodes = not _has_health_error(diagnosis[0], name)
-                if is_up_enough or recovery.is_over or reveals_old_faults or needs_other_nodes:
-                    self.tell(f"{name}: restarted; some findings remain")
-                    return False
-            if recovery.is_over:
-                break
-            if recovery.is_stalled:
-                await self._move_stalled_leaders(name, tried_groups)
-            if attempt.waited > last_message_at + _PROGRESS_SECONDS:
-                last_message_at = attempt.waited
-                self.tell(f"{name}: waiting: {obstacle or 'it has findings from before the restart'}")
+        async with self._session.dialogue.waiting(f"for {name}") as wait:
+            async for attempt in polling.poll(every=1):
+                diagnosis = await self._session.diagnose()
+                await self._require_process(name)
+                if is_repair:
+                    diagnosis = _without_streams_of_later_restarts(diagnosis, name)
+                obstacle = recovery.assess(diagnosis, is_up_enough=is_up_enough)
+                if not obstacle:
+                    if not _health_error(self._session.report, name):
+                        self.tell(f"{name}: healthy")
+                        return True
+                    # if the doctor could not see the streams before, errors that outlast an election count as old
+                    reveals_old_faults = recovery.has_gained_access(self.cluster) and attempt.waited > timing.ELECTION
+                    needs_other_nodes = not _health_error(diagnosis[0], name)
+                    if is_up_enough or recovery.is_over or reveals_old_faults or needs_other_nodes:
+                        self.tell(f"{name}: restarted; some findings remain")
+                        return False
+                if recovery.is_over:
+                    break
+                if recovery.is_stalled:
+                    await self._move_stalled_leaders(name, tried_groups)
+                wait.obstacle = obstacle or _health_error(self._session.report, name)
         raise self._recovery_failure(name, recovery, former, obstacle)
 
     async def _require_process(self, name: str) -> None:
@@ -420,7 +416,7 @@ class _Recovery:
             return ""
         election_deadline = min(self._started_at + timing.ELECTION, self._deadline)
         may_be_electing = report.awaits_evidence and now < election_deadline
-        return "some checks are skipped" if may_be_electing else ""
+        return "some servers do not respond yet" if may_be_electing else ""
 
     def _looks_hopeless(self, cluster: Cluster) -> bool:
         """Tell whether the old server still runs, the new one has crashed, or it is up and another node has failed."""
@@ -528,7 +524,7 @@ def operation_for(node: Node, command: str = "") -> Operation:
 def _is_healthy_and_serving(diagnosis: Diagnosis, name: str) -> bool:
     """Tell whether a node has no health error, and serves in a cluster that has a quorum."""
     report, cluster = diagnosis
-    if _has_health_error(report, name):
+    if _health_error(report, name):
         return False
     gate = Gate(cluster)
     return gate.has_quorum and gate.serves((name,))
@@ -647,6 +643,8 @@ def _missing_account_findings(report: Report) -> set[str]:
     return {finding.id for finding in report.findings if finding.code == "AC001"}
 
 
-def _has_health_error(report: Report, name: str) -> bool:
-    """Tell whether an error of the health checks affects the node ``name``."""
-    return any(name in nodes for nodes in _health_errors(report).values())
+def _health_error(report: Report, name: str) -> str:
+    """Return the title of the first error of the health checks that affects the node ``name``; empty without one."""
+    errors = _health_errors(report)
+    titles = (reported.finding.title for reported in report.findings if name in errors.get(reported.id, ()))
+    return next(titles, "")

@@ -245,7 +245,7 @@ class SafetyNet(StartRisks, frozen=True):
         ends = [began_at + _SWEEP_SECONDS for began_at in beginnings if began_at is not None]
         seconds = max(ends, default=0.0) - polling.now()
         if seconds > 0:
-            self.tell(f"Waiting {seconds:.0f} s, until a server would have deleted unknown streams ...")
+            self.tell(f"Waiting {seconds:.0f} s, to see whether the started server keeps all its streams ...")
             await asyncio.sleep(seconds)
 
     async def _compare(self, pending: _Pending, cluster: Cluster) -> tuple[RestorePoint, ...]:

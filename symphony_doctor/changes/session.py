@@ -187,22 +187,25 @@ class ChangeSession:
         checks: Sequence[Check] | None = None,
         *,
         awaits_start: bool = False,
+        goal: str = "for the cluster to settle",
     ) -> bool:
         """Diagnose until a goal is reached or the time is over. Return true if it is reached.
 
         After a timeout, one more diagnosis decides, which ignores transient findings. With 0 ``seconds`` it is omitted.
         With ``awaits_start``, raise ``NodeFailed`` as soon as a started process has exited.
+        ``goal`` is for the line that shows the wait.
         """
-        async for attempt in poll(seconds):
-            cpu_time_before = time.process_time()
-            report, _ = await self.diagnose(checks)
-            if is_reached(report):
-                return True
-            if awaits_start:
-                await self.launches.require_running()
-            cpu_seconds = time.process_time() - cpu_time_before
-            # pause longer after an expensive diagnosis, to limit the use of the CPU
-            attempt.every = pause_after(cpu_seconds, _RETRY_PAUSE_SECONDS)
+        async with self.dialogue.waiting(goal):
+            async for attempt in poll(seconds):
+                cpu_time_before = time.process_time()
+                report, _ = await self.diagnose(checks)
+                if is_reached(report):
+                    return True
+                if awaits_start:
+                    await self.launches.require_running()
+                cpu_seconds = time.process_time() - cpu_time_before
+                # pause longer after an expensive diagnosis, to limit the use of the CPU
+                attempt.every = pause_after(cpu_seconds, _RETRY_PAUSE_SECONDS)
         if seconds > 0:
             # any `wait`, even 0, counts only the findings that last
             report, _ = await self.diagnose(checks, wait=0.0)

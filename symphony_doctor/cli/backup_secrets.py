@@ -14,6 +14,7 @@ from symphony_doctor.cli.options import Option
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.console.output import os_error_message
 from symphony_doctor.errors import InputError, UsageError
+from symphony_doctor.terminal.prose import print_notice
 
 if TYPE_CHECKING:
     from symphony_doctor.backup.identity import Encryption
@@ -41,7 +42,7 @@ def encryption_of(recipients: tuple[str, ...], passphrase_file: Path | None) -> 
     if not passphrase:
         raise InputError(f"--passphrase-file: {passphrase_file} is empty")
     if "\n" in passphrase:
-        click.echo("Warning: the passphrase has several lines, so you cannot type it. Keep its file.", err=True)
+        print_notice("Warning: the passphrase has several lines, so you cannot type it. Keep its file.")
     elif re.search(r"[\x01-\x08\x0e-\x1f]", text):
         click.echo(
             "Warning: the file of the passphrase has invisible control characters, such as colour codes. "

@@ -8,7 +8,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
 from pathlib import Path
 
-import click
 from msgspec.structs import replace
 
 from symphony_doctor.cli.login import LoginOptions, log_in
@@ -22,6 +21,7 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.observation import Address
 from symphony_doctor.sources.remote.host import SshHost, is_user_name
 from symphony_doctor.sources.slow_reads import SlowReads
+from symphony_doctor.terminal.prose import print_notice
 
 ROOT = Path("/")
 
@@ -45,13 +45,13 @@ def add_discovered(
         seen: set[str] = set()
         for each in search.found:
             if each.node.identity in seen:
-                click.echo(f"{option}: several services use {each.node.place}, which is read once", err=True)
+                print_notice(f"{option}: several services use {each.node.place}, which is read once")
             seen.add(each.node.identity)
             if all(node.identity != each.node.identity for node in nodes):
-                click.echo(f"{option}: node {_shown(each.node)}: {each.why}", err=True)
+                print_notice(f"{option}: node {_shown(each.node)}: {each.why}")
                 nodes.append(_distinct_name(each.node, nodes))
         for line in search.notices:
-            click.echo(f"{option}: {line}", err=True)
+            print_notice(f"{option}: {line}")
     return tuple(nodes)
 
 
@@ -68,7 +68,7 @@ def discover(wanted: LoginOptions, *, offline: bool, seconds: float) -> tuple[No
         searched += search.searched
     else:
         for place in dict.fromkeys(each for each in searched if each.endswith(DENIED)):
-            click.echo(printable(f"Cannot look for a node in {place}"), err=True)
+            print_notice(printable(f"Cannot look for a node in {place}"))
         return ()
     if wanted.is_any and (servers := log_in(wanted, os.environ, named=False).servers):
         from symphony_doctor.sources.discovery.peers import is_any_of
@@ -77,7 +77,7 @@ def discover(wanted: LoginOptions, *, offline: bool, seconds: float) -> tuple[No
             return ()
     nodes: list[NodeDirectory] = []
     for each in search.found:
-        click.echo(f"Found node {_shown(each.node)}: {each.why}", err=True)
+        print_notice(f"Found node {_shown(each.node)}: {each.why}")
         nodes.append(_distinct_name(each.node, nodes))
     return tuple(nodes)
 
@@ -114,9 +114,9 @@ def with_peers(
             break
     known = _with_located(known, peers.located)
     for host in peers.empty:
-        click.echo(printable(f"--ssh: {host} has no directory with symphony.config or nats.config"), err=True)
+        print_notice(printable(f"--ssh: {host} has no directory with symphony.config or nats.config"))
     if not peers.nodes and not peers.empty and len(known) <= 1 and not peers.located:
-        click.echo("--ssh: no route names another host. Use --node ssh://HOST/DIR", err=True)
+        print_notice("--ssh: no route names another host. Use --node ssh://HOST/DIR")
     return (*known, *peers.nodes)
 
 
@@ -177,7 +177,7 @@ def _places(*, offline: bool) -> Iterator[Search]:
 
 def _offer_sudo(searched: Iterable[str]) -> None:
     if any(map(needs_root, searched)) and (command := command_with_sudo()):
-        click.echo(f"To look as root: {command}", err=True)
+        print_notice(f"To look as root: {command}")
 
 
 def _shown(node: NodeDirectory) -> str:

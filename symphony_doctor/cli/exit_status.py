@@ -29,8 +29,9 @@ def report_failure(message: str, status: int, arguments: Sequence[str], reason: 
     """Print why a command failed, and return the exit status. With ``--format nagios``, print and return UNKNOWN."""
     if message:
         from symphony_doctor.formats.printable import printable
+        from symphony_doctor.terminal.prose import print_notice
 
-        print(f"symphony-doctor: {redact_message(printable(message))}", file=sys.stderr)  # noqa: T201 - messages go to standard error
+        print_notice(f"symphony-doctor: {redact_message(printable(message))}")
     if re.search(r"(^|\0)(--format[=\0]|-[qv]*o\0?)nagios(\0|$)", "\0".join(arguments)):
         from symphony_doctor.reports.nagios import PluginStatus, unknown
 

@@ -8,7 +8,6 @@ from collections.abc import Container, Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-import click
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -27,6 +26,7 @@ from symphony_doctor.sources.logs.files import LogFile
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.observation import Address
 from symphony_doctor.sources.remote.host import SCHEME, SshHost, is_remote
+from symphony_doctor.terminal.prose import print_notice
 
 if TYPE_CHECKING:
     from symphony_doctor.formats.inventory import Choice, NodeTable, TomlPath
@@ -71,14 +71,17 @@ def inventory_lines(
     parts += [f"backups in {loaded_inventory.backups}"] if loaded_inventory.backups and not is_named else []
     parts += [f"{count} {word}{'' if count == 1 else 's'}" for count, word in judged if count]
     profile = f", profile {loaded_inventory.choice.profile}" if loaded_inventory.choice.profile is not None else ""
-    taken = "; ".join(parts) or "nothing, because the command line selects the cluster"
-    yield printable(f"inventory {loaded_inventory.path}{profile}: {taken}")
+    if parts:
+        yield printable(f"inventory {loaded_inventory.path}{profile}: {'; '.join(parts)}")
+    else:
+        reason = "your options name the nodes" if is_named else "it names no nodes"
+        yield printable(f"inventory {loaded_inventory.path}{profile} is not used: {reason}")
 
 
 def print_notices(lines: Iterable[str]) -> None:
     """Print lines to standard error, so that they stay out of the report."""
     for line in lines:
-        click.echo(line, err=True)
+        print_notice(line)
 
 
 def login_options_from(loaded_inventory: LoadedInventory, given: LoginOptions) -> LoginOptions:
@@ -177,7 +180,7 @@ def load_inventory(
         if found is not None and not found.refused:
             path = found.path
         elif found is not None and not is_quiet:
-            click.echo(f"inventory {found.path} is ignored: {found.refused}. To use it, pass --inventory", err=True)
+            print_notice(f"inventory {found.path} is ignored: {found.refused}. To use it, pass --inventory")
     if path is None:
         if profile is not None:
             raise UsageError(f"--profile {profile}: no inventory found. Use --inventory FILE")

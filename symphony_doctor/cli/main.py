@@ -255,11 +255,13 @@ def _run(given: Sequence[str]) -> int:
         # apart from a signal, this is click's exit after a broken pipe, which needs no message
         return report_failure("terminated", int(ended.code), given) if ended.code in TERMINATIONS else 0
     except click.ClickException as error:
+        from symphony_doctor.terminal.prose import wrapped_for
+
         if isinstance(error, click.NoSuchOption):
             error = with_suggestion(error)
         said = io.StringIO()
         error.show(said)
-        sys.stderr.write(redact_message(said.getvalue()))
+        sys.stderr.write(wrapped_for(sys.stderr, redact_message(said.getvalue())))
         return report_failure("", error.exit_code, given, error.format_message())
     except DoctorError as error:
         if invocation.debug:

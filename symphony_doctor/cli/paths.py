@@ -6,8 +6,6 @@ import os
 from pathlib import Path
 from typing import Final
 
-import click
-
 from symphony_doctor.cli.user_path import expanded
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import printable
@@ -25,6 +23,7 @@ from symphony_doctor.sources.remote.container_host import (
     parse_container,
 )
 from symphony_doctor.sources.remote.host import SshUrlError, is_host_name, is_remote, parse
+from symphony_doctor.terminal.prose import print_notice
 
 _MAX_NAMED: Final = 5
 
@@ -110,7 +109,7 @@ def node_at(name: str | None, directory: str, *, sudo: bool, option: str = "--no
         from symphony_doctor.sources.discovery.local import configuration_of
 
         if (other := configuration_of(path)) is not None:
-            click.echo(printable(f"{option}: {directory} has the data of the node in {other}"), err=True)
+            print_notice(printable(f"{option}: {directory} has the data of the node in {other}"))
             path = other
     return NodeDirectory(path, name)
 

@@ -17,6 +17,7 @@ from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.console.invocation import Invocation, carry
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.sources.nats.credentials import creds_file
+from symphony_doctor.terminal.prose import print_notice
 
 _NAMED: Final = lazy_pattern(r"(?:([\w.-]+)=)?(.*)", re.DOTALL)
 
@@ -86,7 +87,7 @@ def _read(
     """Read the options; raise ``InputError`` for invalid credentials."""
     credentials = tuple(creds_file(path, "--repair-creds") for path in repair_creds)
     for line in exposure_warnings(credentials):
-        click.echo(line, err=True)
+        print_notice(line)
     fields |= {"temporary_keys": True} if fields.get("lasting_keys") else {}
     fields["typed"] = click.get_current_context().ensure_object(Invocation).arguments
     options = RepairOptions(

@@ -9,6 +9,7 @@ from typing import Any, Final
 import click
 
 from symphony_doctor.cli.options import OUTPUT, Option
+from symphony_doctor.terminal.prose import print_notice
 
 _FORMAT_OF_SUFFIX: Final = {
     ".html": "html",
@@ -64,10 +65,10 @@ def warn_of_plain_text(output: Path | None, format_: str, formats: Collection[st
         return
     meant = _format_of(output) or str(output)
     if meant in formats and meant != format_:
-        click.echo(f"Warning: the file of --output gets plain text. For {meant}, add --format {meant}.", err=True)
+        print_notice(f"Warning: the file of --output gets plain text. For {meant}, add --format {meant}.")
     elif _format_of(output) or output.suffix.lower() in _OTHER_SUFFIXES:
         offered = ", ".join(sorted(formats))
-        click.echo(f"Warning: the file of --output gets plain text. --format takes {offered}.", err=True)
+        print_notice(f"Warning: the file of --output gets plain text. --format takes {offered}.")
 
 
 def warn_of_suffix(output: Path | None, content: str) -> None:
@@ -75,4 +76,4 @@ def warn_of_suffix(output: Path | None, content: str) -> None:
     if output is not None and (_format_of(output) or output.suffix.lower() in _OTHER_SUFFIXES):
         meant = _format_of(output)
         hint = f" For a report, use `run --format {meant} --output FILE`." if meant else ""
-        click.echo(f"Warning: the file of --output gets {content}, whatever its name.{hint}", err=True)
+        print_notice(f"Warning: the file of --output gets {content}, whatever its name.{hint}")

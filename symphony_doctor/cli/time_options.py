@@ -11,6 +11,7 @@ from typing import Final
 import click
 
 from symphony_doctor.formats.times import TimeError, TimeForm, read_duration, read_time, trimmed
+from symphony_doctor.terminal.prose import print_notice
 
 TIME_FLAGS: Final = frozenset({"--since", "--until", "--at"})
 _MAX_WORDS: Final = 8
@@ -42,7 +43,7 @@ class _Time(click.ParamType[str]):
             self.fail(f"{value!r} is not a valid time. {str(error) or _TIMES}", param, ctx)
         is_completing = ctx is not None and ctx.resilient_parsing
         if found.is_zone_assumed and time.localtime(found.start).tm_gmtoff and not is_completing:
-            click.echo(_zone_notice(trimmed(str(value)), found.start), err=True)
+            print_notice(_zone_notice(trimmed(str(value)), found.start))
         return str(value)
 
 

@@ -23,6 +23,7 @@ from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.formats.times import read_time
 from symphony_doctor.model.command import shell_line
+from symphony_doctor.terminal.prose import print_notice
 
 if TYPE_CHECKING:
     from symphony_doctor.bundles.manifest import Manifest, Omitted
@@ -141,7 +142,7 @@ def collect(
     warn_of_suffix(output, "a .tar.gz archive")
     made = run_interruptible(make_bundle(request, output, options))
     for line in made_lines(made):
-        click.echo(line, err=True)
+        print_notice(line)
     click.echo(shell_line("symphony-doctor", "run", "--bundle", str(made.path)))
     return 0
 

@@ -13,6 +13,7 @@ from symphony_doctor.cli.suggestions import SuggestingGroup
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.console.invocation import carry
 from symphony_doctor.model.command import doctor_line
+from symphony_doctor.terminal.prose import print_notice
 
 CHECKS_DIR = Option(
     "--checks-dir",
@@ -60,7 +61,7 @@ def list_(checks_directories: tuple[Path, ...], verbose: bool) -> None:
     loaded = load_checks(checks_directories)
     click.echo(list_checks(loaded.catalogue, verbose=verbose))
     for line in not_loaded(loaded):
-        click.echo(f"not loaded: {line}", err=True)
+        print_notice(f"not loaded: {line}")
 
 
 @command.command("explain")

@@ -13,6 +13,7 @@ from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import write_clean
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.secrets.document_texts import Form
+from symphony_doctor.terminal.prose import print_notice
 from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import observe
 
@@ -47,7 +48,7 @@ def command(target: Target, is_json: bool) -> int:
     if is_json:
         write_clean(differences_json(found), secrets, form=Form.QUOTED)
         for line in dict.fromkeys(unread_file_lines(cluster)):
-            click.echo(line, err=True)
+            print_notice(line)
     else:
         write_clean(list_differences(cluster, found), secrets)
     return UNPROVEN if any(unread_file_lines(cluster, asked=True)) else 0

@@ -67,8 +67,8 @@ def command(
 
     \b
     Examples:
+      symphony-doctor fix --ssh --sudo
       symphony-doctor fix --ssh --sudo --dry-run
-      symphony-doctor fix --ssh --sudo --restart
       symphony-doctor fix --node /opt/symphony --creds system.creds --dry-run
       symphony-doctor fix log
       symphony-doctor fix undo 0f7656

@@ -28,6 +28,7 @@ from symphony_doctor.sources.inventory_file import NAME
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.container_host import ContainerHost
 from symphony_doctor.sources.request import Request
+from symphony_doctor.terminal.prose import print_notice
 from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import observe
 
@@ -177,8 +178,8 @@ def command(target: Target, output: Path, *, force: bool, print_schema: bool) ->
             os.lchown(output, 0, 0)
     for table in found:
         for line in chosen(table):
-            click.echo(printable(line), err=True)
-    click.echo(f"Created {output}. {doctor_command('run')} now uses it", err=True)
+            print_notice(printable(line))
+    print_notice(f"Created {output}. {doctor_command('run')} now uses it")
 
 
 def _request(target: Target) -> Request:

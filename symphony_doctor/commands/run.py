@@ -43,7 +43,7 @@ from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.commands.checks import CHECKS_DIR, carry_checks
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.invocation import is_debugging
-from symphony_doctor.console.output import check_writable, is_colored, is_screen, write_clean
+from symphony_doctor.console.output import check_writable, is_colored, write_clean
 from symphony_doctor.engine.summarise import summarise
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.patterns import lazy_pattern
@@ -57,8 +57,9 @@ from symphony_doctor.sources.deadline import pause_after
 from symphony_doctor.sources.nats.session import Session
 from symphony_doctor.sources.node_hosts import node_hosts
 from symphony_doctor.sources.request import Request
+from symphony_doctor.terminal.prose import is_screen
 from symphony_doctor.workflows.check_selection import choose, load_checks, not_loaded, providers
-from symphony_doctor.workflows.diagnose import diagnose_cluster, new_secrets, write
+from symphony_doctor.workflows.diagnose import diagnose_cluster, for_this_reader, new_secrets, write
 
 if TYPE_CHECKING:
     from symphony_doctor.reports.json_v1 import ReportV1
@@ -235,7 +236,9 @@ def _show(report: Report, lines: list[str], changes: Iterable[str], secrets: Sec
     if is_screen(sys.stdout):
         from symphony_doctor.reports.text.screen import to_screen
 
-        page = to_screen(report, width=shutil.get_terminal_size().columns, color=color, changes=tuple(changes))
+        page = to_screen(
+            for_this_reader(report), width=shutil.get_terminal_size().columns, color=color, changes=tuple(changes)
+        )
         write_clean(_CLEARED + page, secrets)
     elif lines:
         write_clean("".join(f"{line}\n" for line in lines), secrets)

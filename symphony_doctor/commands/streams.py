@@ -16,6 +16,7 @@ from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import write_clean
 from symphony_doctor.console.progress import checking_notice
 from symphony_doctor.formats.secrets.document_texts import Form
+from symphony_doctor.terminal.prose import print_notice
 from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import observe
 
@@ -66,5 +67,5 @@ def command(target: Target, accounts: tuple[str, ...], names: tuple[str, ...], f
         )
     write_clean(document, secrets, form=Form.QUOTED if is_json else Form.PLAIN)
     for line in missing if is_json else ():
-        click.echo(line, err=True)
+        print_notice(line)
     return UNPROVEN if any(unknown_stream_lines(cluster, asked=True)) or not cluster.nodes else 0

@@ -25,6 +25,7 @@ from symphony_doctor.model.evidence import Missing, State
 from symphony_doctor.reports._words import ascii_only
 from symphony_doctor.reports.text.timeline import timeline_screen
 from symphony_doctor.reports.timeline_json import timeline_document
+from symphony_doctor.terminal.prose import print_notice
 from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.timeline import read_timeline
 
@@ -77,7 +78,7 @@ def command(
         width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 80
         document = timeline_screen(timeline, name, width=width, color=is_colored(color=not no_color), verbose=verbose)
     for line in cluster.unseen:
-        click.echo(secrets.redact(one_line(line)), err=True)
+        print_notice(secrets.redact(one_line(line)))
     form = Form.QUOTED if is_json else Form.PLAIN
     write_clean(ascii_only(document) if is_ascii() else document, secrets, form=form, masked=masked)
     failed = any(

@@ -36,7 +36,7 @@ from symphony_doctor.sources.nats.credentials import creds_file
 from symphony_doctor.why.complaint import LONGEST, Complaint
 from symphony_doctor.why.pasted_secrets import MASK, has_secret
 from symphony_doctor.workflows.check_selection import load_checks, not_loaded
-from symphony_doctor.workflows.diagnose import new_secrets
+from symphony_doctor.workflows.diagnose import for_this_reader, new_secrets
 
 _FORMATS = ("terminal", "json", "html", "markdown", "paste")
 _MAX_INPUT_BYTES = 64 * 1024**2
@@ -220,6 +220,8 @@ def command(
     result = run_interruptible(find_cause(request, loaded.checks, secrets, complaint, user, listen, not_loaded(loaded)))
     redacted_complaint = replace(result.complaint, error=secrets.redact(result.complaint.error))
     result, masked = secrets.clean_value(replace(result, complaint=redacted_complaint))
+    if presentation.format_ == "terminal" and presentation.output is None:
+        result = replace(result, report=for_this_reader(result.report))
     screen = partial(to_screen, result, verbose=presentation.verbose)
     presentation.write(screen, partial(to_document, result), secrets, masked)
     threshold = Severity[fail_on.upper()]

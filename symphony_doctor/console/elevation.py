@@ -18,7 +18,6 @@ import sys
 from collections.abc import Sequence
 from typing import Final, NoReturn
 
-import click
 import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
@@ -35,6 +34,7 @@ from symphony_doctor.sources.sudo_password import (
     own_user_name,
     requires_password,
 )
+from symphony_doctor.terminal.prose import print_notice
 
 _PIPE_SIZE: Final = 65536
 _KEPT_VARIABLES: Final = (
@@ -69,7 +69,7 @@ def become_root(arguments: Sequence[str]) -> None:
         if not obstacle:
             _replace_process(sudo, command, arguments, password)
     # the user may be able to read the local node, and need sudo only on the other hosts
-    click.echo(f"--sudo: continuing as {own_user_name()} on this machine: {obstacle}", err=True)
+    print_notice(f"--sudo: continuing as {own_user_name()} on this machine: {obstacle}")
 
 
 def take_over(argument: str, found: Launcher) -> Launcher:

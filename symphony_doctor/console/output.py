@@ -17,11 +17,12 @@ from symphony_doctor.errors import DoctorError, UsageError
 from symphony_doctor.formats.secrets.document_texts import Form
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.sudo_caller import give_to_sudo_caller
+from symphony_doctor.terminal.prose import is_screen
 
 
-def is_screen(stream: IO[str]) -> bool:
-    """Tell whether somebody looks at a stream on a terminal that knows escape codes."""
-    return stream.isatty() and os.environ.get("TERM", "dumb") != "dumb"
+def is_interactive() -> bool:
+    """Tell whether a person reads the output at a terminal, and can answer questions there."""
+    return sys.stdout.isatty() and os.isatty(0)
 
 
 def is_colored(*, color: bool) -> bool:

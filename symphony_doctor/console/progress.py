@@ -14,7 +14,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.console.output import is_screen
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.model.server import Route, Server
@@ -22,6 +21,8 @@ from symphony_doctor.reports.progress import Read, Waiting, first_result, progre
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.progress import Progress
 from symphony_doctor.sources.request import Request
+from symphony_doctor.terminal.prose import is_screen
+from symphony_doctor.terminal.wait_line import is_wait_shown
 
 PATIENCE: Final = 0.5
 """Seconds after which somebody wonders what is going on."""
@@ -79,7 +80,7 @@ class ProgressBoard(Progress):
 @asynccontextmanager
 async def with_progress_display(request: Request, redact: Callable[[str], str]) -> AsyncIterator[Request]:
     """Give the request that tells of its progress, where somebody looks at standard error."""
-    if not is_screen(sys.stderr):
+    if not is_screen(sys.stderr) or is_wait_shown():
         yield request
         return
     board = ProgressBoard(
@@ -98,7 +99,7 @@ async def with_progress_display(request: Request, redact: Callable[[str], str]) 
 @contextmanager
 def checking_notice(cluster: Cluster) -> Iterator[None]:
     """Show a line while a large cluster is evaluated, which takes seconds."""
-    is_shown = len(cluster.streams) >= _MANY_STREAMS and is_screen(sys.stderr)
+    is_shown = len(cluster.streams) >= _MANY_STREAMS and is_screen(sys.stderr) and not is_wait_shown()
     if is_shown:
         _write(0, (f"Checking {len(cluster.streams):,} streams",))
     try:

@@ -4,21 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-import click
-
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.report import Report
 from symphony_doctor.reports.waiting import waiting_lines
 from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.terminal.prose import print_notice
 
 
 def tell_waiting(before: Report | None, now: Report, checks: Iterable[Check], left: float, secrets: Secrets) -> None:
     """Say what is still waited for, with ``left`` seconds to go, where that has changed since ``before``."""
     transient = frozenset(check.code for check in checks if check.transient)
     for line in waiting_lines(before, now, transient, max(0.0, left)):
-        click.echo(secrets.redact(line), err=True)
+        print_notice(secrets.redact(line))
 
 
 def tell_interrupted() -> None:
     """Say that the report that follows is not complete."""
-    click.echo("symphony-doctor: interrupted; the report is incomplete", err=True)
+    print_notice("symphony-doctor: interrupted; the report is incomplete")

@@ -120,6 +120,7 @@ class _Places:
             copies=copies,
             elsewhere=elsewhere,
             unplaced=stream.unplaced,
+            is_mirror=stream.config.mirror is not None,
         )
 
     def _by_leader(self, stream: Stream, state: StreamState) -> tuple[tuple[Copy, ...], tuple[str, ...]]:

@@ -114,6 +114,7 @@ class Placement(Struct, frozen=True, gc=False):
     copies: tuple[Copy, ...]
     elsewhere: tuple[str, ...] = ()
     unplaced: int = 0
+    is_mirror: bool = False
 
     @property
     def is_faulty(self) -> bool:

@@ -242,6 +242,10 @@ class Report(Struct, frozen=True):
     """the machine that the commands are for, if the evidence is from bundles"""
     timeouts: tuple[Gap, ...] = ()
     """the first read of each node that has timed out"""
+    reading_repair: tuple[str, ...] = ()
+    """the arguments of the `fix` that also reads the nodes which this run has not read"""
+    is_interactive: bool = False
+    """the reader is at a terminal, where `fix` asks before each change"""
 
     def command_for(self, found: ReportedFinding, remedy: Remedy) -> tuple[str, ...]:
         """Return the command that a person is offered for a remedy; empty if the doctor cannot apply it."""
@@ -260,7 +264,7 @@ class Report(Struct, frozen=True):
         for found in self.findings:
             remedies = found.finding.remedies
             findings.append(
-                found.with_remedies(_with_command(remedy, self.command_for(found, remedy)) for remedy in remedies)
+                found.with_remedies(with_fix_arguments(remedy, self.command_for(found, remedy)) for remedy in remedies)
             )
         return replace(self, findings=tuple(findings))
 
@@ -322,7 +326,7 @@ def _lacks_more_than_log(result: CheckResult) -> bool:
     return result.unproven and reasons != {Reason.LOG_TIMED_OUT}
 
 
-def _with_command(remedy: Remedy, arguments: tuple[str, ...]) -> Remedy:
+def with_fix_arguments(remedy: Remedy, arguments: tuple[str, ...]) -> Remedy:
     """Replace the doctor's command of a remedy, also where it stands for the steps by hand."""
     if arguments == remedy.fix_arguments:
         return remedy

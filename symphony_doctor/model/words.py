@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 
 from symphony_doctor.model.command import NO_BREAK, with_unbroken_commands
@@ -38,3 +39,21 @@ def wrap(text: str, width: int, first: str = "", indent: str = "") -> list[str]:
 
     wrapper = textwrap.TextWrapper(width, first, indent, break_long_words=False, break_on_hyphens=False)
     return [line.replace(NO_BREAK, " ") for line in wrapper.wrap(with_unbroken_commands(text))]
+
+
+def wrap_line(line: str, width: int | None) -> str:
+    """Wrap a line of a message with a hanging indent; without a ``width``, return it unchanged.
+
+    Commands stay whole, so that they can be pasted: any between backticks, and one of the doctor at the end.
+    """
+    if width is None or len(line) <= width:
+        return line
+    text = line.lstrip(" ")
+    indent = " " * (len(line) - len(text))
+    text = re.sub("`[^`]+`", lambda quoted: quoted[0].replace(" ", NO_BREAK), text)
+    if program := re.search(r"symphony[-_]doctor[)\"']* ", text):
+        # its launcher, such as `cd DIR && sudo`, begins after the last colon
+        prose, colon, _ = text[: program.start()].rpartition(": ")
+        command = text[len(prose + colon) :]
+        text = prose + colon + command.replace(" ", NO_BREAK)
+    return "\n".join(wrap(text, width, indent, f"{indent}  "))

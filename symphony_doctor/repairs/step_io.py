@@ -232,7 +232,8 @@ class StepIO(ActionRequests):
             is_electing = report.awaits_evidence and polling.now() < start + timing.ELECTION
             return "some checks were skipped" if is_electing else ""
 
-        if not await session.wait_for(lambda report: not problem(report), seconds, awaits_start=True):
+        goal = f"until {node or 'the cluster'} is healthy"
+        if not await session.wait_for(lambda report: not problem(report), seconds, awaits_start=True, goal=goal):
             raise RepairFailed(f"the cluster is not healthy after {seconds:g} s: {problem(session.report)}")
 
     async def read(self, path: str) -> bytes | None:

@@ -54,7 +54,7 @@ async def verify_batch(
 
     # time does not help a step that has failed, or that needs a restart first
     is_waiting_useless = all(applied.planned.step.waits or applied.has_failed for applied in in_effect)
-    await session.wait_for(is_verified, 0.0 if is_waiting_useless else seconds)
+    await session.wait_for(is_verified, 0.0 if is_waiting_useless else seconds, goal="for the repair to take effect")
 
     remaining = {reported.id: reported for reported in session.report.findings}
     errors = [reported for reported in remaining.values() if new_errors.includes(reported, session.cluster)]

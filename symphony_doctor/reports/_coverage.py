@@ -15,9 +15,9 @@ _WORDS: Final = {
     Means.SYSTEM_CREDENTIALS: "system account, with {source}",
     Means.SYSTEM_SEED: "system account, with a seed in {source}",
     Means.MONITORING_PORT: "monitoring port",
-    Means.SYMPHONY_SEED: "Symphony account (its seed)",
+    Means.SYMPHONY_SEED: "Symphony account",
     Means.ACCOUNT_CREDENTIALS: "ordinary account {account} ({source})",
-    Means.META_LOG: "meta log",
+    Means.META_LOG: "metadata on disk",
 }
 
 
@@ -25,7 +25,7 @@ def access_words(report: Report) -> str:
     """Say by which means the state of the servers was obtained; nothing if no server was reached."""
     if (probe := report.overview.probe) is not None:
         name = one_line(probe.source.rpartition("/")[2])
-        return "Symphony account (its seed)" if probe.is_own_user else f"the user in {name}" if name else ""
+        return "Symphony account" if probe.is_own_user else f"the user in {name}" if name else ""
     used = [each for each in report.access if each.failure is None]
     # the name of a file is enough for one line; the JSON report has its path
     said = (_WORDS[each.means].format(source=each.source.rpartition("/")[2], account=each.account) for each in used)
@@ -36,7 +36,7 @@ def access_words(report: Report) -> str:
         return ""
     # a bundle of an earlier release does not have its means
     is_unknown = not words and any("nats" in node.sources for node in report.nodes)
-    return "" if is_unknown else f"{one_line(words) or 'greetings only'}; no system account"
+    return "" if is_unknown else f"{one_line(words) or 'open ports only'}; no login to the system account"
 
 
 def counts(results: Iterable[CheckResult], unit: str = "") -> str:

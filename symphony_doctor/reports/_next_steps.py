@@ -1,8 +1,10 @@
-"""The next steps in a report: at its end, and before the first manual remedy."""
+"""The next steps at the end of a report."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+
+from msgspec import Struct
 
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.command import shell_line
@@ -13,27 +15,88 @@ from symphony_doctor.reports._words import listing
 from symphony_doctor.reports.areas import down_nodes
 
 
-def next_lines(report: Report, *, is_healthy: bool) -> Iterator[str]:
-    """Yield the lines after the verdict."""
+class NextStep(Struct, frozen=True):
+    """A line after the verdict: a whole sentence, or the purpose of a ``command``."""
+
+    words: str
+    command: str = ""
+    reads_nodes: bool = False
+    """the command reads more nodes, so it comes before every remedy"""
+    repairs: bool = False
+
+    @property
+    def reads_and_repairs(self) -> bool:
+        """Tell whether the command replaces every remedy: it repairs, or prints the remedies with more evidence."""
+        return self.reads_nodes and self.repairs
+
+    @property
+    def line(self) -> str:
+        """Return the step as one line, which ends with the command."""
+        return f"{self.words}: {self.command}" if self.command else self.words
+
+
+def next_steps(report: Report, *, is_healthy: bool) -> Iterator[NextStep]:
+    """Yield the steps after the verdict, the most useful first."""
     if report.origin is not None:
-        yield from _origin_lines(report, report.origin)
+        yield from map(NextStep, _origin_lines(report, report.origin))
+        return
     if report.pending_restart:
-        yield f"To complete the repair: {shell_line(*report.pending_restart)}"
+        yield NextStep("To complete the repair", shell_line(*report.pending_restart))
         return
     for earlier in report.unfinished:
-        yield f"To continue: {earlier.command}" if earlier.command else f"To continue, repeat that `{earlier.name}`."
+        words = "To continue" if earlier.command else f"To continue, repeat that `{earlier.name}`."
+        yield NextStep(words, earlier.command, repairs=True)
     # a restart cannot continue before the problems are repaired
-    has_problems = any(found.severity > Severity.INFO for found in report.findings)
-    if any(earlier.name != "restart" or not has_problems for earlier in report.unfinished):
+    if any(earlier.name != "restart" or not _has_problems(report) for earlier in report.unfinished):
         return
-    making = report.credentials_command
-    if is_diagnosis := report.next_command not in {(), making}:
-        yield f"To see the rest: {shell_line(*report.next_command)}"
+    offers = list(_offers(report))
+    yield from offers
     # a few checks do not show that this is a good time for a restart
-    if making and is_healthy and not report.is_narrowed:
-        yield f"While the cluster is healthy, set up access: {shell_line(*making)}"
-    elif not is_diagnosis and report.lacks_access:
-        yield _without_diagnosis(report)
+    if report.credentials_command and is_healthy and not report.is_narrowed:
+        yield NextStep("While the cluster is healthy, set up access", shell_line(*report.credentials_command))
+    elif not offers and report.lacks_access:
+        yield from _other_ways_to_see_more(report)
+
+
+def _offers(report: Report) -> Iterator[NextStep]:
+    """Yield the commands that repair the problems, and that collect the missing evidence."""
+    if report.is_interactive and report.reading_repair and not report.is_narrowed:
+        purpose = "To check and repair all nodes (asks before changes)"
+        if _has_problems(report):
+            purpose = "Run this next. It reads all nodes, plans the repair, and asks before changes"
+        yield NextStep(purpose, shell_line(*report.reading_repair), reads_nodes=True, repairs=True)
+        return
+    repair = repair_step(report)
+    if report.next_reads_nodes:
+        yield NextStep("To see the rest", shell_line(*report.next_command), reads_nodes=True)
+        if repair:
+            yield NextStep("Or repair now", repair.command)
+        return
+    if repair:
+        yield repair
+    if report.next_command not in {(), report.credentials_command}:
+        yield NextStep("To see the rest", shell_line(*report.next_command))
+
+
+def repair_step(report: Report) -> NextStep | None:
+    """Return the first offered `fix` that needs no decision. It names its checks if it leaves other problems."""
+    problems = [found for found in report.with_one_repair().roots if found.severity > Severity.INFO]
+    codes_by_command = by_key(
+        (remedy.fix_command, found.code)
+        for found in problems
+        for remedy in found.finding.remedies
+        # a choice is offered only together with its explanation
+        if remedy.fix_arguments and not remedy.is_choice
+    )
+    if not codes_by_command:
+        return None
+    command, codes = next(iter(codes_by_command.items()))
+    words = "To repair"
+    if len(codes) < len(problems):
+        words += f" {listing(dict.fromkeys(codes), 3)}"
+    if report.is_interactive:
+        words += " (asks before changes)"
+    return NextStep(words, command, repairs=True)
 
 
 def _origin_lines(report: Report, origin: CommandHost) -> Iterator[str]:
@@ -46,49 +109,24 @@ def _origin_lines(report: Report, origin: CommandHost) -> Iterator[str]:
         yield "Replace its pseudonyms in commands. `bundle collect` has printed where the list of real names is."
 
 
-def _without_diagnosis(report: Report) -> str:
-    """Return the next step of a partial report if no other diagnosis from here can see more."""
-    if offer := _first_offer(report):
-        return f"To repair {offer[0]}: {offer[1]}"
+def _other_ways_to_see_more(report: Report) -> Iterator[NextStep]:
+    """Yield the next step of a partial report if no other diagnosis from here can see more."""
+    unread = [node.name for node in report.nodes if "files" not in node.sources]
     if len(down_nodes(report)) == len(report.nodes):
-        return "To see the rest, run the doctor as root on another node."
-    if found := next((each for each in report.roots if each.severity > Severity.INFO), None):
-        return f"Next: Resolve {one_line(found.code)} as described above. Then diagnose again."
-    if report.is_narrowed:
-        return "To see the rest, diagnose without --select and --ignore."
-    if report.credentials_command:
-        return f"To see more, with one restart of a node: {shell_line(*report.credentials_command)}"
-    if unread := _unread(report):
-        return f"To see the rest, run the doctor as root on {unread}."
-    if report.is_unproven or report.is_interrupted:
-        return "Next: Find out with -v what could not be read. Then diagnose again."
-    return "No node may restart now for the system account. A monitoring port shows more."
+        yield NextStep("To see the rest, run the doctor as root on another node.")
+    elif _has_problems(report):
+        return  # their remedies come first
+    elif report.is_narrowed:
+        yield NextStep("To see the rest, diagnose without --select and --ignore.")
+    elif report.credentials_command:
+        yield NextStep("To see more, with one restart of a node", shell_line(*report.credentials_command))
+    elif unread:
+        yield NextStep(f"To see the rest, run the doctor as root on {listing(unread, 3)}.")
+    elif report.is_unproven or report.is_interrupted:
+        yield NextStep("To see what could not be read, add -v.")
+    else:
+        yield NextStep("To see more, the doctor needs system-account credentials or a monitoring port.")
 
 
-def first_command(report: Report) -> tuple[str, str] | None:
-    """Return a sentence and a command that go before the first remedy: reading more nodes, else any offered repair."""
-    if report.next_reads_nodes:
-        unread = _unread(report) or "all files"
-        words = f"First read {unread}. The doctor may then offer to do the repair:"
-        if _first_offer(report):
-            words = f"First read {unread}, so that one repair covers all nodes:"
-        return words, shell_line(*report.next_command)
-    offer = _first_offer(report)
-    return offer and (f"The next remedy is manual. The doctor has one for {offer[0]}, further below:", offer[1])
-
-
-def _first_offer(report: Report) -> tuple[str, str] | None:
-    """Return the first command of `fix`, after the codes of the problems that it repairs."""
-    problems = (found for found in report.with_one_repair().roots if found.severity > Severity.INFO)
-    codes_by_command = by_key(
-        (remedy.fix_command, found.code)
-        for found in problems
-        for remedy in found.finding.remedies
-        # a choice is offered only together with its explanation
-        if remedy.fix_arguments and not remedy.is_choice
-    )
-    return next(((listing(dict.fromkeys(codes), 3), command) for command, codes in codes_by_command.items()), None)
-
-
-def _unread(report: Report) -> str:
-    return listing([node.name for node in report.nodes if "files" not in node.sources], 3)
+def _has_problems(report: Report) -> bool:
+    return any(found.severity > Severity.INFO for found in report.findings)

@@ -13,6 +13,7 @@ from symphony_doctor.model.blocks import Block, block_lines
 from symphony_doctor.model.finding import CommandHost, EvidenceEntry, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.model.steps import Doctor, OkToStop, Wait
 from symphony_doctor.reports._words import listing, paragraphs, plural, shorten
 
 _ALIKE: Final = 3
@@ -39,6 +40,12 @@ class Repair(Struct, frozen=True):
     fix_lead: str = ""
     """the sentence above ``fix_commands`` that names their machine; empty for the doctor's own"""
     is_alternative: bool = False
+    calls_doctor: bool = False
+    """a step by hand is a command of the doctor"""
+    only_diagnoses: bool = False
+    """its only step is another diagnosis"""
+    is_folded: bool = False
+    """the screen leaves its steps by hand to ``-v``"""
 
     @property
     def blocks(self) -> tuple[Block, ...]:
@@ -66,10 +73,6 @@ class Repair(Struct, frozen=True):
     def is_long(self) -> bool:
         """Return whether the way by hand is too long for the screen."""
         return self.length > _MAX_COMMANDS
-
-    def begins_with(self, command: str) -> bool:
-        """Return whether the first block of the way by hand is just this command."""
-        return any(each.lines == (command,) for each in self.blocks[:1])
 
 
 def _frame(blocks: tuple[Block, ...]) -> tuple[Block | str, ...]:
@@ -266,9 +269,22 @@ def repairs_of(every: Iterable[tuple[Remedy, ...]]) -> tuple[Repair, ...]:
             is_first=(title, risk, host) in first,
             fix_lead=_lead(host),
             is_alternative=any(remedy.is_alternative for remedy in remedies),
+            calls_doctor=any(map(_calls_doctor, remedies)),
+            only_diagnoses=all(map(_only_diagnoses, remedies)),
         )
         for (title, risk, host), remedies in alike.items()
     )
+
+
+def _calls_doctor(remedy: Remedy) -> bool:
+    return any(isinstance(step, Doctor | OkToStop | Wait) for step in remedy.procedure)
+
+
+def _only_diagnoses(remedy: Remedy) -> bool:
+    match remedy.procedure:
+        case [Doctor(command="run")]:
+            return True
+    return False
 
 
 def _lead(host: CommandHost | None) -> str:
@@ -281,6 +297,9 @@ def _lead(host: CommandHost | None) -> str:
 
 def by_hand(remedy: Remedy) -> tuple[Block, ...]:
     """Return the blocks of a remedy, unless they only repeat its ``fix_command``."""
+    match remedy.procedure:
+        case [Doctor(command="fix")] if remedy.fix_arguments:
+            return ()
     blocks = remedy.blocks
     return () if blocks == (Block("", (remedy.fix_command,)),) else blocks
 

@@ -1,4 +1,4 @@
-"""Summary of a run in reports: the verdict, the coverage and the skipped checks."""
+"""Summary of a run in reports: its outcome in numbers, the coverage and the skipped checks."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ from datetime import UTC, datetime
 from typing import Final
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.finding import Severity
@@ -28,7 +27,7 @@ from symphony_doctor.model.report import (
 )
 from symphony_doctor.model.words import join_names
 from symphony_doctor.reports._coverage import access_words, counts
-from symphony_doctor.reports._next_steps import next_lines
+from symphony_doctor.reports._next_steps import NextStep
 from symphony_doctor.reports._problems import Problem, problems_of
 from symphony_doctor.reports._words import by_severity, listing, plural
 from symphony_doctor.reports.areas import area_of, down_nodes, is_optional, is_skipped_for, main_reason
@@ -122,10 +121,7 @@ class Verdict(Struct, frozen=True):
     text: str
     severity: Severity | None
     proven: bool
-    has_skipped: bool = False
-    """it counts skipped checks, which a verbose report lists"""
-    more: tuple[str, ...] = ()
-    """the next steps, in their order; a command ends its line"""
+    next_steps: tuple[NextStep, ...] = ()
 
 
 def heading(report: Report) -> str:
@@ -147,12 +143,6 @@ def made_by(report: Report) -> str:
     return f"symphony-doctor {one_line(report.doctor_version)}, {at}"
 
 
-def verdict(report: Report) -> Verdict:
-    """Judge the run: never healthier than what was proven."""
-    judged = _verdict(report)
-    return replace(judged, more=tuple(next_lines(report, is_healthy=judged.proven)))
-
-
 def earlier_words(report: Report) -> str:
     """Name the worst incident of the last 24 hours, if the cluster has no problem now."""
     timeline = report.overview.timeline
@@ -164,25 +154,28 @@ def earlier_words(report: Report) -> str:
     return f"At {time_of_day(worst.at)[:5]} {headline_of(worst)}" if worst is not None else ""
 
 
-def _seen_from(report: Report) -> list[str]:
-    """Return the nodes whose files were read, if all that was asked for is there and every node responds."""
+def partial_view(report: Report) -> str:
+    """Say how much was seen, such as ``from node1``; empty if requested evidence is missing or a node is not up."""
     is_up = all(node.state is NodeState.UP for node in report.overview.nodes)
     is_flawed = report.is_interrupted or report.problems or report.results_of(Status.CRASHED)
     if not is_up or is_flawed or report.is_unproven or report.is_partial or any(node.missing for node in report.nodes):
-        return []
-    return [node.name for node in report.nodes if "files" in node.sources]
+        return ""
+    read = [node.name for node in report.nodes if "files" in node.sources]
+    if not read:
+        return ""
+    return f"from {listing(read, 3)}" if len(read) < len(report.nodes) else "without the system account"
 
 
-def _verdict(report: Report) -> Verdict:
+def counted_verdict(report: Report) -> Verdict:
+    """Judge the run, with the counts of its findings and checks. Monitoring systems depend on this text."""
     problems = [item for item in problems_of(report, verbose=True) if not item.is_note]
     severity = max((item.severity for item in report.findings), default=None)
-    doubts = _doubts(report)
-    has_skipped = bool(_needed(report)) and report.overview.probe is None
+    doubts = doubts_of(report)
     if problems:
         found = f"{_problem_words(problems, report)}{muted_words(report)}"
-        return Verdict(". ".join([found, *doubts]), severity, proven=False, has_skipped=has_skipped)
+        return Verdict(". ".join([found, *doubts]), severity, proven=False)
     if report.differences or report.pending_restart:
-        return Verdict(". ".join(doubts), severity, proven=False, has_skipped=has_skipped)
+        return Verdict(". ".join(doubts), severity, proven=False)
     is_read = any(node.sources for node in report.nodes)
     if not is_read or not report.results:
         lack = "No check ran" if is_read else "Could not connect to any node"
@@ -191,7 +184,7 @@ def _verdict(report: Report) -> Verdict:
     if left:
         still = f"No new problem{_since(report)}; {_remaining(len(left))}{muted_words(report)}"
         worst = max(item.severity for item in left)
-        return Verdict(". ".join([still, *doubts]), worst, proven=False, has_skipped=has_skipped)
+        return Verdict(". ".join([still, *doubts]), worst, proven=False)
     if (probe := report.overview.probe) is not None:
         return _probe_verdict(report, probe, severity)
     if (verified := report.overview.verified) is not None and not report.findings:
@@ -202,7 +195,7 @@ def _verdict(report: Report) -> Verdict:
 def _verdict_without_problems(report: Report, severity: Severity | None, doubts: list[str]) -> Verdict:
     """Return the verdict of a diagnosis that has found nothing but notes."""
     idle = len(_not_given(report))
-    has_skipped = bool(_needed(report))
+    has_skipped = bool(skipped_checks(report))
     passed = sum(result.status is Status.PASSED for result in report.applicable)
     checks = f"{plural(passed, 'check')} passed"
     notes = f", {plural(len(report.findings), 'note')}" if report.findings else ""
@@ -210,24 +203,21 @@ def _verdict_without_problems(report: Report, severity: Severity | None, doubts:
         incomplete = f"{timeout_words(report)}, so the diagnosis is incomplete: {counts(report.applicable, 'check')}"
         others = [doubt for doubt in doubts if doubt not in {timeout_words(report), skipped_words(report)}]
         text = ". ".join([f"{incomplete}{notes}{muted_words(report)}", *others])
-        return Verdict(text, severity, proven=False, has_skipped=has_skipped)
-    if doubts and not report.is_narrowed and (read := _seen_from(report)):
-        where = f"from {listing(read, 3)}" if len(read) < len(report.nodes) else "without the system account"
+        return Verdict(text, severity, proven=False)
+    if doubts and not report.is_narrowed and (where := partial_view(report)):
         text = f"Healthy as seen {where}: {counts(report.applicable, 'check')}{notes}{muted_words(report)}"
-        return Verdict(text, severity, proven=True, has_skipped=True)
+        return Verdict(text, severity, proven=True)
     if doubts:
         # a node whose configuration is unknown may be down
         start = "" if report.is_narrowed else "No problem found, but not everything was checked: "
         start = "The diagnosis is incomplete: " if report.has_unread_config else start
-        if (rest := counts(_needed(report), "check")) in doubts:
+        if (rest := counts(skipped_checks(report), "check")) in doubts:
             checks = counts(report.applicable, "check")
             doubts = [each for each in doubts if each != rest]
         text = ". ".join([f"{start}{checks}{muted_words(report)}", *doubts])
-        return Verdict(text, severity, proven=doubts == [_NARROWED] and not has_skipped, has_skipped=has_skipped)
+        return Verdict(text, severity, proven=doubts == [_NARROWED] and not has_skipped)
     skipped = f", {idle} skipped" if idle else ""
-    return Verdict(
-        f"Healthy: {checks}{skipped}{notes}{muted_words(report)}", severity, proven=True, has_skipped=idle > 0
-    )
+    return Verdict(f"Healthy: {checks}{skipped}{notes}{muted_words(report)}", severity, proven=True)
 
 
 def _probe_verdict(report: Report, probe: ProbeResults, severity: Severity | None) -> Verdict:
@@ -245,12 +235,12 @@ def _probe_verdict(report: Report, probe: ProbeResults, severity: Severity | Non
 def _verified_verdict(report: Report, verified: Verified, doubts: list[str]) -> Verdict:
     """Return the verdict of a `verify` run without findings. It does not cover cluster health."""
     if not verified.copies:
-        return Verdict("No stream was verified", None, proven=False, has_skipped=True)
+        return Verdict("No stream was verified", None, proven=False)
     streams = plural(verified.streams, "stream")
     text = f"No damage found in {streams} on {listing(verified.nodes, 3)}{muted_words(report)}"
     if report.is_unproven or report.is_interrupted or report.problems or report.results_of(Status.CRASHED):
         text = ". ".join([f"{text}, but not everything was verified", *doubts])
-        return Verdict(text, None, proven=False, has_skipped=True)
+        return Verdict(text, None, proven=False)
     return Verdict(text, None, proven=True)
 
 
@@ -318,16 +308,6 @@ _ACCESS: Final = {
 """Reasons that only the person who runs the doctor can remove, each with what its sentence does not say yet."""
 
 
-def one_line_verdict(report: Report) -> str:
-    """Return the whole report as one line: the cluster, the verdict, the first problem."""
-    judged = verdict(report)
-    name = one_line(report.cluster_name) or "unnamed cluster"
-    first = next((item for item in problems_of(report, verbose=True) if not item.is_note), None)
-    about = f" - {first.code} {first.title}" if first else ""
-    more = f". {judged.more[0]}" if judged.more and not first else ""
-    return f"{name} ({plural(len(report.nodes), 'node')}): {judged.text}{about}{more}"
-
-
 def footer(report: Report, *, verbose: bool) -> tuple[Notice, ...]:
     """Return what was looked at, what was not and why, and what failed by itself."""
     crashed = [
@@ -335,7 +315,7 @@ def footer(report: Report, *, verbose: bool) -> tuple[Notice, ...]:
         for result in report.results_of(Status.CRASHED)
     ]
     broken = [Notice("Unusable", one_line(problem), loud=True) for problem in report.problems]
-    skipped = _needed(report)
+    skipped = skipped_checks(report)
     partly = tuple(result for result in report.results_of(Status.FAILED) if result.reason)
     return (
         *crashed,
@@ -403,7 +383,7 @@ def _became(report: Report) -> Iterator[Notice]:
         yield Notice("Baseline", "no finding existed before")
 
 
-def _needed(report: Report) -> tuple[CheckResult, ...]:
+def skipped_checks(report: Report) -> tuple[CheckResult, ...]:
     """Return the skipped checks that are not optional."""
     optional = {result.code for result in _not_given(report)}
     return tuple(each for each in report.applicable if each.status is Status.SKIPPED and each.code not in optional)
@@ -427,7 +407,7 @@ def _problem_words(problems: list[Problem], report: Report) -> str:
     return f"New{_since(report)}: {text}{older}"
 
 
-def _doubts(report: Report) -> list[str]:
+def doubts_of(report: Report) -> list[str]:
     """Return a sentence without its full stop for each reason not to call the cluster healthy."""
     crashed = len(report.results_of(Status.CRASHED))
     doubts = ["The run was interrupted and is incomplete"] if report.is_interrupted else []
@@ -442,7 +422,7 @@ def _doubts(report: Report) -> list[str]:
     if report.overview.probe is not None:
         # the matrix shows what was not tried
         return doubts
-    skipped = _needed(report)
+    skipped = skipped_checks(report)
     if skipped:
         doubts.append(skipped_words(report))
     lacking = sum(bool(node.missing or not node.sources) for node in report.nodes)
@@ -457,7 +437,7 @@ def _doubts(report: Report) -> list[str]:
 
 def skipped_words(report: Report) -> str:
     """Say in one sentence, without its full stop, how many checks were skipped and why."""
-    skipped = _needed(report)
+    skipped = skipped_checks(report)
     if not skipped:
         return "Some evidence is missing"
     count = f"{plural(len(skipped), 'check')} skipped"

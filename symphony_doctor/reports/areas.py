@@ -1,4 +1,4 @@
-"""Areas of a cluster, one line each: what the checks of an area found, or why they did not run."""
+"""Areas of a cluster, one line each: what was seen there, or what was not and why."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.overview import CopyState, NodeState, Overview
 from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, Status
+from symphony_doctor.reports._area_facts import fact_of
 from symphony_doctor.reports._coverage import counts
 from symphony_doctor.reports._words import listing, plural
 
@@ -58,26 +59,11 @@ class State(StrEnum):
     WARNING = "warning"
     FAILED = "failed"
     SKIPPED = "skipped"
-    """Evidence could not be read, or half of the checks ran on no node; no check found anything."""
-
-
-class SkippedChecks(Struct, frozen=True):
-    """The number of skipped checks among ``total``, and the reason that most of them have."""
-
-    count: int
-    total: int
-    reason: str
-
-    @property
-    def text(self) -> str:
-        """Return the text for the row of an area."""
-        if self.count == self.total:
-            return f"skipped: {self.reason}"
-        return f"{self.count} of {self.total} checks skipped: {self.reason}"
+    """No check found anything, but an important part of the evidence is missing."""
 
 
 class Area(Struct, frozen=True):
-    """An area with its state; ``text`` is empty where all of its checks passed."""
+    """An area with its state."""
 
     name: str
     state: State
@@ -86,8 +72,6 @@ class Area(Struct, frozen=True):
     """all of its checks need something that was not given"""
     is_repetition: bool = False
     """its text only repeats a finding"""
-    skipped: SkippedChecks | None = None
-    """the facts behind its text, if that only explains skipped checks"""
 
 
 def areas_of(report: Report) -> tuple[Area, ...]:
@@ -107,8 +91,11 @@ def _as_tried(area: Area, results: list[CheckResult]) -> Area:
     left = [result for result in tried if result.status is Status.SKIPPED]
     unknown = [result for result in left if any(gap.missing.reason is not Reason.NOT_GIVEN for gap in result.gaps)]
     is_offline = all(gap.missing.reason in _NOT_TRIED for result in left for gap in result.gaps)
-    if not left or area.state in {State.WARNING, State.FAILED}:
+    if area.state in {State.WARNING, State.FAILED}:
         return area
+    if not left:
+        is_working = works and area.state is State.PASSED
+        return replace(area, text=f"it forwards {listing(works)}") if is_working else area
     # the closed connections are read anyway, but they do not show that a load balancer works
     of_file = [result for result in results if result.code == "LB001"]
     is_unnamed = is_offline and any(result.status is Status.SKIPPED and is_optional(result) for result in of_file)
@@ -165,42 +152,39 @@ def _area(
     crashed = [result for result in results if result.status is Status.CRASHED]
     if crashed:
         return Area(name, State.FAILED, f"{plural(len(crashed), 'check')} crashed")
+    return _area_without_findings(name, results, report, down)
+
+
+def _area_without_findings(name: str, results: list[CheckResult], report: Report, down: frozenset[str]) -> Area:
+    """Return the row that states what was seen, or else why the checks were skipped."""
+    if muted_count := sum(area_of(found.code) == name for found in report.muted):
+        return Area(name, State.SKIPPED, f"{plural(muted_count, 'finding')} muted")
     skipped = [result for result in results if result.status is Status.SKIPPED]
     lacking = [result for result in skipped if not (is_optional(result) or is_skipped_for(result, down))]
-    if any(result.passed_on for result in lacking):
-        counted = [result for result in results if result.status is Status.PASSED] + lacking
-        left = [result for result in lacking if not result.passed_on]
-        is_seen = 2 * len(left) < len(results) and not any(result.unproven for result in lacking)
-        return Area(name, State.PASSED if is_seen else State.SKIPPED, counts(counted))
-    if len(skipped) == len(results):
-        area = _skipped_area(name, len(skipped), len(results), main_reason(skipped))
-        return replace(area, is_optional=all(map(is_optional, skipped)))
-    if lacking:
-        return _skipped_area(name, len(lacking), len(results), main_reason(lacking))
-    return Area(name, State.PASSED, "")
-
-
-def _skipped_area(name: str, count: int, total: int, reason: str) -> Area:
-    skipped = SkippedChecks(count, total, reason)
-    return Area(name, State.SKIPPED, skipped.text, skipped=skipped)
+    # a fact about the area would hide that the selected check was skipped
+    fact = None if report.is_narrowed and skipped else fact_of(name, report)
+    if fact is not None:
+        unproven = [result for result in lacking if result.unproven]
+        if fact.is_complete and unproven:
+            return Area(name, State.SKIPPED, f"{fact.text}; partly checked: {main_reason(unproven)}")
+        return Area(name, State.PASSED if fact.is_complete else State.SKIPPED, fact.text)
+    if len(skipped) == len(results) and not any(result.passed_on for result in skipped):
+        return Area(name, State.SKIPPED, f"not checked: {main_reason(skipped)}", all(map(is_optional, skipped)))
+    if needed := [result for result in skipped if not is_optional(result)]:
+        return Area(name, State.SKIPPED, f"partly checked: {main_reason(lacking or needed)}")
+    return Area(name, State.PASSED, "no new problem" if report.since else "no problem found")
 
 
 def merge_skipped(areas: Iterable[Area]) -> list[Area]:
     """Combine the areas whose checks were skipped for the same reason, in the place of the first of them."""
-    merged: dict[str, Area] = {}
-    for area in areas:
-        key = area.skipped.reason if area.skipped else area.name
-        earlier = merged.get(key)
-        if earlier and earlier.skipped and area.skipped:
-            merged[key] = _skipped_area(
-                name=f"{earlier.name}, {area.name}",
-                count=earlier.skipped.count + area.skipped.count,
-                total=earlier.skipped.total + area.skipped.total,
-                reason=area.skipped.reason,
-            )
-        else:
-            merged[key] = area
-    return list(merged.values())
+    groups = by_key((area.text if area.state is State.SKIPPED else area.name, area) for area in areas)
+    return [replace(group[0], name=", ".join(area.name for area in group)) for group in groups.values()]
+
+
+def check_counts(report: Report) -> dict[str, str]:
+    """Count the checks that found nothing, by area."""
+    results = by_key((area_of(result.code), result) for result in report.applicable)
+    return {name: counts(of_area, "check") for name, of_area in results.items()}
 
 
 def main_reason(skipped: Iterable[CheckResult]) -> str:
@@ -242,7 +226,12 @@ def _copies_text(overview: Overview) -> str:
         return ""
     replicas = {(sum(copy.state in _WORKING for copy in stream.copies), stream.num_replicas) for stream in faulty}
     of = f"{len(faulty)} of {len(overview.streams)}"
-    if len(replicas) == 1:
+    # a copy that was not seen may work
+    has_unseen_copy = any(copy.state is CopyState.UNKNOWN for stream in faulty for copy in stream.copies)
+    if len(replicas) == 1 and not has_unseen_copy:
         working, wanted = replicas.pop()
         return f"{of} have {working} of {plural(wanted, 'replica')}"
-    return f"{of} are missing replicas or a leader"
+    leaderless_count = sum(stream.has_leader is False for stream in faulty)
+    if leaderless_count:
+        return f"{of} are degraded, {leaderless_count} of them without a leader"
+    return f"{of} have a replica that is missing or behind"

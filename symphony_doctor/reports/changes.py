@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.reports._summary import one_line_verdict
+from symphony_doctor.reports._verdict import one_line_verdict
 from symphony_doctor.reports._words import listing
 
 

@@ -10,7 +10,8 @@ from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report, ReportedFinding, Status
 from symphony_doctor.reports._problems import Problem, problems_of, related_words, remedy_lines
-from symphony_doctor.reports._summary import footer, heading, made_by, mute_lines, one_line_verdict, verdict
+from symphony_doctor.reports._summary import footer, heading, made_by, mute_lines
+from symphony_doctor.reports._verdict import one_line_verdict, verdict
 from symphony_doctor.reports._words import listing
 from symphony_doctor.reports.changes import finding_line
 from symphony_doctor.reports.probed import LEGEND, matrix

@@ -7,7 +7,7 @@ from enum import IntEnum
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report, Status
-from symphony_doctor.reports._summary import verdict
+from symphony_doctor.reports._summary import counted_verdict
 from symphony_doctor.reports._words import ascii_only
 
 _SERVICE = "SYMPHONY"
@@ -37,7 +37,7 @@ def to_nagios(report: Report) -> str:
     """Render a report as ``SYMPHONY CRITICAL - text | critical=0 error=1 ...``, then a line for each root cause."""
     root = next(iter(report.roots), None)
     about = f": {root.code} {root.finding.title}" if root is not None and root.severity > Severity.INFO else ""
-    text = _safe(f"{report.cluster_name or 'unnamed cluster'}: {verdict(report).text}{about}")
+    text = _safe(f"{report.cluster_name or 'unnamed cluster'}: {counted_verdict(report).text}{about}")
     counts = {severity.word: report.count(severity) for severity in reversed(Severity)}
     counts |= {status.value: len(report.results_of(status)) for status in Status} | {"nodes": len(report.nodes)}
     counts |= {"muted": len(report.muted)} if report.mutes else {}

@@ -13,7 +13,8 @@ from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, PlannedRestart, PlannedStep, Verdict
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import AnyStep
-from symphony_doctor.model.words import wrap
+from symphony_doctor.model.words import wrap, wrap_line
+from symphony_doctor.reports._next_steps import repair_step
 from symphony_doctor.reports._words import ascii_only, plural
 
 _MAX_DECLINED = 3
@@ -31,11 +32,12 @@ def plan_text(
     before: str = "",
     after: str = "",
     earlier: Iterable[PlannedStep] = (),
+    width: int | None = None,
 ) -> str:
     """Return the steps with their places, risks and results, and the findings that are not repaired.
 
     With ``restarts`` the doctor does itself what follows the steps. ``before`` and ``after`` are the other parts of
-    the plan. A safe step that is among those of an ``earlier`` plan only refers to it.
+    the plan. A safe step that is among those of an ``earlier`` plan only refers to it. Prose is wrapped at ``width``.
     """
     heading = f"Plan {plan.id}: {plural(len(plan.steps), 'step')}" if plan.steps else f"Plan {plan.id}"
     text = _text([heading if plan.steps or before or after else "Nothing will be changed."]) + before
@@ -49,16 +51,16 @@ def plan_text(
             previous = None
             continue
         if previous is not None and _is_alike(previous, planned):
-            text += _text([_heading(planned)])
+            text += _text([_heading(planned)], width)
             continue
         previous = planned
         same = shown.setdefault((planned.step.title, planned.step.changes), planned.id)
-        text += _text(["", *_step(planned, same if same != planned.id else "")])
+        text += _text(["", *_step(planned, same if same != planned.id else "")], width)
         if planned.step.afterwards and not restarts:
             text += f"    then, by hand:\n{_commands(render(planned.step.afterwards), 8)}"
     text += after
     if plan.declined:
-        text += _text(["", "Not repaired:", *_declined(plan.declined)])
+        text += _text(["", "Not repaired:", *_declined(plan.declined)], width)
     return text
 
 
@@ -68,7 +70,7 @@ def _content(planned: PlannedStep) -> tuple[object, ...]:
     return planned.finding, step.title, step.where, planned.changes, planned.difference
 
 
-def access_text(sentences: Iterable[str], deferred: Iterable[ReportedFinding]) -> str:
+def access_text(sentences: Iterable[str], deferred: Iterable[ReportedFinding], width: int | None = None) -> str:
     """Return how the plan gets the system account, and the findings whose steps depend on it."""
     lines = ["", "Get access to the system account:"]
     lines += (line for each in sentences for line in wrap(one_line(each), _WIDTH, "    ", "      "))
@@ -77,10 +79,10 @@ def access_text(sentences: Iterable[str], deferred: Iterable[ReportedFinding]) -
         lines += ["", "Then plan and apply the repair of:", *problems]
         lines.append("    It can restart the nodes named, and give the account a temporary key.")
         lines.append("    That key drops the open replies of services that the account exports.")
-    return _text(lines)
+    return _text(lines, width)
 
 
-def restarts_text(restarts: Iterable[PlannedRestart]) -> str:
+def restarts_text(restarts: Iterable[PlannedRestart], width: int | None = None) -> str:
     """Return the nodes that are started or restarted after the steps, in their order."""
     every = tuple(restarts)
     if not every:
@@ -95,16 +97,18 @@ def restarts_text(restarts: Iterable[PlannedRestart]) -> str:
             lines += (f"        loses {one_line(loss)}" for loss in each.losses_unless_resumed)
         if each.obstacle:
             lines.append(f"        only once this is resolved: {one_line(each.obstacle)}")
-    return _text(lines)
+    return _text(lines, width)
 
 
-def outcome_text(outcome: Outcome) -> str:
+def outcome_text(outcome: Outcome, width: int | None = None) -> str:
     """Return what became of a step."""
     planned = outcome.planned
     if planned.step.action == PROCEDURE and outcome.verdict is Verdict.FIXED:
         # the title of a remedy can name more than the steps that ran
         return _text([f"{planned.id} {outcome.verdict}: {one_line(outcome.words)}"])
-    return _text([f"{planned.id} {outcome.verdict}: {one_line(planned.step.title)}", f"    {one_line(outcome.words)}"])
+    return _text(
+        [f"{planned.id} {outcome.verdict}: {one_line(planned.step.title)}", f"    {one_line(outcome.words)}"], width
+    )
 
 
 def afterwards_text(outcomes: Iterable[Outcome], render: Render) -> str:
@@ -116,7 +120,7 @@ def afterwards_text(outcomes: Iterable[Outcome], render: Render) -> str:
     return f"To complete the repair:\n{_commands(render(left), 4)}"
 
 
-def left_text(report: Report, *, is_shown: bool = False) -> str:
+def left_text(report: Report, *, is_shown: bool = False, width: int | None = None) -> str:
     """Return what only a person can decide or do about each problem that is left.
 
     Where the report ``is_shown`` to the same person, these are only the decisions: it has all else.
@@ -128,19 +132,14 @@ def left_text(report: Report, *, is_shown: bool = False) -> str:
         if item.severity > Severity.INFO and (needed or not is_shown):
             lines += [f"  {item.code} {one_line(finding.title)}"]
             lines += [f"      {one_line(needed)}"] if needed else []
-    return _text(["To do by hand:", *lines]) if lines else ""
+    return _text(["To do by hand:", *lines], width) if lines else ""
 
 
 def next_text(report: Report, diagnosis: str) -> str:
-    """Return the problems that a repair has left, and the first offer for one, else the command ``diagnosis``."""
-    problems = [each for each in report.with_one_repair().roots if each.severity > Severity.INFO]
-    offers = ((each, it.fix_command) for each in problems for it in each.finding.remedies if it.fix_command)
-    if offer := next(offers, None):
-        if directions := [remedy for remedy in offer[0].finding.remedies if remedy.values_of and remedy.fix_command]:
-            ways = (f"To use the value of {one_line(way.values_of[0])}:\n  {way.fix_command}\n" for way in directions)
-            return f"{offer[0].code} needs your decision. {one_line(offer[0].finding.detail)}\n{''.join(ways)}"
-        return f"To repair {offer[0].code}:\n  {offer[1]}\n"
-    if problems:
+    """Return the offered repair, or else the ``diagnosis`` that shows the remedies, or the command that sees more."""
+    if step := repair_step(report):
+        return f"{step.words}:\n  {step.command}\n"
+    if any(found.severity > Severity.INFO for found in report.roots):
         return f"{left_text(report)}To see the steps:\n  {diagnosis}\n"
     return f"To see the rest:\n  {shell_line(*report.next_command)}\n" if report.next_command else ""
 
@@ -192,5 +191,5 @@ def _declined(steps: Iterable[DeclinedStep]) -> Iterator[str]:
         yield f"      {f'{action} was refused: ' if action else ''}{one_line(reason)}"
 
 
-def _text(lines: list[str]) -> str:
-    return "".join(f"{ascii_only(line)}\n" for line in lines)
+def _text(lines: list[str], width: int | None = None) -> str:
+    return "".join(f"{wrap_line(ascii_only(line), width)}\n" for line in lines)

@@ -14,7 +14,7 @@ from symphony_doctor.model.command import doctor_command, shell_line
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.words import first_few, plural
-from symphony_doctor.reports._next_steps import first_command
+from symphony_doctor.reports._next_steps import NextStep
 from symphony_doctor.reports._problems import Problem, problems_of
 from symphony_doctor.reports.text.page import Span, cut
 from symphony_doctor.reports.text.recap import ROWS
@@ -216,11 +216,12 @@ def _conclusion(result: Result, width: int, *, verbose: bool, is_short: bool = F
     problems = problems_of(report, verbose=True)
     if problems:
         first = problems[0]
-        # for the finding of a check, first suggest reading more nodes, which can let the doctor offer a repair
-        page.first_command = first_command(report) if first.code and report.next_reads_nodes else None
         shown = problems if verbose else (_with_first_repair(first, is_short=is_short),)
         page.problems(shown, verbose=verbose)
     page.blank()
+    if problems and problems[0].code and report.next_reads_nodes:
+        # with the files of more nodes, the doctor may offer to repair the finding of a check
+        page.next_step(NextStep("Before a repair, read all nodes", shell_line(*report.next_command)))
     if not verbose and not is_short:
         for other in problems[1:3]:
             page.add((cut(f"Also (-v): {other.title}", page.width), ""))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from itertools import pairwise
 from typing import Final
 
 from msgspec.structs import replace
@@ -24,6 +25,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import push_cost, trusted_signers
 from symphony_doctor.model.offers import ssh_options
 from symphony_doctor.model.words import plural
+from symphony_doctor.reports._summary import access_problems
 from symphony_doctor.safety.blind_restart import is_cut_off
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.workflows.next_command import has_other_hosts
@@ -59,6 +61,19 @@ def ssh_option(session: ChangeSession) -> list[str]:
     if has_unread_node and has_other_hosts(session.cluster, session.request):
         return list(ssh_options(session.request.options))
     return []
+
+
+def advice_without_ssh(session: ChangeSession) -> str:
+    """Return why ``--ssh`` could not read a running node, and the command without it; empty if that cannot help."""
+    typed = (*session.options.typed, "--")
+    has_plain_option = any(word == "--ssh" and following.startswith("-") for word, following in pairwise(typed))
+    has_local_node = any(directory.host is None for directory in session.request.directories)
+    running = {node.name for node in session.cluster.nodes if node.is_up}
+    has_unread_node = any(node.name in running and "files" not in node.sources for node in session.report.nodes)
+    if not (has_plain_option and has_local_node and has_unread_node):
+        return ""
+    command = offer(session, (), without="--ssh", purpose="repair what is possible without SSH")
+    return "\n".join((*access_problems(session.report), command))
 
 
 def diagnosis(session: ChangeSession) -> str:

@@ -19,7 +19,7 @@ from symphony_doctor.changes.node_services import services_in
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.changes.unfinished_work import abandoned_work
 from symphony_doctor.console.invocation import remember
-from symphony_doctor.console.output import is_ascii, is_colored, write_clean
+from symphony_doctor.console.output import is_ascii, is_colored, is_interactive, write_clean
 from symphony_doctor.console.progress import checking_notice
 from symphony_doctor.console.wait_messages import tell_interrupted, tell_waiting
 from symphony_doctor.engine.diagnose import diagnose, report_of
@@ -40,6 +40,7 @@ from symphony_doctor.sources.nats.credentials import by_account
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.request import Request
 from symphony_doctor.steps.surroundings import Access, Surroundings
+from symphony_doctor.terminal.prose import wrapped_for
 from symphony_doctor.workflows.gather import pause_or_stop
 from symphony_doctor.workflows.next_command import credentials_command, with_next_command
 from symphony_doctor.workflows.second_sample import Sampler
@@ -327,6 +328,15 @@ def _account_login_options(request: Request) -> dict[str, tuple[str, ...]]:
     return options
 
 
+def for_this_reader(report: Report) -> Report:
+    """Return a report for standard output. At a terminal, its offers leave the permissions to the plan."""
+    if not is_interactive():
+        return report
+    from symphony_doctor.reports.interactive import for_terminal
+
+    return for_terminal(report)
+
+
 def write(
     report: Report,
     secrets: Secrets,
@@ -345,12 +355,16 @@ def write(
         write_clean(to_json_parts(report), secrets, output, form=FORMS[format_], masked=masked)
         return
     is_terminal = output is None and sys.stdout.isatty()
+    if is_terminal and format_ == "terminal":
+        report = for_this_reader(report)
     document = FORMATS[format_](
         report,
         verbosity=verbosity,
         width=shutil.get_terminal_size().columns if is_terminal else 80,
         color=output is None and is_colored(color=color),
     )
+    if is_terminal and format_ == "terminal" and verbosity < 0:
+        document = wrapped_for(sys.stdout, document)
     if format_ == "terminal" and output is None and is_ascii():
         document = to_ascii(document)
     write_clean(document, secrets, output, form=FORMS.get(format_, Form.PLAIN), masked=masked)

@@ -18,6 +18,7 @@ from symphony_doctor.model.offers import PROGRAM, ssh_options
 from symphony_doctor.model.reason import SLOW_READS
 from symphony_doctor.model.report import Report
 from symphony_doctor.safety.file_damage import is_unusable
+from symphony_doctor.sources.connecting import is_cut_off
 from symphony_doctor.sources.remote.host import SshHost
 from symphony_doctor.sources.request import Request
 from symphony_doctor.steps.containers import needs_second_pod, pod_of
@@ -62,7 +63,21 @@ def with_next_command(report: Report, cluster: Cluster, request: Request) -> Rep
     # a node that is down and not set up does not know its peers
     are_peers_unknown = all(node.is_down and isinstance(node.nats_config, Missing) for node in cluster.nodes)
     lacks_access = lacks_credentials or has_unread_node or are_peers_unknown
-    return replace(report, lacks_access=lacks_access, credentials_command=key_command)
+    reading_repair = _as_repair(read_command, request)
+    return replace(report, lacks_access=lacks_access, credentials_command=key_command, reading_repair=reading_repair)
+
+
+def _as_repair(read_command: tuple[str, ...], request: Request) -> tuple[str, ...]:
+    """Return the `fix` that reads the same nodes as a `run` command; empty if `fix` cannot reach their ports."""
+    if not read_command or is_cut_off():
+        return ()
+    position = read_command.index("run")
+    command = (*read_command[:position], "fix", *read_command[position + 1 :])
+    match request.directories:
+        case [only_node] if only_node.host is None and only_node.container is None:
+            # without sudo its routes were not readable, and a repair should cover all nodes
+            return (*command, *ssh_options(command))
+    return command
 
 
 def _command_to_read_nodes(gaps: Collection[Gap], cluster: Cluster, request: Request) -> tuple[str, ...]:

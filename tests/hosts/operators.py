@@ -61,6 +61,7 @@ _SUDO_DEFAULTS = (
     "root ALL=(ALL:ALL) ALL\n"
 )
 _CONTROL_SEQUENCE = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|\r(?=\r*\n)")
+_ERASE_ROWS = re.compile(r"\r\x1b\[(?:K|(\d+)A\x1b\[J)")
 _GIVES_UP_AFTER = 360
 _KILLS_AFTER = 30
 
@@ -115,7 +116,8 @@ class Operator:
         """Run a line in a new bash. ``Done.out`` is the screen, with standard error. It may have no seed or traceback.
 
         With ``answers``, even empty ones, the line runs at a terminal of 80 by 24. Whenever the last row matches one of
-        the patterns, ignoring case, the operator types its answer. After ``within`` seconds, the status is 124.
+        the patterns, ignoring case, the operator types its answer, which can refer to a group.
+        After ``within`` seconds, the status is 124.
         """
         shell = ("bash", "-c", line)
         if answers is not None:
@@ -149,10 +151,12 @@ def _converse(process: subprocess.Popen[bytes], answers: Mapping[str, str], dead
         if not (chunk := os.read(process.stdout.fileno(), 65536)):
             return _plain(output)
         output += chunk
-        last_row = _plain(output[answered:]).rpartition("\n")[2]
+        # a long question continues on indented rows
+        last_row = _plain(output[answered:]).replace("\n  ", " ").rpartition("\n")[2]
         for pattern, answer in answers.items():
-            if process.stdin and re.search(pattern, last_row, re.IGNORECASE):
-                os.write(process.stdin.fileno(), f"{answer}\n".encode())
+            if process.stdin and (question := re.search(pattern, last_row, re.IGNORECASE)):
+                typed = question.expand(answer) if question.groups() else answer
+                os.write(process.stdin.fileno(), f"{typed}\n".encode())
                 answered = len(output)
                 break
     process.kill()
@@ -160,7 +164,12 @@ def _converse(process: subprocess.Popen[bytes], answers: Mapping[str, str], dead
 
 
 def _plain(output: bytes) -> str:
-    return _CONTROL_SEQUENCE.sub("", output.decode(errors="replace"))
+    """Return the text that stays on a terminal, without the lines of progress that were erased."""
+    text, *redrawn = _ERASE_ROWS.split(output.decode(errors="replace"))
+    for count, following in zip(redrawn[::2], redrawn[1::2], strict=True):
+        kept_rows = text.split("\n")[: -int(count or 0) - 1]
+        text = "\n".join((*kept_rows, following))
+    return _CONTROL_SEQUENCE.sub("", text)
 
 
 def root(lab: HostLab, node: str = "node1") -> Operator:

@@ -81,8 +81,7 @@ def test_a_healthy_cluster_takes_twelve_lines_and_ends_with_the_next_command(
     assert lines[1].startswith("Access: system account" if has_system_seed else "Access: Symphony account")
     if not has_system_seed:
         assert lines.pop() == "While the cluster is healthy, set up access: symphony-doctor credentials"
-    assert lines[-2].startswith("Healthy as seen from node1: ")
-    assert " passed on node1" in lines[-2]
+    assert lines[-2].startswith("Healthy as seen from node1: clients can write")
     assert lines[-1] == "To see the rest: symphony-doctor run --ssh"
     assert lab["node1"].doctor("run --format nagios").status == 0
 

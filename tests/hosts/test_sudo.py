@@ -87,12 +87,12 @@ def test_from_the_first_run_to_a_repair_and_its_undo_each_command_asks_once(lab:
     drifted = issuer(lab, faulty)
 
     local = offered(operator.type("symphony-doctor run").out, "run")
-    everywhere = offered(paste(operator, local), "run")
-    diagnosis = paste(operator, everywhere)
+    diagnosis = paste(operator, local)
+    everywhere = offered(diagnosis, "fix")
     with lab.following(), writing(lab, "node3") as acknowledged:
-        repair = paste(operator, offered(diagnosis, "fix"))
+        repair = paste(operator, everywhere)
 
-    assert (local, everywhere) == ("symphony-doctor run --sudo", "symphony-doctor run --sudo --ssh")
+    assert (local, everywhere) == ("symphony-doctor run --sudo", "symphony-doctor fix --sudo --ssh")
     assert (diagnosis.count(QUESTION), repair.count(QUESTION)) == (1, 1)
     assert "Healthy" in repair
     assert issuer(lab, faulty) != drifted
@@ -106,7 +106,7 @@ def test_from_the_first_run_to_a_repair_and_its_undo_each_command_asks_once(lab:
         assert undone.count(QUESTION) == 1
         assert issuer(lab, faulty) == drifted
         restart_all(lab)
-        assert "Healthy" in paste(operator, offered(paste(operator, everywhere), "fix"))
+        assert "Healthy" in paste(operator, everywhere)
     assert acknowledged
     assert set(acknowledged) <= asyncio.run(stored(lab))
 

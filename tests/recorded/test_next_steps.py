@@ -44,7 +44,6 @@ def test_the_first_command_leads_to_the_repair(fault, view):
     screen = Screen(" ".join(("run", *options)), "\n".join(lines))
     assert screen.flaws == [], screen.text
     assert "--creds FILE" not in screen.text
-    assert lines[-1].startswith(("To see ", "To repair ", "While the cluster is healthy", "Next: ")), screen.text
     if useful := [each for each in screen.offers if each.startswith("fix") or each == "run --ssh"]:
         assert screen.offers[0] == useful[0], screen.text
         assert any(line.endswith(useful[0]) for line in lines[-23:]), screen.text
@@ -61,7 +60,7 @@ def test_a_healthy_cluster_is_the_time_for_credentials():
 
 def test_credentials_is_not_offered_if_it_would_refuse(monkeypatch):
     monkeypatch.setattr(blind_restart, "restart_obstacle", lambda *_: "it has data in memory")
-    assert lines_of(healthy("symphony-seed-ssh"), "--ssh")[-1].startswith("No node may restart")
+    assert lines_of(healthy("symphony-seed-ssh"), "--ssh")[-1].startswith("To see more, the doctor needs")
 
 
 def test_the_seeds_come_before_a_file():

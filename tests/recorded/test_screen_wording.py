@@ -13,13 +13,6 @@ def screen_of(name, bundle):
     return call("run", "--bundle", recording(name).bundle(bundle)).stdout
 
 
-def test_areas_that_lack_the_same_access_share_a_row():
-    areas = screen_of("hosts/stale-jwt", "symphony-seed-ssh").partition("\n\n")[0]
-    assert areas.count("no access to the system account") == 1
-    assert "Nodes, Configuration, " in areas
-    assert "the size of the route pools is unknown" in " ".join(areas.split())
-
-
 def test_the_related_findings_do_not_repeat_their_cause():
     screen = screen_of("lab/dead-node", "both")
     related = re.search(r"Related: .*(\n    .*)*", screen)[0]

@@ -124,7 +124,7 @@ def test_a_person_gets_one_command_for_all_findings() -> None:
     report = offered(healthy(), *(Remedy(each, (Start(node=each),)) for each in ("node1", "node2")))
     assert on_screen(report) == {"fix --restart --ssh"}
     separate = {command.removeprefix("symphony-doctor ") for command in commands(report)}
-    assert on_screen(report, verbosity=1) == separate
+    assert on_screen(report, verbosity=1) == {*separate, "fix --restart --ssh"}
     assert on_screen(replace(report, is_narrowed=True)) == separate
 
 

@@ -16,6 +16,8 @@ from symphony_doctor import api
 from symphony_doctor.engine import load, providers, run
 from symphony_doctor.testing import installed_checks
 from tests.support.how_to import Documented
+from tests.support.program import call
+from tests.support.recordings import recording
 
 DOCUMENT = Path(__file__).parents[2] / "docs" / "writing-a-check.md"
 TEXT = DOCUMENT.read_text()
@@ -132,3 +134,11 @@ def test_the_template_is_explained_by_the_installed_program(tmp_path: Path) -> N
     assert done.returncode == 0, done.stderr
     assert done.stdout.startswith("ACME001 server-too-old (warning)\n")
     assert "minor = 10" in done.stdout
+
+
+def test_the_check_of_the_readme_works(tmp_path):
+    (source,) = re.findall(r"```python\n(.*?)```", (DOCUMENT.parents[1] / "README.md").read_text(), re.DOTALL)
+    (tmp_path / "size.py").write_text(source)
+    bundle = recording("healthy/hosts").bundle("system-account-ssh")
+    done = call("run", "--bundle", bundle, "--checks-dir", tmp_path)
+    assert "WARNING  The cluster has 3 of 5 nodes" in done.stdout

@@ -15,7 +15,8 @@ from msgspec import Struct
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report
-from symphony_doctor.reports._summary import Verdict, earlier_words, footer, heading, made_by, skipped_words, verdict
+from symphony_doctor.reports._summary import Verdict, earlier_words, footer, heading, made_by, skipped_words
+from symphony_doctor.reports._verdict import verdict
 from symphony_doctor.reports.areas import areas_of
 from symphony_doctor.reports.html.causes import Cause, causes_of
 from symphony_doctor.reports.html.chart import chart_of

@@ -99,6 +99,10 @@ class Page:
             gap = 1 if line and line[-1][0].endswith(" ") else 2
             line.append((" " * max(gap, self.width - used - cell_len(end)), ""))
             line.append((end, "dim"))
+        elif line:
+            # after a full row, a space would take another row of the terminal
+            last_word, style = line.pop()
+            line.append((last_word.rstrip(" "), style))
         self._lines.append(tuple(line))
 
 

@@ -1,14 +1,15 @@
-"""The report for people at a terminal: areas, findings, and the verdict as the last line.
+"""The report for people at a terminal: areas, findings, the verdict and the next command.
 
 A pipe gets the same lines without colours. Everything from the cluster has passed ``one_line``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import zip_longest
 from typing import Final
 
+from msgspec.structs import replace
 from rich.cells import cell_len
 
 from symphony_doctor.formats.printable import one_line
@@ -17,7 +18,7 @@ from symphony_doctor.model.finding import EvidenceEntry, Severity
 from symphony_doctor.model.report import Report, ReportedFinding, Status
 from symphony_doctor.model.words import wrap
 from symphony_doctor.reports._coverage import access_words
-from symphony_doctor.reports._next_steps import first_command
+from symphony_doctor.reports._next_steps import NextStep
 from symphony_doctor.reports._problems import Problem, Repair, foremost, problems_of, related_words
 from symphony_doctor.reports._summary import (
     Notice,
@@ -28,15 +29,15 @@ from symphony_doctor.reports._summary import (
     heading,
     made_by,
     notices,
-    one_line_verdict,
-    verdict,
 )
+from symphony_doctor.reports._verdict import one_line_verdict, verdict
 from symphony_doctor.reports._words import clock, plural
-from symphony_doctor.reports.areas import Area, State, areas_of, merge_skipped
+from symphony_doctor.reports.areas import Area, State, areas_of, check_counts, merge_skipped
 from symphony_doctor.reports.probed import FAILED, LEGEND, NOT_MADE, UNKNOWN, matrix, probe_lines
 from symphony_doctor.reports.text.page import SEVERITY_STYLES, Page, cut
 from symphony_doctor.reports.text.rebuilds import with_one_cause_per_rebuild
 from symphony_doctor.reports.text.recap import DATA_AT_RISK, ROWS, add_recap
+from symphony_doctor.reports.text.shortening import Omitted, shortened
 from symphony_doctor.reports.timeouts import timeout_lines
 
 _MARKS: Final = {
@@ -67,18 +68,45 @@ def to_screen(
     ``changes`` are the latest lines of `--watch`.
     """
     report = report if verbosity else with_one_cause_per_rebuild(report)
-    page = ReportPage(width)
+    judged = verdict(report)
     if verbosity < 0:
-        page.add((one_line_verdict(report), _verdict_style(verdict(report)) if color else ""))
+        page = ReportPage(width)
+        page.add((one_line_verdict(report), _verdict_style(judged) if color else ""))
+        return page.text(color=color)
+    problems = problems_of(report, verbose=verbosity > 0)
+    end = _end(report, judged, width, changes, verbose=verbosity > 0)
+    if verbosity > 0:
+        page = _body(report, problems, width, verbosity, Omitted.NOTHING)
     else:
-        _fill(page, report, verbosity, changes)
+        page = _fitting_body(report, problems, judged.next_steps, width, ROWS - end.rows())
+    if page.first_problem is not None and page.rows(page.first_problem) + end.rows() > ROWS:
+        add_recap(page, report, judged.next_steps, ROWS - end.rows())
+    page.extend(end)
     return page.text(color=color)
 
 
-def _fill(page: ReportPage, report: Report, verbosity: int, changes: Sequence[str]) -> None:
+def _fitting_body(
+    report: Report, problems: Sequence[Problem], next_steps: Sequence[NextStep], width: int, rows: int
+) -> ReportPage:
+    """Return the most detailed body with at most so many rows. Only a single fault gives up its context for that."""
+    fault_count = sum(not problem.is_note for problem in problems)
+    levels = list(Omitted) if fault_count == 1 else [Omitted.NOTHING, Omitted.MANUAL_STEPS]
+    if fault_count:
+        # the remedy of a note would distract from the repair
+        problems = [replace(problem, repairs=()) if problem.is_note else problem for problem in problems]
+    page = ReportPage(width)
+    for omitted in levels:
+        shown = [problem if problem.is_note else shortened(problem, next_steps, omitted) for problem in problems]
+        page = _body(report, shown, width, 0, omitted)
+        if page.rows() <= rows:
+            break
+    return page
+
+
+def _body(report: Report, problems: Sequence[Problem], width: int, verbosity: int, omitted: Omitted) -> ReportPage:
+    """Return all that stands above the verdict."""
+    page = ReportPage(width)
     verbose = verbosity > 0
-    page.first_command = first_command(report)
-    page.has_unread_nodes = report.next_reads_nodes
     page.pair((heading(report), "bold"), (f"{clock(report.generated_at)[:16]} UTC", "dim"))
     if words := access_words(report):
         page.wrap([(f"Access: {words}", "dim")], hanging=8)
@@ -88,10 +116,9 @@ def _fill(page: ReportPage, report: Report, verbosity: int, changes: Sequence[st
     for text in access_problems(report):
         page.begin_problem()
         page.wrap([("ACCESS  ", SEVERITY_STYLES[Severity.ERROR]), (text, "bold")], hanging=8)
-    problems = problems_of(report, verbose=verbose)
     at_risk = [problem for problem in problems if problem.code.startswith(DATA_AT_RISK) and not problem.is_note]
     page.problems(at_risk, verbose=verbose)
-    _add_outline(page, report, is_first=page.height == start)
+    _add_outline(page, report, omitted, is_first=page.height == start, verbose=verbose)
     if verbose and report.overview.nodes:
         page.blank()
         page.nodes(report)
@@ -106,46 +133,57 @@ def _fill(page: ReportPage, report: Report, verbosity: int, changes: Sequence[st
     elif lines := notices(report):
         page.blank()
         page.notices(lines)
-    _add_end(page, report, changes, verbose=verbose)
+    return page
 
 
-def _add_outline(page: ReportPage, report: Report, *, is_first: bool) -> None:
+def _add_outline(page: ReportPage, report: Report, omitted: Omitted, *, is_first: bool, verbose: bool) -> None:
     """Add the matrix of a probe, or the areas that no finding speaks for."""
     probe = report.overview.probe
-    # the verdict names the next step; a hint at a further option would compete with it
     if probe is not None:
         if rows := matrix(probe):
             page.blank()
             page.matrix(rows)
             page.wrap([(LEGEND, "dim")], indent=2)
         page.notices(Notice(label, text) for label, text in probe_lines(probe))
-    elif areas := [
-        each for each in areas_of(report) if not (each.is_repetition or (report.next_command and each.is_optional))
-    ]:
+    elif areas := _shown_areas(report, omitted):
         if not is_first:
             page.blank()
-        page.areas(merge_skipped(areas))
+        if verbose:
+            page.areas(areas, check_counts(report))
+        else:
+            page.areas(merge_skipped(areas), {})
 
 
-def _add_end(page: ReportPage, report: Report, changes: Sequence[str], *, verbose: bool) -> None:
-    """Add the verdict. If the first problem would scroll away, repeat the root causes above it."""
-    end = ReportPage(page.width)
+def _shown_areas(report: Report, omitted: Omitted) -> list[Area]:
+    if omitted >= Omitted.ALL_AREAS:
+        return []
+    areas = [area for area in areas_of(report) if not area.is_repetition]
+    if report.next_command or report.findings:
+        # a hint at a further option would compete with the next step
+        areas = [area for area in areas if not area.is_optional]
+    if omitted >= Omitted.PASSED_AREAS:
+        areas = [area for area in areas if area.state is not State.PASSED]
+    return areas
+
+
+def _end(report: Report, judged: Verdict, width: int, changes: Sequence[str], *, verbose: bool) -> ReportPage:
+    """Return the verdict with the next steps, below the ``changes`` of `--watch` and an earlier outage."""
+    end = ReportPage(width)
     if changes:
         end.blank()
         for line in changes:
-            end.add((cut(line, page.width), "dim"))
-    judged = verdict(report)
-    # a healthy report has 12 lines, also with two next steps
-    if len(judged.more) <= 1 or report.findings or changes or verbose:
+            end.add((cut(line, end.width), "dim"))
+    # a healthy report has 12 lines, also with next steps
+    if not (judged.proven and judged.next_steps) or report.findings or changes or verbose:
         end.blank()
     if words := earlier_words(report):
         longest_first = (f". See {doctor_command('timeline')}.", ". See `timeline`.")
-        hints = (hint for hint in longest_first if cell_len(words + hint) <= page.width)
-        end.add((cut(words, page.width) + next(hints, ""), "yellow"))
-    end.verdict(judged, verbose=verbose)
-    if page.first_problem is not None and page.rows(page.first_problem) + end.rows() > ROWS:
-        add_recap(page, report, ROWS - end.rows())
-    page.extend(end)
+        hints = (hint for hint in longest_first if cell_len(words + hint) <= end.width)
+        end.add((cut(words, end.width) + next(hints, ""), "yellow"))
+    end.wrap([(f"{judged.text}.", _verdict_style(judged))])
+    for step in judged.next_steps:
+        end.next_step(step)
+    return end
 
 
 class ReportPage(Page):
@@ -153,30 +191,28 @@ class ReportPage(Page):
 
     first_problem: int | None = None
     """the line in which the first problem begins"""
-    first_command: tuple[str, str] | None = None
-    """a sentence and a command, which no other command of the doctor may precede but an offered repair"""
-    has_unread_nodes = False
-    """``first_command`` reads more nodes, and then precedes an offered repair too"""
 
     def begin_problem(self) -> None:
         """Add the empty line before a problem."""
         self.blank()
         self.first_problem = self.first_problem or self.height
 
-    def verdict(self, judged: Verdict, *, verbose: bool) -> None:
-        """Add the end of the report; it names the option for details where that fits."""
-        hints = (" (-v lists them)", " (-v)") if judged.has_skipped and not verbose else ()
-        fitting = (hint for hint in hints if cell_len(judged.text) + len(hint) < self.width)
-        self.wrap([(f"{judged.text}{next(fitting, '')}.", _verdict_style(judged))])
-        for line in judged.more:
-            self.add((line, "bold"))
+    def next_step(self, step: NextStep) -> None:
+        """Add a step. A long command gets a line of its own."""
+        if not step.command:
+            self.wrap([(step.words, "bold")])
+        elif cell_len(step.line) <= self.width:
+            self.add((f"{step.words}: ", "bold"), (step.command, "bold cyan"))
+        else:
+            self.wrap([(f"{step.words}:", "bold")])
+            self.add(("  ", ""), (step.command, "bold cyan"))
 
     def notices(self, lines: Iterable[Notice]) -> None:
         """Add what is known besides the findings."""
         for line in lines:
             self.wrap([(f"{line.label}: ", "bold yellow" if line.loud else "dim"), (line.text, "")], hanging=2)
 
-    def areas(self, areas: Iterable[Area]) -> None:
+    def areas(self, areas: Iterable[Area], counts: Mapping[str, str]) -> None:
         """Add a row for each area. A long text takes a second line, and a list of names stands above its text."""
         room = self.width - _AREA_TEXT_COLUMN
         for area in areas:
@@ -191,6 +227,8 @@ class ReportPage(Page):
             self.add(*label, (cut(first_line, room), text_style))
             if rest:
                 self.add(*indent, (cut(" ".join(rest), room), text_style))
+            if counts.get(area.name):
+                self.wrap([(counts[area.name], "dim")], indent=_AREA_TEXT_COLUMN)
 
     def matrix(self, rows: Sequence[Sequence[str]]) -> None:
         """Add the matrix of a probe. Names are cut where the times would not fit."""
@@ -240,21 +278,9 @@ class ReportPage(Page):
         elif related := related_words(problem):
             self.wrap([("Related: ", "dim"), (related, "")], indent=2, hanging=2)
         repairs, left = foremost(problem.repairs) if problem.has_many and not verbose else (problem.repairs, 0)
-        if not problem.is_note:
-            self._lead_in(repairs)
         self._repairs(repairs, verbose=verbose)
         if left:
             self.wrap([(f"and the same for {plural(left, 'more finding')} (-v lists them)", "")], indent=2)
-
-    def _lead_in(self, repairs: Sequence[Repair]) -> None:
-        """Add ``first_command`` once, unless the first remedy begins with it, or has an offer and all was read."""
-        first = self.first_command
-        self.first_command = None
-        is_offer_first = not self.has_unread_nodes and any(repair.fix_commands for repair in repairs[:1])
-        if first and not is_offer_first and not any(repair.begins_with(first[1]) for repair in repairs[:1]):
-            self.blank()
-            self.wrap([(first[0], "bold")], indent=2)
-            self.add(("    ", ""), (first[1], "cyan"))
 
     def _evidence(self, evidence: Iterable[EvidenceEntry]) -> None:
         # "up: its server responds" is what was expected, too
@@ -299,8 +325,8 @@ class ReportPage(Page):
 
     def _by_hand(self, repair: Repair, *, verbose: bool) -> None:
         label = ("Or by hand:" if repair.fix_commands else "By hand:", "bold")
-        if repair.is_long and not verbose:
-            self.wrap([label, (f" {repair.length} steps; -v shows them", "")], indent=2)
+        if (repair.is_long or repair.is_folded) and not verbose:
+            self.wrap([label, (f" {plural(repair.length, 'step')}; -v shows them", "")], indent=2)
             return
         if repair.fix_commands:
             self.wrap([label], indent=2)

@@ -45,7 +45,7 @@ class MachineSearch:
         unconfigured = []
         for unit in machine.remembered(units):
             self.result.note(f"directories in {unit.path}")
-            places = [(machine.at(directory), f"{said} of {unit.path}") for directory, said in unit.directories]
+            places = [(machine.at(directory), f"{said} of {unit.path.name}") for directory, said in unit.directories]
             named = [directory for directory, _ in places]
             if unit.may_use_common_directory:
                 places += [(machine.at(usual), f"a common directory of {unit.path}") for usual in USUAL_DIRECTORIES]

@@ -248,7 +248,7 @@ def _directories(
 
     for value in unit.settings.get("ExecStart", ()):
         words = [expanded(word) for word in command_of(value)]
-        yield from ((each, "an argument of ExecStart") for each in directories_in(words[1:], working))
+        yield from ((each, "named in ExecStart") for each in directories_in(words[1:], working))
     if working is not None:
         yield working, "WorkingDirectory"
     yield from ((each, "Environment") for each in directories_in(list(variables.values()), None))

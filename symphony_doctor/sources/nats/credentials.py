@@ -269,4 +269,4 @@ def exposure(path: Path) -> str | None:
     if not mode & 0o077 or os.geteuid() not in {0, status.st_uid}:
         return None
     change = shell_line("chmod", "600", path_argument(str(path)))
-    return f"warning: other users can read the secret in {path} (mode {mode:04o}). Run: {change}"
+    return f"warning: other users can read the secret in {path} (mode {mode:04o}). Run `{change}`"

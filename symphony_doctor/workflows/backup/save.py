@@ -33,7 +33,6 @@ from symphony_doctor.changes.dialogue import APPLY
 from symphony_doctor.changes.session import ChangeSession, Declined
 from symphony_doctor.changes.system_access import lacks_system_account
 from symphony_doctor.changes.temporary_keys import TemporaryKeys
-from symphony_doctor.console.output import is_screen
 from symphony_doctor.errors import DoctorError, NoEvidenceError, NotDoneError, UsageError
 from symphony_doctor.formats.backup_manifest import MANIFEST, Manifest, SavedFile, SavedIdentity
 from symphony_doctor.jetstream.errors import FAILURES
@@ -50,6 +49,7 @@ from symphony_doctor.reports.stream_progress import Progress
 from symphony_doctor.safety.room import Room
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.backups import Backup, reason_of
+from symphony_doctor.terminal.prose import is_screen
 from symphony_doctor.workflows.access_step import (
     accounts_needing_keys,
     get_system_account,

@@ -8,7 +8,7 @@ from symphony_doctor.changes.session import ChangeSession
 from symphony_doctor.engine.gating import Gating
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command
-from symphony_doctor.model.plan import PlannedStep
+from symphony_doctor.model.plan import DeclinedStep, PlannedStep
 from symphony_doctor.model.steps import AnyStep, OkToStop, Wait
 from symphony_doctor.reports.plan import (
     access_text,
@@ -32,24 +32,28 @@ class PlanDisplay:
         """the texts of the plans of earlier rounds, so that one without work is not shown twice"""
         self._earlier_steps: list[PlannedStep] = []
         """the steps of those plans"""
+        self._earlier_refusals: set[DeclinedStep] = set()
 
     def show(self, whole_plan: WholePlan, *, is_after_changes: bool) -> None:
-        """Show a plan. One without work is shown at most once, and after changes only if it declines a repair."""
+        """Show a plan. One without work is shown at most once, and after changes only for a new refusal."""
         session = self._session
         includes_restarts = session.options.restart or whole_plan.controls_nodes
+        width = session.dialogue.width
         text = plan_text(
             whole_plan.plan,
             render=command_printer(session.cluster, session.request),
             restarts=includes_restarts,
-            before=access_text(whole_plan.key.lines, whole_plan.deferred) if whole_plan.key else "",
-            after=restarts_text(whole_plan.restarts) if includes_restarts else "",
+            before=access_text(whole_plan.key.lines, whole_plan.deferred, width) if whole_plan.key else "",
+            after=restarts_text(whole_plan.restarts, width) if includes_restarts else "",
             earlier=self._earlier_steps,
+            width=width,
         )
-        is_informative = bool(whole_plan.plan.declined) or not is_after_changes
+        is_informative = not self._earlier_refusals.issuperset(whole_plan.plan.declined) or not is_after_changes
         is_news = is_informative and text not in self._earlier_texts
         if whole_plan.has_work or is_news:
             session.dialogue.tell(text)
         self._earlier_texts.add(text)
+        self._earlier_refusals.update(whole_plan.plan.declined)
         self._earlier_steps += whole_plan.plan.steps
 
 

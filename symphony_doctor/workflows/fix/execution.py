@@ -37,12 +37,12 @@ def all_actions(providers: Iterable[Provider], notify: Callable[[str], None]) ->
 
 def executor_of(change: Change, access: RepairAccess, actions: Mapping[str, Action]) -> Executor:
     """Return the executor of plans and undos. It runs every check, whichever were selected."""
-    tell = change.session.dialogue.tell
+    dialogue = change.session.dialogue
     return Executor(
         change=change,
         actions=actions,
         repair_access=access,
-        tell_outcome=lambda outcome: tell(outcome_text(outcome)),
+        tell_outcome=lambda outcome: dialogue.tell(outcome_text(outcome, dialogue.width)),
         join=join_for_fix,
         compose=compose_files,
         restore=restore_for_fix,

@@ -42,6 +42,10 @@ class Progress(Struct):
     """the findings that the last plan was asked to repair, if it had no work at all"""
     tried: set[tuple[str, str]] = field(default_factory=set)
     """pairs of a finding and an action or a restarted node, which later plans must not repeat"""
+    decisions: dict[str, bool] = field(default_factory=dict)
+    """by finding ID, whether the person at the terminal wants a repair that is a choice"""
+    had_work: bool = False
+    """a plan had something to apply, whether or not it was confirmed"""
     used_permits: set[Permit] = field(default_factory=set)
     confirmed_restarts: list[PlannedRestart] = field(default_factory=list)
     servers_with_old_files: dict[str, str] = field(default_factory=dict)
@@ -49,6 +53,7 @@ class Progress(Struct):
 
     def note_planned(self, whole_plan: WholePlan, asked_ids: set[str]) -> None:
         """Remember a plan without work, because the same command would end in the same way."""
+        self.had_work |= whole_plan.has_work
         self.refused_ids = set() if whole_plan.has_work or self.has_changed else asked_ids
 
     def note_confirmed(self, whole_plan: WholePlan) -> None:

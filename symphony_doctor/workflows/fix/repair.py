@@ -18,6 +18,7 @@ from symphony_doctor.changes.session import ChangeSession, GateRefused, Outdated
 from symphony_doctor.changes.system_access import KeyFailed, KeyPlan, adding_key
 from symphony_doctor.engine.ineffective import attempt_key
 from symphony_doctor.engine.providers import Provider
+from symphony_doctor.errors import UsageError
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.plan import Outcome, Permit, Verdict
@@ -28,9 +29,11 @@ from symphony_doctor.reports.plan import (
     afterwards_text,
 )
 from symphony_doctor.reports.timeouts import timeout_lines
+from symphony_doctor.workflows.access_step import advice_without_ssh
 from symphony_doctor.workflows.begun_work import FixWork
 from symphony_doctor.workflows.diagnose import judge
 from symphony_doctor.workflows.fix.agreement import Agreement
+from symphony_doctor.workflows.fix.decisions import ask_for_decisions
 from symphony_doctor.workflows.fix.differences import with_differences
 from symphony_doctor.workflows.fix.display import PlanDisplay, command_printer
 from symphony_doctor.workflows.fix.execution import all_actions, execute_plan, keeping_node_names
@@ -68,6 +71,11 @@ async def diagnose_and_repair(
         session.dialogue.tell(f"{error}.")
         report, _ = await session.diagnose(chosen)
         was_aborted = True
+    except UsageError as error:
+        # the first screen offers --ssh before the doctor knows whether it works
+        if advice := advice_without_ssh(session):
+            raise UsageError(f"{error}.\n{advice}") from None
+        raise
 
     report = await _with_next_remedies(session, repair.progress, report, chosen)
     return await report_result(
@@ -137,8 +145,8 @@ class Repair:
     async def in_rounds(self, report: Report, chosen: Sequence[Check]) -> Report:
         """Repair and verify in rounds, and return the last report of the ``chosen`` checks.
 
-        With restarts or new access, repeat while there is progress. Both can reveal further faults, and a refused step
-        can become possible.
+        At a terminal, with restarts or with new access, repeat while there is progress. A repair can reveal further
+        faults, and a refused step can become possible.
         """
         session = self._session
         unchosen = {check.code for check in session.checks} - {check.code for check in chosen}
@@ -200,7 +208,8 @@ class Repair:
                 self._permits |= {Permit.SYSTEM_KEY}
 
         progress.note_round(report, outcomes, restarted)
-        return progress.may_restart and bool(outcomes or restarted)
+        may_continue = progress.may_restart or session.dialogue.can_ask
+        return may_continue and bool(outcomes or restarted)
 
     async def _plan(self, planner: Planner, report: Report, unchosen: Collection[str]) -> WholePlan:
         """Plan the repairs for a report under a new random name, with a diff of each file that they rebuild.
@@ -214,6 +223,8 @@ class Repair:
             session.report = judge(session.request, session.checks, session.cluster)
         self.progress.seen_ids.update(reported.id for reported in (*report.findings, *session.report.findings))
         whole_plan = plan_selected(session, planner, name, report, self._permits, self.progress)
+        while ask_for_decisions(session, report, whole_plan, self.progress.decisions):
+            whole_plan = plan_selected(session, planner, name, report, self._permits, self.progress)
         return await with_differences(whole_plan, session.cluster, session.shells)
 
     async def _get_access(self, stack: AsyncExitStack, key: KeyPlan) -> None:

@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection, Iterable
 
+from symphony_doctor.changes.node_services import services_in
 from symphony_doctor.changes.restarter import Restarter, RestartFailed
 from symphony_doctor.changes.session import ChangeSession, GateRefused
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation, confirmation
 from symphony_doctor.model.finding import Severity
-from symphony_doctor.model.lookup import hangs
+from symphony_doctor.model.lookup import hangs, node_of
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.plan import Outcome, PlannedRestart, PlannedStep, Verdict
 from symphony_doctor.model.report import Report, ReportedFinding
@@ -120,7 +121,7 @@ async def restart_nodes(
     """Start or restart the nodes that the session's diagnosis shows to need it, and return them. Raises ``Outdated``.
 
     After each node the cluster is diagnosed again: it must be healthy before the next one, and may not need it then.
-    A node that is not among the ``confirmed`` needs ``--restart`` and a further confirmation.
+    A node that is not among the ``confirmed`` needs a further confirmation; without a terminal also ``--restart``.
 
     The ``outcomes`` of repair steps show which nodes have new files to load. ``failed_restarts`` are pairs of a finding
     ID and a node whose restart did not repair it. ``ignored`` are check codes and finding IDs that cause no restart.
@@ -229,14 +230,22 @@ def _report_manual_restarts(session: ChangeSession, names: list[str]) -> None:
 
 
 def _confirm_nodes(session: ChangeSession, names: list[str], confirmed: Collection[PlannedRestart]) -> list[str]:
-    """Return the nodes that may restart. Those that no plan has ``confirmed`` need ``--restart`` and a further yes."""
+    """Return the nodes that may restart. Those that no plan has ``confirmed`` need a further yes."""
     confirmed_names = {restart.node for restart in confirmed if restart.command}
     unconfirmed = [name for name in names if name not in confirmed_names]
-    if unconfirmed and session.options.restart:
+    if unconfirmed and (session.options.restart or _may_ask_to_restart(session, unconfirmed)):
         question = f"Restart Symphony on {listing(unconfirmed)}, one node at a time?"
         if session.dialogue.agrees(question):
             return names
     return [name for name in names if name in confirmed_names]
+
+
+def _may_ask_to_restart(session: ChangeSession, names: Collection[str]) -> bool:
+    """Tell whether a person can confirm the restarts, and no node is a local directory with an unknown service."""
+    services = services_in(session.cluster, session.request)
+    known_places = {directory.place for directory in session.request.directories if directory.host is not None}
+    known_places.update(place for place, command in services.items() if command)
+    return session.dialogue.can_ask and all(node_of(session.cluster, name).directory in known_places for name in names)
 
 
 def _still_due(
@@ -290,6 +299,6 @@ async def _wait_for_elections(session: ChangeSession, name: str, *, after_change
             session.dialogue.tell(f"{name} was not started: it has no data, and could outvote {listing(stopped_peers)}")
             return False
     if after_changes and any(peer.is_up for peer in cluster.nodes):
-        session.dialogue.tell(f"{name}: waiting until the other nodes have elected their leaders")
-        await asyncio.sleep(timing.ELECTION)
+        async with session.dialogue.waiting(f"for the elections that must precede the start of {name}"):
+            await asyncio.sleep(timing.ELECTION)
     return True

@@ -16,12 +16,13 @@ from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.plan import Permit, Verdict
 from symphony_doctor.model.report import Report
 from symphony_doctor.repairs.executor import SETTLE_SECONDS
+from symphony_doctor.reports._next_steps import repair_step
 from symphony_doctor.reports.plan import (
     left_text,
     next_text,
 )
 from symphony_doctor.reports.timeouts import timeout_words
-from symphony_doctor.workflows.diagnose import with_feasible_commands
+from symphony_doctor.workflows.diagnose import for_this_reader, with_feasible_commands
 from symphony_doctor.workflows.fix.planner import with_permits
 from symphony_doctor.workflows.fix.progress import Progress
 from symphony_doctor.workflows.fix.selection import planner_for
@@ -55,6 +56,10 @@ async def report_result(
     report = await _with_next_commands(report, session, progress, actions)
     has_failed = was_aborted or _has_failed(progress, report)
     if shown and not progress.has_changed:
+        needs_options = not session.dialogue.can_ask and repair_step(report) is not None
+        if not progress.had_work and not needs_options:
+            # only a person can repair what is left, and `fix` may be the first command that has read all nodes
+            return Repaired(report, shown=report, has_failed=has_failed)
         if report.timeouts:
             session.dialogue.tell(f"{timeout_words(report)}, so the diagnosis is incomplete.")
         _print_next_command(session, report, chosen)
@@ -70,7 +75,7 @@ async def report_result(
     elif not shown and len(chosen) < len(session.checks) and progress.has_changed and progress.may_restart:
         await _tell_unselected_errors(session, progress, actions, chosen)
     if progress.outcomes or progress.may_restart:
-        session.dialogue.tell(left_text(shown_report, is_shown=bool(shown)))
+        session.dialogue.tell(left_text(shown_report, is_shown=bool(shown), width=session.dialogue.width))
     return Repaired(report, shown=shown_report, has_failed=has_failed)
 
 
@@ -154,4 +159,4 @@ def _print_next_command(session: ChangeSession, report: Report, chosen: Sequence
     else:
         diagnose_command = ("symphony-doctor", "run", *session.request.options)
     report = replace(report, is_narrowed=len(chosen) < len(session.checks))
-    session.dialogue.tell(next_text(report, shell_line(*diagnose_command)))
+    session.dialogue.tell(next_text(for_this_reader(report), shell_line(*diagnose_command)))

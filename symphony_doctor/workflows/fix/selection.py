@@ -92,6 +92,8 @@ def _is_open_choice(session: ChangeSession, reported: ReportedFinding, progress:
 
     A yes counts only from a person at a terminal, and only for a warning or worse.
     """
+    if progress.decisions.get(reported.id) is False:
+        return True
     if session.options.chooses(reported) or not is_choice(reported) or _is_short_after_start(reported, progress):
         return False
     if not session.dialogue.can_ask or reported.severity <= Severity.INFO:

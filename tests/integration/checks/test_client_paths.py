@@ -116,7 +116,7 @@ def test_a_proxy_that_works_passes_by_its_file_and_by_its_address(program: str, 
 
 def test_the_check_mark_is_for_what_was_tried(lab: Lab, nginx: Proxy) -> None:
     with nginx.running():
-        assert area(lab, "--load-balancer", nginx.file).split() == ["✓", "Load", "balancer"]
+        assert area(lab, "--load-balancer", nginx.file).split()[:5] == ["✓", "Load", "balancer", "it", "forwards"]
         assert area(lab, "--url", nginx.url).endswith("HTTP, WebSocket work; NATS was not tried")
     stopped = area(lab, "--load-balancer", nginx.file)
     assert "✓" not in stopped

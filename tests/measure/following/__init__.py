@@ -7,7 +7,7 @@ steps:
 1. It starts a cluster on hosts with systemd, and makes one fault of the table in docs/reference/access.md.
 2. From then on, a client of each node writes new keys to the buckets of one user, up to three in a second.
 3. It types `symphony-doctor run`. Then it types the first `run`, `fix`, `credentials` or `restart` on the screen that
-   it has not typed yet, even from the steps by hand. It adds `--yes` and `--yes-destructive`.
+   it has not typed yet, even from the steps by hand. It types at a terminal of 80 by 24, and answers the questions.
    It gives up after six commands.
 4. After each change, it diagnoses with system credentials and the files of all nodes. The servers must also report all
    replicas as current.
@@ -79,6 +79,7 @@ healthy, each node is restarted, and the cluster must recover.
 - done: After at most three commands, the last screen is healthy. Clients work through every node, each bucket has equal
   replicas, the settings are those of before, and the service owns its data. A new machine has the settings of the
   lost one, but may have its own server name. No route names a dead machine.
+- done in two commands: Done, with at most two commands in all. A second figure counts anew, as described above.
 - no effect: The doctor changed nothing and reports no problem, and the cluster works before and after the restarts. A
   changed symphony.config always has an effect, because the stand-in ignores most of it.
 - not done: Anything else, such as an offered line that the shell cannot run.

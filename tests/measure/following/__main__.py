@@ -31,6 +31,8 @@ from .workplaces import ROLES, draw_workplace
 
 _FAILED = "FAILED"
 _FALSE_ALARM = "FALSE ALARM"
+_IN_TWO = "done in two commands"
+_IN_TWO_IN_A_ROW = "done in two commands, counted anew after a kill or the work of a person"
 
 
 class _Row(NamedTuple):
@@ -88,7 +90,7 @@ def main() -> int:
 
 def _print_by_value(results: dict[Any, list[str]], forced_role: str | None, *, checks_healthy: bool) -> None:
     """Print how many seeds had each result, for each operator and each value of the shapes."""
-    columns = [DONE, NOT_DONE, NO_EFFECT, HARM, _FAILED, *([_FALSE_ALARM] if checks_healthy else [])]
+    columns = [DONE, _IN_TWO, NOT_DONE, NO_EFFECT, HARM, _FAILED, *([_FALSE_ALARM] if checks_healthy else [])]
     _print(f"\n| part | value | seeds | {' | '.join(columns)} |\n|---|---|---|{'---|' * len(columns)}")
     counts: dict[tuple[str, str], Counter[str]] = defaultdict(Counter)
     for seed, counted_as in results.items():
@@ -138,7 +140,12 @@ def _follow_seed(seed: int, transcript: Path, *, role: str | None, checks_health
     failures = [*trial.harm, *trial.lost_by_mistake, *trial.left]
     failures += [f"before the mistakes, {alarm}" for alarm in trial.false_alarms]
     title = f"{seed}, {trial.workplace.role}: {'; '.join(trial.mistakes)}"
-    return _Row(trial, title, failures, [trial.result, *([_FALSE_ALARM] if trial.false_alarms else [])])
+    counted_as = [trial.result, *([_FALSE_ALARM] if trial.false_alarms else [])]
+    if trial.result == DONE and len(trial.screens) <= 2:
+        counted_as.append(_IN_TWO)
+    if trial.result == DONE and trial.commands_in_a_row <= 2:
+        counted_as.append(_IN_TWO_IN_A_ROW)
+    return _Row(trial, title, failures, counted_as)
 
 
 def _folder() -> tempfile.TemporaryDirectory[str]:

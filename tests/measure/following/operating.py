@@ -25,11 +25,11 @@ def operate(
     while line is not None and len(screens) < max_commands:
         if not changes(line.command):
             diagnosis = line
-        screen = paste(operator, line, site.machines)
+        screen = paste(operator, line)
         screens.append(screen)
         yield screen
         # the notes of a healthy screen need no repair, but it can offer to read the other nodes
-        only = "run" if screen.is_healthy_but_for(site.shape.explains) else ""
+        only = screen.further_diagnosis if screen.is_healthy_but_for(site.shape.explains) else ""
         line = next_line(screens, only, new_addresses)
         if only and line is not None and "--wait" in line.command:
             # it belongs to the steps of a warning about the shape

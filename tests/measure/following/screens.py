@@ -19,7 +19,10 @@ _SHELL_ERROR = re.compile(r"\A(?:bash|sudo|env): (?!unable to resolve host).*")
 _CANNOT_EXECUTE = (126, 127)
 _REPLACED = re.compile(r"--replace[ =](\S+)")
 _PLACEHOLDER = re.compile(r"\bNEW[\w-]*")
-_CONFIRMATIONS = re.compile(r"To confirm [^,.]+, use((?: --yes-destructive \S+)+)")
+_TYPE_NAME = r"Type\s+(\S+)\s+to\s+(?:confirm|save[^:]*):"
+ANSWERS = {r"repair of JS029 .*\[y/N\]: $": "n", r"\[y/N\]: $": "y", _TYPE_NAME + " $": r"\1", r"press Enter: $": ""}
+"""The operator agrees to everything but the purge of a mirror; see ``_OFFER``."""
+_READS_ALL_NODES = "To check and repair all nodes|Run this next"
 _REFUSAL = re.compile(r"Nothing (?:will be|was) changed|was refused|^\S+ refused:", re.MULTILINE)
 _HEALTHY = re.compile(r"^(Healthy|No problem found)", re.MULTILINE)
 _USAGE_ERROR = 2
@@ -63,9 +66,11 @@ class Screen:
     def offered_lines(self) -> list[Line]:
         """The doctor's commands from the top, also those in a sentence or in the steps by hand.
 
-        The one that continues a join comes first, because the findings above it are its symptoms.
+        The one that continues a join comes first, because the findings above it are its symptoms. So does the `fix`
+        that reads the other nodes.
         """
-        found = _OFFER.findall(self.text)
+        found = _OFFER.findall(self.text.replace("To continue:\n ", "To continue:").replace("changes:\n ", "changes:"))
+        found.sort(key=lambda offer: not re.match(_READS_ALL_NODES, offer[0]))
         found.sort(key=lambda offer: not (offer[0].startswith("To continue") and offer[1].startswith("join")))
         return [Line(_LABEL.sub("", launcher).strip(), command.strip()) for launcher, command in found]
 
@@ -82,10 +87,27 @@ class Screen:
     @property
     def flaws(self) -> list[str]:
         """The reasons why this command should not have been offered."""
-        is_refused = self.status == _USAGE_ERROR or (changes(self.command) and _REFUSAL.search(self.text))
+        is_refused = self.status == _USAGE_ERROR or (changes(self.command) and self._has_refusal)
         offers_itself = self.line.brief in (line.brief for line in self.offered_lines)
         flaws = {"cannot be pasted": not self.has_started, "was refused": is_refused, "offers itself": offers_itself}
         return [f"`{self.command}` {words}" for words, applies in flaws.items() if applies]
+
+    @property
+    def _has_refusal(self) -> bool:
+        """Whether a change was refused. A `fix` that only prints the report has found that a person is needed."""
+        return _REFUSAL.search(self.text) is not None and not self.has_only_diagnosed
+
+    @property
+    def has_only_diagnosed(self) -> bool:
+        """Whether the command is `run`, or a `fix` that has printed a report in place of a plan."""
+        has_plan = re.search(r"^Plan \w+", self.text, re.MULTILINE)
+        has_report = re.search(r"^Access: ", self.text, re.MULTILINE)
+        return not changes(self.command) or bool(self.command.startswith("fix") and has_report and not has_plan)
+
+    @property
+    def further_diagnosis(self) -> str:
+        """The command with which a screen without problems offers to see more: `fix` for unread nodes, else `run`."""
+        return "fix" if self.says(_READS_ALL_NODES) else "run"
 
     @property
     def is_healthy(self) -> bool:
@@ -107,8 +129,9 @@ class Screen:
         return self.status in _KILLED
 
     def says(self, pattern: str) -> bool:
-        """Tell whether the text matches, wherever its lines break."""
-        return re.search(pattern, " ".join(self.text.split())) is not None
+        """Tell whether the text matches, wherever its lines break. The notice of how a node was found is no advice."""
+        text = re.sub(r"(?m)^Found node .*(\n  .*)*", "", self.text)
+        return re.search(pattern, " ".join(text.split())) is not None
 
 
 def transcript_of(screens: Sequence[Screen]) -> str:
@@ -120,10 +143,9 @@ def changes(command: str) -> bool:
     return not command.startswith("run")
 
 
-def asked_confirmations(text: str) -> list[str]:
-    """Return the names that a terminal would have asked the operator to type."""
-    options = "".join(_CONFIRMATIONS.findall(" ".join(text.split())))
-    return [name.rstrip(".") for name in options.split()[1::2]]
+def typed_confirmations(text: str) -> list[str]:
+    """Return the names that the operator had to type."""
+    return re.findall(_TYPE_NAME, text)
 
 
 def filled_in(offer: str, new_addresses: Mapping[str, str]) -> str | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import re
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
@@ -27,7 +28,7 @@ from .mistake import Mistake
 from .mistakes import Mistakes
 from .one_host import OneHost
 from .operating import operate
-from .screens import Line, Screen, changes, next_line, transcript_of
+from .screens import Line, Screen, next_line, transcript_of
 from .shapes import COMPOSE, HOSTS, ONE_HOST, Shape, draw_shape
 from .symphony import Key, in_use, sample_buckets, stored
 from .trial import MAX_COMMANDS, paste
@@ -248,13 +249,16 @@ def _false_alarms(
     screens: list[Screen] = []
     line: Line | None = first
     while line is not None and len(screens) < _GIVES_UP_AFTER:
-        screens.append(paste(operator, line, ()))
+        screens.append(paste(operator, line))
         document = operator.type(f"{line} --json 2>/dev/null").out
         findings = json.loads(document)["findings"] if document else []
         titles = [f"{finding['code']} {finding['title']}" for finding in findings]
         titles = [title for title in titles if not shape.explains(title)]
         alarms += [f"`{line.brief}` reports {title}" for title in titles if _SINGLE_COPY[1] not in title]
-        line = next_line(screens, only="run")
+        line = next_line(screens, only=screens[-1].further_diagnosis)
+        if line is not None:
+            # a repair of the single copy would change the trial
+            line = Line(line.launcher, re.sub("^fix", "run", line.command))
     # the first command was not offered: without sudo, its refusal is right
     alarms += [flaw for screen in screens[1:] for flaw in screen.flaws]
     if not (screens[-1].is_healthy_but_for(shape.explains) or (has_single_copy and screens[-1].says(_SINGLE_COPY[1]))):
@@ -302,7 +306,7 @@ def _judge_result(
     trial.left += filter(None, (trouble, *files, *(f"{setting} differs" for setting in settings[:3])))
     # the stand-in ignores most of symphony.config, but Symphony does not
     is_harmless = not trouble and not files and not any("symphony.config" in setting for setting in settings)
-    has_repaired = any(isinstance(event, str) or changes(event.command) for event in trial.events)
+    has_repaired = any(isinstance(event, str) or not event.has_only_diagnosed for event in trial.events)
     trial.has_effect = has_repaired or not (is_healthy and is_harmless)
 
 

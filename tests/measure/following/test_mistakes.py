@@ -19,7 +19,7 @@ from . import judge
 from .entries import FORMATS, NatsConfig, SymphonyConfig
 from .hosts import Site
 from .losses import FIRST_SEED, draw_losses, lost_nodes
-from .screens import Screen, asked_confirmations, next_line, next_offer
+from .screens import Screen, next_line, next_offer, typed_confirmations
 from .seeded import follow_seed, site_of
 from .shapes import FIRST_SHAPED_SEED, KILLED, OWN_CERTIFICATES, Shape, draw_shape
 from .symphony import stored
@@ -66,6 +66,9 @@ AS_DRAWN = {
     102018: "the leader of a busy stream has lost its files",
     102020: "root has taken the store of a running container",
     103011: "all certificates have expired, and the key of a seed is misspelt",
+    105003: "a reload fails on a CA file of root",
+    105004: "the unit of a running server names the directory of its neighbor",
+    105016: "a node has the cluster block of its neighbor, during an upgrade",
 }
 
 FROM_A_JUMP_HOST = {
@@ -222,7 +225,7 @@ def test_the_operator_replaces_only_machines_that_are_lost():
     screens = [Screen("run", "  symphony-doctor join ssh://NEW_HOST/opt --replace node3\n  symphony-doctor fix\n")]
     assert next_offer(screens, new_addresses={"node3": "node4"}) == "join ssh://node4/opt --replace node3"
     assert next_offer(screens, new_addresses={"node2": "node4"}) == "fix"
-    assert asked_confirmations("To confirm the loss, use --yes-destructive a\n --yes-destructive b") == ["a", "b"]
+    assert typed_confirmations("Type a to confirm: a\nA long title. Type b\n  to confirm: b") == ["a", "b"]
 
 
 @pytest.mark.quick

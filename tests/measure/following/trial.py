@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Iterable
 from dataclasses import dataclass, field
 from itertools import cycle
 from pathlib import Path
@@ -18,9 +17,8 @@ from tests.hosts.operators import Operator
 from tests.measure.remedies import contents
 from tests.measure.remedies.following import roots, wait_healthy
 from tests.measure.remedies.scenarios import SCENARIOS
-from tests.support.program import Done
 
-from .screens import Line, Screen, asked_confirmations, changes, next_line, transcript_of
+from .screens import ANSWERS, Line, Screen, changes, next_line, transcript_of, typed_confirmations
 from .symphony import Key, in_use, sample_buckets, stored
 
 MAX_COMMANDS = 3
@@ -65,7 +63,7 @@ class Trial:
     def result(self) -> str:
         if self.left:
             return "instructed" if self.is_instructed else "dead end"
-        if not any(changes(each.command) for each in self.screens):
+        if all(each.has_only_diagnosed for each in self.screens):
             return "went away"
         return "decided" if self.fault in INSTRUCTIONS else "healed"
 
@@ -114,7 +112,7 @@ def _operate(lab: HostLab, trial: Trial, transcript: Path) -> None:
     operator = Operator(lab["node1"])
     line: Line | None = Line(operator.doctor, "run")
     while line is not None:
-        trial.screens.append(screen := paste(operator, line, lab.machines))
+        trial.screens.append(screen := paste(operator, line))
         transcript.write_text(trial.transcript)
         line = next_line(trial.screens) if len(trial.screens) < _GIVES_UP_AFTER else None
         if trial.is_instructed and line and not line.command.startswith(("fix", "run --ssh")):
@@ -126,23 +124,10 @@ def _operate(lab: HostLab, trial: Trial, transcript: Path) -> None:
                 return
 
 
-def paste(operator: Operator, line: Line, nodes: Iterable[str]) -> Screen:
-    """Run a line, and agree to all that it would ask in a terminal."""
-    command = line.command
-
-    def run(*confirmations: str) -> Done:
-        return operator.type(" ".join((line.launcher, command, *confirmations)), within=_MAX_SECONDS_PER_COMMAND)
-
-    answers = ["--yes"] if changes(command) else []
-    answers += [f"--yes-destructive {name}" for name in nodes if command.startswith(("fix", "restart"))]
-    done = run(*answers)
-    text = done.out
-    confirmed: list[str] = []
-    while asked := [name for name in asked_confirmations(done.out) if name not in confirmed]:
-        confirmed += asked
-        done = run(*answers, *(f"--yes-destructive {name}" for name in confirmed))
-        text = f"[confirmed {', '.join(confirmed)}]\n{done.out}"
-    return Screen(line.command, text, done.status, line.launcher, tuple(confirmed))
+def paste(operator: Operator, line: Line) -> Screen:
+    """Type a line at a terminal of 80 by 24, and answer its questions."""
+    done = operator.type(str(line), answers=ANSWERS, within=_MAX_SECONDS_PER_COMMAND)
+    return Screen(line.command, done.out, done.status, line.launcher, tuple(typed_confirmations(done.out)))
 
 
 def _left(lab: HostLab, fault: str, within: float) -> list[str]:

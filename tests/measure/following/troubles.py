@@ -70,7 +70,7 @@ def _is_changing_doctor(pid: int) -> bool:
     process = Path(f"/proc/{pid}")
     try:
         words = (process / "cmdline").read_text().split("\0")
-        if "python" not in words[0] or "--yes" not in words:
+        if "python" not in words[0] or {"fix", "join", "restart"}.isdisjoint(words):
             return False
         variables = (process / "environ").read_text().split("\0")
         home = next((text.removeprefix("HOME=") for text in variables if text.startswith("HOME=")), "")

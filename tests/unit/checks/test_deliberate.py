@@ -18,12 +18,13 @@ from symphony_doctor.engine.providers import BUILT_IN_ACTIONS
 from symphony_doctor.model.instance import Instance
 from symphony_doctor.model.plan import Permit
 from symphony_doctor.model.report import Report
-from symphony_doctor.reports.plan import next_text
+from symphony_doctor.reports.text.screen import to_screen
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import NOW, changed, healthy, installed_checks
 from symphony_doctor.workflows.diagnose import with_offered_commands
 from symphony_doctor.workflows.fix.planner import Planner, WholePlan
+from tests.measure.following.screens import Screen
 
 from .configurations import edit_json
 from .judging import found, only
@@ -193,12 +194,10 @@ def test_settings_of_one_node_share_the_two_commands(tmp_path: Path) -> None:
     cluster = running(tree)
     report = with_offered_commands(report_of(cluster), cluster, request_of(tree))
     selection = ",".join(finding.id for finding in report.findings)
-    assert next_text(report, "run").splitlines()[1:] == [
-        "To use the value of node2:",
-        f"  symphony-doctor fix --select {selection} --restart --system-key",
-        "To use the value of node1:",
-        f"  symphony-doctor fix --select {selection} --value-of node1 --restart --system-key",
-    ]
+    assert set(Screen("run", to_screen(report)).offers) == {
+        f"fix --select {selection} --restart --system-key",
+        f"fix --select {selection} --value-of node1 --restart --system-key",
+    }
 
 
 @pytest.mark.parametrize(("group", "key"), [("oidc", "issuer"), ("storage", "salt"), ("storage", None)])

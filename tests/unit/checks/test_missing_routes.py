@@ -72,4 +72,5 @@ def test_the_next_step_is_the_repair_even_if_a_manual_edit_stands_before_it() ->
     offer = replace(findings[2].finding.remedies[0], fix_arguments=("symphony-doctor", "fix"))
     findings[2] = findings[2].with_remedies((offer,))
     screen = to_screen(replace(report, findings=tuple(findings)))
-    assert "Next: Let the doctor repair RT002. It shows its plan first\n  symphony-doctor fix\n" in screen
+    assert screen.endswith("To repair RT002: symphony-doctor fix\n")
+    assert "Next:" not in screen

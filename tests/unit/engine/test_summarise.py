@@ -133,7 +133,7 @@ def test_formats_that_track_objects_keep_them(format_: str) -> None:
 def test_the_screen_has_one_error_and_all_commands_only_if_verbose() -> None:
     report = summarise(report_of(13))
     short, long = (FORMATS["terminal"](report, verbosity=level) for level in (0, 1))
-    assert "1 error, 13 related findings" in short
+    assert "The cluster has 1 error." in short
     assert (short.count("look s"), long.partition("Root causes")[0].count("look s")) == (5, 13)
     assert "the same for 8 more findings" in short
 

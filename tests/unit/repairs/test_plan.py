@@ -22,7 +22,7 @@ from symphony_doctor.model.plan import Plan, PlannedStep
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.server import Running
 from symphony_doctor.repairs.plan import make_plan, steps_of
-from symphony_doctor.reports._summary import verdict
+from symphony_doctor.reports._verdict import verdict
 from symphony_doctor.reports.plan import left_text, plan_text
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.testing import (

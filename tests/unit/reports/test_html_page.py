@@ -15,7 +15,7 @@ from symphony_doctor.model.overview import Copy, CopyState, Placement
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.server import Running
 from symphony_doctor.reports import FORMATS
-from symphony_doctor.reports._summary import verdict
+from symphony_doctor.reports._verdict import verdict
 from symphony_doctor.reports.html import findings
 from symphony_doctor.reports.html.page import to_html
 from symphony_doctor.secrets.redaction import Secrets

@@ -61,4 +61,4 @@ def test_a_repair_that_changed_nothing_ends_with_one_next_command() -> None:
     found = ReportedFinding("JS009-1", "JS009", "x", Severity.WARNING, finding, None, "")
     assert next_text(replace(report, findings=(found,)), "run").endswith("Raise it\nTo see the steps:\n  run\n")
     offered = found.with_remedies((replace(remedy, fix_arguments=("fix", "--restart")),))
-    assert next_text(replace(report, findings=(offered,)), "run") == "To repair JS009:\n  fix --restart\n"
+    assert next_text(replace(report, findings=(offered,)), "run") == "To repair:\n  fix --restart\n"

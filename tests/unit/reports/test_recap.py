@@ -40,7 +40,7 @@ def test_every_root_cause_and_the_first_command_stay_visible(count: int, verbosi
     for number in range(1, count + 1):
         assert any(f"Fault {number} has" in row and row.endswith(f"JS{number:03}") for row in rows), rows
     assert "repair 1" in map(str.strip, rows)
-    assert rows[-1].startswith(f"{count} error")
+    assert rows[-1].startswith(f"The cluster has {count} error")
 
 
 def test_a_report_that_fits_repeats_nothing() -> None:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import pytest
 from msgspec.structs import replace
+from rich.text import Text
 
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.finding import Gap, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.overview import NodeState, NodeView, Overview
 from symphony_doctor.model.report import CheckResult, NodeCoverage, Report, ReportedFinding, Status
+from symphony_doctor.model.steps import Doctor
 from symphony_doctor.reports.text.screen import to_screen
 
 from . import builder, scenes
@@ -28,8 +30,8 @@ def test_one_problem_is_one_screen() -> None:
         == """\
 symphony: 3 nodes                                           2026-01-02 03:04 UTC
 
-  ✓ Configuration
-  ✓ Routes
+  ✓ Configuration   the files are valid on 3 nodes
+  ✓ Routes          no problem found
 
 ERROR  Account alice (AAJH7V…NQ5Z) is missing on node3                     AC001
   node1, node2 hold its JWT. Its user cannot log in by way of node3, which
@@ -38,7 +40,7 @@ ERROR  Account alice (AAJH7V…NQ5Z) is missing on node3                     AC0
   Fix: Push the account JWT to all resolvers, with system-account credentials
     nats req --replies 0 '$SYS.REQ.CLAIMS.UPDATE' --force-stdin < /srv/node1/accounts/AAJH7VSM2NBEDGBZQWU3RZXKPTXYRNLCXZYQ4GDTVZ4S3JVY2WGVNQ5Z.jwt
 
-1 error.
+The cluster has 1 error. Clients may be unable to write.
 """  # noqa: E501 - a command is on one line
     )
 
@@ -83,14 +85,15 @@ def test_many_dangerous_remedies_are_shown_all_or_not_at_all() -> None:
     assert screen(builder.report(*findings), verbosity=1).count("    do ") == 27
 
 
-def test_the_command_of_the_doctor_comes_first_and_a_short_way_by_hand_follows() -> None:
+def test_the_command_of_the_doctor_ends_the_report_and_a_short_way_by_hand_stays() -> None:
     def shown(count: int, verbosity: int = 0) -> str:
         remedy = Remedy("Do", tuple(f"do {each}" for each in range(count)), fix_arguments=("symphony-doctor", "fix"))
         return screen(builder.report(builder.found("XX001", "x", "X", remedies=(remedy,))), verbosity=verbosity)
 
-    assert "  Fix: Do\n    symphony-doctor fix\n  Or by hand:\n    do 0 &&\n    do 1\n" in shown(2)
+    assert shown(2).endswith("\nTo repair: symphony-doctor fix\n")
+    assert "  Fix: Do\n    do 0 &&\n    do 1\n" in shown(2)
     assert "    do 4\n" in shown(5)
-    assert "  Fix: Do\n    symphony-doctor fix\n  Or by hand: 6 steps; -v shows them\n" in shown(6)
+    assert "  Fix: Do\n  By hand: 6 steps; -v shows them\n" in shown(6)
     assert "    do 5\n" in shown(6, verbosity=1)
 
 
@@ -100,7 +103,7 @@ def test_a_cascade_is_one_screen_too() -> None:
         == """\
 symphony: 3 nodes                                           2026-01-02 03:04 UTC
 
-  ✓ Configuration
+  ✓ Configuration   the files are valid on 3 nodes
 
 CRITICAL  The setup wizard ran on node3 separately: 2 identities in one    ID004
           cluster
@@ -115,7 +118,7 @@ CRITICAL  The setup wizard ran on node3 separately: 2 identities in one    ID004
     scp node1:/srv/node1/symphony.config node1:/srv/node1/nats.config /srv/node3/ &&
     sudo systemctl restart symphony
 
-1 critical, 6 related findings.
+The cluster has 1 critical problem. Clients may be unable to write.
 """
     )
 
@@ -126,9 +129,9 @@ def test_health_is_short() -> None:
         == """\
 symphony: 3 nodes                                           2026-01-02 03:04 UTC
 
-  ✓ Streams
+  ✓ Streams         no problem found
 
-Healthy: 31 checks passed.
+Healthy: no problem was found.
 """
     )
 
@@ -138,15 +141,15 @@ def test_what_was_skipped_is_not_health() -> None:
         screen(scenes.skipped())
         == """\
 symphony: 3 nodes                                           2026-01-02 03:04 UTC
-Access: greetings only; no system account
+Access: open ports only; no login to the system account
 
 ACCESS  10.0.0.3:4222 did not answer within 5 s
 
-  ✓ Configuration
-  ✓ Identity
-  – Routes, Streams skipped: unknown reason
+  ✓ Configuration   the files are valid on 3 nodes
+  – Identity        partly compared: only the files of node1, node2 were read
+  – Routes, Streams not checked: unknown reason
 
-No problem found, but not everything was checked: 2 checks passed, 3 skipped.
+No problem found, but not everything was checked.
 """
     )
 
@@ -157,15 +160,15 @@ def test_a_check_that_crashed_is_named() -> None:
         == """\
 symphony: 3 nodes                                           2026-01-02 03:04 UTC
 
-  ✓ Configuration
+  ✓ Configuration   the files are valid on 3 nodes
   ✗ Other checks    1 check crashed
 
 CRASHED: XX001 custom (symphony-doctor 0.1.0): ZeroDivisionError: division by
   zero in divide, line 7
 Unusable: my_rules: cannot be imported: SyntaxError
 
-No problem found, but not everything was checked: 1 check passed. 1 check
-crashed. 1 input could not be used.
+No problem found, but not everything was checked. 1 check crashed. 1 input could
+not be used.
 """
     )
 
@@ -176,8 +179,8 @@ def test_many_findings_of_one_check_are_one_block() -> None:
         == """\
 symphony: 3 nodes                                           2026-01-02 03:04 UTC
 
-  ✓ Configuration
-  ✓ Routes
+  ✓ Configuration   the files are valid on 3 nodes
+  ✓ Routes          no problem found
 
 ERROR  3 findings of the check replicas-too-low                            JS001
   - Stream KV_a has 1 replica; expected 3
@@ -192,10 +195,7 @@ ERROR  3 findings of the check replicas-too-low                            JS001
 
 INFO  The resolver's interval is 10m                                       CF005
 
-  Fix: Set it to 2m (disruptive)
-    vi nats.config
-
-3 errors.
+The cluster has 3 errors.
 """
     )
 
@@ -211,7 +211,8 @@ def test_verbose_adds_evidence() -> None:
         == """\
 symphony: 3 nodes                                           2026-01-02 03:04 UTC
 
-  ✓ Configuration
+  ✓ Configuration   the files are valid on 3 nodes
+                    2 checks passed
 
 CRITICAL  The setup wizard ran on node3 separately: 2 identities in one    ID004
           cluster
@@ -247,7 +248,7 @@ Next: Copy symphony.config and nats.config from node1 to node3, then restart it
   scp node1:/srv/node1/symphony.config node1:/srv/node1/nats.config /srv/node3/ &&
   sudo systemctl restart symphony
 
-1 critical, 6 related findings.
+The cluster has 1 critical problem. Clients may be unable to write.
 """
     )
 
@@ -263,26 +264,25 @@ def with_gaps(*gaps: Gap, unproven: bool = True) -> CheckResult:
     return CheckResult("JS003", "replica-unhealthy", Status.SKIPPED, reason, 1.0, builder.ORIGIN, unproven, gaps=gaps)
 
 
-def test_checks_that_a_dead_node_prevents_leave_their_area_and_are_explained() -> None:
+def test_checks_that_a_dead_node_prevents_are_explained() -> None:
     results = (with_gaps(Gap("node2", Missing.of(Reason.SERVER_DOWN))), *builder.passed("JS001"))
     down = Overview(nodes=(NodeView("node1", NodeState.UP), NodeView("node2", NodeState.DOWN)))
     text = screen(with_overview(builder.report(builder.account_missing(), results=results), down))
-    assert "  ✓ Streams\n" in text
-    assert text.endswith("\n1 error. 1 check skipped because node2 is down (-v lists them).\n")
+    assert "  – Streams         partly checked: a server is down\n" in text
 
 
 def test_an_area_that_was_checked_in_part_is_not_green() -> None:
     results = (with_gaps(Gap("node1", Missing.of(Reason.NO_CREDENTIALS)), unproven=False), *builder.passed("JS001"))
     text = screen(builder.report(results=results))
-    assert "  – Streams         1 of 2 checks skipped: no access to the system account" in text
+    assert "  – Streams         partly checked: no access to the system account" in text
 
 
-def test_an_area_of_which_one_node_was_seen_names_it() -> None:
+def test_an_area_of_which_one_node_was_seen_is_not_green() -> None:
     """The files of one node are what an operator has at first."""
     missing = Missing.of(Reason.NO_DIRECTORY)
     result = replace(with_gaps(Gap("node2", missing), Gap("node3", missing), unproven=False), passed_on=("node1",))
     text = screen(replace(builder.report(results=(result,)), next_command=("symphony-doctor", "run", "--ssh")))
-    assert "  ✓ Streams         1 passed on node1\n" in text
+    assert "  – Streams         partly checked: files were not read" in text
     assert text.endswith("\nTo see the rest: symphony-doctor run --ssh\n")
 
 
@@ -308,10 +308,11 @@ def test_credentials_that_one_node_accepts_are_no_problem_of_the_access() -> Non
 @pytest.mark.parametrize(
     ("report", "line"),
     [
-        (scenes.healthy(), "symphony (3 nodes): Healthy: 31 checks passed"),
+        (scenes.healthy(), "symphony (3 nodes): Healthy: no problem was found"),
         (
             builder.report(builder.account_missing()),
-            "symphony (3 nodes): 1 error - AC001 Account alice (AAJH7V…NQ5Z) is missing on node3",
+            ("symphony (3 nodes): The cluster has 1 error. Clients may be unable to write - AC001 "
+             "Account alice (AAJH7V…NQ5Z) is missing on node3"),
         ),
     ],
 )  # fmt: skip
@@ -324,7 +325,7 @@ def test_a_note_that_explains_an_error_is_a_problem() -> None:
     effect = builder.found("JS003", "replica-unhealthy", "KV_a is behind", cause=note)
     text = screen(builder.report(note, effect))
     assert "  Related: KV_a is behind\n" in text
-    assert text.endswith("\n1 info, 1 related finding.\n")
+    assert text.endswith("\nThe cluster has 1 problem.\n")
 
 
 def test_a_finding_whose_cause_is_not_there_is_shown() -> None:
@@ -368,3 +369,16 @@ def test_a_severity_is_a_word_and_not_a_colour_alone(severity: Severity) -> None
 @pytest.mark.parametrize("width", [-5, 0, 1, 20])
 def test_a_screen_without_room_is_drawn_all_the_same(width: int) -> None:
     assert "ID004" in screen(builder.report(*builder.wizard()), width=width)
+
+
+def test_a_coloured_row_never_ends_with_a_space_that_would_take_another_row():
+    report = builder.report(*builder.wizard())
+    assert Text.from_ansi(to_screen(report, color=True)).plain.splitlines() == screen(report).splitlines()
+
+
+def test_the_manual_steps_of_another_problem_do_not_compete_with_the_repair():
+    manual = Remedy("Upgrade", ("upgrade it", "symphony-doctor run --wait 5m"), procedure=(Doctor("run"),) * 2)
+    other = builder.found("XX002", "old", "Old", remedies=(manual,))
+    offered = builder.found("XX001", "x", "X", remedies=(Remedy("Do", (), fix_arguments=("symphony-doctor", "fix")),))
+    assert "run --wait" in screen(builder.report(other))
+    assert screen(builder.report(offered, other)).count("symphony-doctor") == 1

@@ -72,7 +72,7 @@ def machine(tmp_path: Path) -> Machine:
 def test_working_directory_of_a_unit(machine: Machine) -> None:
     machine.node("/srv/sym")
     machine.unit("symphony.service", "/srv/sym")
-    assert machine.found() == [("/srv/sym", None, "WorkingDirectory of /etc/systemd/system/symphony.service")]
+    assert machine.found() == [("/srv/sym", None, "WorkingDirectory of symphony.service")]
 
 
 @pytest.mark.parametrize(
@@ -90,7 +90,7 @@ def test_arguments_of_a_unit(command: str, machine: Machine) -> None:
     machine.node("/srv/sym")
     (machine.root / "srv" / "other").mkdir()
     machine.unit("symphony.service", "/srv/other", command)
-    assert machine.found() == [("/srv/sym", None, "an argument of ExecStart of /etc/systemd/system/symphony.service")]
+    assert machine.found() == [("/srv/sym", None, "named in ExecStart of symphony.service")]
 
 
 def test_an_argument_goes_before_the_working_directory(machine: Machine) -> None:

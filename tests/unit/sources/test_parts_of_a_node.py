@@ -22,7 +22,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Evidence, Missing, Seen, State
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.report import Status
-from symphony_doctor.reports._summary import verdict
+from symphony_doctor.reports._verdict import verdict
 from symphony_doctor.sources.collect import collect as collect_all
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.files import reading as files

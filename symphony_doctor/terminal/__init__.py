@@ -1,0 +1,1 @@
+"""Messages on a terminal: wrapped prose, and the line of a wait."""

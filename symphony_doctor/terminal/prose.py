@@ -1,0 +1,33 @@
+"""Wraps messages for a terminal, which would otherwise break them inside words. A pipe gets whole lines."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+from typing import IO
+
+import click
+
+from symphony_doctor.model.words import wrap_line
+
+
+def is_screen(stream: IO[str]) -> bool:
+    """Tell whether somebody looks at a stream on a terminal that knows escape codes."""
+    return stream.isatty() and os.environ.get("TERM", "dumb") != "dumb"
+
+
+def width_of(stream: IO[str]) -> int | None:
+    """Return the columns of a terminal; ``None`` for any other stream."""
+    return shutil.get_terminal_size().columns if stream.isatty() else None
+
+
+def wrapped_for(stream: IO[str], text: str) -> str:
+    """Wrap the lines of a text at words. An indented line stays whole, because it can be a command or a diff."""
+    width = width_of(stream)
+    return "\n".join(line if line.startswith(" ") else wrap_line(line, width) for line in text.split("\n"))
+
+
+def print_notice(text: str) -> None:
+    """Print a message to standard error."""
+    click.echo(wrapped_for(sys.stderr, text), err=True)

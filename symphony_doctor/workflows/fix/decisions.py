@@ -1,0 +1,43 @@
+"""Asks a person at a terminal about the repairs that are a choice.
+
+That person may not have seen a report with these findings, so a yes to the whole plan is not an informed decision.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from symphony_doctor.changes.session import ChangeSession
+from symphony_doctor.formats.printable import one_line
+from symphony_doctor.model.lookup import by_key
+from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.model.words import wrap_line
+from symphony_doctor.repairs.plan import is_choice, proposals
+from symphony_doctor.workflows.fix.planner import WholePlan
+
+
+def ask_for_decisions(session: ChangeSession, report: Report, whole_plan: WholePlan, answers: dict[str, bool]) -> bool:
+    """Ask about the new choices in a plan, once for each check. Return true if the plan has one that was declined.
+
+    ``answers`` gets the answer for each finding, by its ID.
+    """
+    dialogue = session.dialogue
+    if not dialogue.can_ask or session.options.dry_run:
+        return False
+    unanswered_ids = whole_plan.repaired - answers.keys()
+    planned = [reported for reported in report.findings if reported.id in unanswered_ids]
+    choices = [reported for reported in planned if is_choice(reported) and not session.options.chooses(reported)]
+    for code, findings in by_key((reported.code, reported) for reported in choices).items():
+        dialogue.tell(f"{code} needs your decision:")
+        for line in dict.fromkeys(_explanation(findings)):
+            dialogue.tell(wrap_line(f"  {one_line(line)}", dialogue.width))
+        is_wanted = dialogue.agrees(f"Add the repair of {code} to the plan?")
+        answers.update({reported.id: is_wanted for reported in findings})
+    return not all(answers[reported.id] for reported in choices)
+
+
+def _explanation(findings: Sequence[ReportedFinding]) -> Iterator[str]:
+    for reported in findings:
+        finding = reported.finding
+        yield from filter(None, (finding.title, finding.detail, finding.decision))
+        yield from (f"Repair: {remedy.title}" for remedy in proposals(reported) if remedy.is_choice)
