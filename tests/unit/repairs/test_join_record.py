@@ -76,6 +76,7 @@ class Joining:
 
         async def steps(context: JoinContext) -> int:
             context.record.streams += self.later
+            context.ask_about(list(restart_losses(self.later, _OLD, "symphony")))
             await context.carry_out(Client(), "symphony", 1)
             await context.remove_keys(Client(), 3)
             context.complete(Phase.COMPLETE)
@@ -142,6 +143,14 @@ def test_a_loss_in_another_account_after_the_plan_stops_the_join(joining: Joinin
     joining.later = (replace(_IN_MEMORY, account="C"),)
     with pytest.raises(JoinFailed, match=r"\(account C\). To confirm that, use --yes-destructive TASKS"):
         joining.run("TASKS")
+
+
+def test_a_person_can_confirm_a_loss_after_the_plan(joining, monkeypatch):
+    joining.later = (_IN_MEMORY,)
+    with pytest.raises(JoinFailed, match="--yes-destructive TASKS"):
+        joining.run()
+    monkeypatch.setattr(Dialogue, "agrees_to_loss", lambda _self, _title, name: name == "TASKS")
+    assert joining.run().confirmed == (("A", "TASKS"),)
 
 
 def test_a_join_that_continues_exempts_only_the_losses_that_it_shows(joining: Joining) -> None:
