@@ -44,10 +44,9 @@ def encryption_of(recipients: tuple[str, ...], passphrase_file: Path | None) -> 
     if "\n" in passphrase:
         print_notice("Warning: the passphrase has several lines, so you cannot type it. Keep its file.")
     elif re.search(r"[\x01-\x08\x0e-\x1f]", text):
-        click.echo(
+        print_notice(
             "Warning: the file of the passphrase has invisible control characters, such as colour codes. "
             "Test the passphrase that you type with `backup verify --ask-passphrase`.",
-            err=True,
         )
     return Encryption(passphrase=passphrase)
 

@@ -71,11 +71,8 @@ def inventory_lines(
     parts += [f"backups in {loaded_inventory.backups}"] if loaded_inventory.backups and not is_named else []
     parts += [f"{count} {word}{'' if count == 1 else 's'}" for count, word in judged if count]
     profile = f", profile {loaded_inventory.choice.profile}" if loaded_inventory.choice.profile is not None else ""
-    if parts:
-        yield printable(f"inventory {loaded_inventory.path}{profile}: {'; '.join(parts)}")
-    else:
-        reason = "your options name the nodes" if is_named else "it names no nodes"
-        yield printable(f"inventory {loaded_inventory.path}{profile} is not used: {reason}")
+    without_values = "not used, because your options name the nodes" if is_named else "it names no nodes"
+    yield printable(f"inventory {loaded_inventory.path}{profile}: {'; '.join(parts) or without_values}")
 
 
 def print_notices(lines: Iterable[str]) -> None:

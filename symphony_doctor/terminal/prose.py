@@ -17,9 +17,9 @@ def is_screen(stream: IO[str]) -> bool:
     return stream.isatty() and os.environ.get("TERM", "dumb") != "dumb"
 
 
-def width_of(stream: IO[str]) -> int | None:
-    """Return the columns of a terminal; ``None`` for any other stream."""
-    return shutil.get_terminal_size().columns if stream.isatty() else None
+def width_of(stream: IO[str] | None) -> int | None:
+    """Return the columns of a terminal; ``None`` for any other stream, or one that the shell has closed."""
+    return shutil.get_terminal_size().columns if stream is not None and stream.isatty() else None
 
 
 def wrapped_for(stream: IO[str], text: str) -> str:

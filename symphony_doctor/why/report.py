@@ -219,8 +219,7 @@ def _conclusion(result: Result, width: int, *, verbose: bool, is_short: bool = F
         shown = problems if verbose else (_with_first_repair(first, is_short=is_short),)
         page.problems(shown, verbose=verbose)
     page.blank()
-    if problems and problems[0].code and report.next_reads_nodes:
-        # with the files of more nodes, the doctor may offer to repair the finding of a check
+    if problems and report.next_reads_nodes and _gains_from_more_nodes(problems[0]):
         page.next_step(NextStep("Before a repair, read all nodes", shell_line(*report.next_command)))
     if not verbose and not is_short:
         for other in problems[1:3]:
@@ -235,6 +234,13 @@ def _conclusion(result: Result, width: int, *, verbose: bool, is_short: bool = F
         _add_hints(page, result)
         page.wrap([(_open_verdict(result.answer, has_possible_cause=bool(problems)), "bold yellow")])
     return page
+
+
+def _gains_from_more_nodes(problem: Problem) -> bool:
+    """Tell whether a check has found the problem, and its first remedy neither has a `fix` nor reads more nodes."""
+    return bool(problem.code) and not any(
+        repair.fix_commands or repair.only_diagnoses for repair in problem.repairs[:1]
+    )
 
 
 def _with_first_repair(problem: Problem, *, is_short: bool) -> Problem:

@@ -37,6 +37,7 @@ def test_only_a_terminal_gets_wrapped_prose():
     assert max(map(len, wrapped.splitlines())) <= 80
     assert wrapped.split() == PROSE.split()
     assert wrapped_for(io.StringIO(), PROSE) == PROSE
+    assert wrapped_for(None, PROSE) == PROSE
 
 
 @pytest.mark.parametrize(

@@ -173,8 +173,9 @@ def _end(report: Report, judged: Verdict, width: int, changes: Sequence[str], *,
         end.blank()
         for line in changes:
             end.add((cut(line, end.width), "dim"))
-    # a healthy report has 12 lines, also with next steps
-    if not (judged.proven and judged.next_steps) or report.findings or changes or verbose:
+    # a healthy report has 12 lines, also with two next steps or a verdict of two lines
+    is_long = len(judged.next_steps) > 1 or cell_len(judged.text) >= end.width
+    if not (judged.proven and is_long) or report.findings or changes or verbose:
         end.blank()
     if words := earlier_words(report):
         longest_first = (f". See {doctor_command('timeline')}.", ". See `timeline`.")

@@ -82,7 +82,7 @@ def test_the_command_line_goes_before_it(lab: Lab, tmp_path: Path) -> None:
     done = run(tmp_path, "--node", lab.nodes[0].directory)
     assert not any("nats" in each for each in sources(done).values())
     assert [name for name, each in sources(done).items() if "files" in each] == ["node1"]
-    assert "nothing, because the command line selects the cluster" in done.err
+    assert "not used, because your options name the nodes" in done.err
     offline = run(tmp_path, "--offline")
     assert set(map(tuple, sources(offline).values())) == {("files", "logs")}
 
