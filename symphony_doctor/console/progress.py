@@ -21,7 +21,7 @@ from symphony_doctor.reports.progress import Read, Waiting, first_result, progre
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.progress import Progress
 from symphony_doctor.sources.request import Request
-from symphony_doctor.terminal.prose import is_screen
+from symphony_doctor.terminal.prose import is_screen, write_progress
 from symphony_doctor.terminal.wait_line import is_wait_shown
 
 PATIENCE: Final = 0.5
@@ -127,10 +127,7 @@ async def _draw(board: ProgressBoard, stopped: Callable[[], bool]) -> None:
 def _write(drawn: int, lines: tuple[str, ...]) -> None:
     """Write lines in the place of those drawn before (ECMA-48: cursor up, erase below)."""
     erase = f"\r\x1b[{drawn}A\x1b[J" if drawn else ""
-    # a terminal that has gone away is no reason to end
-    with suppress(OSError, ValueError):
-        sys.stderr.write(erase + "".join(f"{line}\n" for line in lines))
-        sys.stderr.flush()
+    write_progress(erase + "".join(f"{line}\n" for line in lines))
 
 
 def _names(directories: tuple[NodeDirectory, ...]) -> dict[str, str]:

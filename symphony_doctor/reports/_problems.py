@@ -99,6 +99,11 @@ class Problem(Struct, frozen=True):
     roots: tuple[ReportedFinding, ...]
 
     @property
+    def headline(self) -> str:
+        """Return the title of the first root finding, with the number of the others."""
+        return with_others(one_line(self.roots[0].finding.title), len(self.roots) - 1)
+
+    @property
     def has_many(self) -> bool:
         """Tell whether its repairs are those of many findings."""
         return bool(self.cases) or self.roots[0].is_summary

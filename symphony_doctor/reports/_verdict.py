@@ -30,11 +30,12 @@ def verdict(report: Report) -> Verdict:
     """Judge the run: never healthier than what was proven."""
     judged = counted_verdict(report)
     judged = replace(judged, next_steps=tuple(next_steps(report, is_healthy=judged.proven)))
+    problems = _problem_counts(report)
     # these have another subject: a probe, the stored messages, the changes since a baseline, or some checks
-    is_about_checks = report.is_narrowed and not _problem_counts(report)
+    is_about_checks = report.is_narrowed and not problems
     if report.overview.probe or report.overview.verified or report.since or is_about_checks:
         return judged
-    sentences = _sentences(report, is_proven=judged.proven)
+    sentences = _sentences(report, problems, is_proven=judged.proven)
     return replace(judged, text=". ".join(filter(None, sentences)))
 
 
@@ -48,14 +49,14 @@ def one_line_verdict(report: Report) -> str:
     return f"{name} ({plural(len(report.nodes), 'node')}): {judged.text}{about}{more}"
 
 
-def _sentences(report: Report, *, is_proven: bool) -> list[str]:
+def _sentences(report: Report, problems: str, *, is_proven: bool) -> list[str]:
     """Return the sentences of the verdict, without their full stops. Some can be empty."""
-    # the rows of the areas say what was skipped
+    # the area rows already report the skipped checks
     skipped = skipped_words(report)
     doubts = [doubt for doubt in doubts_of(report) if doubt != skipped]
     muted = muted_words(report)
     writes = write_status(report)
-    if problems := _problem_counts(report):
+    if problems:
         return [f"The cluster has {problems}{muted}", writes[:1].upper() + writes[1:], *doubts]
     if report.differences or report.pending_restart:
         return doubts

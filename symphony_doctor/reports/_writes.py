@@ -25,8 +25,13 @@ def write_status(report: Report) -> str:
     # clients do not write to mirrors
     streams = [stream for stream in report.overview.streams if not stream.is_mirror]
     findings = [found for found in (*report.findings, *report.muted) if found.severity > Severity.INFO]
-    stopped_count = sum(_is_stopped(stream, report.overview.nodes) for stream in streams)
-    writable = [stream for stream in streams if _is_writable(stream)]
+    writable = []
+    stopped_count = 0
+    for stream in streams:
+        if _is_writable(stream):
+            writable.append(stream)
+        elif _is_stopped(stream, report.overview.nodes):
+            stopped_count += 1
     # without a finding, a missing leader is an election or a new stream
     if stopped_count and findings:
         if stopped_count == len(streams):
@@ -46,8 +51,6 @@ def write_status(report: Report) -> str:
 
 def _is_stopped(stream: Placement, nodes: tuple[NodeView, ...]) -> bool:
     """Tell whether a stream has no leader, or too few replicas on running nodes to store a message."""
-    if _is_writable(stream):
-        return False
     is_on_every_node = stream.num_replicas == len(nodes)
     lost_count = 0
     for node, copy in zip(nodes, stream.copies, strict=True):

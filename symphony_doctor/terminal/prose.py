@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import sys
+from contextlib import suppress
 from typing import IO
 
 import click
@@ -13,7 +14,7 @@ from symphony_doctor.model.words import wrap_line
 
 
 def is_screen(stream: IO[str]) -> bool:
-    """Tell whether somebody looks at a stream on a terminal that knows escape codes."""
+    """Tell whether a stream is a terminal that supports escape codes."""
     return stream.isatty() and os.environ.get("TERM", "dumb") != "dumb"
 
 
@@ -31,3 +32,10 @@ def wrapped_for(stream: IO[str], text: str) -> str:
 def print_notice(text: str) -> None:
     """Print a message to standard error."""
     click.echo(wrapped_for(sys.stderr, text), err=True)
+
+
+def write_progress(text: str) -> None:
+    """Write to standard error at once. Ignore errors, because a closed terminal must not stop the command."""
+    with suppress(OSError, ValueError):
+        sys.stderr.write(text)
+        sys.stderr.flush()

@@ -1,4 +1,4 @@
-"""One line for a wait, with its time and what is awaited."""
+"""A status line that shows the elapsed time and the reason for a wait."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ import shutil
 import sys
 import textwrap
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from contextvars import ContextVar
 from typing import Final
 
 from symphony_doctor.polling import now
-from symphony_doctor.terminal.prose import is_screen
+from symphony_doctor.terminal.prose import is_screen, write_progress
 
 _REDRAW_SECONDS: Final = 1.0
 _FIRST_MESSAGE_SECONDS: Final = 10.0
@@ -66,14 +66,14 @@ def is_wait_shown() -> bool:
 def erase_wait_line() -> None:
     """Make room for a message. The line of a running wait returns below it."""
     if is_wait_shown():
-        _write(_ERASE_LINE)
+        write_progress(_ERASE_LINE)
 
 
 async def _redraw(wait: Wait, clean: Callable[[str], str]) -> None:
     while True:
         await asyncio.sleep(_REDRAW_SECONDS)
         width = max(shutil.get_terminal_size().columns - 1, len(_ELLIPSIS))
-        _write(_ERASE_LINE + textwrap.shorten(clean(wait.line), width, placeholder=_ELLIPSIS))
+        write_progress(_ERASE_LINE + textwrap.shorten(clean(wait.line), width, placeholder=_ELLIPSIS))
 
 
 async def _log_changes(wait: Wait, log: Callable[[str], None]) -> None:
@@ -84,10 +84,3 @@ async def _log_changes(wait: Wait, log: Callable[[str], None]) -> None:
             log(wait.line)
             logged_obstacle = wait.obstacle
         await asyncio.sleep(_NEXT_MESSAGE_SECONDS)
-
-
-def _write(text: str) -> None:
-    # a terminal that has gone away must not end a repair
-    with suppress(OSError, ValueError):
-        sys.stderr.write(text)
-        sys.stderr.flush()

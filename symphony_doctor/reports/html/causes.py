@@ -6,10 +6,9 @@ from collections.abc import Iterator, Mapping
 
 from msgspec import Struct
 
-from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.finding import Severity, Subject
 from symphony_doctor.model.overview import RouteView
-from symphony_doctor.reports._problems import Problem, with_others
+from symphony_doctor.reports._problems import Problem
 
 
 class Cause(Struct, frozen=True):
@@ -40,12 +39,11 @@ def _cause(card_number: int, problem: Problem) -> Cause:
     faults = [reported for reported in findings if reported.severity > Severity.INFO]
     # a note marks no node, but the faults that it explains do
     origins = faults if problem.severity is Severity.INFO else problem.roots
-    first_title = one_line(problem.roots[0].finding.title)
     return Cause(
         card_number=card_number,
         severity=max(reported.severity for reported in origins),
         code=problem.code,
-        title=with_others(first_title, len(problem.roots) - 1),
+        title=problem.headline,
         nodes=frozenset(node for reported in origins for node in reported.finding.nodes),
         subjects=frozenset(reported.finding.subject for reported in faults),
     )

@@ -8,7 +8,7 @@ from typing import Final
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report
 from symphony_doctor.reports._next_steps import NextStep
-from symphony_doctor.reports._problems import Problem, foremost, problems_of, with_others
+from symphony_doctor.reports._problems import Problem, foremost, problems_of
 from symphony_doctor.reports._summary import access_problems
 from symphony_doctor.reports._words import plural
 from symphony_doctor.reports.text.page import SEVERITY_STYLES, Page, cut
@@ -28,7 +28,7 @@ def add_recap(page: Page, report: Report, next_steps: Sequence[NextStep], rows: 
     """Add at most so many rows. The root causes that do not fit are counted."""
     problems = [each for each in problems_of(report, verbose=False) if not each.is_note]
     problems.sort(key=lambda each: not each.code.startswith(DATA_AT_RISK))
-    lines = [(each.severity, each.severity.word.upper(), _title(each), each.code) for each in problems]
+    lines = [(each.severity, each.severity.word.upper(), each.headline, each.code) for each in problems]
     lines += [(Severity.ERROR, "ACCESS", text, "") for text in access_problems(report)]
     remedy = _first_remedy(problems[0], next_steps, page.width) if problems else Page(page.width)
     room = max(2, rows - remedy.rows() - 2)
@@ -49,10 +49,6 @@ def add_recap(page: Page, report: Report, next_steps: Sequence[NextStep], rows: 
     if len(shown) < len(lines):
         page.add((" " * _LABEL + f"and {plural(len(lines) - len(shown), 'more root cause')}", ""))
     page.extend(remedy)
-
-
-def _title(problem: Problem) -> str:
-    return with_others(problem.cases[0], len(problem.roots) - 1) if problem.cases else problem.title
 
 
 def _first_remedy(problem: Problem, next_steps: Sequence[NextStep], width: int) -> Page:

@@ -76,7 +76,7 @@ def to_screen(
     problems = problems_of(report, verbose=verbosity > 0)
     end = _end(report, judged, width, changes, verbose=verbosity > 0)
     if verbosity > 0:
-        page = _body(report, problems, width, verbosity, Omitted.NOTHING)
+        page = _body(report, problems, _relevant_areas(report), width, verbosity)
     else:
         page = _fitting_body(report, problems, judged.next_steps, width, ROWS - end.rows())
     if page.first_problem is not None and page.rows(page.first_problem) + end.rows() > ROWS:
@@ -95,15 +95,16 @@ def _fitting_body(
         # the remedy of a note would distract from the repair
         problems = [replace(problem, repairs=()) if problem.is_note else problem for problem in problems]
     page = ReportPage(width)
+    areas = _relevant_areas(report)
     for omitted in levels:
         shown = [problem if problem.is_note else shortened(problem, next_steps, omitted) for problem in problems]
-        page = _body(report, shown, width, 0, omitted)
+        page = _body(report, shown, _remaining_areas(areas, omitted), width, verbosity=0)
         if page.rows() <= rows:
             break
     return page
 
 
-def _body(report: Report, problems: Sequence[Problem], width: int, verbosity: int, omitted: Omitted) -> ReportPage:
+def _body(report: Report, problems: Sequence[Problem], areas: Sequence[Area], width: int, verbosity: int) -> ReportPage:
     """Return all that stands above the verdict."""
     page = ReportPage(width)
     verbose = verbosity > 0
@@ -118,7 +119,7 @@ def _body(report: Report, problems: Sequence[Problem], width: int, verbosity: in
         page.wrap([("ACCESS  ", SEVERITY_STYLES[Severity.ERROR]), (text, "bold")], hanging=8)
     at_risk = [problem for problem in problems if problem.code.startswith(DATA_AT_RISK) and not problem.is_note]
     page.problems(at_risk, verbose=verbose)
-    _add_outline(page, report, omitted, is_first=page.height == start, verbose=verbose)
+    _add_outline(page, report, areas, is_first=page.height == start, verbose=verbose)
     if verbose and report.overview.nodes:
         page.blank()
         page.nodes(report)
@@ -136,7 +137,7 @@ def _body(report: Report, problems: Sequence[Problem], width: int, verbosity: in
     return page
 
 
-def _add_outline(page: ReportPage, report: Report, omitted: Omitted, *, is_first: bool, verbose: bool) -> None:
+def _add_outline(page: ReportPage, report: Report, areas: Sequence[Area], *, is_first: bool, verbose: bool) -> None:
     """Add the matrix of a probe, or the areas that no finding speaks for."""
     probe = report.overview.probe
     if probe is not None:
@@ -145,7 +146,7 @@ def _add_outline(page: ReportPage, report: Report, omitted: Omitted, *, is_first
             page.matrix(rows)
             page.wrap([(LEGEND, "dim")], indent=2)
         page.notices(Notice(label, text) for label, text in probe_lines(probe))
-    elif areas := _shown_areas(report, omitted):
+    elif areas:
         if not is_first:
             page.blank()
         if verbose:
@@ -154,13 +155,17 @@ def _add_outline(page: ReportPage, report: Report, omitted: Omitted, *, is_first
             page.areas(merge_skipped(areas), {})
 
 
-def _shown_areas(report: Report, omitted: Omitted) -> list[Area]:
-    if omitted >= Omitted.ALL_AREAS:
-        return []
+def _relevant_areas(report: Report) -> list[Area]:
     areas = [area for area in areas_of(report) if not area.is_repetition]
     if report.next_command or report.findings:
         # a hint at a further option would compete with the next step
         areas = [area for area in areas if not area.is_optional]
+    return areas
+
+
+def _remaining_areas(areas: list[Area], omitted: Omitted) -> list[Area]:
+    if omitted >= Omitted.ALL_AREAS:
+        return []
     if omitted >= Omitted.PASSED_AREAS:
         areas = [area for area in areas if area.state is not State.PASSED]
     return areas

@@ -1,4 +1,4 @@
-"""Removes from a problem what the end of the report says, and what does not fit on the screen."""
+"""Shortens a problem to fit the screen, and removes the commands that the next steps replace."""
 
 from __future__ import annotations
 

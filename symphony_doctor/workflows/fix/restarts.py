@@ -242,10 +242,12 @@ def _confirm_nodes(session: ChangeSession, names: list[str], confirmed: Collecti
 
 def _may_ask_to_restart(session: ChangeSession, names: Collection[str]) -> bool:
     """Tell whether a person can confirm the restarts, and no node is a local directory with an unknown service."""
+    if not session.dialogue.can_ask:
+        return False
     services = services_in(session.cluster, session.request)
     known_places = {directory.place for directory in session.request.directories if directory.host is not None}
     known_places.update(place for place, command in services.items() if command)
-    return session.dialogue.can_ask and all(node_of(session.cluster, name).directory in known_places for name in names)
+    return all(node_of(session.cluster, name).directory in known_places for name in names)
 
 
 def _still_due(
