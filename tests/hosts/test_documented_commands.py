@@ -41,12 +41,11 @@ def test_every_command_succeeds_on_a_healthy_cluster(lab: HostLab, documented: D
             f"echo '{sudoers}' >> /etc/sudoers"
         )
     for command in documented:
-        # the last step is one of ``credentials``, which the pages run before each undo
+        if "fix undo" in command or command.endswith("ok-to-stop node2"):
+            # an undo needs a step to take back, and the gate needs the system account
+            node1.sh("symphony-doctor credentials --yes; symphony-doctor run --wait 2m")
         step = _STEP.findall(node1.doctor("fix log").out)[-1] if _STEP.search(command) else ""
         node1.write("/run/command", _STEP.sub(step, command))
-        if command.endswith("ok-to-stop node2"):
-            # an undo has taken back the access to the system account
-            node1.sh("symphony-doctor credentials --yes; symphony-doctor run --wait 2m")
         if "--report saved.json" in command:
             node1.sh("symphony-doctor run --format json --output saved.json")
         if "--watch" in command:

@@ -106,7 +106,9 @@ def test_from_the_first_run_to_a_repair_and_its_undo_each_command_asks_once(lab:
         assert undone.count(QUESTION) == 1
         assert issuer(lab, faulty) == drifted
         restart_all(lab)
-        assert "Healthy" in paste(operator, everywhere)
+        # the undo has made the drifted value the newest, so the operator must choose a value
+        choices = paste(operator, everywhere)
+        assert "Healthy" in paste(operator, offered(choices, "fix"))
     assert acknowledged
     assert set(acknowledged) <= asyncio.run(stored(lab))
 
