@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from symphony_doctor.changes.system_access import KeyPlan
 from symphony_doctor.model.action import Step
 from symphony_doctor.model.finding import Risk
-from symphony_doctor.model.plan import Plan, PlannedRestart, PlannedStep
+from symphony_doctor.model.plan import Outcome, Plan, PlannedRestart, PlannedStep, Verdict
 from symphony_doctor.workflows.fix.agreement import Agreement
 from symphony_doctor.workflows.fix.planner import WholePlan
 
@@ -55,6 +55,19 @@ def test_a_later_plan_is_confirmed_again_only_if_it_has_something_new(later, que
     agreement = Agreement(person := Person(), ())
     first = plan(restarts=(RESTART,), key=KEY, waiting=frozenset({"p-1"}))
     assert (agreement.confirm(first), agreement.confirm(later), person.questions) == (first, later, questions)
+
+
+@pytest.mark.parametrize("is_deferred", [False, True])
+@pytest.mark.parametrize(("verdict", "questions"), [(Verdict.NOT_FIXED, 1), (Verdict.REFUSED, 2)])
+def test_a_refused_step_is_confirmed_again(is_deferred, verdict, questions):
+    agreement = Agreement(person := Person(), ())
+    if is_deferred:
+        found = SimpleNamespace(id="finding", finding=SimpleNamespace(nodes=()))
+        agreement.confirm(WholePlan(Plan("p", (), ()), key=KEY, deferred=(found,)))
+    (planned,) = agreement.confirm(plan()).plan.steps
+    agreement.withdraw_refused([Outcome(planned, verdict, "")])
+    assert agreement.confirm(plan(name="q")).has_work
+    assert person.questions == questions
 
 
 def test_the_repair_of_a_deferred_finding_is_covered_unless_it_loses_data():

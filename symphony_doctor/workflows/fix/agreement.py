@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 
 from msgspec.structs import replace
 
 from symphony_doctor.changes.dialogue import Dialogue
 from symphony_doctor.model.command import confirmation
 from symphony_doctor.model.finding import Risk
-from symphony_doctor.model.plan import PlannedRestart, PlannedStep
+from symphony_doctor.model.plan import Outcome, PlannedRestart, PlannedStep, Verdict
 from symphony_doctor.model.words import join_names
 from symphony_doctor.workflows.fix.planner import WholePlan
 
@@ -54,6 +54,16 @@ class Agreement:
         confirmed = replace(whole_plan, plan=plan, restarts=restarts, waiting=waiting)
         return confirmed if confirmed.needs_key else replace(confirmed, key=None)
 
+    def withdraw_refused(self, outcomes: Iterable[Outcome]) -> None:
+        """Forget the confirmation of each refused step, because the cluster may have changed since its plan.
+
+        The step that replaces it can have the same title, and overwrite a change that the user has not seen.
+        """
+        for outcome in outcomes:
+            if outcome.verdict is Verdict.REFUSED:
+                self._agreed_parts.discard(_step_identifier(outcome.planned))
+                self._deferred_ids.discard(outcome.planned.finding)
+
     def _agrees_to_plan(self, whole_plan: WholePlan) -> bool:
         """Ask whether to apply a plan, unless all its parts are confirmed already. Remember a yes for later plans.
 
@@ -84,7 +94,7 @@ class Agreement:
                 yield "restart", name
             # an earlier yes has confirmed the steps for these findings in advance
             if planned.finding not in self._deferred_ids:
-                yield planned.finding, planned.step.title, planned.step.risk
+                yield _step_identifier(planned)
         for restart in whole_plan.restarts:
             if restart.command:
                 yield "restart", restart.node
@@ -110,3 +120,7 @@ class Agreement:
             if not is_accepted:
                 self._dialogue.warn(f"{label} is destructive. To confirm it, use {confirmation(name)}")
         return self._answers_on_losses[key]
+
+
+def _step_identifier(planned: PlannedStep) -> tuple[str, str, Risk]:
+    return planned.finding, planned.step.title, planned.step.risk

@@ -255,6 +255,7 @@ class Repair:
         access = planner.access(whole_plan.permits | permits_of(session.options))
         outcomes = await execute_plan(session, plan, whole_plan.permits, access, self.actions)
         self.progress.note_applied(outcomes, cluster_before)
+        self._agreement.withdraw_refused(outcomes)
         if not self.progress.may_restart:
             session.dialogue.tell(afterwards_text(outcomes, command_printer(cluster_before, session.request)))
         return outcomes

@@ -61,7 +61,7 @@ def test_nothing_but_the_identity_is_repaired_while_identities_differ(start_brok
 
 
 def answered_on_a_terminal(doctor: Repairer, meanwhile: Callable[[], None], *arguments: str) -> tuple[int, str]:
-    """Run ``fix`` on a terminal, do something while it asks, then agree."""
+    """Run ``fix`` on a terminal, do something while it asks, then agree. Decline all further questions."""
     ours, theirs = pty.openpty()
     process = subprocess.Popen(
         [PROGRAM, "fix", *doctor.arguments("both"), "--journal", doctor.journal, *arguments],
@@ -70,7 +70,7 @@ def answered_on_a_terminal(doctor: Repairer, meanwhile: Callable[[], None], *arg
     )  # fmt: skip
     os.close(theirs)
     shown = b""
-    asked = False
+    answered_count = 0
     end = time.monotonic() + 120
     while time.monotonic() < end:
         ready, _, _ = select.select([ours], [], [], 0.2)
@@ -82,10 +82,11 @@ def answered_on_a_terminal(doctor: Repairer, meanwhile: Callable[[], None], *arg
             if not data:
                 break
             shown += data
-        if b"[y/N]" in shown and not asked:
-            asked = True
-            meanwhile()
-            os.write(ours, b"y\n")
+        if shown.count(b"[y/N]") > answered_count:
+            if not answered_count:
+                meanwhile()
+            os.write(ours, b"n\n" if answered_count else b"y\n")
+            answered_count += 1
     os.close(ours)
     return process.wait(60), shown.decode()
 
@@ -108,6 +109,7 @@ def test_a_step_is_refused_where_the_cluster_changed_since_the_evidence(start: C
 
     _, shown = answered_on_a_terminal(doctor, another_editor, "--select", "CF008")
     assert "the cluster changed since the plan" in shown
+    assert shown.count("Apply this plan?") == 2
     assert "symphony-changed-again" in path.read_text()
 
     _, shown = answered_on_a_terminal(doctor, lambda: None, "--select", "CF008")
