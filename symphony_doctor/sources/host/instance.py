@@ -11,7 +11,7 @@ from symphony_doctor.model.instance import Instance, Override
 from symphony_doctor.sources.discovery.search import FILES, SYMPHONY, directories_in
 from symphony_doctor.sources.discovery.systemd import SymphonyUnit, units
 from symphony_doctor.sources.host.machine import Machine, Process
-from symphony_doctor.sources.host.unit_start import unit_start_of
+from symphony_doctor.sources.host.unit_start import is_started_by_hand, unit_start_of
 from symphony_doctor.sources.node.directory import USUAL_DIRECTORIES, NodeDirectory
 from symphony_doctor.sources.node.paths import has_data
 
@@ -133,9 +133,8 @@ def _has_lost_node(unit: SymphonyUnit, node: NodeDirectory, machine: Machine) ->
     """Tell whether a unit is that of a node, although a mistake in its command leads to no configuration."""
     if _unit_claim(unit, node, machine) is not _Claim.UNKNOWN:
         return False
-    units_of_node = {
-        process.unit for process in machine.processes() if _process_claim(process, node, machine) is _Claim.NAMED
-    }
+    supervised = [process for process in machine.processes() if not is_started_by_hand(process)]
+    units_of_node = {process.unit for process in supervised if _process_claim(process, node, machine) is _Claim.NAMED}
     if units_of_node:
         return unit.name in units_of_node
     is_usual = node.directory in map(machine.at, USUAL_DIRECTORIES)

@@ -88,7 +88,12 @@ def _is_server_of(unit: SymphonyUnit, process: Process, machine: Machine) -> boo
         return True
     is_alike = bool(config_option(process.command)) or tuple(process.command[1:]) == unit.command[1:]
     is_on_host = machine.is_same(process.sees("/"), machine.root)
-    return is_alike and is_on_host and (unit.is_enabled or process.unit.partition("@")[0] in _LOGINS)
+    return is_alike and is_on_host and (unit.is_enabled or is_started_by_hand(process))
+
+
+def is_started_by_hand(process: Process) -> bool:
+    """Tell whether a process belongs to a login, and not to a service that supervises it."""
+    return process.unit.partition("@")[0] in _LOGINS
 
 
 def _is_edited_since(unit: SymphonyUnit, process: Process, machine: Machine) -> bool:

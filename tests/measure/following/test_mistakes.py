@@ -69,6 +69,7 @@ AS_DRAWN = {
     105003: "a reload fails on a CA file of root",
     105004: "the unit of a running server names the directory of its neighbor",
     105016: "a node has the cluster block of its neighbor, during an upgrade",
+    106008: "a server was started by hand, because its unit has no ExecStart",
 }
 
 FROM_A_JUMP_HOST = {
