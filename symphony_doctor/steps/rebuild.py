@@ -48,8 +48,8 @@ def rebuild(cluster: Cluster, node: Node) -> Remedy | None:
         title += f". Start it only after {join_names(earlier)}"
     else:
         steps.append(Start(node=node.name, is_prepared=True))
-    if not any(other.is_down for other in cluster.nodes if other is not node):
-        # with another node down, no wait would end
+    # no wait would end while this node or another one stays down
+    if not earlier and not any(other.is_down for other in cluster.nodes if other is not node):
         steps.append(Wait(heading=f"Wait until {node.name} is healthy"))
     title = ". ".join(filter(None, (title, files.loss, _lost_with_disk(cluster, node))))
     return Remedy(title, tuple(steps), Risk.DESTRUCTIVE if files.loss else Risk.DISRUPTIVE, rebuilds=node.name)

@@ -141,6 +141,17 @@ def test_no_rebuild_of_a_server_that_has_the_only_copy_open():
     assert (remedy.procedure, "node2 has the only copy of KV_jobs" in remedy.title) == ((), True)
 
 
+def test_a_rebuild_does_not_wait_for_a_node_that_it_leaves_stopped():
+    absent = Missing.of(Reason.NOT_FOUND, "/node2")
+    cluster = changed(with_groups(), "node2", account_files=absent, store=absent, stream_directories=absent)
+    cluster = stopped(cluster, "node2")
+    for name in ("node1", "node3"):
+        cluster = changed(cluster, name, routes=Seen((), "ROUTEZ"))
+    remedy = rebuild(cluster, node_of(cluster, "node2"))
+    assert "Start it only after node1 and node3" in remedy.title
+    assert not any(isinstance(step, Start | Wait) for step in remedy.commands)
+
+
 def test_a_node_without_account_jwts_gets_those_of_a_peer_with_its_own_user():
     cluster = changed(with_groups(), "node2", account_files=Missing.of(Reason.NOT_FOUND, "/node2/accounts"))
     cluster = stopped(cluster, "node2")
