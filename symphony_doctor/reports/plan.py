@@ -135,12 +135,12 @@ def left_text(report: Report, *, is_shown: bool = False, width: int | None = Non
     return _text(["To do by hand:", *lines], width) if lines else ""
 
 
-def next_text(report: Report, diagnosis: str) -> str:
+def next_text(report: Report, diagnosis: str, width: int | None = None) -> str:
     """Return the offered repair, or else the ``diagnosis`` that shows the remedies, or the command that sees more."""
     if step := repair_step(report):
         return f"{step.words}:\n  {step.command}\n"
     if any(found.severity > Severity.INFO for found in report.roots):
-        return f"{left_text(report)}To see the steps:\n  {diagnosis}\n"
+        return f"{left_text(report, width=width)}To see the steps:\n  {diagnosis}\n"
     return f"To see the rest:\n  {shell_line(*report.next_command)}\n" if report.next_command else ""
 
 

@@ -152,6 +152,19 @@ def test_all_planned_nodes_start_although_an_unselected_check_reports_the_last(t
     assert ran.read_text().split() == ["node2-start", "node3-start"]
 
 
+def test_a_confirmed_start_that_is_no_longer_needed_is_reported(tmp_path: Path) -> None:
+    ran = tmp_path / "ran"
+    seen = (report((START, replace(START, node="node3"))), healthy())
+    shells = [
+        NodeShell(name, NodeDirectory(tmp_path), {"PATH": "/usr/bin:/bin"}, f"echo {name}-{{action}} >> {ran}")
+        for name in ("node2", "node3")
+    ]
+    session = FakeSession(tmp_path, seen, lambda: (NO_FINDINGS, healthy()) if ran.exists() else seen, shells=shells)
+    asyncio.run(restart_nodes(session, (), confirmed=[PlannedRestart(shell.name, "start") for shell in shells]))
+    assert ran.read_text().split() == ["node2-start"]
+    assert session.said[-1] == "Skipped node3: the latest diagnosis does not advise a start or restart."
+
+
 def test_an_election_is_waited_for(tmp_path: Path) -> None:
     """While a leader changes, nobody knows whether a node may stop: a moment later it is known."""
     cluster = healthy(3)

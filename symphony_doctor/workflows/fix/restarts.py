@@ -171,6 +171,7 @@ async def restart_nodes(
                 session.dialogue.tell(f"{error}\nThe other nodes were not restarted")
                 pending.clear()
             restarted.add(name)
+    _report_skipped_restarts(session, [name for name in pending if name not in restarted])
     return frozenset(restarted)
 
 
@@ -227,6 +228,11 @@ def _report_manual_restarts(session: ChangeSession, names: list[str]) -> None:
     lacks_directory = any(node.directory is None for node in session.cluster.nodes if node.name in names)
     alternative = f", or use {node_options()}" if lacks_directory else ""
     session.dialogue.tell(f"Restart {listing(names)} by hand{alternative}")
+
+
+def _report_skipped_restarts(session: ChangeSession, names: list[str]) -> None:
+    if names:
+        session.dialogue.tell(f"Skipped {listing(names)}: the latest diagnosis does not advise a start or restart.")
 
 
 def _confirm_nodes(session: ChangeSession, names: list[str], confirmed: Collection[PlannedRestart]) -> list[str]:

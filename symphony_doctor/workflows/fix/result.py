@@ -159,4 +159,4 @@ def _print_next_command(session: ChangeSession, report: Report, chosen: Sequence
     else:
         diagnose_command = ("symphony-doctor", "run", *session.request.options)
     report = replace(report, is_narrowed=len(chosen) < len(session.checks))
-    session.dialogue.tell(next_text(for_this_reader(report), shell_line(*diagnose_command)))
+    session.dialogue.tell(next_text(for_this_reader(report), shell_line(*diagnose_command), session.dialogue.width))

@@ -57,7 +57,9 @@ def plan_selected(
             trial_plan = planner.plan(name, report_of_check, all_permits, restarting=restarting, tried=progress.tried)
             whole_plan = _decline_for_permits(whole_plan, findings, trial_plan, permits)
     whole_plan = _decline_symptom_restarts(whole_plan, unrepaired, cause_by_id)
-    open_problems = [choice for choice in open_choices if choice.severity > Severity.INFO and choice.cause is None]
+    # the plan does not repeat a choice that the user has just declined
+    unanswered = [choice for choice in open_choices if choice.id not in progress.decisions]
+    open_problems = [choice for choice in unanswered if choice.severity > Severity.INFO and choice.cause is None]
     whole_plan = decline_findings(whole_plan, open_problems, options.why_not_chosen)
     return whole_plan.with_declined([*whole_plan.plan.declined, *outdated])
 

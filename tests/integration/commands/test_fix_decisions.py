@@ -29,6 +29,7 @@ def test_a_choice_is_applied_only_after_its_own_yes(start):
     screen = fix(b"n\ny\n")
     assert stream_config(lab, "symphony", "KV_symphony_roles")["num_replicas"] == 3, screen
     assert stream_config(lab, "alice", full.stream)["max_bytes"] == limit, screen
+    assert "Not repaired" not in screen
 
     assert "fix --select JS009-" in fix(b"n\n")
 
