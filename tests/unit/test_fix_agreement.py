@@ -17,8 +17,9 @@ RESTART = PlannedRestart("node2", "restart")
 
 
 class Person:
-    def __init__(self, *, answer=True):
+    def __init__(self, *, answer=True, answers_on_losses=()):
         self.answer = answer
+        self.answers_on_losses = list(answers_on_losses)
         self.questions = 0
         self.warnings = []
         self.warn = self.warnings.append
@@ -28,7 +29,7 @@ class Person:
         return self.answer
 
     def agrees_to_loss(self, *_):
-        return False
+        return self.answers_on_losses.pop(0) if self.answers_on_losses else False
 
 
 def plan(title="Scale", risk=Risk.SAFE, name="p", **more):
@@ -68,6 +69,17 @@ def test_a_refused_step_is_confirmed_again(is_deferred, verdict, questions):
     agreement.withdraw_refused([Outcome(planned, verdict, "")])
     assert agreement.confirm(plan(name="q")).has_work
     assert person.questions == questions
+
+
+@pytest.mark.parametrize(
+    ("verdict", "second_answer", "is_retried"),
+    [(Verdict.REFUSED, False, False), (Verdict.REFUSED, True, True), (Verdict.NOT_FIXED, False, True)],
+)
+def test_a_refused_destructive_step_needs_its_name_again(verdict, second_answer, is_retried):
+    agreement = Agreement(Person(answers_on_losses=(True, second_answer)), ())
+    (planned,) = agreement.confirm(plan(risk=Risk.DESTRUCTIVE)).plan.steps
+    agreement.withdraw_refused([Outcome(planned, verdict, "")])
+    assert agreement.confirm(plan(risk=Risk.DESTRUCTIVE, name="q")).has_work == is_retried
 
 
 def test_the_repair_of_a_deferred_finding_is_covered_unless_it_loses_data():

@@ -63,6 +63,7 @@ class Agreement:
             if outcome.verdict is Verdict.REFUSED:
                 self._agreed_parts.discard(_step_identifier(outcome.planned))
                 self._deferred_ids.discard(outcome.planned.finding)
+                self._answers_on_losses.pop(_loss_identifier(outcome.planned), None)
 
     def _agrees_to_plan(self, whole_plan: WholePlan) -> bool:
         """Ask whether to apply a plan, unless all its parts are confirmed already. Remember a yes for later plans.
@@ -102,8 +103,7 @@ class Agreement:
                     yield restart.node, cost
 
     def _accepts_loss(self, planned: PlannedStep) -> bool:
-        step = planned.step
-        return self._confirms((planned.finding, step.confirm, step.changes), step.title, planned.id)
+        return self._confirms(_loss_identifier(planned), planned.step.title, planned.id)
 
     def _accepts_restart(self, restart: PlannedRestart) -> bool:
         if not restart.losses:
@@ -124,3 +124,7 @@ class Agreement:
 
 def _step_identifier(planned: PlannedStep) -> tuple[str, str, Risk]:
     return planned.finding, planned.step.title, planned.step.risk
+
+
+def _loss_identifier(planned: PlannedStep) -> tuple[str, str, tuple[str, ...]]:
+    return planned.finding, planned.step.confirm, planned.step.changes
