@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import combinations
 
+from msgspec.structs import replace
+
 from symphony_doctor.engine.moments import moments_of
 from symphony_doctor.engine.placements import may_lack_streams, placements_of
 from symphony_doctor.engine.verified import verified_of
@@ -79,6 +81,13 @@ def _replicas(cluster: Cluster) -> Iterator[Replica]:
 
 
 def _route(one: Node, other: Node) -> RouteView:
+    configured = (*_configured(one, other), *_configured(other, one))
+    # an address that can lead to several nodes identifies no route
+    addresses = tuple(route.address for route in configured if len(route.targets) == 1)
+    return replace(_route_with_state(one, other), addresses=addresses)
+
+
+def _route_with_state(one: Node, other: Node) -> RouteView:
     both = ((one, other), (other, one))
     if routes_between(one, other) or routes_between(other, one):
         without = tuple(here.name for here, there in both if _denies(here, there))

@@ -56,6 +56,7 @@ class RouteView(Struct, frozen=True):
     """The route between two nodes, by their names. ``why`` is a sentence on how its state is known.
 
     ``lacking`` are the nodes that do not configure a learned route, or do not report a one-way route.
+    ``addresses`` are those that either node has for the other in its configuration.
     """
 
     one: str
@@ -63,6 +64,7 @@ class RouteView(Struct, frozen=True):
     state: RouteState
     why: str
     lacking: tuple[str, ...] = ()
+    addresses: tuple[str, ...] = ()
 
 
 class CopyState(StrEnum):

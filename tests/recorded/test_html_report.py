@@ -34,6 +34,7 @@ def page_of(recorded: Recording) -> Any:
         ("hosts/route-partition", "no route", {"node1": "!", "node2": "!"}, {"node1 and node2": "✖"}),
         ("hosts/missing-route", "no route to node3", {"node2": "▲"}, {"node2 and node3": "▲"}),
         ("hosts/unknown-route", "not a node", {"node2": "▲"}, {}),
+        ("hosts/certificate-host", "not valid for", {"node2": "!"}, {"node1 and node2": "!", "node2 and node3": "!"}),
         ("hosts/cluster-name", "cluster name", {"node2": "!"}, {"node1 and node2": "✖", "node2 and node3": "✖"}),
         ("hosts/missing-jwt", "JWT of account alice", {"node2": "!"}, {}),
         ("hosts/missing-stream-directory", "files of stream", {"node2": "!"}, {}),

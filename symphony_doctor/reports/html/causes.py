@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from msgspec import Struct
 
 from symphony_doctor.model.finding import Severity, Subject
-from symphony_doctor.model.overview import RouteView
+from symphony_doctor.model.overview import RouteState, RouteView
 from symphony_doctor.reports._problems import Problem
 
 
@@ -56,3 +56,6 @@ def _route_subjects(route: RouteView) -> Iterator[Subject]:
         yield Subject("route", f"{source} -> {target}")
         yield Subject("route", f"{source} <-> {target}")
         yield Subject("route", f"{source} {target}")
+    # the address of a node that is down fails because of that node, which has the mark
+    if route.state is not RouteState.DOWN:
+        yield from (Subject("route", address) for address in route.addresses)
