@@ -33,9 +33,10 @@ from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster, with_earlier
 from symphony_doctor.model.command import Operation, repair_advice
 from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.keys import push_cost
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.restore_points import UNFINISHED_COPY
-from symphony_doctor.model.words import join_names
+from symphony_doctor.model.words import join_names, plural
 from symphony_doctor.operations import services
 from symphony_doctor.operations.processes import Footprint, Launch, has_no_process, sign_of_life, unit_state
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
@@ -119,6 +120,8 @@ class ChangeSession:
         self.launches = Launches(dialogue.secrets)
         self.net_state = NetState()
         self._observer = observer
+        self._keeps_left_keys = False
+        """the user has declined to remove the temporary signing keys of interrupted commands"""
         self._slow_reads = request.slow_reads
         """the longer timeouts granted to slow nodes, shared by all reads of this command"""
         self._nodes_that_reported: set[str] = set()
@@ -265,7 +268,7 @@ class ChangeSession:
             # without nodes, the command has not read the cluster, so nothing can be outdated
             if planned_cluster.nodes:
                 await self._require_nodes_still_up(planned_cluster)
-                if await self.remove_left_keys():
+                if await self._remove_left_keys():
                     await self._refresh()
             self.locks.has_changed = True
             change = Change(self)
@@ -291,12 +294,30 @@ class ChangeSession:
         else:
             await self.observe()
 
-    async def remove_left_keys(self) -> bool:
+    async def offer_to_remove_left_keys(self) -> bool:
+        """Before a plan is made, remove the temporary signing keys of interrupted commands if the user agrees.
+
+        Return true if the removal was tried. After a no, the keys also stay during the changes of this command.
+        """
+        accounts = {account for account, _ in self.keys.leftovers(self.cluster)}
+        if not accounts or self.options.dry_run:
+            return False
+        # without the access, the removal only prints a warning
+        needs_answer = not (self.dialogue.yes or self.is_confirmed) and self.keys.can_edit_accounts(self.cluster)
+        if needs_answer:
+            if not self.dialogue.can_ask:
+                return False
+            notice = f"An interrupted command has left a temporary signing key in {plural(len(accounts), 'account')}."
+            self.dialogue.show([notice, *push_cost(accounts, self.cluster)])
+            self._keeps_left_keys = not self.dialogue.agrees("Remove these keys first?")
+        return await self._remove_left_keys()
+
+    async def _remove_left_keys(self) -> bool:
         """Try to remove the temporary signing keys that interrupted commands have left in account JWTs.
 
-        Return true if any were found, even if their removal failed. A dry run does nothing and returns false.
+        Return true if any were found, even if their removal failed. Do nothing in a dry run, or after a no.
         """
-        if self.options.dry_run:
+        if self.options.dry_run or self._keeps_left_keys:
             return False
         keys = self.keys
         if not keys.leftovers(self.cluster):

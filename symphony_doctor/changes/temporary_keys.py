@@ -91,7 +91,7 @@ class TemporaryKeys(Struct, frozen=True):
         Without the access to edit account JWTs, only print a warning for each of these temporary signing keys.
         """
         leftover_keys = self.leftovers(cluster)
-        if not self._can_edit_accounts(cluster):
+        if not self.can_edit_accounts(cluster):
             for account, public in leftover_keys:
                 self.tell(
                     f"account {account} still has the temporary signing key {public} of an interrupted "
@@ -102,7 +102,7 @@ class TemporaryKeys(Struct, frozen=True):
             for account, public in leftover_keys:
                 await clients.remove_key(account, public)
 
-    def _can_edit_accounts(self, cluster: Cluster) -> bool:
+    def can_edit_accounts(self, cluster: Cluster) -> bool:
         """Tell whether the repair has both a login to the system account and a seed of the operator."""
         system = system_account(cluster)
         if system is None or not self.repair_access.has_key(system, cluster):

@@ -133,7 +133,7 @@ async def restore(backup: Backup, selection: Selection, session: ChangeSession) 
         next_step = f"Then restore up to {plural(len(streams), 'stream')} and their accounts from {backup.folder}."
         await get_system_account(session, next_step, [stream.account for stream in streams])
         has_waited = await wait_for_meta_group(session)
-        has_removed_keys = await session.remove_left_keys()
+        has_removed_keys = await session.offer_to_remove_left_keys()
         if has_removed_keys or has_waited:
             await session.observe()
         situation = await read_situation(backup, jwts, session)

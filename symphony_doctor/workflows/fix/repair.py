@@ -101,12 +101,12 @@ async def _with_next_remedies(
 
 
 async def _diagnose(session: ChangeSession, checks: Sequence[Check], wait: float) -> Report:
-    """Diagnose the cluster. If an interrupted command has left temporary keys, remove them and diagnose again.
+    """Diagnose the cluster. If an interrupted command has left temporary keys, offer to remove them first.
 
     The first diagnosis waits up to ``wait`` seconds for a healthy cluster.
     """
     report, _ = await session.diagnose(checks, wait)
-    has_removed_keys = await session.remove_left_keys()
+    has_removed_keys = await session.offer_to_remove_left_keys()
     if has_removed_keys:
         report, _ = await session.diagnose(checks, 0.0)
     return report

@@ -15,6 +15,7 @@ from tests.support.backups import PATIENCE, ask, save_words
 from tests.support.diagnosing import Doctor
 from tests.support.fixing import Repairer
 from tests.support.program import PROGRAM
+from tests.support.terminal import on_terminal
 
 pytestmark = pytest.mark.cluster
 
@@ -24,9 +25,10 @@ def has_key(lab):
 
 
 @contextmanager
-def frozen_backup(lab, tmp_path):
-    """Yield a backup that is stopped just after it has added its key. Its journal is not that of ``Repairer``."""
-    words = save_words(lab, tmp_path / "backups", "--temporary-keys", "--yes", "--journal", str(tmp_path / "other"))
+def frozen_backup(lab, tmp_path, journal=None):
+    """Yield a backup that is stopped just after it has added its key. By default, it has a journal of its own."""
+    journal = journal or tmp_path / "other"
+    words = save_words(lab, tmp_path / "backups", "--temporary-keys", "--yes", "--journal", str(journal))
 
     async def begin():
         async with lab.client("alice") as client:
@@ -64,6 +66,30 @@ def test_ac013_fault_a_killed_backup_leaves_its_key_and_fix_removes_it(start, tm
     done = Repairer(lab).fix("--yes")
     assert done.returncode == 0, done.stdout
     assert held_claims(lab, lab.keys.users[0].key) == before
+
+
+def answer_fix(doctor, answers):
+    """Run `fix` at a terminal, and give each answer to the question that it is the key of."""
+    with on_terminal(PROGRAM, "fix", *doctor.arguments("both"), "--journal", doctor.journal) as terminal:
+        for question, answer in answers.items():
+            terminal.wait(lambda question=question: f"{question} [y/N]" in terminal.text, PATIENCE)
+            terminal.press(answer)
+        return terminal.end(PATIENCE)
+
+
+@pytest.mark.extended
+def test_fix_removes_the_keys_of_its_own_journal_only_when_asked(start, tmp_path):
+    lab = start(user_accounts=1)
+    doctor = Repairer(lab)
+    with frozen_backup(lab, tmp_path, doctor.journal) as process:
+        process.kill()
+
+    doctor.fix()
+    assert has_key(lab)
+    answer_fix(doctor, {"Remove these keys first?": b"n\n", "Apply this plan?": b"n\n"})
+    assert has_key(lab)
+    assert answer_fix(doctor, {"Remove these keys first?": b"y\n"}) == 0
+    assert not has_key(lab)
 
 
 @pytest.mark.extended
