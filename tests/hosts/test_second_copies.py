@@ -30,7 +30,7 @@ async def put(site, node, key):
 
 
 def make_second_copy(site):
-    asyncio.run(add_single_copy(site, avoided=["node2", "node3"]))
+    asyncio.run(add_single_copy(site, "node1"))
     set_name(site, "node1")
     site.systemctl("node3", "restart")
     data = site.data_of("node3")

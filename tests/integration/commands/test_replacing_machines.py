@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.lab import buckets, control, sample_data
+from symphony_doctor.lab import buckets, sample_data
 from symphony_doctor.lab.cluster import Lab
 from tests.measure.joining import clients
 from tests.measure.joining.instance import Instance
@@ -61,23 +61,12 @@ async def _lose(site: Instance, name: str) -> None:
 
 
 async def _put_only_copy_on(site: Instance, name: str) -> None:
-    """Create and fill the stream LEGACY. A client of NATS 2.10 cannot choose its node."""
+    """Create and fill the stream LEGACY."""
     async with site.lab.client("alice") as client:
         await buckets.create_streams(client, [contents.configuration("LEGACY", 3)])
         await contents.publish(client, "LEGACY", 50)
         await contents.acknowledge(client, "LEGACY", 20)
-
-        async def complaint() -> str | None:
-            info = await buckets.request(client, "STREAM.INFO.LEGACY")
-            if info["cluster"].get("leader") != name:
-                await buckets.request(client, "STREAM.LEADER.STEPDOWN.LEGACY")
-            elif info["config"]["num_replicas"] > 1:
-                await buckets.request(client, "STREAM.UPDATE.LEGACY", contents.configuration("LEGACY", 1), attempt=5)
-            elif not info["cluster"].get("replicas"):
-                return None
-            return f"LEGACY is not on {name} alone"
-
-        await control.until(complaint, within=90, every=1)
+        await contents.reduce_to_one_replica(site.lab, client, contents.configuration("LEGACY", 1), name)
 
 
 def _keep_ui_port(site: Instance, name: str) -> None:

@@ -17,7 +17,7 @@ from symphony_doctor.lab import buckets
 from symphony_doctor.lab.errors import LabError
 from tests.hosts.lab import lab_of_hosts
 from tests.hosts.operators import Operator
-from tests.measure.remedies.contents import Name
+from tests.measure.remedies.contents import Name, reduce_to_one_replica
 from tests.support.servers import embedding_server_of, server_of
 
 from . import judge
@@ -45,7 +45,6 @@ _SITES = {HOSTS: Site, ONE_HOST: OneHost, COMPOSE: Compose}
 _SINGLE_COPY: Name = ("alice", "KV_legacy")
 _SHARE_OF_RESTARTS = 0.6
 _SHARE_OF_RELOADS = 0.2
-_MAX_FILLERS = 50
 _GIVES_UP_AFTER = 5
 _NOTICED_AFTER = 8.0
 _SETTLES_WITHIN = 45.0
@@ -148,7 +147,10 @@ def follow_seed(
         operator, first = workplace.enter(site, min({*shape.nodes} - {*blank}))
         written = [("alice", f"KV_{bucket}") for bucket in buckets.EXTENSION_BUCKETS]
         if has_single_copy:
-            holder = asyncio.run(add_single_copy(site, avoided=[*targets, *blank]))
+            intact = sorted({*shape.nodes} - {*targets, *blank})
+            # a generator of its own, so that the seed keeps its mistakes
+            holder = Random(f"single copy {seed}").choice(intact)
+            asyncio.run(add_single_copy(site, holder))
             trial.setting.append(f"a single copy on {holder}")
             written.append(_SINGLE_COPY)
         keys = _keys_of(site, sample_buckets(site) | set(written))
@@ -193,25 +195,13 @@ def site_of(
         yield cast("Site", lab)
 
 
-async def add_single_copy(site: Site, avoided: list[str]) -> str:
-    """Create a bucket with one replica on a node that gets no mistake, and return that node."""
+async def add_single_copy(site: Site, holder: str) -> None:
+    """Create a bucket whose only replica is on the node ``holder``."""
     account, stream = _SINGLE_COPY
-    fillers: list[str] = []
     async with site.client(account) as client:
-        while True:
-            created = await buckets.request(client, f"STREAM.CREATE.{stream}", buckets.bucket_config(stream, 1))
-            if (holder := created["cluster"]["leader"]) not in avoided:
-                break
-            await buckets.request(client, f"STREAM.DELETE.{stream}")
-            if len(fillers) == _MAX_FILLERS:
-                raise LabError(f"{stream} is always placed on one of {avoided}")
-            # a new stream goes to the node with the most free space
-            fillers.append(f"KV_filler{len(fillers)}")
-            await buckets.create_streams(client, [buckets.bucket_config(fillers[-1], 1) | {"max_bytes": 10**6}])
-        for filler in fillers:
-            await buckets.request(client, f"STREAM.DELETE.{filler}")
+        await buckets.create_streams(client, [buckets.bucket_config(stream, len(site.machines))])
+        await reduce_to_one_replica(site, client, buckets.bucket_config(stream, 1), holder)
         await buckets.put_records(client, stream)
-    return holder
 
 
 def _keys_of(site: Site, wanted: set[Name]) -> set[Key]:

@@ -162,20 +162,34 @@ async def _single_copy(lab: Lab, client: Client, stream: str, holder: str, repli
     await buckets.create_streams(client, [configuration(stream, replicas)])
     await publish(client, stream, 50)
     await acknowledge(client, stream, 20)
+    await reduce_to_one_replica(lab, client, configuration(stream, 1), holder)
+
+
+async def reduce_to_one_replica(lab: Lab, client: Client, single: dict[str, Any], holder: str) -> None:
+    """Give a stream the configuration ``single``, which has one replica, and keep the replica on ``holder``.
+
+    A new stream goes to the server with the most free space, so only scaling down can choose the node.
+    """
+    stream = single["name"]
+
+    async def step_down() -> None:
+        # NATS 2.10 refuses a preference, and elects any replica
+        for body in ({"placement": {"preferred": holder}}, None):
+            with contextlib.suppress(LabError):
+                await buckets.request(client, f"STREAM.LEADER.STEPDOWN.{stream}", body, within=3)
+                return
 
     async def complaint() -> str | None:
         info = await buckets.request(client, f"STREAM.INFO.{stream}")
         if common.leader_of(lab, info) != holder:
-            body = {"placement": {"preferred": holder}}
-            with contextlib.suppress(LabError):
-                await buckets.request(client, f"STREAM.LEADER.STEPDOWN.{stream}", body, within=3)
+            await step_down()
         elif info["config"]["num_replicas"] > 1:
-            await buckets.request(client, f"STREAM.UPDATE.{stream}", configuration(stream, 1), attempt=5)
+            await buckets.request(client, f"STREAM.UPDATE.{stream}", single, attempt=5)
         elif not info["cluster"].get("replicas"):
             return None
         return f"{stream} is not on {holder} alone"
 
-    await control.until(complaint, within=40, every=0.2)
+    await control.until(complaint, within=90, every=0.5)
 
 
 async def acknowledge(client: Client, stream: str, count: int, *, consumer: str = CONSUMER, replicas: int = 0) -> None:
