@@ -15,7 +15,7 @@ from msgspec import Struct
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import one_line, printable
 from symphony_doctor.secrets.redaction import Secrets
-from symphony_doctor.terminal.prose import width_of, wrapped_for
+from symphony_doctor.terminal.prose import width_of, wrapped_for, wrapped_prose
 from symphony_doctor.terminal.wait_line import Wait, erase_wait_line, wait_line
 
 APPLY: Final = "Apply this plan?"
@@ -57,12 +57,16 @@ class Dialogue(Struct, frozen=True):
         return sys.stderr if self.is_json else sys.stdout
 
     def show(self, lines: Iterable[str]) -> None:
-        """Print lines with their indentation. A line break inside one, as in a name, does not start a new line."""
+        """Print lines of prose, and wrap the indented ones too. Commands of other programs belong in ``tell``.
+
+        A line break inside a line, as in a name, does not start a new line.
+        """
         safe_lines = []
         for line in lines:
             indentation = len(line) - len(line.lstrip(" "))
-            safe_lines.append(" " * indentation + one_line(line))
-        self.tell("\n".join(safe_lines))
+            # mask first: wrapping can break a secret across lines
+            safe_lines.append(self._clean(" " * indentation + one_line(line)))
+        self.tell(wrapped_prose(self._stream, safe_lines))
 
     def warn(self, text: str) -> None:
         """Print one line of progress, or a warning."""

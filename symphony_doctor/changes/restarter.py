@@ -611,22 +611,21 @@ def _failure_with_causes(summary: str, diagnosis: Diagnosis, name: str) -> Resta
 
 
 def _cause_lines(diagnosis: Diagnosis, name: str) -> Iterator[str]:
-    """Yield indented lines on why a node is not healthy: from its log, and the root causes of the diagnosis."""
+    """Yield a list of the reasons why a node is not healthy: from its log, and the root causes of the diagnosis."""
     report, cluster = diagnosis
     node = node_of(cluster, name)
     if not node.is_up:
         fatal = _fatal_line(node)
         if fatal is not None:
-            yield f"  Its log ends with: {fatal.text}"
-            yield f"    {fatal.where}"
+            yield f"- Its log ends with: {fatal.text} ({fatal.where})"
         elif isinstance(node.log, Missing):
-            yield f"  Its log was not read: {node.log.why}"
+            yield f"- Its log was not read: {node.log.why}"
         else:
-            yield "  Its log has no fatal line"
+            yield "- Its log has no fatal line"
     root_causes = [root for root in report.roots if root.severity >= Severity.ERROR and name in root.finding.nodes]
     for root in root_causes[:3]:
-        yield f"  {root.code} {root.finding.title}"
-    yield f"  {repair_advice()}"
+        yield f"- {root.code} {root.finding.title}"
+    yield repair_advice()
 
 
 def _health_errors(report: Report) -> dict[str, tuple[str, ...]]:

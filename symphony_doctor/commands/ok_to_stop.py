@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from functools import partial
 
 import click
@@ -44,6 +45,7 @@ def command(target: Target, names: tuple[str, ...], *, is_json: bool) -> int:
     from symphony_doctor.reports.stopping import stopping_document, stopping_lines
     from symphony_doctor.safety.blind_restart import is_blind
     from symphony_doctor.safety.stopping import stopping
+    from symphony_doctor.terminal.prose import wrapped_prose
     from symphony_doctor.workflows.next_command import credentials_command
 
     request = request_of(target)
@@ -64,7 +66,11 @@ def command(target: Target, names: tuple[str, ...], *, is_json: bool) -> int:
     if not is_json and found.is_safe and found.unknown and is_blind(cluster):
         making = credentials_command(cluster, request)
         text += f"\nTo see all streams, run `{shell_line(*making)}` once." if making else "\nUse --creds FILE."
-    write_clean(f"{text}\n", secrets)
+    # mask first: wrapping can break a secret across lines
+    text, masked_count = secrets.clean(text)
+    if not is_json:
+        text = wrapped_prose(sys.stdout, text.split("\n"))
+    write_clean(f"{text}\n", secrets, masked=masked_count)
     if not found.is_safe:
         return NO
     return UNKNOWN if found.unknown else 0

@@ -221,6 +221,16 @@ def with_unbroken_commands(text: str) -> str:
     return re.sub(f"`(?:{programs}) [^`]+`", lambda found: found[0].replace(" ", NO_BREAK), text)
 
 
+def find_program(text: str) -> int | None:
+    """Return where a text first names the doctor before arguments, also if its file has another name."""
+    current = launcher()
+    starts = {current.as_now, current.as_root, current.with_sudo_option}
+    launchers = "|".join(re.escape(_join(words)) for words in starts)
+    # another name can be an ordinary word, so it counts only where a command can begin
+    found = re.search(rf"symphony[-_]doctor[)\"']* |(?:^|(?<=: )|(?<=&& ))(?:{launchers}) ", text)
+    return found.start() if found else None
+
+
 def with_doctor_commands(text: str) -> str:
     """Return a text of the doctor's own with each quoted command as ``doctor_command`` writes it.
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from symphony_doctor.model.command import NO_BREAK, with_unbroken_commands
+from symphony_doctor.model.command import NO_BREAK, find_program, with_unbroken_commands
 
 
 def join_names(names: Iterable[str]) -> str:
@@ -49,11 +49,14 @@ def wrap_line(line: str, width: int | None) -> str:
     if width is None or len(line) <= width:
         return line
     text = line.lstrip(" ")
+    if text.startswith("#"):
+        return line  # a shell would run the second line of a comment
     indent = " " * (len(line) - len(text))
     text = re.sub("`[^`]+`", lambda quoted: quoted[0].replace(" ", NO_BREAK), text)
-    if program := re.search(r"symphony[-_]doctor[)\"']* ", text):
+    program_start = find_program(text)
+    if program_start is not None:
         # its launcher, such as `cd DIR && sudo`, begins after the last colon
-        prose, colon, _ = text[: program.start()].rpartition(": ")
+        prose, colon, _ = text[: program_start].rpartition(": ")
         command = text[len(prose + colon) :]
         text = prose + colon + command.replace(" ", NO_BREAK)
     return "\n".join(wrap(text, width, indent, f"{indent}  "))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import sys
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import IO
 
@@ -27,6 +28,12 @@ def wrapped_for(stream: IO[str], text: str) -> str:
     """Wrap the lines of a text at words. An indented line stays whole, because it can be a command or a diff."""
     width = width_of(stream)
     return "\n".join(line if line.startswith(" ") else wrap_line(line, width) for line in text.split("\n"))
+
+
+def wrapped_prose(stream: IO[str], lines: Iterable[str]) -> str:
+    """Join and wrap lines, also indented ones. Their only commands must be the doctor's, or between backticks."""
+    width = width_of(stream)
+    return "\n".join(wrap_line(line, width) for line in lines)
 
 
 def print_notice(text: str) -> None:

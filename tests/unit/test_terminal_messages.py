@@ -8,8 +8,10 @@ import pyte
 import pytest
 
 from symphony_doctor.changes.dialogue import Dialogue
+from symphony_doctor.model.command import doctor_line
+from symphony_doctor.model.offers import Launcher, launched_by
 from symphony_doctor.secrets.redaction import Secrets
-from symphony_doctor.terminal.prose import wrapped_for
+from symphony_doctor.terminal.prose import wrapped_for, wrapped_prose
 from tests.support.virtual_time import run
 
 PROSE = "The repair has stopped, because a node did not return after its restart in time. " * 2
@@ -50,6 +52,23 @@ def test_only_a_terminal_gets_wrapped_prose():
 )
 def test_a_command_stays_on_one_line(frame, command):
     assert command in wrapped_for(Terminal(), PROSE + frame.format(command))
+
+
+@pytest.mark.parametrize("program", ["symphony-doctor", "/opt/my tools/doctor"])
+def test_a_plan_wraps_its_indented_prose_but_not_its_commands(program, monkeypatch):
+    terminal = Terminal()
+    monkeypatch.setattr(sys, "stdout", terminal)
+    with launched_by(Launcher(as_now=(program,))):
+        command = doctor_line("fix", *["--node", "/opt/symphony"] * 5)
+        Dialogue(Secrets(bytes(16)), out=terminal.write).show([f"  {PROSE}", f"  {command}", f"To continue: {command}"])
+    *prose, indented_command, _, continued_command = terminal.getvalue().splitlines()
+    assert " ".join(prose).split() == PROSE.split()
+    assert all(line.startswith("  ") and len(line) <= 80 for line in prose)
+    assert indented_command == continued_command == f"  {command}"
+
+
+def test_a_comment_in_place_of_a_command_stays_on_one_line():
+    assert wrapped_prose(Terminal(), [f"  # {PROSE}"]) == f"  # {PROSE}"
 
 
 def test_a_wait_is_one_row_that_counts_and_makes_room_for_messages(monkeypatch):

@@ -526,7 +526,7 @@ async def restore_node(backup: Backup, secret: Callable[[], str], shell: NodeShe
     if options.dry_run:
         dialogue.show(["This is a dry run. Nothing was changed."])
     elif is_restored:
-        dialogue.show(_next_step_lines(steps, shell, backup.folder))
+        dialogue.tell("\n".join(_next_step_lines(steps, shell, backup.folder)))
     files = [{"path": shell.path(step.path), "origin": step.origin, "existing": step.state.value} for step in steps]
     if dialogue.is_json:
         report = {"backup": str(backup.folder), "node": node.name, "applied": is_applied, "files": files}
@@ -595,7 +595,7 @@ def _file_lines(steps: Iterable[FileStep], shell: NodeShell, old_file_suffix: st
 
 def _next_step_lines(steps: Iterable[FileStep], shell: NodeShell, folder: Path) -> Iterator[str]:
     """Yield the instructions for the operator after ``restore-node`` has restored the backup in ``folder``."""
-    yield f"The configuration of {shell.name} is restored."
+    yield f"The configuration of {one_line(shell.name)} is restored."
     yield "The files belong to the owner of the directory. That must be the user of the service."
     if outside := [step for step in steps if step.is_outside]:
         yield "These files were outside its directory. Check their paths, then copy them:"

@@ -322,7 +322,7 @@ def _show_plan(request: SaveRequest, prepared: _Prepared, session: ChangeSession
     if session.options.dry_run:
         lines += warning_lines(plan.warnings)
         lines.append("Dry run: nothing was changed.")
-    session.dialogue.tell("\n".join(lines))
+    session.dialogue.show(lines)
     if plan.space > free_bytes:
         raise NoSpaceError(
             f"{request.directory} has {size_words(free_bytes)} available; "

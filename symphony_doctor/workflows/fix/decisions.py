@@ -8,10 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from symphony_doctor.changes.session import ChangeSession
-from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.model.words import wrap_line
 from symphony_doctor.repairs.plan import is_choice, proposals
 from symphony_doctor.workflows.fix.planner import WholePlan
 
@@ -29,8 +27,7 @@ def ask_for_decisions(session: ChangeSession, report: Report, whole_plan: WholeP
     choices = [reported for reported in planned if is_choice(reported) and not session.options.chooses(reported)]
     for code, findings in by_key((reported.code, reported) for reported in choices).items():
         dialogue.tell(f"{code} needs your decision:")
-        for line in dict.fromkeys(_explanation(findings)):
-            dialogue.tell(wrap_line(f"  {one_line(line)}", dialogue.width))
+        dialogue.show(f"  {line.strip()}" for line in dict.fromkeys(_explanation(findings)))
         is_wanted = dialogue.agrees(f"Add the repair of {code} to the plan?")
         answers.update({reported.id: is_wanted for reported in findings})
     return not all(answers[reported.id] for reported in choices)

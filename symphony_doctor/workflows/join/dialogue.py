@@ -103,8 +103,7 @@ def require_no_losses(context: JoinContext, operation: str) -> None:
     """Print the recorded losses and raise ``JoinFailed``, if there are any. ``operation`` is "join" or "undo"."""
     record = context.record
     if record.lost:
-        for line in record.lost[:MAX_LOSSES_SHOWN]:
-            context.tell(f"  {line}")
+        context.session.dialogue.show(f"  {line}" for line in record.lost[:MAX_LOSSES_SHOWN])
         saved = f" A copy of the storage from before the join is in {record.saved}" if record.saved else ""
         raise JoinFailed(f"{len(record.lost)} streams or consumers differ from before the {operation}.{saved}")
 
