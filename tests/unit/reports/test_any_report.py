@@ -19,7 +19,11 @@ ESCAPES = re.compile(r"\x1b\[[0-9;]*m")
 
 def root_commands(report: Report, verbosity: int) -> set[str]:
     """Return the commands of the first remedy of each root finding if they are few, with -v those of all."""
-    repairs = [each for problem in problems_of(report, verbose=bool(verbosity)) for each in problem.repairs]
+    problems = problems_of(report, verbose=bool(verbosity))
+    faults = [problem for problem in problems if not problem.is_note]
+    # beside a fault, the screen leaves the remedies of notes to -v
+    with_remedies = faults if faults and not verbosity else problems
+    repairs = [each for problem in with_remedies for each in problem.repairs]
     shown = repairs if verbosity else [each for each in repairs if each.is_first and not each.is_long]
     return {line for repair in shown for block in repair.blocks for line in block.lines}
 
