@@ -38,7 +38,8 @@ def write_status(report: Report) -> str:
             return "clients cannot write"
         bound = "at least " if stopped_count + len(writable) < len(streams) else ""
         return f"clients cannot write to {bound}{plural(stopped_count, 'stream')}"
-    if _may_stop_writes(findings):
+    down = {node.name for node in report.overview.nodes if node.state is NodeState.DOWN}
+    if _may_stop_writes(findings, down):
         return "some clients may be unable to write" if writable else "clients may be unable to write"
     if not writable or report.is_narrowed or report.is_interrupted or report.results_of(Status.CRASHED):
         return ""
@@ -65,12 +66,15 @@ def _is_writable(stream: Placement) -> bool:
     return CopyState.LEADER in responding and 2 * len(responding) > stream.num_replicas
 
 
-def _may_stop_writes(findings: list[ReportedFinding]) -> bool:
+def _may_stop_writes(findings: list[ReportedFinding], down: set[str]) -> bool:
     """Tell whether a write can fail although its stream has a leader, as with a full disk or a refused login."""
     by_id = {found.id: found for found in findings}
     for found in findings:
         root = by_id[root_id(found, by_id)]
-        if _ABOUT_REDUNDANCY.isdisjoint((found.code, root.code)) and not _spares_writes(found):
+        # the reason why a node is down costs no more writes than the lost node itself
+        is_on_down_nodes = bool(root.finding.nodes) and down.issuperset(root.finding.nodes)
+        is_about_redundancy = is_on_down_nodes or not _ABOUT_REDUNDANCY.isdisjoint((found.code, root.code))
+        if not is_about_redundancy and not _spares_writes(found):
             return True
     return False
 

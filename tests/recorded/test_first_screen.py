@@ -15,6 +15,7 @@ from symphony_doctor.reports.text.screen import to_screen
 from symphony_doctor.workflows.fix.offers import with_fix_commands
 from symphony_doctor.workflows.next_command import with_next_command
 from tests.measure.following.screens import Screen
+from tests.unit.reports import builder
 
 from .operators import VIEWS, Operator
 
@@ -87,6 +88,14 @@ def test_an_area_with_a_fault_on_an_unread_node_has_no_check_mark(fault, area):
 )
 def test_the_verdict_says_whether_clients_can_write(fault, view, expected):
     assert write_status(report_of(fault, view)) == expected
+
+
+@pytest.mark.parametrize(("node", "may_stop_writes"), [("node2", False), ("node3", True)])
+def test_a_fault_on_a_node_that_is_down_costs_no_further_writes(node, may_stop_writes):
+    report = report_of("dead-node")
+    broken_file = builder.found("XX001", "x", f"{node} cannot read its nats.config", nodes=(node,))
+    status = write_status(replace(report, findings=(*report.findings, broken_file)))
+    assert ("unable" in status) == may_stop_writes
 
 
 def test_a_mute_or_a_selection_does_not_make_writes_work():
