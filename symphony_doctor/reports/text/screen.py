@@ -198,6 +198,12 @@ class ReportPage(Page):
     first_problem: int | None = None
     """the line in which the first problem begins"""
 
+    def __init__(self, width: int) -> None:
+        """Begin an empty page."""
+        super().__init__(width)
+        self._code_by_repair: dict[Repair, str] = {}
+        """the remedies so far, each with the code of the problem under which it stands"""
+
     def begin_problem(self) -> None:
         """Add the empty line before a problem."""
         self.blank()
@@ -284,9 +290,20 @@ class ReportPage(Page):
         elif related := related_words(problem):
             self.wrap([("Related: ", "dim"), (related, "")], indent=2, hanging=2)
         repairs, left = foremost(problem.repairs) if problem.has_many and not verbose else (problem.repairs, 0)
+        if not verbose:
+            repairs = tuple(self._once(repair, problem.code) for repair in repairs)
         self._repairs(repairs, verbose=verbose)
         if left:
             self.wrap([(f"and the same for {plural(left, 'more finding')} (-v lists them)", "")], indent=2)
+
+    def _once(self, repair: Repair, code: str) -> Repair:
+        """Return the remedy of the problem with a ``code``, or a reference to it if it is long and stands above."""
+        is_long = bool(repair.by_hand) or len(repair.title) > self.width
+        if is_long and repair in self._code_by_repair:
+            title = f"The same as for {self._code_by_repair[repair]} above"
+            return replace(repair, title=title, fix_commands=(), by_hand=())
+        self._code_by_repair[repair] = code
+        return repair
 
     def _evidence(self, evidence: Iterable[EvidenceEntry]) -> None:
         # "up: its server responds" is what was expected, too

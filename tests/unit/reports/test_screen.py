@@ -85,6 +85,21 @@ def test_many_dangerous_remedies_are_shown_all_or_not_at_all() -> None:
     assert screen(builder.report(*findings), verbosity=1).count("    do ") == 27
 
 
+def test_a_long_remedy_of_two_problems_stands_once() -> None:
+    long_remedy = Remedy(
+        "Reissue the certificates of node2 and node3, and install each of them with its own private key", ()
+    )
+    short_remedy = Remedy("Restart the client", ())
+    remedies = (long_remedy, long_remedy, short_remedy, short_remedy)
+    findings = [builder.found(f"XX00{number}", "x", "X", remedies=(remedy,)) for number, remedy in enumerate(remedies)]
+    report = builder.report(*findings)
+
+    fixes = [line for line in screen(report).splitlines() if line.startswith("  Fix: ")]
+    assert fixes[0].startswith("  Fix: Reissue")
+    assert fixes[1:] == ["  Fix: The same as for XX000 above", *["  Fix: Restart the client"] * 2]
+    assert screen(report, verbosity=1).count("  Fix: Reissue") == 2
+
+
 def test_the_command_of_the_doctor_ends_the_report_and_a_short_way_by_hand_stays() -> None:
     def shown(count: int, verbosity: int = 0) -> str:
         remedy = Remedy("Do", tuple(f"do {each}" for each in range(count)), fix_arguments=("symphony-doctor", "fix"))
