@@ -24,6 +24,7 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import (
     UnitFault,
     UnitStart,
+    doctor_command,
     node_finding,
     owners_after_stop,
     unit_faults,
@@ -56,7 +57,7 @@ def unit_wrong(cluster: Cluster) -> Iterator[Finding]:
 
     What else it could be: an option is intended. Then set the same value in nats.config.
 
-    By hand: correct the unit, run `systemctl daemon-reload`, and run symphony-doctor again.
+    By hand: correct the unit, and run `systemctl daemon-reload`. `fix` then starts or restarts the node if needed.
 
     Verify: `symphony-doctor ok-to-stop NODE`.
     """
@@ -83,8 +84,8 @@ def _wrong_unit(node: Node, start: UnitStart, faults: tuple[UnitFault, ...]) -> 
             for fault in faults
         ),
         remedies=Remedy(
-            f"Edit {' or '.join(start.files)} on {node.name}: {corrections}. Then run `sudo systemctl daemon-reload` "
-            "there, and symphony-doctor again",
+            f"Edit {' or '.join(start.files)} on {node.name}: {corrections}. Run `sudo systemctl daemon-reload` there. "
+            f"Then run {doctor_command('fix')}",
             (Inspect(("systemctl", "cat", "--no-pager", Unit()), node=node.name),),
         ),
         severity=None if blocks_start else Severity.WARNING,

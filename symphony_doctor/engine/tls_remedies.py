@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.finding import Remedy, Risk, Severity
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.steps import ByHand, Doctor, Restart, Start, Stop, Wait, on_each
@@ -46,7 +47,7 @@ def _remedy(cluster: Cluster, node: Node, findings: Sequence[ReportedFinding]) -
     if any(peer.directory is None for peer in cluster.nodes) and "://" not in (node.directory or ""):
         title = f"Read the files of the other nodes, to see whether they have the TLS files that {node.name} needs"
         return Remedy(title, (Doctor("run", ("--ssh",)),))
-    return Remedy(f"{_instructions(cluster)}. Then run symphony-doctor again", ())
+    return Remedy(f"{_instructions(cluster)}. Then run {doctor_command('fix')}", ())
 
 
 def _restart_for_new_files(cluster: Cluster, node: Node) -> Remedy | None:

@@ -56,7 +56,7 @@ def wrap_line(line: str, width: int | None) -> str:
     program_start = find_program(text)
     if program_start is not None:
         # its launcher, such as `cd DIR && sudo`, begins after the last colon
-        prose, colon, _ = text[: program_start].rpartition(": ")
+        prose, colon, _ = text[:program_start].rpartition(": ")
         command = text[len(prose + colon) :]
         text = prose + colon + command.replace(" ", NO_BREAK)
     return "\n".join(wrap(text, width, indent, f"{indent}  "))

@@ -62,10 +62,11 @@ streams that cannot have a replica on each node. With TLS, the server is one tha
 Mistakes then also reach certificates and keys (`tls_mistakes.py`), and the way in which a node starts
 (`service_mistakes.py`). One in five is followed by a reload.
 
-A person corrects a unit, tags a server, or issues a certificate, once a screen has said so. After that, and after a
-kill of the doctor, the operator types the latest diagnosis again, and the commands are counted anew. A screen counts as
-healthy if its only problems are true of the shape itself, such as a missing `max_file`: see `Shape.explains`.
-The count also begins anew with a decision that the doctor leaves to a person: `fix --select ID`.
+A person corrects a unit, tags a server, or issues a certificate, once a screen has said so. The operator then types the
+`fix` that this screen has named. Without one, and after a kill of the doctor, it is the latest diagnosis again. In both
+cases, the commands are counted anew. The count also begins anew with a decision that the doctor leaves to a person:
+`fix --select ID`. A screen counts as healthy if its only problems are true of the shape itself, such as a missing
+`max_file`: see `Shape.explains`.
 
 Clients write from before the mistakes. The operator types at most five commands, without `--timeout`, and stops at a
 healthy screen that offers no further diagnosis. `judge.py` then looks at the cluster without the doctor. If it seems

@@ -16,7 +16,11 @@ from .trial import paste
 def operate(
     site: Site, operator: Operator, first: Line, instructions: Sequence[Instruction], max_commands: int
 ) -> Iterator[Screen | str]:
-    """Yield each screen. A text is an event after which the operator begins anew, with the latest diagnosis."""
+    """Yield each screen. A text is an event after which the operator begins anew.
+
+    After the work of a person, the operator types the `fix` that the screen has named. Without one, and after a kill,
+    it is the latest diagnosis.
+    """
     new_addresses = {lost: f"{site.host_of(lost)}.{DOMAIN}" for lost in site.lost}
     undone = list(instructions)
     screens: list[Screen] = []
@@ -37,12 +41,13 @@ def operate(
         given = [instruction for instruction in undone if all(map(screen.says, instruction.patterns))]
         if screen.was_killed:
             yield "The doctor was killed."
+            line = diagnosis
         elif given:
             for instruction in given:
                 instruction.follow()
                 undone.remove(instruction)
                 yield f"The operator {instruction.words}."
+            line = screen.line_after_work or diagnosis
         else:
             continue
         screens = []
-        line = diagnosis

@@ -14,6 +14,8 @@ _OFFER = re.compile(
 
 The purge of a mirror (JS029) is offered on a condition, which the archive of the untidy data does not meet.
 """
+_AFTER_WORK = re.compile(r"Then\s+run\s+`([^`\n]*?symphony[-_]doctor[)\"']*) (fix[^`\n]*)`")
+"""The command that follows the work of a person. It is no offer before that work is done."""
 _LABEL = re.compile(r".*: ")
 _SHELL_ERROR = re.compile(r"\A(?:bash|sudo|env): (?!unable to resolve host).*")
 _CANNOT_EXECUTE = (126, 127)
@@ -69,10 +71,19 @@ class Screen:
         The one that continues a join comes first, because the findings above it are its symptoms. So does the `fix`
         that reads the other nodes.
         """
-        found = _OFFER.findall(self.text.replace("To continue:\n ", "To continue:").replace("changes:\n ", "changes:"))
+        text = _AFTER_WORK.sub("", self.text)
+        found = _OFFER.findall(text.replace("To continue:\n ", "To continue:").replace("changes:\n ", "changes:"))
         found.sort(key=lambda offer: not re.match(_READS_ALL_NODES, offer[0]))
         found.sort(key=lambda offer: not (offer[0].startswith("To continue") and offer[1].startswith("join")))
         return [Line(_LABEL.sub("", launcher).strip(), command.strip()) for launcher, command in found]
+
+    @property
+    def line_after_work(self) -> Line | None:
+        """The `fix` to type once a person has done what the screen asks. One that reads more nodes comes first."""
+        if self.says(_READS_ALL_NODES):
+            return self.offered_lines[0]
+        found = _AFTER_WORK.search(self.text)
+        return Line(*found.groups()) if found else None
 
     @property
     def offers(self) -> list[str]:

@@ -215,6 +215,15 @@ def test_the_operator_pastes_the_whole_line(row, line):
 
 
 @pytest.mark.quick
+def test_the_command_after_the_work_of_a_person_is_typed_only_then():
+    remedy = "  Fix: Edit the unit. Then run\n    `sudo symphony-doctor fix`\n"
+    screen = Screen("fix", remedy, launcher="sudo symphony-doctor")
+    assert (screen.offers, screen.flaws, screen.line_after_work) == ([], [], screen.line)
+    first_screen = Screen("run", f"{remedy}Run this next. It asks before changes:\n  symphony-doctor fix --ssh\n")
+    assert str(first_screen.line_after_work) == "symphony-doctor fix --ssh"
+    assert Screen("run", "  Fix: Add the tag\n").line_after_work is None
+
+
 def test_a_line_that_the_shell_cannot_run_is_a_flaw():
     assert Screen("run", "sudo: symphony-doctor: command not found\n", 1).flaws == ["`run` cannot be pasted"]
     assert Screen("run", "bash: line 1: symphony-doctor: command not found\n", 127).flaws == ["`run` cannot be pasted"]

@@ -38,7 +38,7 @@ _KEEP = "Keep these directories"
 _ONE_STEP = re.compile(rf"Make .*Do not restart|Do not restart \S+ yet.* Then: Make |{_KEEP}")
 """Remedies that only prepare the repair, which a later report has."""
 
-_RUN_AGAIN = "Then run symphony-doctor again"
+_RUN_AGAIN = re.compile(r"Then run (symphony-doctor again|`[^`]* fix[^`]*`)$")
 _LAST_RESORTS = ("Last resort", "If you have a backup")
 _GONE_WITHIN = 60.0
 _SAME_WITHIN = 60.0
@@ -168,7 +168,7 @@ def _follow_all(there: Hosts, editor: Editor, report: dict[str, Any], scenario: 
             continue  # the same commands would fail again
         used = {each.remedy for each in outcome.followed if each.finding == finding["id"]}
         # two findings can share the step after which the operator reads a new report
-        used.update(each.remedy for each in fresh if each.remedy.endswith(_RUN_AGAIN))
+        used.update(each.remedy for each in fresh if _RUN_AGAIN.search(each.remedy))
         for remedy in _in_order(finding, scenario):
             if remedy["title"] in used:
                 continue
