@@ -52,11 +52,12 @@ def replica_diverged(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     How it is seen: first and last sequence, number of messages, gaps (num_deleted) and time of the last message on each
     server (JSZ). The copies differ while nothing is written. Or, while clients write, a copy has removed more messages
-    than its position in the log explains, or stores nothing although it counts as current. Or a copy is longer than
-    the leader's and its last message is older. If one sample cannot decide, the doctor takes a second one 2 s later.
-    The finding names the copy that lacks messages, also if it is the leader's. If each copy has messages of its own,
-    it names the minority. Without the system account, the doctor compares the last message of up to 39 streams in the
-    stores of all nodes. That shows only a longer copy with an older last message, while nothing is written.
+    than its position in the log explains, or stores nothing although it counts as current. Or a copy is longer than the
+    leader's and its last message is older. Or a copy of an interest stream or a work queue has removed more messages
+    than a consumer has acknowledged a moment later. If one sample cannot decide, the doctor takes a second one 2 s
+    later. The finding names the copy that lacks messages, also if it is the leader's. If each copy has messages of its
+    own, it names the minority. Without the system account, the doctor compares the last message of up to 39 streams in
+    the stores of all nodes. That shows only a longer copy with an older last message, while nothing is written.
 
     What else it could be: a replica that is catching up is not reported: see JS003. A copy with more messages can also
     have missed a deletion. Those messages then come back with the repair. In an interest or work queue stream, the

@@ -48,7 +48,7 @@ class Copy(Struct, frozen=True, gc=False):
     """The messages of a stream on one node; ``first_at`` and ``last_at`` are in Unix seconds.
 
     ``messages`` is ``None`` if only the last message was read, from the disk. With ``is_current`` the server is
-    healthy, and it leads the stream or the leader reports it as current.
+    healthy, and it leads the stream or the leader reports it as current. ``shortfall`` is that of ``StreamState``.
     """
 
     node: str
@@ -58,6 +58,7 @@ class Copy(Struct, frozen=True, gc=False):
     first: int = 0
     is_current: bool = False
     first_at: float = 0.0
+    shortfall: int = 0
 
     @property
     def removed(self) -> int:
@@ -91,7 +92,14 @@ class Copy(Struct, frozen=True, gc=False):
 def copy_of(node: str, state: StreamState, *, is_current: bool = False) -> Copy:
     """Return the copy that a server reports."""
     return Copy(
-        node, state.last_sequence, state.last_at, state.messages, state.first_sequence, is_current, state.first_at
+        node=node,
+        last=state.last_sequence,
+        last_at=state.last_at,
+        messages=state.messages,
+        first=state.first_sequence,
+        is_current=is_current,
+        first_at=state.first_at,
+        shortfall=state.shortfall,
     )
 
 
@@ -234,7 +242,7 @@ class Comparison(Struct, frozen=True):
             has_too_few = one.removed > other.removed and (one.messages or 0) < min(
                 self.outstanding, other.messages or 0
             )
-            return has_too_few or self.has_removed_more(one, other)
+            return has_too_few or self._falls_short(one, other) or self.has_removed_more(one, other)
         if self.removals.has_max_age and one.first != other.first:
             return self._has_more_gaps(one, other)
         # each later message may have replaced an earlier one
@@ -297,6 +305,8 @@ class Comparison(Struct, frozen=True):
         has_lasted = self.seconds >= REPLICATION
         if has_lasted and (one.gaps, other.gaps) == (mine.gaps, theirs.gaps) and self._has_more_gaps(one, other):
             return True
+        if has_lasted and self._falls_short(one, other) and self._falls_short(mine, theirs):
+            return True
         if one.removed <= other.removed:
             return False
         # a purge lets the numbers fall, and reaches the replicas one after the other
@@ -313,6 +323,10 @@ class Comparison(Struct, frozen=True):
             (is_constant and not may_be_leftovers) or not self.removals.is_consumed or self._lacked_outstanding(mine)
         )
         return has_lasted and self.has_removed_more(mine, other) and is_no_lag
+
+    def _falls_short(self, one: Copy, other: Copy) -> bool:
+        """Tell whether only ``one`` lacks unacknowledged messages, and their expiry does not explain that."""
+        return bool(one.shortfall) and not other.shortfall and not self._is_expiring(one, other)
 
     def _lacked_outstanding(self, earlier: Copy) -> bool:
         """Tell whether a copy had removed more messages in the earlier sample than can be acknowledged by now."""

@@ -103,6 +103,7 @@ class CopySamples:
         return any(
             (state.messages, state.last_sequence) != (leader.messages, leader.last_sequence)
             or (state.messages and state.first_sequence != leader.first_sequence)
+            or state.shortfall
             or abs(state.last_at - leader.last_at) > timing.CLOCK_TOLERANCE
             for _, state in self.reported(stream.account, stream.name)
         )

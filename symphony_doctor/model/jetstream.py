@@ -295,6 +295,8 @@ class StreamState(Struct, frozen=True, gc=False):
     last_at: float = 0.0
     consumers: int = 0
     api_level: int = 0
+    shortfall: int = 0
+    """unacknowledged messages that this replica is proven to lack, in a work queue or an interest stream"""
 
     @property
     def deleted(self) -> int:

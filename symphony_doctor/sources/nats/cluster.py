@@ -37,6 +37,7 @@ from symphony_doctor.sources.nats.resolver import (
 )
 from symphony_doctor.sources.nats.server import ask
 from symphony_doctor.sources.nats.session import Session
+from symphony_doctor.sources.nats.shortfalls import with_shortfalls
 from symphony_doctor.sources.observation import SYSTEM_ANSWERS, Address, Observation, ResolverPack, ServerAnswers
 from symphony_doctor.sources.progress import INTERRUPTED
 from symphony_doctor.sources.reading import Reading
@@ -124,6 +125,7 @@ class Inquiry:
             pack = await complete_pack(pack, listed, self._connections[0], self._reading)
         await do("servers", "checking temporary keys", 1.0, partial(self._add_key_owners, pack), lambda _: None)
         await do("servers", "checking imports and subjects", seconds, partial(self._add_effects, pack), lambda _: None)
+        await do("servers", "comparing busy replicas", 1.0, self._add_shortfalls, lambda _: None)
         if (profiles := self._reading.profiles) is not None:
             fetching = partial(profiles.fetch, self._connections, self._asked, self._seconds)
             await do("servers", "taking profiles", 0.0, fetching, lambda _: None)
@@ -237,6 +239,10 @@ class Inquiry:
             self._asked[key] = replace(self._asked[key], server=varz, jetstream=jsz)
 
         await asyncio.gather(*map(add, seen))
+
+    async def _add_shortfalls(self) -> None:
+        transports = {server_id: self._connection_to(server_id) for server_id in self._asked}
+        self._asked = await with_shortfalls(self._asked, transports, self._reading.pacer)
 
     async def _connect_all(self, seconds: float) -> list[_Reached]:
         do = self._reading.control.do

@@ -203,6 +203,7 @@ class _ConsumerDetail(msgspec.Struct):
 
 class _End(msgspec.Struct):
     last_seq: int = 0
+    messages: int = 0
 
 
 class _ConsumerStream(msgspec.Struct):
@@ -231,6 +232,13 @@ def consumers(page: JszConsumers) -> Iterator[Consumer]:
                 group = each.cluster or _StreamCluster()
                 if group.leader not in {replica.name for replica in group.replicas or ()}:
                     yield _consumer(account.id or account.name, stream, each, group)
+
+
+def removed(page: JszConsumers) -> Iterator[tuple[str, int]]:
+    """Yield the name of each stream, and the number of its sequences up to the last one that have no message."""
+    for account in page.account_details or ():
+        for stream in account.stream_detail or ():
+            yield stream.name, counted(stream.state.last_seq) - counted(stream.state.messages)
 
 
 def _consumer(account: str, stream: _ConsumerStream, each: _ConsumerDetail, group: _StreamCluster) -> Consumer:

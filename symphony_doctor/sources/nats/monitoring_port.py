@@ -24,6 +24,7 @@ from symphony_doctor.sources.nats.credentials import Tls
 from symphony_doctor.sources.nats.finder import ServerFinder, brief
 from symphony_doctor.sources.nats.resolver import AccountStatz
 from symphony_doctor.sources.nats.server import ask
+from symphony_doctor.sources.nats.shortfalls import with_shortfalls
 from symphony_doctor.sources.observation import Address, NodeFiles, Record, ServerAnswers
 from symphony_doctor.sources.reading import Reading
 from symphony_doctor.sources.task_group import TaskGroup
@@ -90,6 +91,7 @@ async def query_monitoring_ports(
         each.directory: each.nats_config.value.monitoring for each in files if isinstance(each.nats_config, Seen)
     }
     model = next(filter(None, listens.values()), None)
+    ports: dict[str, MonitoringPort] = {}
 
     async def query(greeted: ServerAnswers, greeting: Greeting) -> ServerAnswers | None:
         listen = listens.get(greeted.directory or "", model and replace(model, host=None))
@@ -103,6 +105,7 @@ async def query_monitoring_ports(
         there = await port.ask(key, "VARZ", monitoring.Varz, lambda varz: varz.server_id, soon, is_recorded=False)
         if isinstance(there, Missing) or there.value != key:
             return None
+        ports[key] = port
         deadline = reading.pacer.deadline(seconds)
         answers, clients = await asyncio.gather(
             ask(port, key, reading, deadline, lambda _: None, greeted.who),
@@ -111,5 +114,10 @@ async def query_monitoring_ports(
         return answers.with_clients(clients.value if isinstance(clients, Seen) else None)
 
     async with TaskGroup() as tasks:
-        asked = [tasks.begin(greeting.server_id, query(each, greeting)) async for each, greeting in finder.servers()]
-        return [each for each in await asyncio.gather(*dict.fromkeys(asked)) if each is not None and each.server_id]
+        asked = {
+            greeting.server_id: tasks.begin(greeting.server_id, query(greeted, greeting))
+            async for greeted, greeting in finder.servers()
+        }
+        responses = zip(asked, await asyncio.gather(*asked.values()), strict=True)
+        answers = {server_id: each for server_id, each in responses if each is not None and each.server_id}
+    return list((await with_shortfalls(answers, ports, reading.pacer)).values())

@@ -411,6 +411,38 @@ def test_js016_near_miss_only_the_upgraded_server_has_removed_acknowledged_messa
     assert len(judge("JS016", cluster).findings) == (0 if is_silent else 1)
 
 
+def with_shortfall(cluster: Cluster, name: str) -> Cluster:
+    """Note that the replica on a node lacks two unacknowledged messages."""
+    reported = cluster.node(name).jetstream.get()
+    streams = tuple(replace(each, shortfall=2) if each.config.name == FIRST else each for each in reported.streams)
+    return changed(cluster, name, jetstream=Seen(replace(reported, streams=streams), "JSZ"))
+
+
+def hidden_loss(*, earlier: bool, now: bool) -> Cluster:
+    """Return two samples whose numbers agree, because node3 responded before two acknowledgements."""
+    cluster = written(((700, 5, 900),) * 3, ((750, 5, 1000),) * 3, retention='"interest"')
+    if earlier:
+        cluster = replace(cluster, earlier=Seen(with_shortfall(cluster.earlier.get(), "node3"), "earlier"))
+    return with_shortfall(cluster, "node3") if now else cluster
+
+
+def test_js016_fault_a_busy_replica_falls_short_in_both_samples() -> None:
+    """The replica has removed more than a consumer has acknowledged a moment later."""
+    finding = only("JS016", hidden_loss(earlier=True, now=True))
+    assert (finding.nodes, finding.decision) == (("node3",), "")
+
+
+@pytest.mark.parametrize("earlier", [True, False])
+def test_js016_near_miss_a_busy_replica_falls_short_in_one_sample(*, earlier: bool) -> None:
+    """A purge can reach one replica before the others."""
+    assert silent("JS016", hidden_loss(earlier=earlier, now=not earlier))
+
+
+def test_a_replica_that_falls_short_gets_a_second_sample() -> None:
+    cluster = with_numbers({FIRST: ((750, 5, 1000),) * 3}, ago=0.1, retention='"interest"')
+    assert [stream.name for stream in Copies(with_shortfall(cluster, "node3")).doubtful] == [FIRST]
+
+
 def test_a_short_replica_that_responded_last_gets_a_second_sample() -> None:
     copies = ((750, 5, 1000), (750, 5, 1000), (451, 551, 1001))
     cluster = with_worker(with_numbers({FIRST: copies}, ago=0.1, retention='"interest"'), waiting=748)
