@@ -50,10 +50,11 @@ def unit_wrong(cluster: Cluster) -> Iterator[Finding]:
     What it means: the node is down or misconfigured, or will be after its next start. A restart does not help, so the
     doctor does not stop, start or rebuild this node.
 
-    How it is seen: the program, configuration, user or directory that the unit names does not exist. Or the unit
-    contradicts the node's files, and differs from the units of the peers or from the running server. That covers the
-    owner and the place of the data, the variables in nats.config, and options for the names, the client address and the
-    store. The doctor needs root for this. It does not examine a unit that starts a wrapper.
+    How it is seen: the program, configuration, user or directory that the unit names does not exist. Or the unit of a
+    running server names the configuration of another directory. Or the unit contradicts the node's files, and differs
+    from the units of the peers or from the running server. That covers the owner and the place of the data, the
+    variables in nats.config, and options for the names, the client address and the store. The doctor needs root for
+    this. It does not examine a unit that starts a wrapper.
 
     What else it could be: an option is intended. Then set the same value in nats.config.
 

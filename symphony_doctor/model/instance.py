@@ -71,6 +71,8 @@ class UnitStart(Struct, frozen=True):
     """the possible working directories that contain accounts/ or storage/"""
     data_owner: str = ""
     variables: tuple[Variable, ...] = ()
+    starts_other_node: bool = False
+    """``declared`` leads to the configuration in another directory than that of the node"""
 
     @property
     def changes_user(self) -> bool:

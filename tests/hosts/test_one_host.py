@@ -51,3 +51,21 @@ def test_no_node_is_started_on_the_store_of_another(tmp_path):
         done = host.doctor("restart node2 --allow-unknown --yes")
         assert "same store as node1" in done.out + done.err, done.out
         assert not site.process_of("node2").alive
+
+
+def test_no_running_node_is_restarted_with_the_configuration_of_another(tmp_path):
+    """The restart would start node1 on the store of node2. Only a clash of ports could stop that."""
+    with site_of(Shape(place=ONE_HOST), tmp_path, is_split=True) as site:
+        host = site["node2"]
+        unit = site.unit_file_of("node2")
+        process = site.process_of("node2")
+        assert roots(host.doctor("run --json")) == []
+        host.sh(f"sed -i /ExecStart/s/node2/node1/ {unit}; systemctl daemon-reload")
+        assert roots(host.doctor("run --json")) == [("CF016", ["node2"])]
+        assert "use -c /etc/symphony/node2/nats.config" in " ".join(host.doctor().out.split())
+        done = host.doctor("restart node2 --allow-unknown --allow-pause --yes")
+        assert "Correct the unit first" in " ".join((done.out + done.err).split()), done.out
+        assert process.alive
+
+        host.sh(f"sed -i /ExecStart/s/node1/node2/ {unit}; systemctl daemon-reload")
+        assert roots(host.doctor("run --json")) == []

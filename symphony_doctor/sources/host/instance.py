@@ -6,6 +6,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from enum import IntEnum
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from symphony_doctor.formats.services.command_line import is_server, overriding_options
 from symphony_doctor.model.instance import Instance, Override
 from symphony_doctor.sources.discovery.search import FILES, SYMPHONY, directories_in
@@ -36,6 +38,8 @@ def instance_of(node: NodeDirectory, machine: Machine) -> Instance | None:
         return None
     is_stopped = unit is not None and sees_all and _has_no_process(unit, node, machine)
     start = unit_start_of(node, unit, own, machine) if unit is not None else None
+    if unit is not None and start is not None and _unit_claim(unit, node, machine) is _Claim.OTHER:
+        start = replace(start, starts_other_node=True)
     working = _working_directory(own, machine) or (unit.working_directory if unit is not None else "")
     if start is not None and working in start.absent_paths and start.data_directories:
         working = start.data_directories[0]  # the unit is wrong, and the node has not lost its data
@@ -130,12 +134,13 @@ def _unit_claims(node: NodeDirectory, machine: Machine) -> dict[str, SymphonyUni
 
 
 def _has_lost_node(unit: SymphonyUnit, node: NodeDirectory, machine: Machine) -> bool:
-    """Tell whether a unit is that of a node, although a mistake in its command leads to no configuration."""
-    if _unit_claim(unit, node, machine) is not _Claim.UNKNOWN:
-        return False
+    """Tell whether a unit is that of a node, although a mistake in its command leads to no or another configuration."""
+    leads_nowhere = _unit_claim(unit, node, machine) is _Claim.UNKNOWN
+    if not leads_nowhere and not is_server(unit.program):
+        return False  # a wrapper can start several nodes
     supervised = [process for process in machine.processes() if not is_started_by_hand(process)]
     units_of_node = {process.unit for process in supervised if _process_claim(process, node, machine) is _Claim.NAMED}
-    if units_of_node:
+    if units_of_node or not leads_nowhere:
         return unit.name in units_of_node
     is_usual = node.directory in map(machine.at, USUAL_DIRECTORIES)
     # nodes on one host have directories such as /etc/symphony/node2 and /var/lib/symphony/node2

@@ -70,6 +70,7 @@ AS_DRAWN = {
     105004: "the unit of a running server names the directory of its neighbor",
     105016: "a node has the cluster block of its neighbor, during an upgrade",
     106008: "a server was started by hand, because its unit has no ExecStart",
+    107017: "the unit of a running server reads the nats.config of its neighbor",
 }
 
 FROM_A_JUMP_HOST = {
