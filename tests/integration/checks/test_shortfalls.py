@@ -26,6 +26,8 @@ pytestmark = pytest.mark.cluster
 BACKLOG = 3000
 """More messages than the consumer reads during a test."""
 
+LOST = pytest.mark.parametrize("lost", [1, BACKLOG - 1], ids=["delivered", "waiting"])
+
 
 async def fill(lab: Lab) -> None:
     async with lab.client("alice") as client:
@@ -73,7 +75,8 @@ async def open_monitoring_ports(lab: Lab) -> None:
     await lab.wait_healthy()
 
 
-def test_js016_fault_a_busy_replica_lacks_one_message(start: Callable[..., Lab]) -> None:
+@LOST
+def test_js016_fault_a_busy_replica_lacks_one_message(start: Callable[..., Lab], lost: int) -> None:
     """The system account and the monitoring ports both show it, and neither blames a whole replica."""
     lab = start()
     with_login = Doctor(lab).arguments("both")
@@ -84,20 +87,23 @@ def test_js016_fault_a_busy_replica_lacks_one_message(start: Callable[..., Lab])
         await fill(lab)
         async with busy(lab):
             assert await titles(lab, with_login, without_login) == [[], []]
-        await drop_message(lab, "node3", "EVENTS", BACKLOG - 1)
+        await drop_message(lab, "node3", "EVENTS", lost)
         async with busy(lab):
             assert await titles(lab, with_login, without_login) == [["Stream EVENTS lacks messages on node3"]] * 2
 
     asyncio.run(scenario())
 
 
-def test_fix_refills_the_replica_while_the_client_works(start: Callable[..., Lab]) -> None:
+@LOST
+def test_fix_refills_the_replica_while_the_client_works(start: Callable[..., Lab], lost: int) -> None:
     lab = start()
     repairer = Repairer(lab)
 
     async def scenario() -> None:
         await fill(lab)
-        await drop_message(lab, "node3", "EVENTS", BACKLOG - 1)
+        async with busy(lab):
+            await asyncio.sleep(2)
+        await drop_message(lab, "node3", "EVENTS", lost)
         async with busy(lab):
             _, report = await asyncio.to_thread(repairer.run, "both", "--select", "JS016")
             (finding,) = report["findings"]
@@ -108,6 +114,6 @@ def test_fix_refills_the_replica_while_the_client_works(start: Callable[..., Lab
             await lab.restart_node(node.name)
             await lab.wait_healthy()
         async with lab.client("alice") as client:
-            assert BACKLOG - 1 in {each.sequence for each in await reading.messages_on(client, "EVENTS", "node3")}
+            assert lost in {each.sequence for each in await reading.messages_on(client, "EVENTS", "node3")}
 
     asyncio.run(scenario())
