@@ -92,9 +92,8 @@ class _Review:
                 correction = f"correct the program in ExecStart, or install {program} again"
             yield UnitFault("ExecStart", f"runs {unit.program}, which does not exist", correction)
         elif self._start.starts_other_node:
-            problem = (
-                f"reads the configuration in {posixpath.dirname(unit.config) or unit.working_directory}, not its own"
-            )
+            directory = posixpath.dirname(unit.config) or unit.working_directory
+            problem = f"reads the configuration in {directory}, not its own"
             yield UnitFault("ExecStart", problem, f"use -c {config} in ExecStart")
         elif self._lacks_config:
             return  # the node has lost its file, and the unit may be right
