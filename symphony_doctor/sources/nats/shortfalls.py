@@ -89,17 +89,17 @@ async def _measure(
     earlier = await _read(transports, account, streams, deadline)
     for _ in range(MAX_READINGS - 1):
         later = await _read(transports, account, earlier.keys(), deadline)
-        undecided = {}
+        to_read_again = {}
         for stream, counts in later.items():
             at_least = shortfalls(earlier[stream], counts)
             at_most = shortfalls(counts, earlier[stream])
             for server, count in at_least.items():
                 proven[stream, server] = max(count, proven.get((stream, server), 0))
             if at_least != at_most:
-                undecided[stream] = counts
-        if not undecided:
+                to_read_again[stream] = counts
+        if not to_read_again:
             break
-        earlier = undecided
+        earlier = to_read_again
     return proven
 
 
@@ -110,8 +110,8 @@ def shortfalls(replicas: Counts, reference: Counts) -> dict[str, int]:
     """
     found = {}
     for server, removed in replicas.removed.items():
-        fullest = min((count for other, count in reference.removed.items() if other != server), default=removed)
-        allowed = max(reference.acknowledged, fullest)
+        removed_by_others = [count for other, count in reference.removed.items() if other != server]
+        allowed = max(reference.acknowledged, min(removed_by_others, default=removed))
         if removed > allowed:
             found[server] = removed - allowed
     return found
