@@ -12,13 +12,12 @@ from nats.aio.client import Client
 
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
-from symphony_doctor.lab.faults import common
-from symphony_doctor.lab.ports import Reservation
 from tests.measure.remedies import contents
 from tests.support.background import end
 from tests.support.damaged_copies import drop_message
 from tests.support.diagnosing import Doctor
 from tests.support.fixing import Repairer
+from tests.support.monitoring_ports import open_monitoring_ports
 from tests.untidy import reading
 
 pytestmark = pytest.mark.cluster
@@ -66,15 +65,6 @@ async def titles(lab: Lab, *ways: list[str]) -> list[list[str]]:
     return [[each["title"] for each in report["findings"] if each["code"] == "JS016"] for report in reports]
 
 
-async def open_monitoring_ports(lab: Lab) -> None:
-    for node in lab.nodes:
-        with Reservation(1) as reservation:
-            (port,) = reservation.ports
-            common.edit_nats_config(lab, node.name, "jetstream {", f"http: 127.0.0.1:{port}\njetstream {{")
-        await lab.restart_node(node.name)
-    await lab.wait_healthy()
-
-
 @LOST
 def test_js016_fault_a_busy_replica_lacks_one_message(start: Callable[..., Lab], lost: int) -> None:
     """The system account and the monitoring ports both show it, and neither blames a whole replica."""
@@ -84,6 +74,7 @@ def test_js016_fault_a_busy_replica_lacks_one_message(start: Callable[..., Lab],
 
     async def scenario() -> None:
         await open_monitoring_ports(lab)
+        await lab.wait_healthy()
         await fill(lab)
         async with busy(lab):
             assert await titles(lab, with_login, without_login) == [[], []]

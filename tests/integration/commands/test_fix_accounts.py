@@ -15,10 +15,10 @@ from symphony_doctor.formats.nats.jwt_change import claims_of, reissued
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
-from symphony_doctor.lab.ports import Reservation
 from tests.measure.remedies import faults
 from tests.support.clients import ignore
 from tests.support.fixing import Repairer
+from tests.support.monitoring_ports import open_monitoring_ports
 from tests.support.program import call, lab_service
 
 pytestmark = pytest.mark.cluster
@@ -114,10 +114,7 @@ def test_a_server_that_started_with_a_damaged_jwt_gets_its_streams_back(lab: Lab
 def test_a_missed_revocation_is_copied_only_with_the_restart_that_applies_it(lab: Lab, way: str) -> None:
     """With monitoring ports the gate agrees to the restart. Without them, the doctor gets a key and pushes."""
     if way == "Copy":
-        with Reservation(3) as reserved:
-            for node, port in zip(common.names(lab), reserved.ports, strict=True):
-                common.edit_nats_config(lab, node, "jetstream {", f"http: 127.0.0.1:{port}\njetstream {{")
-        asyncio.run(faults.restart_all(lab))
+        asyncio.run(open_monitoring_ports(lab))
     owner = common.user(lab, "alice")
     claims = claims_of(decode(owner.jwt))
     claims["nats"]["revocations"] = {"*": int(time.time()) + 5}
