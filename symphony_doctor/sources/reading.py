@@ -22,6 +22,7 @@ class Reading(Struct, frozen=True):
 
     ``token`` decodes JWTs, ``stream_config`` decodes stream configurations, and ``fingerprint`` replaces a secret.
     ``record`` receives the raw responses, and ``control`` the progress. ``session`` is set for repeated queries.
+    ``account_files`` has the accounts in the resolver of each node whose JWTs were all read, by the node's directory.
     """
 
     token: Callable[[str], Token | Flaw]
@@ -35,6 +36,7 @@ class Reading(Struct, frozen=True):
     profiles: Profiles | None = None
     account: str = ""
     known_accounts: Callable[[], Mapping[bytes, Token | Flaw]] = dict
+    account_files: Mapping[str, frozenset[str]] = {}
 
     def earlier_streams(self, server_id: str) -> tuple[StreamState, ...]:
         """Return the streams that a server reported in the earlier sample."""

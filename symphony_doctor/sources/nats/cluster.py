@@ -19,12 +19,14 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
+from symphony_doctor.model.identity import Token
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats.connection import Connection, RefusedError, connect
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.nats.finder import ServerFinder
 from symphony_doctor.sources.nats.in_effect import Response, imports, unsubscribed
 from symphony_doctor.sources.nats.key_owners import connected_owners
+from symphony_doctor.sources.nats.many_accounts import MANY_ACCOUNTS, ResolverSurvey, StoredJwts
 from symphony_doctor.sources.nats.monitoring import Connz
 from symphony_doctor.sources.nats.resolver import (
     account_connections,
@@ -33,6 +35,8 @@ from symphony_doctor.sources.nats.resolver import (
     complete_pack,
     deleted_claims,
     fetch_pack,
+    reached_by,
+    reply_seconds,
     resolver_accounts,
 )
 from symphony_doctor.sources.nats.server import ask
@@ -44,6 +48,7 @@ from symphony_doctor.sources.reading import Reading
 from symphony_doctor.sources.task_group import TaskGroup
 
 _LIST = "$SYS.REQ.CLAIMS.LIST"
+_LOOKUPS = "CLAIMS.LOOKUP"
 _SILENT = Missing.of(Reason.REQUEST_TIMED_OUT, "CLAIMS.LIST")
 _NOT_ALLOWED = Missing.of(Reason.NOT_ALLOWED, "CLAIMS.LIST")
 
@@ -85,6 +90,8 @@ class Inquiry:
         self._heard: dict[str, ServerAnswers] = {}
         self._any_heard = asyncio.Event()
         self._pack: asyncio.Task[ResolverPack] | None = None
+        self._has_many_accounts: bool | None = None
+        """``None`` until a server has responded"""
         self._greeted: set[str] = set()
         self._advertised: set[str] = set()
 
@@ -104,25 +111,36 @@ class Inquiry:
             self._tasks.begin(("further", each), self._further(*relay, each)) for each, relay in self._relays().items()
         ]
         early = answering(self._heard)
-        holders, clients = await asyncio.gather(self._holders(), self._clients())
+        # with many accounts, the resolvers are asked last: the streams show which accounts to look up
+        unlisted = early if self._has_many_accounts else frozenset[str]()
+        holders, clients = await asyncio.gather(self._holders(unlisted), self._clients())
         reached = await reaching
         if further:
             waiting = partial(asyncio.gather, *further)
             await do("other servers", "connecting through known servers", seconds, waiting, lambda _: [])
+        common = await do("resolvers", "looking up accounts", seconds, self._common_jwts, lambda _: None)
+        if common is not None:
+            holders = dict.fromkeys(answering(self._heard), Seen(frozenset(common), _LOOKUPS, read_at=time.time()))
+        elif self._has_many_accounts:
+            self._begin_pack(self._connections[0], Deadline.when_stalled(self._extended))
         # repeat both requests for the servers that responded late
-        more_holders, more_clients = await asyncio.gather(self._holders({*early, *holders}), self._clients(early))
+        listed = {*(early - unlisted), *holders}
+        more_holders, more_clients = await asyncio.gather(self._holders(listed), self._clients(early))
         holders = holders | more_holders
         clients = clients | more_clients
         self._asked = {key: each.with_clients(clients.get(key)) for key, each in self._asked.items()}
         await do("resolvers", "checking expired accounts", 1.0, partial(self._add_unresolved, holders), lambda _: None)
         await do("resolvers", "checking deleted accounts", 1.0, partial(self._add_deleted, holders), lambda _: None)
-        if (packing := self._pack) is None:
+        if common is not None:
+            tokens = tuple(jwt.token for jwt in common.values() if isinstance(jwt.token, Token))
+            pack = ResolverPack(Seen(tokens, _LOOKUPS, read_at=time.time()))
+        elif (packing := self._pack) is None:
             why = next((each.connection for each in reached if isinstance(each.connection, Missing)), None)
             pack = ResolverPack(why or Missing.of(Reason.NOT_GIVEN, detail="server that responds"))
         else:
             pack = await do("resolvers", "reading account JWTs", seconds, lambda: packing, ResolverPack)
-            listed = {key for each in holders.values() if isinstance(each, Seen) for key in each.value}
-            pack = await complete_pack(pack, listed, self._connections[0], self._reading)
+            held = {key for each in holders.values() if isinstance(each, Seen) for key in each.value}
+            pack = await complete_pack(pack, held, self._connections[0], self._reading)
         await do("servers", "checking temporary keys", 1.0, partial(self._add_key_owners, pack), lambda _: None)
         await do("servers", "checking imports and subjects", seconds, partial(self._add_effects, pack), lambda _: None)
         await do("servers", "comparing busy replicas", 1.0, self._add_shortfalls, lambda _: None)
@@ -136,6 +154,25 @@ class Inquiry:
     @property
     def _extended(self) -> float:
         return self._seconds + self._reading.pacer.extension
+
+    def _begin_pack(self, connection: Connection, deadline: Deadline) -> None:
+        self._pack = self._tasks.begin("pack", fetch_pack(connection, self._reading, deadline))
+
+    async def _common_jwts(self) -> StoredJwts | None:
+        """Return the JWTs of a cluster with many accounts, if all its resolvers have the same accounts."""
+        servers = answering(self._heard)
+        connection = next((each for each in self._connections if servers <= reached_by(each, self._heard)), None)
+        if not self._has_many_accounts or not servers or connection is None:
+            return None
+        accounts = set[str]()
+        for answers in self._asked.values():
+            if isinstance(answers.server, Seen) and answers.server.value.system_account:
+                accounts.add(answers.server.value.system_account)
+            if isinstance(answers.jetstream, Seen):
+                accounts.update(answers.jetstream.value.accounts)
+        on_disk, *differing = {self._reading.account_files.get(self._heard[key].directory or "") for key in servers}
+        survey = ResolverSurvey(connection, len(servers), self._reading, reply_seconds(self._extended))
+        return await survey.common_jwts(accounts, () if differing or on_disk is None else on_disk)
 
     async def _holders(self, known: Collection[str] = ()) -> dict[str, Evidence[frozenset[str]]]:
         asking = partial(resolver_accounts, tuple(self._connections), self._heard, self._extended, known)
@@ -279,9 +316,11 @@ class Inquiry:
 
         def on_answers(heard: ServerAnswers) -> None:
             # after VARZ, which has the size of the cluster: the pack blocks all later requests of this connection
-            if self._pack is None:
-                within = Deadline.when_stalled(deadline.remaining, deadline.bound)
-                self._pack = self._tasks.begin("pack", fetch_pack(connection, self._reading, within))
+            if self._has_many_accounts is None:
+                accounts = max([self._reading.pacer.accounts, *map(len, self._reading.account_files.values())])
+                self._has_many_accounts = accounts >= MANY_ACCOUNTS
+                if not self._has_many_accounts:
+                    self._begin_pack(connection, Deadline.when_stalled(deadline.remaining, deadline.bound))
             self._hear(server_id, replace(heard, address=greeted.address, directory=greeted.directory))
 
         was_asked = self._tasks.has(("server", server_id))

@@ -8,7 +8,7 @@ import math
 import re
 import ssl
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any, TypeVar
 
@@ -17,6 +17,7 @@ import nats
 import nats.errors
 from msgspec.structs import replace
 from nats.aio.client import Client
+from nats.aio.msg import Msg
 from nats.aio.transport import Transport
 
 from symphony_doctor.formats.nats.permissions import Permissions, Subjects
@@ -462,3 +463,32 @@ class Connection:
                     deadline.note_progress()
             await subscription.unsubscribe()
         return replies
+
+    async def gather_each(self, subjects: Sequence[str], count: int, deadline: Deadline) -> list[list[bytes]]:
+        """Publish a request to each subject. Return the replies to each, when all have ``count`` or time is over."""
+        inbox = self._client.new_inbox()
+        replies: dict[str, list[bytes]] = {f"{inbox}.{number}": [] for number in range(len(subjects))}
+        incomplete = set(replies)
+        is_over = asyncio.Event()
+
+        async def receive(message: Msg) -> None:
+            if message.headers and message.headers.get("Status") == "503":
+                is_over.set()
+            elif (received := replies.get(message.subject)) is not None:
+                deadline.note_progress()
+                received.append(message.data)
+                if len(received) == count:
+                    incomplete.remove(message.subject)
+                if not incomplete:
+                    is_over.set()
+
+        if all(map(self.permits, subjects)):
+            with suppress(OSError, nats.errors.Error):
+                subscription = await self._client.subscribe(f"{inbox}.*", cb=receive)
+                for subject, reply in zip(subjects, replies, strict=True):
+                    await self._client.publish(subject, reply=reply)
+                with suppress(TimeoutError):
+                    async with deadline.enforced():
+                        await is_over.wait()
+                await subscription.unsubscribe()
+        return list(replies.values())

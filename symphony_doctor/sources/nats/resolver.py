@@ -27,6 +27,9 @@ from symphony_doctor.sources.reading import Reading
 
 T = TypeVar("T")
 
+PACK = "$SYS.REQ.CLAIMS.PACK"
+LOOKUP = "$SYS.REQ.ACCOUNT.{}.CLAIMS.LOOKUP"
+
 UNRESOLVED = 16
 """Most accounts that a server is queried about individually."""
 
@@ -157,7 +160,7 @@ async def _ask_all(
     alive = answering(asked).difference(known)
     deadline = Deadline.when_stalled(seconds)
     # a server behind a broken route does not respond, so leave time to query it on its own connection
-    wait = max(_SHORTEST_WAIT, seconds * _WAIT_SHARE)
+    wait = reply_seconds(seconds)
 
     def enough(awaited: set[str], replies: list[bytes]) -> bool:
         with suppress(*NOT_JSON):
@@ -167,12 +170,22 @@ async def _ask_all(
         return not awaited
 
     for connection in connections:
-        answered = asked.get(connection.server_id)
-        routes = answered.routes.value if answered and isinstance(answered.routes, Seen) else ()
-        wanted = alive & {connection.server_id, *(route.remote_id for route in routes)}
+        wanted = alive & reached_by(connection, asked)
         if deadline.remaining and not wanted <= found.keys():
             await connection.gather(subject, partial(enough, {*wanted}), deadline, grace=wait)
     return found
+
+
+def reply_seconds(timeout: float) -> float:
+    """Return the seconds to wait for a further response to a broadcast."""
+    return max(_SHORTEST_WAIT, timeout * _WAIT_SHARE)
+
+
+def reached_by(connection: Connection, asked: Mapping[str, ServerAnswers]) -> set[str]:
+    """Return the ids of the servers that receive a broadcast: the connected one, and those with a route to it."""
+    answered = asked.get(connection.server_id)
+    routes = answered.routes.value if answered and isinstance(answered.routes, Seen) else ()
+    return {connection.server_id, *(route.remote_id for route in routes)}
 
 
 def answering(asked: Mapping[str, ServerAnswers]) -> frozenset[str]:
@@ -180,25 +193,35 @@ def answering(asked: Mapping[str, ServerAnswers]) -> frozenset[str]:
     return frozenset(key for key, answered in asked.items() if isinstance(answered.server, Seen))
 
 
-async def fetch_pack(connection: Connection, reading: Reading, deadline: Deadline) -> ResolverPack:
-    """Fetch every account JWT from whichever resolver answers (accounts.go: an empty reply is the last).
+async def request_pack(
+    connection: Connection, digests: Collection[bytes], deadline: Deadline
+) -> dict[str, bytes] | None:
+    """Return every JWT of whichever resolver responds, by account; ``None`` if its last, empty reply does not arrive.
 
-    If the request contains the XOR of the SHA-256 digests of all its JWTs, a resolver sends only that empty reply.
-    So the JWTs from files or earlier samples spare it the work, which can block a route for seconds.
+    A resolver sends no JWT if the XOR of the SHA-256 ``digests`` is that of its own JWTs (accounts.go). That spares it
+    the work, which can block a route for seconds.
     """
-    if not connection.permits("$SYS.REQ.CLAIMS.PACK"):
+    combined = reduce(xor, map(int.from_bytes, digests)).to_bytes(sha256().digest_size) if digests else b""
+    replies = await connection.gather(PACK, lambda it: bool(it) and not it[-1], deadline, combined)
+    if not replies or replies[-1]:
+        return None
+    entries = (reply.partition(b"|") for reply in replies[:-1])
+    return {account.decode("ascii", "replace"): text for account, _, text in entries}
+
+
+async def fetch_pack(connection: Connection, reading: Reading, deadline: Deadline) -> ResolverPack:
+    """Fetch every account JWT from one resolver, unless it has just those from the files or from earlier samples."""
+    if not connection.permits(PACK):
         return ResolverPack(Missing.of(Reason.NOT_ALLOWED, "CLAIMS.PACK"))
     session = reading.session
     known = (session.tokens if session is not None else None) or reading.known_accounts()
-    digest = reduce(xor, map(int.from_bytes, known)).to_bytes(sha256().digest_size) if known else b""
-    replies = await connection.gather("$SYS.REQ.CLAIMS.PACK", lambda it: bool(it) and not it[-1], deadline, digest)
-    if not replies or replies[-1]:
+    pack = await request_pack(connection, known, deadline)
+    if pack is None:
         return ResolverPack(
             Missing.of(Reason.TIMED_OUT, "CLAIMS.PACK", "while reading the account JWTs from the resolvers")
         )
-    if len(replies) > 1:
-        texts = (reply.partition(b"|")[2] for reply in replies[:-1])
-        known = {sha256(each).digest(): reading.token(each.decode("ascii", "replace")) for each in texts}
+    if pack:
+        known = {sha256(text).digest(): reading.token(text.decode("ascii", "replace")) for text in pack.values()}
     if not known:
         return ResolverPack(_empty("CLAIMS.PACK"))
     if session is not None:
@@ -214,7 +237,7 @@ async def complete_pack(
     if isinstance(pack.tokens, Missing):
         return pack
     keys = sorted(filter(is_account_key, {*listed} - {each.subject for each in pack.tokens.value}))[:UNRESOLVED]
-    lookups = (connection.gather(f"$SYS.REQ.ACCOUNT.{key}.CLAIMS.LOOKUP", any, Deadline.after(1.0)) for key in keys)
+    lookups = (connection.gather(LOOKUP.format(key), any, Deadline.after(1.0)) for key in keys)
     found = (reading.token(each[-1].decode("ascii", "replace")) for each in await asyncio.gather(*lookups) if each)
     tokens = (each for each in found if isinstance(each, Token) and each.subject in keys)
     return ResolverPack(replace(pack.tokens, value=(*pack.tokens.value, *tokens)))

@@ -1,0 +1,116 @@
+"""Reads the accounts of large resolvers without making the servers verify all their JWTs.
+
+A resolver handles requests in the goroutine that reads the route, so Raft heartbeats wait for it (accounts.go,
+``DirAccResolver.Start``). For CLAIMS.LIST it reads and verifies every JWT. For CLAIMS.LOOKUP it reads one file, and for
+a CLAIMS.PACK with the right digest none. Their responses do not name the server, so they can only show that all
+resolvers have the same accounts. If they differ, the caller must ask for the lists.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from hashlib import sha256
+from typing import Final, TypeAlias
+
+from msgspec import Struct
+
+from symphony_doctor.model.identity import Flaw, Token
+from symphony_doctor.model.names import is_account_key
+from symphony_doctor.sources.deadline import Deadline
+from symphony_doctor.sources.nats.connection import Connection
+from symphony_doctor.sources.nats.resolver import LOOKUP, PACK, request_pack
+from symphony_doctor.sources.reading import Reading
+
+MANY_ACCOUNTS: Final = 100
+"""The list of fewer accounts takes a server only milliseconds."""
+
+_LOOKUPS_AT_ONCE: Final = 32
+
+_PACKS_PER_SERVER: Final = 5
+"""One resolver, chosen at random, responds to CLAIMS.PACK. A given one is left out in less than 1 % of the runs."""
+
+
+class StoredJwt(Struct, frozen=True):
+    """The JWT of an account in a resolver, and the SHA-256 digest of its file."""
+
+    digest: bytes
+    token: Token | Flaw
+
+
+StoredJwts: TypeAlias = dict[str, StoredJwt]
+"""By the public key of the account."""
+
+
+class ResolverSurvey(Struct, frozen=True):
+    """Requests to the resolvers of all ``servers``, through a connection that has a route to each of the others.
+
+    Each response may take ``seconds``.
+    """
+
+    connection: Connection
+    servers: int
+    reading: Reading
+    seconds: float
+
+    async def common_jwts(self, accounts: Collection[str], on_disk: Collection[str] = ()) -> StoredJwts | None:
+        """Return the JWTs of all accounts if every resolver has each of them. Otherwise return ``None``.
+
+        ``accounts`` are the keys that the servers have reported. ``on_disk`` are those in the directory of every
+        server, if all were read and are equal.
+        """
+        if not self.connection.permits(PACK):
+            return None
+        read = _by_account(self.reading.known_accounts())
+        if on_disk and read.keys() >= set(on_disk):
+            jwts: StoredJwts | None = {key: read[key] for key in on_disk}
+        else:
+            jwts = await self._look_up({*accounts, *read})
+        if not jwts:
+            return None
+        differing = await self._differing_accounts(jwts)
+        further = None if differing is None else await self._look_up(differing)
+        return None if further is None else jwts | further
+
+    async def _look_up(self, accounts: Iterable[str]) -> StoredJwts | None:
+        """Return the newest JWT of each account that all resolvers have; ``None`` if only some have one."""
+        keys = sorted(accounts)
+        if not all(map(is_account_key, keys)):
+            return None
+        jwts: StoredJwts = {}
+        for start in range(0, len(keys), _LOOKUPS_AT_ONCE):
+            batch = keys[start : start + _LOOKUPS_AT_ONCE]
+            subjects = [LOOKUP.format(key) for key in batch]
+            replies = await self.connection.gather_each(subjects, self.servers, Deadline.when_stalled(self.seconds))
+            for key, texts in zip(batch, replies, strict=True):
+                # a resolver returns nothing for a missing file, and does not respond if it cannot read the file
+                if len(texts) != self.servers or any(texts) != all(texts):
+                    return None
+                if any(texts):
+                    copies = (StoredJwt(sha256(text).digest(), self._decode(text)) for text in sorted(set(texts)))
+                    jwts[key] = max(copies, key=_issued_at)
+        return jwts
+
+    async def _differing_accounts(self, jwts: StoredJwts) -> set[str] | None:
+        """Return the accounts for which a resolver has another JWT; ``None`` if a resolver does not respond.
+
+        They include the accounts that no server has loaded, and that are not in the files which were read.
+        """
+        digests = {jwt.digest for jwt in jwts.values()}
+        for _ in range(_PACKS_PER_SERVER * self.servers):
+            pack = await request_pack(self.connection, digests, Deadline.when_stalled(self.seconds))
+            if pack is None:
+                return None
+            if pack:
+                return {account for account, text in pack.items() if sha256(text).digest() not in digests}
+        return set()
+
+    def _decode(self, text: bytes) -> Token | Flaw:
+        return self.reading.token(text.decode("ascii", "replace"))
+
+
+def _by_account(tokens: Mapping[bytes, Token | Flaw]) -> StoredJwts:
+    return {token.subject: StoredJwt(digest, token) for digest, token in tokens.items() if isinstance(token, Token)}
+
+
+def _issued_at(jwt: StoredJwt) -> float:
+    return (jwt.token.issued_at or 0) if isinstance(jwt.token, Token) else -1
