@@ -72,6 +72,8 @@ class SavePlan(Struct, frozen=True):
     """the streams in the meta log, if that was read"""
     unchanged: Mapping[str, list[EarlierCopy]] = {}
     """the accounts that need no login, unless one of these copies is damaged"""
+    definitions: Mapping[str, list[SavedStream]] = {}
+    """the accounts that need no login because they have only mirrors in memory, with the entries of these"""
 
     @property
     def streams(self) -> list[PlannedStream]:
@@ -101,18 +103,25 @@ class SavePlan(Struct, frozen=True):
         return ExpectedStreams(messages, uncertain_accounts)
 
 
-def plan_save(cluster: Cluster, access: RepairAccess, earlier: EarlierCopies, exclude: Collection[str]) -> SavePlan:
+def plan_save(
+    cluster: Cluster,
+    access: RepairAccess,
+    earlier: EarlierCopies,
+    exclude: Collection[str],
+    definitions: Mapping[str, list[SavedStream]] | None = None,
+) -> SavePlan:
     """Plan a backup. ``exclude`` has ``ACCOUNT`` or ``ACCOUNT/STREAM``. Raises ``UsageError``.
 
     ``earlier`` has the streams of previous backups, for the estimate of the space. An account to which ``access``
-    allows no login is planned as missing.
+    allows no login is planned as missing, unless ``definitions`` has its streams.
     """
+    definitions = definitions or {}
     excluded = frozenset(_parse_exclusion(text, cluster) for text in exclude)
     # a stream that no server lists and that is not assigned exists only as files on a disk
     live_streams = [stream for stream in cluster.streams if stream.listed_by or stream.assigned]
     save_order = _ranks(live_streams)
     assigned = _assignments(cluster)
-    sees_all = _sees_all_streams(cluster)
+    sees_all = sees_all_streams(cluster)
 
     streams_by_account: dict[str, dict[str, PlannedStream]] = {}
     if not sees_all:
@@ -127,16 +136,20 @@ def plan_save(cluster: Cluster, access: RepairAccess, earlier: EarlierCopies, ex
 
     # an empty stream name excludes the whole account
     included = [account for account in streams_by_account if (account, "") not in excluded]
-    without_login = {account for account in included if not access.can_log_in(account, cluster)}
+    needing_login = [account for account in included if account not in definitions]
+    without_login = {account for account in needing_login if not access.can_log_in(account, cluster)}
     accessible = {account: streams_by_account[account] for account in included if account not in without_login}
     return SavePlan(
         accounts=accessible,
-        temporary_keys=tuple(account for account in accessible if not access.has_key(account, cluster)),
+        temporary_keys=tuple(
+            account for account in needing_login if account in accessible and not access.has_key(account, cluster)
+        ),
         missing=tuple(Omission(account, stream="", reason=NO_ACCESS) for account in sorted(without_login)),
         excluded=excluded,
         warnings=tuple(_warnings(cluster, exclude, sees_all=sees_all)),
         sees_all=sees_all,
         assigned=assigned,
+        definitions=definitions,
     )
 
 
@@ -214,7 +227,7 @@ def unchanged_accounts(
         else:
             changed_accounts.add(account)
     for account, streams in plan.accounts.items():
-        if account in changed_accounts or not copies_by_account[account]:
+        if account in changed_accounts or account in plan.definitions or not copies_by_account[account]:
             continue
         # a later phase means that another account copies from the stream, whose backup must not be the older one
         is_followed_by_other_account = any(stream.phase > 0 for stream in streams.values())
@@ -300,7 +313,7 @@ def _parse_exclusion(text: str, cluster: Cluster) -> Key:
     return keys.pop(), stream_name
 
 
-def _sees_all_streams(cluster: Cluster) -> bool:
+def sees_all_streams(cluster: Cluster) -> bool:
     """Tell whether every node and every peer of the meta group has returned a complete JetStream report."""
     reports = [node.jetstream for node in cluster.nodes if isinstance(node.jetstream, Seen)]
     if any(report.lacking for report in reports):

@@ -188,6 +188,9 @@ class StreamSaver:
 
         An unchanged account needs no login if its streams can be hard-linked from earlier backups.
         """
+        if account in self._plan.definitions:
+            self._note_definitions(self._plan.definitions[account])
+            return
         if account in self._plan.unchanged:
             is_linked = await self._link_account(self._plan.unchanged[account])
             if is_linked:
@@ -200,6 +203,12 @@ class StreamSaver:
             failures = {_ALL_STREAMS: str(error)}
         for name, reason in failures.items():
             self.missing[account, name] = Omission(account, name, reason)
+
+    def _note_definitions(self, mirrors: list[SavedStream]) -> None:
+        for mirror in mirrors:
+            if mirror.key not in self._plan.excluded:
+                self.saved[mirror.key] = mirror
+                self._progress.end(mirror.key, 0)
 
     async def _save_with_retries(self, login: Login, account: str, phase: int) -> dict[str, str]:
         """Save an account's streams of one phase, and retry the failed ones on a new connection.

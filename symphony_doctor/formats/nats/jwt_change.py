@@ -8,6 +8,7 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from functools import lru_cache
 from typing import Any, Final
 
 from symphony_doctor.formats.nats import jwt_make, nkey
@@ -25,14 +26,20 @@ class JwtChangeError(Exception):
 
 def trusted_jwts(contents: Iterable[bytes], account: str, trusted: Collection[str]) -> Iterator[Jwt]:
     """Yield the JWTs of an account that one of the ``trusted`` keys has signed, wherever they stand in the contents."""
-    texts = (text for content in contents for text in _JWT.findall(content.decode("ascii", "replace")))
+    texts = (text for content in dict.fromkeys(contents) for text in _JWT.findall(content.decode("ascii", "replace")))
     for text in dict.fromkeys(texts):
         try:
-            jwt = decode(text, kind="account")
+            jwt = _decode_account(text)
         except JwtError:
             continue
         if jwt.subject == account and jwt.signature_valid and jwt.issuer in trusted:
             yield jwt
+
+
+@lru_cache(maxsize=64)
+def _decode_account(text: str) -> Jwt:
+    """Decode with a cache, because one edit of an account reads the same JWT several times."""
+    return decode(text, kind="account")
 
 
 def newest(jwts: Iterable[Jwt]) -> Jwt:

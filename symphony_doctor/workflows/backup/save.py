@@ -22,7 +22,8 @@ from symphony_doctor.backup.node_files import NodeFiles, read_node_files, save_n
 from symphony_doctor.backup.obstacles import add_restore_warnings
 from symphony_doctor.backup.retention.policy import Removal, Retention, plan_removal, remove_backups, settle_removal
 from symphony_doctor.backup.retention.text import removal_document, removal_plan_lines, removal_result_lines
-from symphony_doctor.backup.save.plan import SavePlan, plan_save, unchanged_accounts
+from symphony_doctor.backup.save.definitions import accounts_of_mirrors, definitions_of
+from symphony_doctor.backup.save.plan import SavePlan, plan_save, sees_all_streams, unchanged_accounts
 from symphony_doctor.backup.save.run import AccountSaver, NoSpaceError, StreamSaver, usable_space
 from symphony_doctor.backup.save.text import plan_document, plan_lines, saved_lines, summary, warning_lines
 from symphony_doctor.backup.stream_copy import make_directory, write_file
@@ -36,7 +37,7 @@ from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.errors import DoctorError, NoEvidenceError, NotDoneError, UsageError
 from symphony_doctor.formats.backup_manifest import MANIFEST, Manifest, SavedFile, SavedIdentity
 from symphony_doctor.jetstream.errors import FAILURES
-from symphony_doctor.jetstream.server_reports import read_all_streams
+from symphony_doctor.jetstream.server_reports import StreamRecord, read_all_streams
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import doctor_command, doctor_line
@@ -228,11 +229,8 @@ async def _prepare(request: SaveRequest, session: ChangeSession) -> _Prepared:
         _require_same_operator(latest, cluster)
     earlier_copies = folders.earlier_copies(interrupted_folder, backups)
     node_files = await asyncio.gather(*(read_node_files(node, shells.get(node.name)) for node in cluster.nodes))
-    plan = plan_save(cluster, access, earlier_copies, request.exclude)
+    plan = await _plan(request, session, earlier_copies, latest)
     plan = replace(plan, warnings=(*plan.warnings, *_identity_warnings(node_files, request.encryption)))
-    # an account can count as unchanged only if every server has listed its streams
-    if earlier_copies and plan.sees_all:
-        plan = await _with_unchanged_accounts(plan, session, cluster, earlier_copies, latest)
     return _Prepared(
         cluster=cluster,
         access=access,
@@ -251,25 +249,34 @@ def _require_same_operator(backup: Backup, cluster: Cluster) -> None:
         raise UsageError(f"{backup.folder} is a backup of a cluster with another operator. Use another directory")
 
 
-async def _with_unchanged_accounts(
-    plan: SavePlan, session: ChangeSession, cluster: Cluster, earlier: folders.EarlierCopies, latest: Backup | None
+async def _plan(
+    request: SaveRequest, session: ChangeSession, earlier: folders.EarlierCopies, latest: Backup | None
 ) -> SavePlan:
-    """Mark in a plan the accounts whose streams all equal their copies in ``earlier`` backups, and so need no login.
+    """Plan a backup that logs in to as few accounts as possible.
 
-    An account always needs a login if one of its streams failed in the ``latest`` backup, or if it gets a signing key
-    of ``--lasting-keys``. If the query fails, the plan stays the same.
+    No login is needed if an account has only mirrors in memory, or if all its streams equal their ``earlier`` copies.
+    One is always needed if a stream failed in the ``latest`` backup, or for a signing key of ``--lasting-keys``.
     """
-    needing_login: set[str] = set()
-    if latest:
-        needing_login.update(omission.account for omission in latest.manifest.missing if omission.stream)
-    if session.options.lasting_keys:
-        needing_login.update(plan.temporary_keys)
+    cluster = session.cluster
+    has_lasting_keys = session.options.lasting_keys
+    failed = {omission.account for omission in latest.manifest.missing if omission.stream} if latest else set()
+    mirrors = {} if has_lasting_keys else accounts_of_mirrors(cluster)
+    reported: Sequence[StreamRecord] = ()
+    if (earlier or mirrors) and sees_all_streams(cluster):
+        reported = await _read_streams(session)
+    expected = {account: names for account, names in mirrors.items() if account not in failed}
+    plan = plan_save(cluster, session.access, earlier, request.exclude, definitions_of(expected, reported))
+    needing_login = failed.union(plan.temporary_keys) if has_lasting_keys else failed
+    return replace(plan, unchanged=dict(unchanged_accounts(plan, reported, earlier, needing_login)))
+
+
+async def _read_streams(session: ChangeSession) -> Sequence[StreamRecord]:
+    """Return the streams of all servers, with their whole configurations; none if the query fails."""
     with suppress(*FAILURES):
-        async with session.keys.clients(cluster) as clients:
+        async with session.keys.clients(session.cluster) as clients:
             system = await clients.system(("$SYS.REQ.SERVER.*.JSZ",))
-            reported = await read_all_streams(system, (node.peer_name for node in cluster.nodes))
-        return replace(plan, unchanged=dict(unchanged_accounts(plan, reported, earlier, needing_login)))
-    return plan
+            return await read_all_streams(system, (node.peer_name for node in session.cluster.nodes))
+    return ()
 
 
 def _plan_retention(request: SaveRequest, cluster: Cluster, plan: SavePlan, nodes: Sequence[NodeFiles]) -> Removal:
