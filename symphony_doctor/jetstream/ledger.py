@@ -51,7 +51,8 @@ from symphony_doctor.safety.ledger import (
 
 T = TypeVar("T")
 
-SYSTEM_SUBJECTS: Final = ("$SYS.REQ.ACCOUNT.*.JSZ", "$SYS.REQ.SERVER.PING.JSZ")
+_VARZ: Final = "$SYS.REQ.SERVER.PING.VARZ"
+SYSTEM_SUBJECTS: Final = ("$SYS.REQ.ACCOUNT.*.JSZ", "$SYS.REQ.SERVER.PING.JSZ", _VARZ)
 ACCOUNT_INFO: Final = "$JS.API.INFO"
 
 SETTLE: Final = 20.0
@@ -111,8 +112,9 @@ async def read_full(account: JetStream, servers: Servers | None, *, has_changed:
     if has_changed and has_limits(info):
         await asyncio.sleep(timing.USAGE_UPDATE + _PAUSE_SECONDS)
         return await read_full(account, servers)
-    usage = await servers.ask("$SYS.REQ.SERVER.PING.JSZ", dict[str, Any]) if servers else {}
-    return (*full_limits(info), *full_servers({name: jsz for name, jsz in usage.items() if jsz}))
+    # JSZ has the same numbers, but a server reads the state of all its streams for it
+    usage = await servers.ask(_VARZ, dict[str, Any]) if servers else {}
+    return (*full_limits(info), *full_servers({name: varz for name, varz in usage.items() if varz}))
 
 
 class Ledger(Struct, frozen=True):

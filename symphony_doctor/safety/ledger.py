@@ -185,14 +185,16 @@ def full_limits(account_info: Mapping[str, Any]) -> tuple[str, ...]:
     return tuple(reached)
 
 
-def full_servers(jsz: Mapping[str, Mapping[str, Any]]) -> tuple[str, ...]:
-    """Describe each storage limit that a server has reached. ``jsz`` has the JSZ responses by server name."""
+def full_servers(varz: Mapping[str, Mapping[str, Any]]) -> tuple[str, ...]:
+    """Describe each storage limit that a server has reached. ``varz`` has the VARZ responses by server name."""
     reached = []
-    for server, response in sorted(jsz.items()):
-        config = response.get("config") or {}
+    for server, response in sorted(varz.items()):
+        jetstream = response.get("jetstream") or {}
+        config = jetstream.get("config") or {}
+        usage = jetstream.get("stats") or {}
         for kind, option in (("storage", "max_file"), ("memory", "max_mem")):
             limit = config.get(f"max_{kind}", 0)
-            used = response.get(kind, 0)
+            used = usage.get(kind, 0)
             if 0 < limit <= used:
                 reached.append(f"{option} of {server}")
     return tuple(reached)

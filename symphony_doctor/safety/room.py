@@ -17,6 +17,7 @@ from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.identity import Tier, Token
 from symphony_doctor.model.jetstream import Stream, reported_accounts
+from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.retention import number
 
 UNLIMITED: Final = -1
@@ -218,6 +219,15 @@ class Room(Struct, frozen=True):
             accounts=_account_rooms(cluster),
             streams=[_stream_use(stream, node_by_server) for stream in cluster.streams],
         )
+
+    def by_account(self) -> dict[str, Room]:
+        """Return for each account a room without the others. It judges a change in that account as the whole does."""
+        streams_by_account = by_key((stream.account, stream) for stream in self.streams.values())
+        rooms = {}
+        for key in self.accounts.keys() | streams_by_account.keys():
+            account = [self.accounts[key]] if key in self.accounts else []
+            rooms[key] = Room.of(self.nodes, account, streams_by_account.get(key, ()))
+        return rooms
 
 
 def _configured_space(

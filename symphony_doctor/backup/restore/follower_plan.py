@@ -49,8 +49,9 @@ def _all_account_names(situation: Situation, plan: RestorePlan) -> dict[str, str
     the cluster share a name, the last one gets it.
     """
     keys_by_name = {}
+    saved_names = set(plan.names.values())
     for account in situation.cluster.accounts:
-        if account.name and account.name not in plan.names.values():
+        if account.name and account.name not in saved_names:
             keys_by_name[account.name] = account.key
     names = {account_key: account_key for account_key, _ in situation.streams}
     names.update({account_key: name for name, account_key in keys_by_name.items()})

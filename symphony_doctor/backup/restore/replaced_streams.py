@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from itertools import count
 from pathlib import Path
 from typing import NamedTuple
@@ -49,7 +49,7 @@ class RollbackCopy(NamedTuple):
     stream: SavedStream
 
 
-class ReplacedStreams(Struct):
+class ReplacedStreams(Struct, dict=True):
     """The streams that a restore replaces. ``folders`` has the copy of each that this or an earlier run has deleted."""
 
     plan: RestorePlan
@@ -126,17 +126,25 @@ class ReplacedStreams(Struct):
             if not replicas:
                 replicas = self._rollback_replicas(saved)
             if has_content(live.config, live.state.last_seq, live.state.consumer_count):
-                await prove(loader, saved, replicas, self.room, live.config)
+                await prove(loader, saved, replicas, self._room_of(saved), live.config)
             else:
-                await prove_settings(loader, saved, replicas, self.room)
+                await prove_settings(loader, saved, replicas, self._room_of(saved))
         except RequestFailed as error:
             if isinstance(error, RequestUncertain):
                 raise RequestFailed(f"It is unchanged, because its trial did not end: {error}") from None
             raise StreamInTheWay(f"It is unchanged, because {problem}: {error.reason}") from None
 
+    def _room_of(self, stream: SavedStream) -> Room:
+        """Return the room of a stream's account. A preflight in the whole room would go through all streams."""
+        return self._rooms.get(stream.account, self.room)
+
+    @cached_property
+    def _rooms(self) -> dict[str, Room]:
+        return self.room.by_account()
+
     def _rollback_replicas(self, copy: SavedStream) -> int:
         """Return how many of its replicas a replaced stream could get back. Raises ``RequestFailed`` if none fits."""
-        fit = fit_streams(self.room, [copy])[copy.key]
+        fit = fit_streams(self._room_of(copy), [copy])[copy.key]
         if not fit.replicas:
             raise RequestFailed(fit.reason)
         return min(fit.replicas, saved_replicas(copy))

@@ -229,7 +229,8 @@ def test_limits_count_if_the_change_reached_them() -> None:
     assert full_limits({"tiers": {"R3": {"storage": 12, "limits": {"max_storage": 10}}}}) == ()
     assert len(full_limits({"tiers": {"R3": {"storage": 30, "limits": {"max_storage": 10}}}})) == 1
     account = full_limits({"storage": 12, "limits": {"max_storage": 10}})
-    servers = full_servers({"node2": {"storage": 9, "memory": 1, "config": {"max_storage": 9, "max_memory": 2}}})
+    jetstream = {"stats": {"storage": 9, "memory": 1}, "config": {"max_storage": 9, "max_memory": 2}}
+    servers = full_servers({"node2": {"jetstream": jetstream}})
     assert [each.text for each in newly_full(Record("A", (), account), (*account, *servers))] == [
         "max_file of node2 is reached, so clients cannot write"
     ]
