@@ -34,7 +34,7 @@ from symphony_doctor.sources.node.file_access import is_in_container_of_server, 
 from symphony_doctor.sources.node.ownership import denied_in_resolver, denied_in_store
 from symphony_doctor.sources.node.paths import NodePaths
 from symphony_doctor.sources.node.store import AGAIN, StoreDirectory, unused_stores
-from symphony_doctor.sources.node.store_layout import layout_of
+from symphony_doctor.sources.node.store_layout import can_have_layout, layout_of
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.node.tokens import TokenReader, token_of
 from symphony_doctor.sources.observation import NodeFiles
@@ -188,7 +188,7 @@ class NodeReader:
             user = None  # a repair would give the data to this user, so the file and the container must agree
         denied: list[DeniedData] = []
         layout = None
-        if isinstance(self._store, StoreDirectory):
+        if isinstance(self._store, StoreDirectory) and (user or can_have_layout(self._store.stream_count)):
             store = self._store.path
             tree = self.files.tree(store)
             layout = layout_of(tree) if tree is not None else None

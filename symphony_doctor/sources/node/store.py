@@ -140,6 +140,11 @@ class StoreDirectory(PartialRead):
         # by account, the streams that were read just before one that hung
         self._silent_after: dict[str, set[str]] = {}
 
+    @property
+    def stream_count(self) -> int:
+        """Return the number of streams read so far."""
+        return sum(map(len, self._found.copy().values()))
+
     def store(self, over: Missing | None = None) -> Evidence[Store]:
         """Return the store with its accounts and its disk, without the streams."""
         accounts = self._accounts

@@ -5,7 +5,15 @@ from __future__ import annotations
 import stat
 
 from symphony_doctor.model.jetstream import StoreLayout
-from symphony_doctor.sources.files.tree import Tree
+from symphony_doctor.sources.files.tree import MAX_IN_TREE, Tree
+
+_ENTRIES_PER_STREAM = 4
+"""At least: its directory, meta.inf, meta.sum and msgs."""
+
+
+def can_have_layout(streams: int) -> bool:
+    """Tell whether a store with so many streams can be listed completely, which a layout needs."""
+    return streams * _ENTRIES_PER_STREAM < MAX_IN_TREE
 
 
 def layout_of(tree: Tree) -> StoreLayout | None:
