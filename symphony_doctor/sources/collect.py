@@ -14,7 +14,7 @@ from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT, route_ad
 from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.model.client_path import Endpoint
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
-from symphony_doctor.model.identity import Located
+from symphony_doctor.model.identity import Located, Token
 from symphony_doctor.model.kubernetes import Pod
 from symphony_doctor.sources import load_balancer
 from symphony_doctor.sources.authorities import with_trust
@@ -75,7 +75,7 @@ async def collect(
             return await collect(request, fingerprint, own, redact, learn)
     hosts.forget()
     use_daemon_threads()
-    read_token, read_config = hosts.readers(fingerprint)
+    read_token, read_config = (request.decoders or hosts.decoders).for_next_sample(fingerprint)
     nodes = _distinct(request.directories)
     do = request.control.do
     await _start_debug_pods(request, nodes, hosts)
@@ -174,6 +174,7 @@ async def collect(
         request.profiles,
         request.account,
         read_token.accounts,
+        _accounts_on_disk(files),
     )
     if (outline := request.outline) is not None:
         request = replace(request, outline=lambda seen: outline([*balancers, *seen]))
@@ -188,6 +189,16 @@ async def collect(
 async def _read_node(reader: NodeReader, pacer: Pacer, seconds: float) -> NodeFiles:
     """Read the configuration of a node and then its store, with separate deadlines."""
     return await reader.collect(pacer.deadline(seconds), partial(pacer.deadline, seconds))
+
+
+def _accounts_on_disk(files: Iterable[NodeFiles]) -> dict[str, frozenset[str]]:
+    """Return the accounts of each node whose resolver has only valid JWTs, by the node's directory."""
+    return {
+        node.directory: frozenset(file.account for file in node.account_files.value)
+        for node in files
+        if isinstance(node.account_files, Seen)
+        and all(isinstance(file.token, Token) for file in node.account_files.value)
+    }
 
 
 async def _query_servers(

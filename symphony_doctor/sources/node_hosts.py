@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping
+from collections.abc import AsyncIterator, Collection, Iterable, Mapping
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.instance import Instance
@@ -18,9 +18,8 @@ from symphony_doctor.sources.files.reader_queue import QueuedFiles, ReaderQueue
 from symphony_doctor.sources.host.instance import environment_of, instance_of, servers_of
 from symphony_doctor.sources.host.machine import LocalMachine, RemoteMachine
 from symphony_doctor.sources.host.reported_processes import container_instance
+from symphony_doctor.sources.node.decoders import Decoders
 from symphony_doctor.sources.node.directory import NodeDirectory
-from symphony_doctor.sources.node.stream_configs import StreamConfigReader
-from symphony_doctor.sources.node.tokens import TokenReader
 from symphony_doctor.sources.remote.container_host import ContainerHost, is_container
 from symphony_doctor.sources.remote.host import RemoteHost
 
@@ -29,10 +28,6 @@ if TYPE_CHECKING:
     from symphony_doctor.sources.kubernetes.pod_files import PodFiles
     from symphony_doctor.sources.remote.files import RemoteFiles
     from symphony_doctor.sources.remote.session import RemoteSession
-
-
-_RUNS_PER_CACHE: Final = 100
-"""Samples after which the decoder caches are reset, so that deleted accounts and streams do not stay in memory."""
 
 
 class NodeHosts:
@@ -49,8 +44,7 @@ class NodeHosts:
         self._ended: list[RemoteFiles] = []
         self.server_ids: dict[str, list[int]] = {}
         """the PIDs that ``instance`` has found behind SSH, by the place of the node"""
-        self._runs = 0
-        self._readers: tuple[TokenReader, StreamConfigReader] | None = None
+        self.decoders = Decoders()
 
     def files(self, node: NodeDirectory) -> FileSystem:
         """Return the file system that a node's directory is in."""
@@ -129,13 +123,6 @@ class NodeHosts:
         late = Missing.of(Reason.TIMED_OUT, node.place, "while reading the processes of the host")
         return self._remote[node.place].lost or self._remote[node.place].without_shell or late
 
-    def readers(self, fingerprint: Callable[[str], str]) -> tuple[TokenReader, StreamConfigReader]:
-        """Return the decoders for the next sample. They cache the JWTs and configurations of earlier samples."""
-        if self._readers is None or self._runs % _RUNS_PER_CACHE == 0:
-            self._readers = TokenReader(), StreamConfigReader(fingerprint)
-        self._runs += 1
-        return self._readers
-
     def forget(self) -> None:
         """Clear the cached files, but keep the connections, so that a hung host costs only one timeout in total."""
         self._pods.clear()
@@ -170,7 +157,9 @@ class NodeHosts:
         return {place: each.session.seen_as for place, each in self._remote.items() if each.session.seen_as}
 
     async def close(self) -> None:
-        """End all connections, and delete the debug pods."""
+        """End all connections, and delete the debug pods. Drop the cached files, which can have megabytes."""
+        for files in self._remote.values():
+            files.forget()
         await asyncio.gather(
             *(each.close() for each in (*self._remote.values(), *self._ended)),
             *(each.close() for each in self._debug_pods.values()),

@@ -18,6 +18,7 @@ from symphony_doctor.sources.logs.limits import SlowLog
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
 from symphony_doctor.sources.nats.profiles import Profiles
 from symphony_doctor.sources.nats.session import Session
+from symphony_doctor.sources.node.decoders import Decoders
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.observation import Address, Observation, Sample
 from symphony_doctor.sources.progress import ProgressControl
@@ -109,6 +110,8 @@ class Request(Struct, frozen=True):
     """name or key of the account whose imports and subjects are verified; empty for a sample of all"""
     slow_reads: SlowReads | None = None
     """gives more time to nodes whose files time out; only a command that changes the cluster has it"""
+    decoders: Decoders | None = None
+    """those of earlier samples, for a command that connects to the hosts again for each"""
     slow_logs: dict[str, SlowLog] = field(default_factory=dict)
     """the logs that were slow earlier in this command, by the place of their node"""
 

@@ -5,16 +5,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from msgspec import Struct
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from symphony_doctor.changes.dialogue import Dialogue
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.changes.session import ChangeSession, Diagnosis
+from symphony_doctor.memory import free_earlier_samples, share_heap_between_threads
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.kubernetes.discovery import with_containers
+from symphony_doctor.sources.node.decoders import Decoders
 from symphony_doctor.sources.remote.container_host import ContainerHost
 from symphony_doctor.sources.request import Request
 from symphony_doctor.sources.slow_reads import SlowReads
@@ -37,6 +39,7 @@ def open_session(
     ``problems`` name the plugins that were not loaded. With ``is_json``, text goes to standard error. With
     ``needs_terminal``, a question without a terminal is a usage error instead of a no.
     """
+    share_heap_between_threads()
     if secrets is None:
         secrets = new_secrets()
     dialogue = Dialogue(secrets, yes=options.yes, is_json=is_json, needs_terminal=needs_terminal)
@@ -56,10 +59,11 @@ class _LiveObserver(Struct, frozen=True):
 
     secrets: Secrets
     problems: Sequence[str]
+    decoders: Decoders = field(default_factory=Decoders)
 
     async def observe(self, request: Request) -> Cluster:
         """Read the cluster, without running checks."""
-        request = await _with_current_addresses(request)
+        request = await self._prepared(request)
         return await observe(request, self.secrets)
 
     async def diagnose(self, request: Request, checks: Sequence[Check], wait: float | None) -> Diagnosis:
@@ -68,10 +72,15 @@ class _LiveObserver(Struct, frozen=True):
         With ``wait`` above 0, repeat until healthy, for at most so many seconds. With 0, confirm the findings on a
         second sample. With ``None``, do neither.
         """
-        request = await _with_current_addresses(request)
+        request = await self._prepared(request)
         return await diagnose_with_snapshot(
             request, checks, self.secrets, problems=self.problems, wait=wait or 0.0, confirms=wait is not None
         )
+
+    async def _prepared(self, request: Request) -> Request:
+        """Free the memory of earlier samples, and return the request for the next one."""
+        free_earlier_samples()
+        return await _with_current_addresses(replace(request, decoders=self.decoders))
 
 
 async def _with_current_addresses(request: Request) -> Request:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
+from io import BytesIO
 from typing import Annotated, Final
 
 import msgspec
@@ -64,15 +65,19 @@ class _Entry(msgspec.Struct, gc=False):
 def journald_lines(output: bytes) -> bytes:
     """Return the valid entries as ``journalctl --output=short-iso`` prints them, the oldest first."""
     decoder = msgspec.json.Decoder(_Entry, strict=False)
-    entries = []
-    for line in output.splitlines():
+    times = []
+    lines = []
+    # entry by entry, because the journal of a large cluster has megabytes
+    for line in BytesIO(output):
         try:
-            entries.append(decoder.decode(line))
+            entry = decoder.decode(line)
         except NOT_JSON:
             continue
-    if entries and entries[0].at > entries[-1].at:
-        entries.reverse()
-    return "".join(map(_lines, entries)).encode("utf-8", "replace")
+        times.append(entry.at)
+        lines.append(_lines(entry).encode("utf-8", "replace"))
+    if times and times[0] > times[-1]:
+        lines.reverse()
+    return b"".join(lines)
 
 
 def _lines(entry: _Entry) -> str:

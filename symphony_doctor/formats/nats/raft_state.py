@@ -11,6 +11,7 @@ import struct
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from enum import IntEnum
+from sys import intern
 from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
@@ -35,8 +36,8 @@ _APPEND_ENTRY: Final = 42
 _SNAPSHOT_NAME: Final = lazy_pattern(r"snap\.(\d{1,20})\.(\d{1,20})")
 
 
-ReadConfig: TypeAlias = Callable[[bytes, str], StreamConfig]
-"""Decodes the JSON of a stream's configuration, given with the stream's name."""
+ReadConfig: TypeAlias = Callable[[bytes, str, str], StreamConfig]
+"""Decodes the configuration of a stream from its JSON, its name and its account."""
 
 _REDUNDANT: Final = 3
 """Minimum number of replicas with which a group survives the loss of one."""
@@ -272,15 +273,18 @@ def _account(client: _Client | None) -> str:
 def _assignment(stream: _Stream, read_config: ReadConfig | None) -> Assignment:
     config = msgspec.json.decode(stream.stream, type=_Config)
     durable = tuple(each.name for each in stream.Consumers or () if each.consumer and each.consumer.durable_name)
+    account = _account(stream.client)
+    peers = (stream.group.peers or ()) if stream.group else ()
+    # the texts are interned, because thousands of streams share them
     return Assignment(
-        account=_account(stream.client),
-        stream=config.name,
+        account=intern(account),
+        stream=intern(config.name),
         replicas=max(1, config.num_replicas),
-        storage=config.storage,
-        peers=(stream.group.peers or ()) if stream.group else (),
+        storage=intern(config.storage),
+        peers=tuple(map(intern, peers)),
         consumers=durable,
         is_mirror=config.mirror is not None,
-        config=read_config(bytes(stream.stream), config.name) if read_config is not None else None,
+        config=read_config(bytes(stream.stream), config.name, account) if read_config is not None else None,
         raft_group=stream.group.name if stream.group else "",
         narrow_consumers=tuple(_narrow(stream.Consumers or ())),
     )

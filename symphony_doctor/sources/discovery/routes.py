@@ -41,7 +41,7 @@ def _reader(node: NodeDirectory, files: FileSystem, hosts: NodeHosts, *, read_da
     environment = partial(hosts.server_environment, node, here, files)
     # the data can be in the working directory of the instance
     instance = partial(hosts.instance, node, here) if read_data else lambda: None
-    readers = hosts.readers(lambda _: "")
+    readers = hosts.decoders.for_next_sample(lambda _: "")
     return NodeReader(node, *readers, lambda _: "", environment, files, instance, read_data=read_data)
 
 

@@ -391,7 +391,7 @@ class JszPages:
                 return known
             self.lacks_configs = True
         data = bytes(stream.config)
-        return self._read_config.answered(data, stream.name), _needed_level(data)
+        return self._read_config.answered(data, stream.name, account), _needed_level(data)
 
     def _stream(self, account: str, stream: _StreamDetail) -> StreamState:
         cluster = stream.cluster or _NO_CLUSTER
@@ -429,7 +429,7 @@ def _sharing(stream: StreamState, earlier: Mapping[str, StreamState]) -> StreamS
 
 def _upstream(upstream: _Upstream) -> UpstreamState:
     return UpstreamState(
-        upstream.name,
+        intern(upstream.name),
         counted(upstream.lag),
         upstream.active / timing.NANOSECONDS if upstream.active >= 0 else -1.0,
         upstream.error.description if upstream.error else None,

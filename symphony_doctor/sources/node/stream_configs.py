@@ -1,4 +1,4 @@
-"""Parsing of stream configurations, with a cache for those that differ only in the stream's name."""
+"""Parsing of stream configurations, with a cache for those that differ only in the stream's name or account."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from symphony_doctor.formats.nats import stream_meta
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.jetstream import OWN_NAME, StreamConfig, StreamDirectory
+from symphony_doctor.model.names import is_account_key
 
 T = TypeVar("T")
 
@@ -35,6 +36,7 @@ class Interner:
 _HEAD: Final = re.compile(rb'\{(?:"Created":"[^"\\]*",)?"name":"((?:KV_|OBJ_)?([A-Za-z0-9_-]+))"')
 """The start of a configuration as the server writes it: with the creation time in meta.inf, without it in JSZ."""
 
+_EXTERNAL_SUBJECT: Final = re.compile(r"(?:mirror|sources\.\d+)\.external\.(?:api|deliver)")
 
 _LONGEST: Final = 2_048
 """Largest configuration that is cached, in bytes. A typical one has 600."""
@@ -57,12 +59,31 @@ class _Alike(Struct):
     is_general: bool
 
 
+class _Template(Struct):
+    """The configuration of a mirror or source, whose only use of its ``account`` is in the subjects to its origin."""
+
+    config: StreamConfig
+    account: str
+    known: dict[str, StreamConfig] = {}
+
+    def for_account(self, account: str) -> StreamConfig:
+        """Return the same configuration in another account. It shares the settings that do not name the account."""
+        if account not in self.known:
+            settings = tuple(
+                (setting[0], setting[1].replace(self.account, account)) if self.account in setting[1] else setting
+                for setting in self.config.settings
+            )
+            self.known[account] = replace(self.config, settings=settings)
+        return self.known[account]
+
+
 class StreamConfigReader:
     """A caching parser of stream configurations. For most streams of a large cluster, it only extracts the name."""
 
     def __init__(self, fingerprint: Callable[[str], str]) -> None:
         self._fingerprint = fingerprint
         self._alike: dict[bytes, _Alike] = {}
+        self._templates: dict[tuple[bytes, ...], _Template] = {}
         self._accounts: dict[tuple[str, bytes], tuple[StreamDirectory, ...]] = {}
         self.once = Interner()
 
@@ -70,9 +91,22 @@ class StreamConfigReader:
         """Return the configuration in a meta.inf. Raises ``FormatError``, which names the file, if it is invalid."""
         return self._read(data, lambda: stream_meta.parse(data, file, self._fingerprint))
 
-    def answered(self, data: bytes, name: str) -> StreamConfig:
-        """Return the configuration of the stream ``name`` from the JSON of a server's response."""
-        return self._read(data, lambda: self._of_api(data, name))
+    def answered(self, data: bytes, name: str, account: str = "") -> StreamConfig:
+        """Return the configuration of the stream ``name`` from the JSON of a server's response.
+
+        Symphony gives each user the same mirrors, except for the key of the user's ``account`` in a subject.
+        """
+        around_account = tuple(data.split(account.encode())) if account and len(data) <= _LONGEST else (data,)
+        if len(around_account) == 1 or not is_account_key(account):
+            return self._read(data, lambda: self._of_api(data, name))
+        template = self._templates.get(around_account)
+        if template is not None:
+            return template.for_account(account)
+        config = self._of_api(data, name)
+        uses = sum(value.count(account) for path, value in config.settings if _EXTERNAL_SUBJECT.fullmatch(path))
+        if uses == len(around_account) - 1 and len(self._templates) < _MAX_CACHED:
+            self._templates[around_account] = _Template(config, account)
+        return config
 
     def account(
         self, name: str, digest: bytes, read: Callable[[], Iterable[StreamDirectory]]

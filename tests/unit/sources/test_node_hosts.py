@@ -31,7 +31,7 @@ def test_only_a_host_that_was_lost_is_connected_to_again() -> None:
 
 def test_decoders_last_for_many_looks_and_not_for_ever() -> None:
     hosts = NodeHosts({})
-    results = [hosts.readers(str) for _ in range(101)]
+    results = [hosts.decoders.for_next_sample(str) for _ in range(101)]
 
     assert all(each is results[0] for each in results[:100])
     assert results[100] is not results[0]
