@@ -90,6 +90,8 @@ class ChangeSession:
     """
 
     report: Report
+    has_current_report = False
+    """the newest read was a diagnosis with all ``checks``"""
     is_confirmed = False
     """the confirmation of the access covers the plan that follows it; a plan with a new cost resets this"""
 
@@ -158,6 +160,7 @@ class ChangeSession:
     def remember(self, cluster: Cluster) -> Cluster:
         """Store the newest state of the cluster, and return it. Later journal entries name this cluster."""
         self.cluster = cluster
+        self.has_current_report = False
         self.launches.note(cluster)
         self.net_state.note(cluster)
         self.journal.cluster = f"{cluster.name}: {', '.join(node.name for node in cluster.nodes)}"
@@ -181,7 +184,9 @@ class ChangeSession:
         if checks is None:
             checks = self.checks
         self.report, cluster = await self._observer.diagnose(self.with_retries(self.request), checks, wait)
-        return self.report, self.remember(cluster)
+        self.remember(cluster)
+        self.has_current_report = len(checks) == len(self.checks)
+        return self.report, cluster
 
     async def wait_for(
         self,

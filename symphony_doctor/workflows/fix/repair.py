@@ -45,6 +45,7 @@ from symphony_doctor.workflows.fix.result import Repaired, report_result
 from symphony_doctor.workflows.fix.selection import plan_selected, planner_for
 
 _MAX_ROUNDS = 5
+_SUCCESSES = frozenset({Verdict.FIXED, Verdict.WRITTEN, Verdict.NOT_NEEDED})
 
 
 async def diagnose_and_repair(
@@ -134,6 +135,7 @@ class Repair:
         self._session = session
         self._permits = frozenset(Permit) if session.dialogue.can_ask else permits_of(session.options)
         """the permissions that a plan may use, such as ``--restart``; all of them if a person can confirm the plan"""
+        self._has_added_key = False
         self._display = PlanDisplay(session)
         self._agreement = Agreement(session.dialogue, session.options.confirmed)
 
@@ -234,6 +236,7 @@ class Repair:
         key arrives when the repair starts that node anyway.
         """
         self._permits -= {Permit.SYSTEM_KEY}
+        self._has_added_key = True
         if key.is_extra:
             self.progress.has_changed = True
         self.progress.has_restarted = True
@@ -279,17 +282,19 @@ class Repair:
 
     async def _verify(self, chosen: Sequence[Check]) -> Report:
         """Return the report of the ``chosen`` checks after a round, once the cluster has settled."""
-        if not self._is_verified_by_executor(chosen):
+        if not self._is_verified(chosen):
             await self._session.wait_for(self.progress.has_settled, SETTLE_SECONDS, chosen)
         return self._session.report
 
-    def _is_verified_by_executor(self, chosen: Sequence[Check]) -> bool:
-        """Tell whether the executor's diagnosis after its last step, which ran all checks, makes another needless."""
-        if self.progress.may_restart or self.progress.has_restarted:
+    def _is_verified(self, chosen: Sequence[Check]) -> bool:
+        """Tell whether the healthy diagnosis after the last step or restart makes another one needless."""
+        session = self._session
+        if not session.has_current_report or len(chosen) != len(session.checks):
             return False
-        are_all_fixed = {outcome.verdict for outcome in self.outcomes} == {Verdict.FIXED}
-        are_all_chosen = len(chosen) == len(self._session.checks)
-        return are_all_fixed and are_all_chosen and self._session.report.is_healthy
+        # the rollback of a partial edit, and the completion of a new key, come after that diagnosis
+        if self._has_added_key or any(outcome.verdict not in _SUCCESSES for outcome in self.outcomes):
+            return False
+        return session.report.is_healthy and self.progress.has_settled(session.report)
 
     def _has_work_left(self, report: Report) -> bool:
         """Tell whether a root finding remains that is at least a warning, or that this repair has tried to remove."""
