@@ -21,6 +21,7 @@ from benchmarks import (
     bundle,
     client_paths,
     diagnosis,
+    elections,
     files,
     first_run,
     joining,
@@ -32,6 +33,7 @@ from benchmarks import (
     publishing,
     releases,
     removing,
+    repairing,
     replacing,
     scaling,
     timeline,
@@ -69,7 +71,9 @@ def whole() -> None:
     first_run.main(first_run.ROUNDS)
     jump_host.main(jump_host.ROUNDS)
     replacing.main(replacing.ROUNDS)
+    repairing.main(repairing.ROUNDS)
     users.main(users.ROUNDS, users.USERS)
+    elections.main(elections.RUNS, elections.USERS)
     transports.main()
 
 

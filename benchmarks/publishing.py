@@ -21,7 +21,7 @@ from typing import TypeVar
 
 from nats.js import JetStreamContext
 
-from benchmarks._paired import quartiles
+from benchmarks._paired import print_ratio, quartiles
 from benchmarks.live import filled
 from symphony_doctor.lab.cluster import Lab
 
@@ -35,6 +35,8 @@ SECONDS = 5.0
 
 MAX_ADDED = 1.0
 """Milliseconds that the doctor's requests may add to the 99th percentile with ``--gentle``."""
+
+MAX_RATIO_TO_GENTLE = 2.0
 
 RECORD = bytes(1024)
 PAUSE = 0.002
@@ -92,7 +94,8 @@ def _percentile(took: list[float], percent: int) -> float:
     return statistics.quantiles(took, n=100)[percent - 1] * 1000
 
 
-async def _measure(lab: Lab, rounds: int, seconds: float, *options: str) -> None:
+async def _measure(lab: Lab, rounds: int, seconds: float, *options: str) -> float:
+    """Print the delays, and return the milliseconds that the requests add to the 99th percentile."""
     turns: dict[str, list[list[float]]] = {"alone": [], "beside the doctor": [], "beside other programs": []}
     alone, diagnosed, burdened = turns.values()
     durations = []
@@ -125,6 +128,7 @@ async def _measure(lab: Lab, rounds: int, seconds: float, *options: str) -> None
         "  slowest: "
         + ", ".join(f"{statistics.median(map(max, took)) * 1000:.0f} ms {name}" for name, took in turns.items())
     )
+    return middle
 
 
 async def main(rounds: int, accounts: int, streams: int, *, seconds: float = SECONDS) -> None:
@@ -132,10 +136,14 @@ async def main(rounds: int, accounts: int, streams: int, *, seconds: float = SEC
     with tempfile.TemporaryDirectory(prefix="symphony-benchmark-") as name:
         lab = await filled(Path(name) / "lab", accounts, streams)
         try:
-            await _measure(lab, rounds, seconds)
-            await _measure(lab, rounds, seconds, "--gentle")
+            default = await _measure(lab, rounds, seconds)
+            gentle = await _measure(lab, rounds, seconds, "--gentle")
         finally:
             await lab.stop()
+    if gentle > 0:
+        print_ratio("added delay at p99, default / gentle", quartiles([default / gentle]), most=MAX_RATIO_TO_GENTLE)
+    else:
+        print("  added delay at p99, default / gentle: no ratio, because --gentle adds nothing measurable")
 
 
 if __name__ == "__main__":

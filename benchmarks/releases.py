@@ -1,6 +1,6 @@
 """A default `run` on a healthy cluster of three nodes, in paired runs against another installation.
 
-Run: python -m benchmarks.releases OTHER_VIRTUAL_ENVIRONMENT [ROUNDS]
+Run: python -m benchmarks.releases OTHER_VIRTUAL_ENVIRONMENT [ROUNDS] [ACCOUNTS]
 
 Install both from wheels with pip, which compiles them, and use the same versions of Python and of the libraries.
 Imports take more than half of the time, so an editable or uncompiled installation distorts the ratio.
@@ -47,5 +47,5 @@ def main(other: Path, rounds: int = ROUNDS, accounts: int = ACCOUNTS) -> None:
 
 if __name__ == "__main__":
     if not sys.argv[1:]:
-        raise SystemExit("usage: python -m benchmarks.releases OTHER_VIRTUAL_ENVIRONMENT [ROUNDS]")
-    main(Path(sys.argv[1]).absolute(), *map(int, sys.argv[2:3]))
+        raise SystemExit("usage: python -m benchmarks.releases OTHER_VIRTUAL_ENVIRONMENT [ROUNDS] [ACCOUNTS]")
+    main(Path(sys.argv[1]).absolute(), *map(int, sys.argv[2:4]))

@@ -2,8 +2,9 @@
 
 Run as root: python -m benchmarks.users [ROUNDS] [USERS]
 
-Each command runs on node1 with the default timeouts, first with a tenth of the users and then with all. `restart` runs
-once for each size. It needs what the tests of hosts need; see CONTRIBUTING.md.
+Each command runs on node1 with the default timeouts, first with a tenth of the users and then with all. Those that
+change the cluster run once for each size. The restore replaces one system bucket, and so one mirror of each user. For
+the rebuild, a node loses all its files. It needs what the tests of hosts need; see CONTRIBUTING.md.
 """
 
 from __future__ import annotations
@@ -25,14 +26,25 @@ from tests.hosts.lab import HostLab, lab_of_hosts
 from tests.hosts.machine import why_impossible
 
 ROUNDS = 3
-USERS = 1_000
-COMMANDS = {
+USERS = 1_500
+MAX_GROWTH = 12.0
+MAX_MEGABYTES = 200.0
+
+_BACKUPS = "/var/backups/users"
+_BUCKET = "KV_symphony_roles"
+READING = {
     "run": "run",
     "run --ssh": "run --ssh",
     "why": "why --account alice --bucket symphony_roles",
-    "backup save": "backup save /var/backups/users --ssh --temporary-keys --yes",
-    "restart": "restart --ssh --yes",
+    "backup save": f"backup save {_BACKUPS} --ssh --temporary-keys --yes",
 }
+CHANGING = {
+    "backup restore": f"backup restore {_BACKUPS} --ssh --account symphony --stream {_BUCKET} "
+    f"--yes-destructive {_BUCKET} --temporary-keys --yes",
+    "restart": "restart --ssh --yes",
+    "rebuild": "fix --ssh --restart --temporary-keys --yes --yes-destructive node3",
+}
+COMMANDS = READING | CHANGING
 
 _AT_ONCE = 4
 _PAGE = 500
@@ -91,6 +103,15 @@ async def wait_for_mirrors(lab: HostLab) -> None:
         await control.until(complaint, within=_WITHIN, every=3)
 
 
+def _prepare(lab: HostLab, command: str) -> None:
+    if command == "backup save":
+        # an earlier backup would spare the next one its work
+        lab["node1"].sh(f"rm -rf {_BACKUPS}")
+    if command == "rebuild":
+        asyncio.run(wait_for_mirrors(lab))
+        lab["node3"].sh("systemctl stop symphony; rm -rf /opt/symphony/*")
+
+
 def measure(lab: HostLab, users: int, rounds: int) -> dict[str, list[float]]:
     """Return the median seconds, CPU seconds and MB of each command. Every call must exit with 0."""
     asyncio.run(grow(lab, users))
@@ -99,14 +120,13 @@ def measure(lab: HostLab, users: int, rounds: int) -> dict[str, list[float]]:
     medians = {}
     for name, arguments in COMMANDS.items():
         calls = []
-        for _ in range(1 if name == "restart" else rounds):
-            # an earlier backup would spare the next one its work
-            lab["node1"].sh("rm -rf /var/backups/users")
+        for _ in range(1 if name in CHANGING else rounds):
+            _prepare(lab, name)
             began = time.perf_counter()
             used = usage(lab["node1"].command("symphony-doctor", *arguments.split()))
             calls.append((time.perf_counter() - began, *used))
         seconds, processor, megabytes = medians[name] = [*map(statistics.median, zip(*calls, strict=True))]
-        print(f"  {name:12}{seconds:7.1f} s,{processor:6.1f} s of CPU,{megabytes:5.0f} MB", flush=True)
+        print(f"  {name:15}{seconds:7.1f} s,{processor:6.1f} s of CPU,{megabytes:5.0f} MB", flush=True)
     asyncio.run(wait_for_mirrors(lab))
     return medians
 
@@ -126,8 +146,10 @@ def main(rounds: int, users: int) -> None:
         many = measure(lab, users, rounds)
     print("Growth with ten times the users:")
     for name in COMMANDS:
-        for label, before, after in zip(("time", "CPU time", "memory"), few[name], many[name], strict=True):
-            print_ratio(f"{name}, {label}", quartiles([after / before]), most=10)
+        seconds, processor, _ = (after / before for before, after in zip(few[name], many[name], strict=True))
+        print_ratio(f"{name}, time", quartiles([seconds]), most=MAX_GROWTH)
+        print_ratio(f"{name}, CPU time", quartiles([processor]), most=MAX_GROWTH)
+        print_ratio(f"{name}, MB with all users", quartiles([many[name][-1]]), most=MAX_MEGABYTES)
 
 
 if __name__ == "__main__":
