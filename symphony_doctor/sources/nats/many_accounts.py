@@ -91,7 +91,7 @@ class ResolverSurvey(Struct, frozen=True):
         return jwts
 
     async def _differing_accounts(self, jwts: StoredJwts) -> set[str] | None:
-        """Return the accounts for which a resolver has another JWT; ``None`` if a resolver does not respond.
+        """Return the accounts for which a resolver has another JWT; ``None`` if it does not respond, or lacks one.
 
         They include the accounts that no server has loaded, and that are not in the files which were read.
         """
@@ -101,7 +101,9 @@ class ResolverSurvey(Struct, frozen=True):
             if pack is None:
                 return None
             if pack:
-                return {account for account, text in pack.items() if sha256(text).digest() not in digests}
+                differing = {account for account, text in pack.items() if sha256(text).digest() not in digests}
+                # otherwise the resolver has lost a file, which still counts for its digest
+                return differing or None
         return set()
 
     def _decode(self, text: bytes) -> Token | Flaw:

@@ -94,7 +94,7 @@ def test_a_resolver_sends_its_jwts_only_if_they_differ_from_those_read(read, wal
     def respond(body):
         if body != bytes(one ^ other for one, other in zip(*(sha256(each).digest() for each in held), strict=True)):
             walked.append(body)
-            yield from ((0, b"KEY|" + each) for each in held)
+            yield from ((0, b"KEY%d|%s" % each) for each in enumerate(held))
         yield 1, b""
 
     reading = Reading(reader, StreamConfigReader(str), str, known_accounts=reader.accounts)
