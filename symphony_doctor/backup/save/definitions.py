@@ -20,11 +20,11 @@ from symphony_doctor.model.lookup import by_key
 def accounts_of_mirrors(cluster: Cluster) -> dict[str, set[str]]:
     """Return the names of the streams of each account that has only mirrors in memory."""
     streams_by_account = by_key((stream.account, stream) for stream in cluster.streams)
-    return {
-        account: {stream.name for stream in streams}
-        for account, streams in streams_by_account.items()
-        if all(map(is_memory_mirror, streams))
-    }
+    names_by_account = {}
+    for account, streams in streams_by_account.items():
+        if all(map(is_memory_mirror, streams)):
+            names_by_account[account] = {stream.name for stream in streams}
+    return names_by_account
 
 
 def definitions_of(expected: Mapping[str, set[str]], reported: Iterable[StreamRecord]) -> dict[str, list[SavedStream]]:
@@ -34,11 +34,12 @@ def definitions_of(expected: Mapping[str, set[str]], reported: Iterable[StreamRe
     """
     now = datetime.now(UTC)
     streams_by_account = by_key((stream.account, stream) for stream in reported if stream.account in expected)
-    return {
-        account: [_definition(stream, now) for stream in streams]
-        for account, streams in streams_by_account.items()
-        if {stream.name for stream in streams} == expected[account] and all(map(_is_only_a_definition, streams))
-    }
+    definitions = {}
+    for account, streams in streams_by_account.items():
+        names = {stream.name for stream in streams}
+        if names == expected[account] and all(map(_is_only_a_definition, streams)):
+            definitions[account] = [_definition(stream, now) for stream in streams]
+    return definitions
 
 
 def _is_only_a_definition(stream: StreamRecord) -> bool:

@@ -25,7 +25,7 @@ def test_at_most_64_streams_of_a_large_or_unknown_size_are_copied_at_once(size, 
     assert scaled_at_once([planned] * count, cluster) == expected
 
 
-@pytest.mark.parametrize("doubt", ["", "refusal", "restart", "selection", "warning"])
+@pytest.mark.parametrize("doubt", ["", "refusal", "later read", "selection", "warning"])
 def test_the_diagnosis_that_verified_the_steps_is_repeated_only_in_doubt(tmp_path, monkeypatch, doubt):
     finding = Finding("x", "", Subject("stream", "S"), (), (), ())
     warned = replace(NO_FINDINGS, findings=(ReportedFinding("x", "JS001", "x", Severity.WARNING, finding, None, ""),))
@@ -38,7 +38,9 @@ def test_the_diagnosis_that_verified_the_steps_is_repeated_only_in_doubt(tmp_pat
     async def run_round(*_):
         await session.diagnose()
         repair.outcomes.append(Outcome(None, Verdict.REFUSED if doubt == "refusal" else Verdict.FIXED, ""))
-        repair.progress.may_restart = doubt == "restart"
+        repair.progress.has_restarted = True
+        if doubt == "later read":
+            session.remember(replace(healthy()))
 
     session = FakeSession(tmp_path, look=look)
     session.checks = installed_checks()

@@ -189,3 +189,17 @@ def test_a_future_node_is_read_from_its_configuration() -> None:
         cluster="prod",
         max_ha_assets=9,
     )
+
+
+def test_the_room_of_one_account_judges_its_streams_as_the_whole_room_does() -> None:
+    nodes = [node("n1"), node("n2", used=900 * MB), node("n3")]
+    accounts = [AccountRoom(key, key, disk(limit * MB), is_complete=True) for key, limit in (("A", 100), ("B", 900))]
+    sizes = {("A", "fits"): 1, ("A", "over"): 60, ("B", "fits"): 1, ("B", "large"): 200, ("unknown", "S"): 1}
+    room = Room.of(nodes, accounts, [stream(name, size * MB, account=key) for (key, name), size in sizes.items()])
+
+    rooms = room.by_account()
+    verdicts = [preflight(rooms[each.account], [Change(each, 3)])[0] for each in room.streams.values()]
+
+    assert verdicts == [preflight(room, [Change(each, 3)])[0] for each in room.streams.values()]
+    assert [each.fits for each in verdicts[:4]] == [True, False, True, False]
+    assert rooms["A"].streams.keys() == {("A", "fits"), ("A", "over")}

@@ -110,3 +110,33 @@ def test_the_threads_of_several_nodes_share_one_reader() -> None:
             assert list(threads.map(names_read, by_node)) == by_node
     finally:
         sys.setswitchinterval(usual_interval)
+
+
+@pytest.mark.parametrize(
+    "further",
+    [
+        {"mirror": {"name": "KV_roles", "external": {"api": "api", "deliver": "deliver.ACCOUNT"}}},
+        {"sources": [{"name": "A", "external": {"api": "ACCOUNT.api", "deliver": "ACCOUNT.deliver"}}]},
+        {"mirror": {"name": "ACCOUNT", "external": {"api": "api", "deliver": "deliver.ACCOUNT"}}},
+        {"subjects": ["ACCOUNT.BB"]},
+        {"description": "of ACCOUNT", "metadata": {"ACCOUNT": "x"}},
+    ],
+)
+def test_a_configuration_that_names_its_account_is_read_as_without_a_cache(further) -> None:
+    def fresh() -> StreamConfigReader:
+        return StreamConfigReader(lambda text: f"secret:{hash(text)}")
+
+    shared = fresh()
+    for account in ("A" + "B" * 55, "A" + "C" * 55, "A" + "B" * 55):
+        data = meta("BB", **further).replace(b"ACCOUNT", account.encode())
+        assert shared.answered(data, "BB", account) == fresh().answered(data, "BB")
+
+
+def test_the_mirrors_of_all_users_share_their_other_settings() -> None:
+    read = reader()
+    one, other = (
+        read.answered(meta("M", mirror={"name": "M", "external": {"deliver": f"deliver.{account}"}}), "M", account)
+        for account in ("A" + "B" * 55, "A" + "C" * 55)
+    )
+    different = [mine[0] for mine, theirs in zip(one.settings, other.settings, strict=True) if mine is not theirs]
+    assert different == ["mirror.external.deliver"]
