@@ -83,11 +83,12 @@ async def messages(client: Client, stream: str) -> list[Message]:
 
 async def messages_on(client: Client, stream: str, server: str) -> list[Message]:
     """Make a server the leader, since only leaders respond, and return the messages of its replica."""
-    pause = 0.0
-    if client.connected_server_version.minor == 10:
+    minor_version = client.connected_server_version.minor
+    pause = 1.5 if minor_version == 10 else 0.0
+    if minor_version <= 12 and (await info(client, stream))["config"].get("sources"):
         # A new leader takes up to 0.6 s to find its position in its sources, and must not be replaced meanwhile. A
         # former leader checks its sources once more within 10 s: if it has just been elected again, it copies all anew.
-        pause = 11 if (await info(client, stream))["config"].get("sources") else 1.5
+        pause = 11
     deadline = time.monotonic() + max(90, 20 * pause)
     while time.monotonic() < deadline:
         leader = await _leader(client, stream)

@@ -141,6 +141,8 @@ def test_an_upgrade_under_load_loses_nothing(tmp_path: Path) -> None:
             assert "The servers run " in done.output
             assert MIDDLE not in done.output.splitlines()[-1]
             assert "no credentials" not in done.output
+            # with interest retention, a restarted replica can miss an acknowledgement
+            one.records["alice", "EVENTS"].may_keep_more = True
             assert await audit.audit(one, is_last=True) == []
 
     old = server_of(MIDDLE)
