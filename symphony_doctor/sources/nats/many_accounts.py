@@ -27,7 +27,7 @@ MANY_ACCOUNTS: Final = 100
 _LOOKUPS_AT_ONCE: Final = 32
 
 _PACKS_PER_SERVER: Final = 5
-"""One resolver, chosen at random, responds to CLAIMS.PACK. A given one is left out in less than 1 % of the runs."""
+"""One resolver, chosen at random, responds to CLAIMS.PACK. Each has over 99 % chance to respond at least once."""
 
 
 class StoredJwt(Struct, frozen=True):

@@ -198,8 +198,8 @@ async def request_pack(
 ) -> dict[str, bytes] | None:
     """Return every JWT of whichever resolver responds, by account; ``None`` if its last, empty reply does not arrive.
 
-    A resolver sends no JWT if the XOR of the SHA-256 ``digests`` is that of its own JWTs (accounts.go). That spares it
-    the work, which can block a route for seconds.
+    The request contains the XOR of the SHA-256 ``digests``. If it matches the resolver's JWTs, none is sent
+    (accounts.go). Sending all of them can block a route for seconds.
     """
     combined = reduce(xor, map(int.from_bytes, digests)).to_bytes(sha256().digest_size) if digests else b""
     replies = await connection.gather(PACK, lambda it: bool(it) and not it[-1], deadline, combined)
