@@ -60,9 +60,11 @@ def replica_diverged(cluster: Cluster) -> Iterator[Finding | Gap]:
     the stores of all nodes. That shows only a longer copy with an older last message, while nothing is written.
 
     What else it could be: a replica that is catching up is not reported: see JS003. A copy with more messages can also
-    have missed a deletion. Those messages then come back with the repair. In an interest or work queue stream, the
-    finding names the copies that keep acknowledged messages, and otherwise the minority. There a restarted server can
-    keep acknowledged messages for 5 minutes, which is not reported.
+    have missed a deletion. Those messages then come back with the repair. Before NATS 2.10.28 and 2.11.2, a killed
+    server can bring purged messages back. If only the server that started last has earlier messages there, the finding
+    names its copy. In an interest or work queue stream, the finding names the copies that keep acknowledged messages,
+    and otherwise the minority. There a restarted server can keep acknowledged messages for 5 minutes, which is not
+    reported.
 
     By hand: let a node with all messages lead. Stop the other node, move its copy and its Raft logs aside, and start
     it. Reapplying the configuration or restarting the node does not help. If each copy has messages of its own, decide
@@ -111,7 +113,6 @@ def _finding(node: Node, votes: list[Vote], where: str, remedies: tuple[Remedy, 
     names = dict.fromkeys(vote.stream.name for vote in votes)
     kept = tuple(sorted({copy.node for vote in votes for copy in vote.kept}))
     streams = f"{verb(len(votes), 'Stream', 'Streams')} {listing(names)}"
-    leads = any(vote.leader == node.name for vote in votes)
     contested = dict.fromkeys(vote.stream.name for vote in votes if vote.is_contested)
     if contested:
         most = "most other nodes" if all(len(vote.kept) > len(vote.odd) for vote in votes) else listing(kept)
@@ -123,12 +124,7 @@ def _finding(node: Node, votes: list[Vote], where: str, remedies: tuple[Remedy, 
     needed = leaders if all(vote.is_leader_kept for vote in votes) else kept
     return node_finding(
         title=title,
-        detail=f"Do not restart {listing(needed)}. "
-        + (
-            f"{node.name} is the leader, and would replace the messages of the other nodes."
-            if leads
-            else f"The replica on {node.name} could become the leader, and messages that it lacks would be deleted."
-        ),
+        detail=f"Do not restart {listing(needed)}. {_explanation(node, votes)}",
         nodes=(node.name,),
         evidence=(
             EvidenceEntry(node.name, where, f"{vote.stream.name} with {other.numbers}, as on {other.node}", own.numbers)
@@ -142,3 +138,14 @@ def _finding(node: Node, votes: list[Vote], where: str, remedies: tuple[Remedy, 
         if contested
         else "",
     )
+
+
+def _explanation(node: Node, votes: list[Vote]) -> str:
+    if all(vote.has_purged for vote in votes):
+        return (
+            f"Only {node.name} has the first messages. They were probably purged: its version of NATS can bring purged "
+            "messages back after a crash."
+        )
+    if any(vote.leader == node.name for vote in votes):
+        return f"{node.name} is the leader, and would replace the messages of the other nodes."
+    return f"The replica on {node.name} could become the leader, and messages that it lacks would be deleted."

@@ -15,6 +15,7 @@ from symphony_doctor.model.command import Discard
 from symphony_doctor.model.copy_comparison import Comparison, Copy, Relation, is_other_history
 from symphony_doctor.model.copy_samples import CopySamples
 from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.forgotten_purges import may_have_forgotten_purge
 from symphony_doctor.model.jetstream import Stream, StreamState
 from symphony_doctor.model.lookup import by_key, reported_consumers
 
@@ -26,7 +27,8 @@ class Vote(Struct, frozen=True):
     """The choice of the copies to keep, for a stream whose copies have diverged permanently.
 
     ``kept`` are the copies that have all messages of the ``odd`` ones. With ``is_contested`` no copy is known to have
-    them all, and ``kept`` are only the most likely choice: a person decides.
+    them all, and ``kept`` are only the most likely choice: a person decides. With ``has_purged``, the further
+    messages of the odd copy are probably purged ones, which its server has brought back.
     """
 
     stream: Stream
@@ -34,6 +36,7 @@ class Vote(Struct, frozen=True):
     odd: tuple[Copy, ...]
     leader: str
     is_contested: bool
+    has_purged: bool = False
 
     @property
     def is_leader_kept(self) -> bool:
@@ -130,6 +133,7 @@ class Copies:
                     if comparison.may_have_own(own, other):
                         conflicts.append(Conflict(stream, discarded, own, other))
                     is_stale = comparison.removals.is_consumed and self._may_be_consumed(stream, own, other)
+                    is_stale |= self._may_have_purged(own, comparison)
                     gaining.update((discarded,) if is_stale or comparison.has_own(other, own) else ())
                     is_known &= not comparison.is_undecided(own, other)
             unknown += () if is_known else (stream,)
@@ -184,10 +188,20 @@ class Copies:
         if not any(comparison.differs(one, other) for one, other in combinations(voters, 2)):
             return None
         voters = [each for each in voters if not self._has_leftovers(each, voters, comparison)]
-        kept = self._kept(stream, comparison, voters) if voters else []
+        candidates = [each for each in voters if not self._may_have_purged(each, comparison)]
+        kept = self._kept(stream, comparison, candidates) if candidates else []
         odd = tuple(each for each in voters if each not in kept)
+        if not odd or not kept:
+            return None
         is_contested = any(comparison.may_have_own(each, kept[0]) for each in odd)
-        return Vote(stream, tuple(kept), odd, leader, is_contested) if odd else None
+        has_purged = not any(each in candidates for each in odd)
+        return Vote(stream, tuple(kept), odd, leader, is_contested, has_purged)
+
+    def _may_have_purged(self, copy: Copy, comparison: Comparison) -> bool:
+        """Tell whether a copy can have more messages than all others because its server has forgotten a purge."""
+        others = [each for each in comparison.copies.values() if each is not copy]
+        is_lasting = any(comparison.differs(copy, each) for each in others)
+        return is_lasting and may_have_forgotten_purge(self._cluster, copy, others)
 
     def _voters(self, stream: Stream, comparison: Comparison) -> list[Copy]:
         """Return the leader's copy, and those that the servers of its replicas report, unless they catch up."""
@@ -241,12 +255,22 @@ class Copies:
         return frozenset((state.account, each.name) for state in states for each in state.upstreams)
 
     def _has_leftovers(self, copy: Copy, voters: Iterable[Copy], comparison: Comparison) -> bool:
-        """Tell whether a copy alone has more messages because they were acknowledged while its server was down."""
-        node = self._cluster.node(copy.node)
-        started_at = node.server.value.started_at if node is not None and isinstance(node.server, Seen) else 0.0
-        if not comparison.removals.is_consumed or comparison.now - started_at > _SWEPT:
+        """Tell whether a copy has more messages because they were acknowledged while its server was down."""
+        if not comparison.removals.is_consumed or comparison.now - self._started_at(copy) > _SWEPT:
             return False
         others = [each for each in voters if each is not copy]
-        return all(comparison.differs(copy, each) and not is_other_history(each, copy) for each in others) and any(
-            each.removed > copy.removed for each in others
-        )
+        shorter = [each for each in others if each.removed > copy.removed and comparison.differs(copy, each)]
+        if not shorter or any(is_other_history(each, copy) for each in others):
+            return False
+        alike = [each for each in others if not comparison.differs(copy, each)]
+        if not alike:
+            return True
+        # in a rolling restart, each server that was down keeps such messages, and so confirms the others
+        first_start = min(map(self._started_at, (copy, *alike)))
+        has_kept_running = any(0 < self._started_at(each) < first_start and not each.shortfall for each in shorter)
+        return has_kept_running and comparison.now - first_start <= _SWEPT
+
+    def _started_at(self, copy: Copy) -> float:
+        """Return the time at which the server of a copy has started; 0 if it is unknown."""
+        node = self._cluster.node(copy.node)
+        return node.server.value.started_at if node is not None and isinstance(node.server, Seen) else 0.0

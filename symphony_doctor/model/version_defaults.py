@@ -55,9 +55,14 @@ class UpgradeRisk(Struct, frozen=True):
         return f"This affects {first_few(self.affected, 10)}."
 
 
+def release_numbers(version: str) -> tuple[int, ...]:
+    """Return the major, the minor and the patch number of a server version."""
+    return tuple(int(digits) for digits in re.findall(r"[0-9]{1,6}", version)[:3])
+
+
 def version_numbers(version: str) -> tuple[int, ...]:
     """Return the major and the minor number of a server version."""
-    return tuple(int(digits) for digits in re.findall(r"[0-9]{1,6}", version)[:2])
+    return release_numbers(version)[:2]
 
 
 def has_consumer_limit(cluster: Cluster, stream: Stream) -> bool:

@@ -12,7 +12,7 @@ import pytest
 from symphony_doctor.lab import sample_data
 from tests.support.program import lab_service
 from tests.support.servers import NEWEST, server_of
-from tests.untidy import audit, clients, commands, site, variants
+from tests.untidy import audit, clients, commands, repairing, site, variants
 from tests.untidy.site import Site
 
 pytestmark = pytest.mark.cluster
@@ -36,7 +36,8 @@ async def _rebuild_after_a_kill(one: Site) -> commands.Done:
             await asyncio.sleep(0.01)
 
     assert (await commands.run(command, stop_when=has_written_a_file)).status == -signal.SIGKILL
-    return await commands.run(command)
+    # on NATS 2.10, the killed server can bring purged messages back, and the operator must confirm their removal
+    return await (repairing.confirmed if one.minor_version == 10 else commands.run)(command)
 
 
 @pytest.mark.safety_case(version=NEWEST, encrypted=False, keeps_data=False)

@@ -36,7 +36,8 @@ from tests.support.background import end
 from tests.support.damaged_copies import MESSAGES, damage, fill
 from tests.support.diagnosing import Doctor
 from tests.support.fixing import Repairer
-from tests.support.servers import NEWEST, server_of
+from tests.support.program import lab_service
+from tests.support.servers import NEWEST, OLDEST, server_of
 
 pytestmark = pytest.mark.cluster
 
@@ -95,6 +96,36 @@ def test_js016_fault_two_short_copies_and_one_of_them_leads(start: Callable[...,
         if is_whole(lab, "FILES"):
             break
     eventually(lambda: is_whole(lab, "FILES"), output, 30)
+
+
+def test_purged_messages_that_a_killed_server_brings_back_do_not_spread(start: Callable[..., Lab]) -> None:
+    """Without a confirmation, the repair changes nothing. With it, only the copy of the killed server goes."""
+    lab = start(server=server_of(OLDEST))
+    kept = dict.fromkeys(NODES, MESSAGES - 3)
+
+    async def purge_and_crash() -> None:
+        await fill(lab, "FILES")
+        async with lab.client("alice") as client:
+            await buckets.request(client, "STREAM.PURGE.FILES", {"keep": MESSAGES - 4})
+            # a later message outdates the index, which alone records the purge
+            await buckets.put(client, "FILES.last", b"x")
+        await control.until(differ, within=30)
+        await lab.stop_node("node3", kill=True)
+        await lab.start_node("node3")
+        await lab.wait_healthy()
+
+    async def differ() -> str | None:
+        return None if await counts(lab, "FILES") == kept else "the purge has not reached every replica"
+
+    asyncio.run(purge_and_crash())
+    (found,) = eventually(lambda: with_code(diagnose(lab), "JS016"), "no finding")
+    assert found["nodes"] == ["node3"]
+    assert "probably purged" in found["detail"]
+    unconfirmed = Repairer(lab).fix("--yes", "--restart", "--temporary-keys", "--service", lab_service(lab.root))
+    assert "use --yes-destructive node3" in unconfirmed.stderr
+    assert asyncio.run(counts(lab, "FILES")) == kept | {"node3": MESSAGES + 1}
+    output = fix(lab)
+    eventually(lambda: asyncio.run(counts(lab, "FILES")) == kept, output, 30)
 
 
 def test_js016_fault_a_default_run_names_the_short_copy_of_a_busy_bucket(start: Callable[..., Lab]) -> None:

@@ -127,6 +127,43 @@ def test_js016_fault_one_copy_went_on_while_its_node_ran_alone() -> None:
     assert {each.risk for each in shown(cluster).values()} == {Risk.DESTRUCTIVE}
 
 
+PURGED = (20, 201, 220)
+
+
+def restarted(cluster: Cluster, node: str, version: str) -> Cluster:
+    server = replace(cluster.node(node).server.get(), started_at=NOW - 60, version=version)
+    return changed(cluster, node, server=Seen(server, "VARZ"))
+
+
+@pytest.mark.parametrize("version", ["2.10.26", "2.11.1"])
+@pytest.mark.parametrize("killed", NODES)
+def test_js016_fault_a_killed_server_has_purged_messages_again(killed: str, version: str) -> None:
+    cluster = with_numbers({FIRST: tuple(WHOLE if name == killed else PURGED for name in NODES)})
+    cluster = restarted(cluster, killed, version)
+    finding = only("JS016", cluster)
+    assert finding.nodes == (killed,)
+    assert f"Only {killed} has the first messages. They were probably purged" in finding.detail
+    assert finding.decision
+    remedy = shown(cluster)[killed]
+    assert (remedy.risk, remedy.action) == (Risk.DESTRUCTIVE, None)
+    assert {each.node for each in remedy.commands if isinstance(each, Command)} == {killed, None}
+
+
+@pytest.mark.parametrize(
+    ("copies", "started_last", "version", "lacking"),
+    [
+        pytest.param((PURGED, PURGED, WHOLE), "node3", "2.10.28", {"node1", "node2"}, id="a corrected server"),
+        pytest.param((PURGED, PURGED, WHOLE), "node2", "2.10.26", {"node1", "node2"}, id="a short copy started last"),
+        pytest.param((PURGED, WHOLE, WHOLE), "node3", "2.10.26", {"node1"}, id="two copies have the messages"),
+        pytest.param((SHORT, SHORT, WHOLE), "node3", "2.10.26", {"node1", "node2"}, id="the middle is missing"),
+    ],
+)
+def test_js016_near_miss_no_forgotten_purge_explains_the_further_messages(copies, started_last, version, lacking):
+    findings = found("JS016", restarted(with_numbers({FIRST: copies}), started_last, version))
+    assert {each.nodes[0] for each in findings} == lacking
+    assert not any(each.decision for each in findings)
+
+
 def test_js016_near_miss_the_clocks_of_the_servers_are_behind() -> None:
     """A message of this moment looks half a minute old."""
     cluster = with_numbers({FIRST: ((8, 1, 8), (5, 1, 5), (5, 1, 5))}, ago=30)
@@ -350,6 +387,27 @@ def test_js016_near_miss_a_difference_in_both_samples_that_will_pass(
 ) -> None:
     """Expiry, acknowledgements and purges reach the replicas at different times."""
     assert silent("JS016", written(before, now, **settings))
+
+
+@pytest.mark.parametrize(
+    ("uptimes", "shortfall", "is_silent"),
+    [
+        pytest.param((3600, 60, 20), 0, True, id="the short copy has kept running"),
+        pytest.param((3600, 60, 20), 26, False, id="it lacks unacknowledged messages"),
+        pytest.param((10, 60, 20), 0, False, id="it has started last"),
+        pytest.param((7200, 3600, 20), 0, False, id="a longer copy has kept running too"),
+    ],
+)
+def test_js016_near_miss_two_restarted_servers_keep_acknowledged_messages(uptimes, shortfall, is_silent) -> None:
+    """Seen in a rolling restart of 2.10.26."""
+    before = ((1398, 5, 1850), (1424, 5, 1850), (1424, 5, 1850))
+    now = ((1439, 5, 1904), (1465, 5, 1904), (1465, 5, 1904))
+    cluster = written(before, now, retention='"interest"')
+    cluster = with_streams(cluster, lambda node, state: replace(state, shortfall=shortfall if node == "node1" else 0))
+    for node, uptime in zip(cluster.nodes, uptimes, strict=True):
+        server = replace(node.server.get(), started_at=NOW - uptime)
+        cluster = changed(cluster, node.name, server=Seen(server, "VARZ"))
+    assert [each.nodes for each in judge("JS016", cluster).findings] == ([] if is_silent else [("node1",)])
 
 
 @pytest.mark.parametrize("uptime", [60, 3600])
