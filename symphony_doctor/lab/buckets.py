@@ -27,6 +27,8 @@ SYSTEM_BUCKETS = (
     "enforcement",
 )
 EXTENSION_BUCKETS = ("ext_catalog", "ext_jobs")
+_FIRST_WRITE = 30.0
+"""Seconds for a write to a new bucket. On a busy machine, its first leader can be lost, and an election takes 9 s."""
 _RECORDS = 5
 _RETRY = 0.1
 # A create that meets a leader change is never answered; the same create again is harmless.
@@ -117,7 +119,7 @@ async def put_records(client: Client, stream: str, count: int = _RECORDS) -> Non
     bucket = stream.removeprefix("KV_")
     await asyncio.gather(
         *(
-            put(client, f"$KV.{bucket}.record-{number}", json.dumps({"number": number}).encode())
+            put(client, f"$KV.{bucket}.record-{number}", json.dumps({"number": number}).encode(), within=_FIRST_WRITE)
             for number in range(count)
         )
     )
