@@ -13,6 +13,7 @@ Callers differ in how they treat ``Relation.UNKNOWN``. A finding needs a proof, 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from enum import Enum, auto
 from math import inf
@@ -87,6 +88,11 @@ class Copy(Struct, frozen=True, gc=False):
             return f"messages up to {self.last}"
         counted = f"{self.messages} message{'' if self.messages == 1 else 's'} up to {self.last}"
         return f"{counted} ({self.gaps} deleted)" if self.gaps else counted
+
+
+def without_numbers(text: str) -> str:
+    """Remove each ``Copy.numbers`` from a text. They change with every message that a client writes."""
+    return re.sub(r"([0-9]+ messages?|messages) up to [0-9]+( \([0-9]+ deleted\))?", "", text)
 
 
 def copy_of(node: str, state: StreamState, *, is_current: bool = False) -> Copy:

@@ -46,7 +46,7 @@ from symphony_doctor.repairs.batching import (
     merge_access,
     scaled_at_once,
 )
-from symphony_doctor.repairs.plan import lack_of_room, repair_of
+from symphony_doctor.repairs.plan import is_same_step, lack_of_room, repair_of
 from symphony_doctor.repairs.scaling_guard import Audit, ScalingGuard
 from symphony_doctor.repairs.step_io import Compose, Join, Restore, StepIO
 from symphony_doctor.repairs.verification import (
@@ -257,7 +257,7 @@ class Executor(Struct, frozen=True):
         steps = repair_of(reported, cluster, self.actions, self.repair_access, self.session.options.parameters)
         if isinstance(steps, DeclinedStep):
             return Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {steps.reason}")
-        if planned.step in steps:
+        if any(is_same_step(planned.step, step) for step in steps):
             return None
         # the step is for a symptom, which the repair of its cause may well have changed
         if planned.cause is not None:

@@ -12,6 +12,7 @@ from symphony_doctor.model.action import PROCEDURE, Action, Refusal, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.container_files import is_in_container, why_unchangeable
+from symphony_doctor.model.copy_comparison import without_numbers
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.keys import push_cost
@@ -211,6 +212,15 @@ def _symphony_buckets_first(account_and_stream: tuple[str, str]) -> int:
     """Return a sort key by which the buckets of Symphony get the room first, because it cannot work without them."""
     _, stream = account_and_stream
     return 0 if stream.startswith("KV_symphony_") else 1
+
+
+def is_same_step(confirmed: Step, fresh: Step) -> bool:
+    """Tell whether a step that was planned again is still the one that the operator has confirmed.
+
+    A decision between copies of a stream shows their numbers of messages. It stays valid while clients write.
+    """
+    has_same_title = without_numbers(confirmed.title) == without_numbers(fresh.title)
+    return has_same_title and replace(fresh, title=confirmed.title) == confirmed
 
 
 def first_remedy(reported: ReportedFinding) -> Remedy | None:

@@ -8,7 +8,7 @@ from itertools import permutations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.api import Cluster, Command, Copies, Discard, Operation, Prediction, Remedy, Risk, Seen
+from symphony_doctor.api import Cluster, Command, Copies, Discard, Operation, Prediction, Remedy, Risk, Seen, Step
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.explain import explain
 from symphony_doctor.engine.lasting import unconfirmed
@@ -18,6 +18,7 @@ from symphony_doctor.model.evidence import Missing, State
 from symphony_doctor.model.jetstream import Consumer, StreamState
 from symphony_doctor.model.plan import Permit, PlannedRestart
 from symphony_doctor.model.server import Health
+from symphony_doctor.repairs.plan import is_same_step
 from symphony_doctor.safety.stopping import stopping
 from symphony_doctor.testing import NOW, SYMPHONY, changed, healthy, installed_checks, judge, rebuilt
 from symphony_doctor.workflows.fix.execution import all_actions
@@ -118,6 +119,25 @@ def test_a_person_decides_where_each_copy_can_have_messages_of_its_own(copies: t
         assert remedy.risk is Risk.DESTRUCTIVE
         assert remedy.title.startswith("First decide whether to give up messages of ")
         assert f"{copies[0][0]} messages up to 220" in remedy.title
+
+
+@pytest.mark.parametrize(
+    ("stream", "copies", "is_same"),
+    [
+        pytest.param(FIRST, ((230, 21, 250), (217, 1, 250), (217, 1, 250)), True, id="clients have written"),
+        pytest.param(FIRST, (SHORT, (200, 21, 220), SHORT), False, id="another node"),
+        pytest.param(SECOND, ((200, 21, 220), SHORT, SHORT), False, id="another stream"),
+    ],
+)
+def test_a_decision_between_copies_holds_while_clients_write(stream, copies, is_same) -> None:
+    def step_for(streams: Mapping[str, tuple[Numbers, ...]]) -> Step:
+        (remedy,) = shown(with_numbers(streams)).values()
+        return Step("procedure", (), remedy.title, "the cluster", (), remedy.risk)
+
+    confirmed = step_for({FIRST: ((200, 21, 220), SHORT, SHORT)})
+    fresh = step_for({stream: copies})
+    assert fresh != confirmed
+    assert is_same_step(confirmed, fresh) is is_same
 
 
 def test_js016_fault_one_copy_went_on_while_its_node_ran_alone() -> None:
