@@ -164,7 +164,7 @@ def test_a_creds_file_that_others_may_read(lab: Lab, tmp_path: Path) -> None:
     done = run("--server", lab.urls()[0], "--creds", path)
     assert done.status == 0
     assert done.err == f"warning: other users can read the secret in {path} (mode 0640). Run `chmod 600 '{path}'`\n"
-    subprocess.run(shlex.split(done.err.partition("Run: ")[2]), check=True)
+    subprocess.run(shlex.split(done.err.split("`")[1]), check=True)
     assert run("--server", lab.urls()[0], "--creds", path).err == ""
 
 
