@@ -86,6 +86,8 @@ class _Collected(Struct, frozen=True, kw_only=True):
     """the raw responses of the servers"""
     logs: Mapping[Log, LogFiles]
     """the files from which each log was read"""
+    tails: Mapping[Log, str | None]
+    """the end of each of these logs, unmasked"""
     profiles: Profiles | None
 
 
@@ -144,7 +146,7 @@ def readable_texts(
     for name in node_folders(cluster):
         shown_name = pseudonyms.name(name) if pseudonyms else name
         folders_by_real_name[name] = folders.get(shown_name, "other")
-    for tail in _log_tails(cluster, folders_by_real_name, collected.logs, since):
+    for tail in _log_tails(cluster, folders_by_real_name, collected, since):
         text = secrets.redact(tail.text)
         origin = secrets.redact(tail.origin)
         if pseudonyms:
@@ -164,11 +166,11 @@ def _encoded_file(name: str, text: str, origin: str) -> BundleFile:
 
 
 def _log_tails(
-    cluster: Cluster, folder_by_node: dict[str, str], logs: Mapping[Log, LogFiles], since: float | None
+    cluster: Cluster, folder_by_node: dict[str, str], collected: _Collected, since: float | None
 ) -> Iterator[BundleText]:
     """Yield the end of each log that was read. A log that several nodes share appears once.
 
-    ``logs`` has the file system from which each log was read. The tails begin at ``since``, in Unix seconds.
+    The tails begin at ``since``, in Unix seconds.
     """
     seen_logs: set[tuple[int, str]] = set()
     for node in cluster.nodes:
@@ -176,12 +178,12 @@ def _log_tails(
             continue
         number = 0
         for log in node.log.value:
-            files = logs.get(log, LOCAL)
+            files = collected.logs.get(log, LOCAL)
             identity = (id(files), log.path)
             if identity in seen_logs:
                 continue
             seen_logs.add(identity)
-            text = tail_of(Path(log.path), since, files)
+            text = collected.tails[log] if log in collected.tails else tail_of(Path(log.path), since)
             if text is None:
                 continue
             number += 1
@@ -402,7 +404,11 @@ async def _collect(request: Request, options: BundleOptions) -> _Collected:
         )
         with for_another_machine():
             snapshot = await gather(recording_request, secrets, hosts, before_retry=answers.clear)
-    return _Collected(snapshot=snapshot, key=key, secrets=secrets, answers=answers, logs=logs, profiles=profiles)
+        # the files of other hosts are dropped with their connections
+        tails = {log: tail_of(Path(log.path), options.since, files) for log, files in logs.items()}
+    return _Collected(
+        snapshot=snapshot, key=key, secrets=secrets, answers=answers, logs=logs, tails=tails, profiles=profiles
+    )
 
 
 def _mask_and_fit(

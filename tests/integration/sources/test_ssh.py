@@ -280,6 +280,7 @@ def test_sudo_that_would_ask_is_said(tree: Path, tmp_path_factory: pytest.TempPa
     assert "sudo: a password is required" in reason(done, "node1")
 
 
+@pytest.mark.extended
 def test_a_bundle_of_nodes_behind_ssh(remote: Host, tree: Path) -> None:
     path = tree / "bundle.tar.gz"
     temporary = tree / "temporary"
