@@ -1,7 +1,7 @@
 """Purged messages that a server has brought back after a crash.
 
 Before 2.10.28 and 2.11.2, a purge of the first messages of a stream writes no tombstones (``Compact`` and ``PurgeEx``
-in filestore.go). Only the stream's index records it, and a server that was killed builds that anew from the blocks.
+in filestore.go). Only the stream's index records it, and a server that was killed rebuilds that from the blocks.
 """
 
 from __future__ import annotations

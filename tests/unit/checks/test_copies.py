@@ -158,6 +158,7 @@ def restarted(cluster: Cluster, node: str, version: str) -> Cluster:
 @pytest.mark.parametrize("version", ["2.10.26", "2.11.1"])
 @pytest.mark.parametrize("killed", NODES)
 def test_js016_fault_a_killed_server_has_purged_messages_again(killed: str, version: str) -> None:
+    """Only the server that started last has the first messages, and its version can forget a purge."""
     cluster = with_numbers({FIRST: tuple(WHOLE if name == killed else PURGED for name in NODES)})
     cluster = restarted(cluster, killed, version)
     finding = only("JS016", cluster)
@@ -179,6 +180,7 @@ def test_js016_fault_a_killed_server_has_purged_messages_again(killed: str, vers
     ],
 )
 def test_js016_near_miss_no_forgotten_purge_explains_the_further_messages(copies, started_last, version, lacking):
+    """The copy with more messages stays, without a decision."""
     findings = found("JS016", restarted(with_numbers({FIRST: copies}), started_last, version))
     assert {each.nodes[0] for each in findings} == lacking
     assert not any(each.decision for each in findings)
