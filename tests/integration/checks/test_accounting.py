@@ -355,7 +355,7 @@ async def test_co004_fault_each_message_needs_five_deliveries(alice: Tenant) -> 
 
     async with repeating(step):
         (found,) = await alice.findings("CO004 RETRIED > worker", codes="CO004")
-    assert "after ack_wait" in found["detail"]
+    assert "within ack_wait" in found["detail"]
 
 
 @asynccontextmanager
