@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 import re
+import shutil
 import signal
 import subprocess
 from contextlib import asynccontextmanager, suppress
@@ -247,6 +248,10 @@ def test_a_disk_that_fills_costs_no_stream(tmp_path, small_disk, version):
         (copies / "filler").unlink()
 
         async def fill():
+            # A server that deletes the trial stream late would gain room for the backup, and send it to the full disks.
+            # Their servers then disable JetStream, and no stream can come back.
+            while any(shutil.disk_usage(each).used > 2000 * _KB for each in stores):  # noqa: ASYNC110
+                await asyncio.sleep(0.005)
             for each in stores:
                 _fill(each, 3000 * _KB)
 
