@@ -23,7 +23,7 @@ from symphony_doctor.internal_api import OWN_NAME, Share, by_key, covers, gaps_o
 
 from ..common.causes import DIVIDED, on_same_node
 from ..common.origins import Links
-from ..common.trust import account_holders, is_trusted
+from ..common.trust import account_holders, untrusted_issuers
 from ..common.wording import account_words, listing, verb
 from ..remedies.commands import reissue
 
@@ -120,21 +120,15 @@ def _refused(cluster: Cluster, tokens: dict[str, Token]) -> Iterator[tuple[str, 
     """Yield each import that is not in effect: its account, the reason in the JWTs, and the servers that lack it."""
     servers = ((node.name, node.server.value) for node in cluster.nodes if isinstance(node.server, Seen))
     asked = by_key((key, (node, set(valid))) for node, server in servers for key, valid in server.imports)
-    importers = _trusted(cluster, tokens)
+    # a resolver also stores JWTs that no server loads, and their imports never take effect
+    untrusted = untrusted_issuers(cluster, {token.issuer for token in tokens.values()})
+    importers = ((key, token) for key, token in tokens.items() if token.issuer not in untrusted)
     for key, share in ((key, it) for key, token in importers for it in token.shares or () if it.account):
         own = Share(share.type, share.subject.replace(OWN_NAME, key), share.account)
         nodes = [node for node, valid in asked.get(key, ()) if own not in valid]
         reason = _reason(key, share, tokens[own.account], cluster.observed_at) if own.account in tokens else None
         if nodes or (reason and key not in asked):
             yield key, Share(share.type, share.subject.replace(OWN_NAME, "ACCOUNT"), share.account), reason, nodes
-
-
-def _trusted(cluster: Cluster, tokens: dict[str, Token]) -> Iterator[tuple[str, Token]]:
-    """Yield the JWTs that a server can load. A resolver also stores others, but their imports never take effect."""
-    operators = {node.operator.value for node in cluster.nodes if isinstance(node.operator, Seen)}
-    for key, token in tokens.items():
-        if not operators or any(is_trusted(token.issuer, operator) for operator in operators):
-            yield key, token
 
 
 def _reason(importer: str, share: Share, exporter: Token, now: float) -> _Reason | None:

@@ -129,16 +129,19 @@ def account_issuers(cluster: Cluster) -> dict[str, set[str]]:
     return issuers
 
 
+def untrusted_issuers(cluster: Cluster, issuers: Iterable[str]) -> set[str]:
+    """Return those of some keys that no node's operator trusts; none if no operator is known."""
+    operators = {node.operator.value for node in cluster.nodes if isinstance(node.operator, Seen)}
+    return {issuer for issuer in issuers if operators and not any(is_trusted(issuer, each) for each in operators)}
+
+
 def retired_keys(cluster: Cluster) -> dict[str, tuple[str, ...]]:
     """Return keys that the operator does not list, each with the accounts whose every JWT it signed.
 
     Keys whose accounts have no streams are ignored, such as the key of a discarded operator.
     """
-    operators = list(dict.fromkeys(node.operator.value for node in cluster.nodes if isinstance(node.operator, Seen)))
     issuers = account_issuers(cluster)
-    unlisted = {
-        issuer for issuer in issuers if operators and not any(is_trusted(issuer, operator) for operator in operators)
-    }
+    unlisted = untrusted_issuers(cluster, issuers)
     listed = frozenset[str]().union(*(keys for issuer, keys in issuers.items() if issuer not in unlisted))
     used = accounts_with_streams(cluster)
     accounts = {issuer: issuers[issuer] - listed for issuer in sorted(unlisted)}

@@ -13,8 +13,7 @@ from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Discard
 from symphony_doctor.model.copy_comparison import Comparison, Copy, Relation, is_other_history
-from symphony_doctor.model.copy_samples import CopySamples
-from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.copy_samples import CopySamples, server_with
 from symphony_doctor.model.forgotten_purges import may_have_forgotten_purge
 from symphony_doctor.model.jetstream import Stream, StreamState
 from symphony_doctor.model.lookup import by_key, reported_consumers
@@ -272,5 +271,5 @@ class Copies:
 
     def _started_at(self, copy: Copy) -> float:
         """Return the time at which the server of a copy has started; 0 if it is unknown."""
-        node = self._cluster.node(copy.node)
-        return node.server.value.started_at if node is not None and isinstance(node.server, Seen) else 0.0
+        server = server_with(self._cluster, copy)
+        return server.started_at if server is not None else 0.0

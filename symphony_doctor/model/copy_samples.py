@@ -15,12 +15,19 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Replica, Stream, StreamState
 from symphony_doctor.model.lookup import is_healthy, reported_consumers, reported_streams
 from symphony_doctor.model.retention import led_state, removes_acknowledged
+from symphony_doctor.model.server import Server
 
 _QUIET: Final = 2 * timing.LOST_QUORUM
 """Seconds without a message after which all copies of a stream are the same."""
 
 _UNKNOWN_CLOCK: Final = 40.0
 """Assumed lag in seconds of a server's clock that was not read."""
+
+
+def server_with(cluster: Cluster, copy: Copy) -> Server | None:
+    """Return the server that has a copy; ``None`` if it was not read."""
+    node = cluster.node(copy.node)
+    return node.server.value if node is not None and isinstance(node.server, Seen) else None
 
 
 class CopySamples:

@@ -11,8 +11,7 @@ from typing import Final
 
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.copy_comparison import Copy
-from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.server import Server
+from symphony_doctor.model.copy_samples import server_with
 from symphony_doctor.model.version_defaults import release_numbers
 
 _CORRECTED_IN: Final = {(2, 10): (2, 10, 28), (2, 11): (2, 11, 2)}
@@ -30,18 +29,13 @@ def may_have_forgotten_purge(cluster: Cluster, copy: Copy, other_copies: Iterabl
     others = [each for each in other_copies if each.messages is not None]
     if not copy.messages or len(others) < _MIN_OTHER_COPIES or any(each.first <= copy.first for each in others):
         return False
-    server = _server(cluster, copy)
+    server = server_with(cluster, copy)
     if server is None or not _forgets_purges(server.version):
         return False
-    other_servers = (_server(cluster, each) for each in others)
+    other_servers = (server_with(cluster, each) for each in others)
     return all(each is not None and each.started_at < server.started_at for each in other_servers)
 
 
 def _forgets_purges(version: str) -> bool:
     release = release_numbers(version)
     return any(release[:2] == series and release < corrected for series, corrected in _CORRECTED_IN.items())
-
-
-def _server(cluster: Cluster, copy: Copy) -> Server | None:
-    node = cluster.node(copy.node)
-    return node.server.value if node is not None and isinstance(node.server, Seen) else None
