@@ -7,7 +7,7 @@ from itertools import chain
 from typing import Final, cast
 
 from symphony_doctor.model.action import Action, ActionIO, Refusal, RepairFailed, Step
-from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
@@ -29,16 +29,21 @@ _RESTORE_CHANGES: Final = (
 _NO_QUORUM: Final = Refusal("the meta group has no quorum. Start the nodes that are down first")
 
 
-def _nodes_with_points(cluster: Cluster) -> str:
-    stores = {node.name: node.store.value for node in cluster.nodes if isinstance(node.store, Seen)}
-    return ", ".join(name for name, store in stores.items() if store.restore_points)
+def _nodes_with_points(cluster: Cluster) -> list[Node]:
+    return [node for node in cluster.nodes if isinstance(node.store, Seen) and node.store.value.restore_points]
+
+
+def _where(cluster: Cluster) -> str:
+    return ", ".join(node.name for node in _nodes_with_points(cluster))
 
 
 def _plan_comparison(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
     if not Gate(cluster).has_quorum:
         return _NO_QUORUM
+    if stopped := [node.name for node in _nodes_with_points(cluster) if node.is_down]:
+        return Refusal(f"the comparison follows the next start of {join_names(stopped)}")
     changes = ("wait until a server would have deleted unknown streams", "remove the copies whose data is still there")
-    return (Step(compare.name, (), compare.title, _nodes_with_points(cluster), changes, Risk.SAFE),)
+    return (Step(compare.name, (), compare.title, _where(cluster), changes, Risk.SAFE),)
 
 
 async def _compare(_: Step, action_io: ActionIO) -> str:
@@ -53,7 +58,7 @@ def _plan_restore(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | 
         return _NO_QUORUM
     if holders := Prediction(cluster).unassigned:
         return Refusal(f"the store of {join_names(sorted(holders))} can have a more complete copy. Repair DL001 first")
-    return (Step(restore.name, (), restore.title, _nodes_with_points(cluster), _RESTORE_CHANGES, Risk.DISRUPTIVE),)
+    return (Step(restore.name, (), restore.title, _where(cluster), _RESTORE_CHANGES, Risk.DISRUPTIVE),)
 
 
 def _plan_adoption(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:

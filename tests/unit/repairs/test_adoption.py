@@ -7,19 +7,21 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.api import Refusal, Running, Seen
+from symphony_doctor.api import Refusal, RestorePoint, Running, Seen
 from symphony_doctor.changes.session import Change
 from symphony_doctor.model.action import RepairFailed, RepairRefused
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.repairs.actions.kept_streams import adopt, compare, restore
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
-from symphony_doctor.testing import changed
+from symphony_doctor.testing import changed, healthy
 from symphony_doctor.workflows.fix import adoption
 from tests.support.sessions import NO_FINDINGS, FakeSession
 from tests.unit.checks.meta_groups import write_stream
-from tests.unit.checks.node_data import NODES, store
+from tests.unit.checks.node_data import NODES, node_of, store
 from tests.unit.checks.trees import Tree
+
+DOWN = Seen(Running(up=False, how="connection refused"), "INFO")
 
 
 class StartedError(Exception):
@@ -49,7 +51,7 @@ def tree(tmp_path, monkeypatch):
 def stopped(tree):
     cluster = tree.cluster()
     for name in NODES:
-        cluster = changed(cluster, name, running=Seen(Running(up=False, how="connection refused"), "INFO"))
+        cluster = changed(cluster, name, running=DOWN)
     return cluster
 
 
@@ -108,3 +110,12 @@ def test_only_the_adoption_is_planned_without_a_quorum(tree):
     assert [step.stops for step in adopt.plan({}, cluster)] == [NODES]
     assert isinstance(restore.plan({}, cluster), Refusal)
     assert isinstance(compare.plan({}, cluster), Refusal)
+
+
+def test_a_restore_point_is_compared_only_while_its_node_runs():
+    with_point = replace(node_of(healthy(), "node2").store.get(), restore_points=(RestorePoint("/point", ()),))
+    cluster = changed(healthy(), "node2", store=Seen(with_point, ""))
+    assert [step.where for step in compare.plan({}, cluster)] == ["node2"]
+    assert [step.where for step in compare.plan({}, changed(cluster, "node3", running=DOWN))] == ["node2"]
+    refusal = compare.plan({}, changed(cluster, "node2", running=DOWN))
+    assert refusal == Refusal("the comparison follows the next start of node2")
