@@ -177,19 +177,20 @@ def filled_in(offer: str, new_addresses: Mapping[str, str]) -> str | None:
 def next_line(screens: Sequence[Screen], only: str = "", new_addresses: Mapping[str, str] | None = None) -> Line | None:
     """Return the first line of the last screen that is new, and whose arguments begin with ``only``.
 
-    After a change, a diagnosis is new again. ``new_addresses`` are those of the machines that replace dead nodes.
+    After a change, a diagnosis is new again, and so is a `fix` that had no plan. ``new_addresses`` are those of the
+    machines that replace dead nodes.
     """
-    typed: list[Line] = []
+    seen: list[Screen] = []
     for screen in screens:
         if changes(screen.command) and not screen.flaws:
-            typed = [line for line in typed if changes(line.command)]
-        typed.append(screen.line)
+            seen = [earlier for earlier in seen if not earlier.has_only_diagnosed]
+        seen.append(screen)
     for offer in screens[-1].offered_lines:
         command = filled_in(offer.command, new_addresses or {})
         if command is None or not command.startswith(only):
             continue
         line = Line(offer.launcher, command)
-        if line.brief not in (earlier.brief for earlier in typed):
+        if line.brief not in (earlier.line.brief for earlier in seen):
             return line
     return None
 

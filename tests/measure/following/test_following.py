@@ -44,6 +44,16 @@ def test_the_operator_takes_the_first_new_command_wherever_it_stands() -> None:
     assert next_offer([first, Screen("credentials", text, 2)]) is None
 
 
+def test_a_fix_without_a_plan_is_typed_again_after_a_change() -> None:
+    without_plan = Screen("fix", "Access: none\nSet up access: symphony-doctor credentials")
+    with_plan = Screen("fix", "Plan 1\nAccess: none\nSet up access: symphony-doctor credentials")
+    change = Screen("credentials", "Next: symphony-doctor run")
+    diagnosis = Screen("run", "To repair: symphony-doctor fix")
+    assert next_offer([without_plan, change, diagnosis]) == "fix"
+    assert next_offer([without_plan, diagnosis]) is None
+    assert next_offer([with_plan, change, diagnosis]) is None
+
+
 def test_each_way_to_fail_is_reported() -> None:
     right = Trial("dead-node", [Screen("run", ""), Screen("fix", "")], written=1)
     refused = Screen("fix", "Nothing will be changed.\n  symphony-doctor fix\n")
