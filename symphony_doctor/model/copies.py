@@ -21,6 +21,9 @@ from symphony_doctor.model.lookup import by_key, reported_consumers
 _SWEPT: Final = 2 * timing.INTEREST_SWEEP
 """Seconds after its start within which a server removes acknowledged messages."""
 
+_SETTLING: Final = timing.ELECTION_TIMEOUT_MAX + timing.HEARTBEAT
+"""Seconds after its start in which a server can be unhealthy without a finding."""
+
 
 class Vote(Struct, frozen=True):
     """The choice of the copies to keep, for a stream whose copies have diverged permanently.
@@ -168,7 +171,11 @@ class Copies:
         if leader is None:
             return False
         followers = [copy for copy, _ in self._samples.followers(stream, comparison.copies)]
-        return any(each.is_current and comparison.is_behind_for_long(leader, each) for each in followers) or any(
+        current = [each for each in followers if each.is_current]
+        reported = [each for each in comparison.copies.values() if each.messages is not None]
+        # a server that has just started can be healthy in the second sample, which must then compare its copies too
+        settling = [each for each in reported if comparison.now - self._started_at(each) < _SETTLING]
+        return any(comparison.is_behind_for_long(leader, each) for each in (*current, *settling)) or any(
             (other is leader or other.node in self._samples.healthy) and comparison.seems_to_lack(one, other)
             for one, other in permutations((leader, *followers), 2)
         )

@@ -523,6 +523,16 @@ def test_a_replica_that_falls_short_gets_a_second_sample() -> None:
     assert [stream.name for stream in Copies(with_shortfall(cluster, "node3")).doubtful] == [FIRST]
 
 
+@pytest.mark.parametrize(("uptime", "is_doubtful"), [(2, True), (60, False)])
+def test_a_short_replica_on_a_server_that_just_started_gets_a_second_sample(uptime: int, *, is_doubtful: bool) -> None:
+    """Its server can be healthy a moment later. One that stays unhealthy has a finding of its own."""
+    cluster = with_numbers({FIRST: (WHOLE, WHOLE, (200, 1, 200))})
+    server = replace(cluster.node("node3").server.get(), started_at=NOW - uptime)
+    unhealthy = Health(ok=False, problems=("JetStream is not current with the meta leader",))
+    cluster = changed(cluster, "node3", server=Seen(server, "VARZ"), health=Seen(unhealthy, "HEALTHZ"))
+    assert bool(unconfirmed([judge("JS016", cluster)])) == is_doubtful
+
+
 def test_a_short_replica_that_responded_last_gets_a_second_sample() -> None:
     copies = ((750, 5, 1000), (750, 5, 1000), (451, 551, 1001))
     cluster = with_worker(with_numbers({FIRST: copies}, ago=0.1, retention='"interest"'), waiting=748)
