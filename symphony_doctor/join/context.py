@@ -22,6 +22,7 @@ from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import TEMPORARY, Code, RequestFailed
 from symphony_doctor.jetstream.ledger import ACCOUNT_INFO
 from symphony_doctor.jetstream.login import Endpoint
+from symphony_doctor.jetstream.meta_peers import store_removal
 from symphony_doctor.jetstream.renewing import Renew, connect_renewing
 from symphony_doctor.jetstream.server_reports import ServerState, StreamRecord, read_all_streams, read_state
 from symphony_doctor.join.memory import (
@@ -407,6 +408,8 @@ class JoinContext:
         async for _ in poll(_RESPONSE_SECONDS, _POLL_SECONDS):
             leader = await self.leader(system)
             if leader is not None and name not in leader.peers and await _is_removed(system, name):
+                if warning := await store_removal(system, leader.name):
+                    self.tell(warning)
                 return
         raise JoinFailed(
             f"cannot remove {name}: it is up, or the meta group has no leader. Stop it and run the same command again"

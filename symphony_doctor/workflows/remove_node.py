@@ -488,7 +488,7 @@ class NodeRemoval:
         """Apply the step until it works: the meta leader notices the stop only after some seconds."""
         async for attempt in poll(_SETTLE_SECONDS):
             try:
-                await self._apply(meta.remove_peer, step, client)
+                outcome = await self._apply(meta.remove_peer, step, client)
             except FAILURES:
                 # the request may have worked, and only its response got lost
                 removal = await self._replan()
@@ -497,6 +497,7 @@ class NodeRemoval:
                 if not attempt.reserve_retry():
                     raise
             else:
+                self._tell(outcome)
                 return
 
     async def _retire(self, removal: Removal) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
+from symphony_doctor.jetstream import meta_peers
 from symphony_doctor.jetstream.client import until
 from symphony_doctor.jetstream.responses import Confirmation, Group, Jsz
 from symphony_doctor.model import timing
@@ -91,7 +92,7 @@ def removal_step(name: str, peer_id: str, system: str, size: int) -> Step:
             f"if {name} starts again under this name, its replicas of all streams are not used",
         ),
         risk=Risk.DESTRUCTIVE,
-        access=Access(system, (_JSZ, _PING, _REMOVE)),
+        access=Access(system, (_PING, _REMOVE, *meta_peers.SUBJECTS)),
         confirm=name,
         operation=Operation.REMOVE,
         targets=(peer_id or name,),
@@ -146,7 +147,9 @@ async def _apply_remove(step: Step, action_io: ActionIO) -> str:
         raise RepairRefused(f"the meta leader has contact with {name}. Never remove a peer that still responds")
     action_io.began({"peer": name, "peer_id": peer.peer, "cluster_size": view.cluster_size})
     await _remove_peer(action_io, name, peer.peer)
-    return f"{name} is no longer a peer"
+    outcome = f"{name} is no longer a peer"
+    warning = await meta_peers.store_removal(client_of(action_io), view.leader)
+    return f"{outcome}. {warning}" if warning else outcome
 
 
 async def _remove_peer(action_io: ActionIO, name: str, peer_id: str) -> None:

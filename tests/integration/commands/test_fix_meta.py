@@ -9,10 +9,13 @@ from typing import Any
 
 import pytest
 
-from symphony_doctor.lab import control
+from symphony_doctor.formats.nats.raft_state import parse_peers
+from symphony_doctor.lab import control, sample_data
 from symphony_doctor.lab.cluster import Lab
+from symphony_doctor.model.raft import peer_id
 from tests.support.diagnosing import StartBroken
 from tests.support.fixing import Repairer
+from tests.support.servers import NEWEST, OLDEST, server_of
 
 pytestmark = pytest.mark.cluster
 
@@ -49,9 +52,9 @@ def meta(lab: Lab, node: str) -> dict[str, Any]:
     return asyncio.run(ask())
 
 
-def proposal(folder: Path, peer: str, peer_id: str = "") -> tuple[str, ...]:
+def proposal(folder: Path, peer: str, raft_id: str = "") -> tuple[str, ...]:
     folder.mkdir()
-    text = PROPOSAL.replace("{peer}", peer).replace("{id}", peer_id)
+    text = PROPOSAL.replace("{peer}", peer).replace("{id}", raft_id)
     (folder / "wants.py").write_text(text)
     return ("--checks-dir", str(folder), "--select", "ZZ901")
 
@@ -81,6 +84,23 @@ def test_a_ghost_is_removed_by_its_own_confirmation_and_a_live_peer_never(
     assert done.returncode == 0
     assert meta(lab, leader)["cluster_size"] == 2
     assert "no step that can be undone" in doctor.undo().stderr
+
+
+@pytest.mark.parametrize("version", [OLDEST, "2.11.11", NEWEST])
+def test_a_removed_peer_stays_away_after_a_restart(start: Callable[..., Lab], version: str) -> None:
+    """An older meta leader keeps the peer in its file, and would add it again if it won the next election."""
+    lab = start(server=server_of(version))
+    asyncio.run(lab.break_("ghost-peer"))
+
+    done = Repairer(lab).fix("--select", "JS007", "--yes-destructive", "node3")
+    assert "node3 is no longer a peer" in done.stdout, done.stdout + done.stderr
+    stored = [parse_peers(path.read_bytes()) for node in lab.nodes for path in node.directory.rglob("_meta_/peers.idx")]
+    assert [(size, peer_id("node3") in peers) for size, peers in stored] == [(2, False), (2, False)]
+
+    for node in lab.nodes:
+        asyncio.run(lab.restart_node(node.name))
+    asyncio.run(sample_data.wait_settled(lab, [node.name for node in lab.nodes]))
+    assert [meta(lab, node.name)["cluster_size"] for node in lab.nodes] == [2, 2]
 
 
 def test_a_quorum_that_is_lost_for_good_is_forced_and_only_then(start_broken: StartBroken) -> None:

@@ -1,0 +1,56 @@
+"""Makes the removal of a peer from the meta group last beyond a restart.
+
+Before nats-server 2.11.12, and from 2.12.0 to 2.12.2, the leader removes a peer from its memory but not from its
+``peers.idx`` (raft.go: doRemovePeerAsLeader). If it restarts and wins the next election, the peer counts for the quorum
+again. As a follower it stores the peers that the new leader announces.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+from symphony_doctor.jetstream.client import JetStream, until
+from symphony_doctor.jetstream.errors import RequestFailed
+from symphony_doctor.jetstream.leadership import META_SUBJECTS, move_leader
+from symphony_doctor.jetstream.server_reports import ServerState, read_state
+from symphony_doctor.model import timing
+from symphony_doctor.model.version_defaults import release_numbers
+
+SUBJECTS: Final = (*META_SUBJECTS, "$SYS.REQ.SERVER.PING.VARZ")
+
+
+async def store_removal(system: JetStream, leader_name: str) -> str:
+    """Let the meta leader that has removed a peer step down, if its version needs that.
+
+    Return a warning if that has failed, and else an empty text.
+    """
+    with suppress(RequestFailed):
+        leader = await read_state(system, leader_name)
+        if leader is not None and not _keeps_removed_peers(leader):
+            return ""
+        if await until(lambda: _has_committed(system, leader_name), timing.ELECTION):
+            # The leader now gives the peer's replicas to other servers. An election would drop those proposals
+            await asyncio.sleep(timing.HEARTBEAT)
+            if await move_leader(system, "", away_from=leader_name):
+                return ""
+    return f"The peer can return when {leader_name} restarts. `run` then reports it (JS007)"
+
+
+def _keeps_removed_peers(leader: ServerState) -> bool:
+    release = release_numbers(leader.version)
+    is_affected = release < (2, 11, 12) or (2, 12, 0) <= release < (2, 12, 3)
+    # a group of one has no other leader
+    return is_affected and leader.size > 1
+
+
+async def _has_committed(system: JetStream, leader_name: str) -> bool:
+    """Tell whether the followers have applied the removal. The leader counts it as done when it proposes it."""
+    leader = await read_state(system, leader_name)
+    if leader is None:
+        return False
+    if leader.leader != leader_name:
+        return True
+    followers = await asyncio.gather(*(read_state(system, name) for name in leader.peers))
+    return bool(followers) and all(state is not None and state.size == leader.size for state in followers)
