@@ -233,7 +233,7 @@ _SHORTEST: Final = 27
 
 def random_runs(text: str, runs: Iterable[bytes], public: Iterable[Place]) -> Iterator[Place]:
     """Yield long random texts, which are keys and tokens without a name; digests and public keys are left out."""
-    found = {run for run in (each.decode() for each in runs) if len(run) >= _SHORTEST and _is_key(run)}
+    found = {run for run in (each.decode() for each in runs) if _is_key(run)}
     if not found:
         return
     known = sorted((*public, *(match.span() for match in _PUBLIC.finditer(text))))
@@ -252,4 +252,7 @@ def random_runs(text: str, runs: Iterable[bytes], public: Iterable[Place]) -> It
 
 
 def _is_key(run: str) -> bool:
-    return any(map(str.isdigit, run)) and looks_random(run) and not run.isupper() and not run.islower()
+    # a server logs an account as KEY/name, and its key is random too
+    rest = "/".join(part for part in run.split("/") if not nkey.is_public(part))
+    has_both_cases = not rest.isupper() and not rest.islower()
+    return len(rest) >= _SHORTEST and has_both_cases and any(map(str.isdigit, rest)) and looks_random(rest)

@@ -107,3 +107,11 @@ BITS = [
 def test_what_was_masked_stays_as_it_is(bits: list[str], between: str) -> None:
     once = masked(between.join(bits))
     assert masked(once) == once
+
+
+def test_the_key_of_an_account_stays_where_a_server_logs_it_with_the_name() -> None:
+    """The letters and digits of this key alternate as often as those of a token."""
+    key = "ADME2YRL4XXNKD6P7VUTCO4YPP5IURR3YS2VF445ZHCMO566A53B4G55"
+    assert secret_values.find(f"Account {key}/user0 has issues importing") == ()
+    assert secret_values.find(f"Account {key[:-1]}A/user0 has issues importing")
+    assert secret_values.find(f"Account {key}/x7Qm2Zr9Lp4Vt8Kd3Wn6Hs1Bj5Fc0Yg has issues importing")
