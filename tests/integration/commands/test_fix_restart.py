@@ -17,7 +17,7 @@ from tests.support.program import call, lab_service
 pytestmark = pytest.mark.cluster
 
 Restartable = Callable[[str], tuple[Lab, tuple[str, str]]]
-PENDING = "To complete the repair: symphony-doctor "
+PENDING = "To complete the repair:"
 
 
 @pytest.fixture
@@ -56,7 +56,7 @@ def test_a_repair_without_its_restart_is_not_called_healthy(restartable: Restart
     written = doctor.fix("--yes")
     assert written.returncode == 0, written.stderr + written.stdout
     assert "Healthy" not in written.stdout
-    assert f"{PENDING}restart node2 " in written.stdout
+    assert f"{PENDING}\n  symphony-doctor restart node2 " in written.stdout
     assert doctor.undo().returncode == 0
     path = lab.node("node2").directory / "symphony.config"
     os.utime(path, (0, 0))  # a newer value would be the operator's decision
@@ -70,7 +70,7 @@ def test_a_repair_without_its_restart_is_not_called_healthy(restartable: Restart
 
     assert call("lab", "start", "node3", "--dir", lab.root).returncode == 0
     assert doctor.roots("--wait", "45s", "--ignore", "CF008") == []
-    printed = doctor.fix("--yes").stdout.splitlines()[-1].removeprefix(PENDING)
-    done = doctor.call(*shlex.split(printed), "--yes", *service)
+    _, *arguments = shlex.split(doctor.fix("--yes").stdout.splitlines()[-1])
+    done = doctor.call(*arguments, "--yes", *service)
     assert done.returncode == 0, done.stderr + done.stdout
     assert Lab.open(lab.root).node("node2").pid not in {None, before}
