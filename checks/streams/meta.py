@@ -117,6 +117,8 @@ def meta_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterator
         yield _never_formed(cluster, evidence)
         return
     are_asked = all(node.name in values for node in cluster.nodes if node.is_up)
+    # a majority that is up needs no forced quorum, whatever else keeps it from an election
+    lacks_majority = are_asked and len(leaders) < quorum_of(cluster).needed
     if not named:
         title, detail = _NO_LEADER
     elif len(named) == 1:
@@ -135,7 +137,7 @@ def meta_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterator
             *(_try_packets(cluster, without[0]) if len(named) == 1 else ()),
             CHECK_SERVERS,
             # behind a gateway that is down, the other peers may have a leader: a forced quorum would be a second one
-            *((rescue(len(leaders) // 2 + 1, lost_peers(cluster)),) if is_alone and are_asked else ()),
+            *((rescue(len(leaders) // 2 + 1, lost_peers(cluster)),) if is_alone and lacks_majority else ()),
         ),
     )
 

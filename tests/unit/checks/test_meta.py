@@ -112,15 +112,25 @@ def test_js006_near_miss_ten_seconds_to_settle(seconds: float, young: bool) -> N
     assert bool(judge("JS006", cluster).findings) is not young
 
 
-def test_js006_fault_is_of_the_cluster_and_tells_the_quorum_of_those_that_answer() -> None:
-    """Without any leader a quorum may be forced among the five; with one there is no need."""
+def test_js006_fault_of_a_minority_offers_to_force_its_quorum() -> None:
+    cluster = healthy(5)
+    for name in ("node1", "node2"):
+        cluster = following(cluster, name, "")
+    for name in ("node3", "node4", "node5"):
+        stopped = Seen(Running(up=False, how="refuses"), "n")
+        cluster = changed(cluster, name, running=stopped, jetstream=Missing(State.UNREACHABLE, "refuses", "n"))
+    assert any('{"quorum_needed":2}' in line for line in only("JS006", cluster).remedies[1].lines)
+
+
+def test_js006_fault_of_a_majority_forces_no_quorum() -> None:
+    """The servers have enough votes, so something else keeps them from an election."""
     cluster = healthy(5)
     for node in cluster.nodes:
         cluster = following(cluster, node.name, "")
     finding = only("JS006", cluster)
     assert (finding.subject.kind, finding.subject.name) == ("cluster", "meta leader")
     assert {entry.actual for entry in finding.evidence} == {"no leader"}
-    assert any('{"quorum_needed":3}' in line for line in finding.remedies[1].lines)
+    assert not any("META.RESCUE" in line for each in finding.remedies for line in each.lines)
     cut_off = only("JS006", following(healthy(), "node3", ""))
     assert [entry.actual for entry in cut_off.evidence] == ["node1", "node1", "no leader"]
     assert not any("META.RESCUE" in line for each in cut_off.remedies for line in each.lines)
