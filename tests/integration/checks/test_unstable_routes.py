@@ -6,6 +6,7 @@ import asyncio
 import re
 import shutil
 import subprocess
+import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -53,6 +54,8 @@ def test_rt010_fault_connections_are_cut(start: Callable[..., Lab]) -> None:
         # connections that break within five seconds of each other count as one loss
         await asyncio.sleep(5.5)
 
+    # a loss in the first second of the other server can be that of its restart, and does not count
+    time.sleep(2)
     for _ in range(3):
         try:
             asyncio.run(lose())
