@@ -202,7 +202,14 @@ class StatefulSet(Installation):
         self._kubectl("delete", "persistentvolumeclaim", f"data-{node}", "--wait=false")
         self._kubectl("delete", "pod", node)
         started = "jsonpath={.status.containerStatuses[*].containerID}"
-        wait(lambda: bool(self._kubectl("get", "pod", node, "--ignore-not-found", "-o", started)), f"a new {node}")
+
+        def has_started() -> bool:
+            # the controller does not watch claims: if it made the pod while the old claim was still there, only a
+            # change of the StatefulSet lets it make the new claim
+            self._kubectl("annotate", "--overwrite", "statefulset", "symphony", f"attempt={next(_NUMBERS)}")
+            return bool(self._kubectl("get", "pod", node, "--ignore-not-found", "-o", started))
+
+        wait(has_started, f"a new {node}")
 
     def restart(self, node: str) -> None:
         self._kubectl("delete", "pod", node)
