@@ -61,10 +61,10 @@ def replica_diverged(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     What else it could be: a replica that is catching up is not reported: see JS003. A copy with more messages can also
     have missed a deletion. Those messages then come back with the repair. Before NATS 2.10.28 and 2.11.2, a killed
-    server can bring purged messages back. If only the server that started last has earlier messages there, the finding
-    names its copy. In an interest or work queue stream, the finding names the copies that keep acknowledged messages,
-    and otherwise the minority. There a restarted server can keep acknowledged messages for 5 minutes, which is not
-    reported.
+    server can bring purged messages back. If only servers that started later have the first messages there, the finding
+    can name their copies. In an interest or work queue stream, the finding names the copies that keep acknowledged
+    messages, and otherwise the minority. There a restarted server can keep acknowledged messages for 5 minutes, which
+    is not reported.
 
     By hand: let a node with all messages lead. Stop the other node, move its copy and its Raft logs aside, and start
     it. Reapplying the configuration or restarting the node does not help. If each copy has messages of its own, decide
@@ -142,9 +142,10 @@ def _finding(node: Node, votes: list[Vote], where: str, remedies: tuple[Remedy, 
 
 def _explanation(node: Node, votes: list[Vote]) -> str:
     if all(vote.has_purged for vote in votes):
+        longer = sorted({copy.node for vote in votes for copy in vote.odd})
         return (
-            f"Only {node.name} has the first messages. They were probably purged: its version of NATS can bring purged "
-            "messages back after a crash."
+            f"Only {listing(longer)} {verb(len(longer), 'has', 'have')} the first messages. They were probably purged: "
+            "NATS before 2.10.28 and 2.11.2 can bring purged messages back after a crash."
         )
     if any(vote.leader == node.name for vote in votes):
         return f"{node.name} is the leader, and would replace the messages of the other nodes."

@@ -30,7 +30,7 @@ class Vote(Struct, frozen=True):
 
     ``kept`` are the copies that have all messages of the ``odd`` ones. With ``is_contested`` no copy is known to have
     them all, and ``kept`` are only the most likely choice: a person decides. With ``has_purged``, the further
-    messages of the odd copy are probably purged ones, which its server has brought back.
+    messages of the odd copies are probably purged ones, which a server has brought back.
     """
 
     stream: Stream
@@ -204,10 +204,15 @@ class Copies:
         return Vote(stream, tuple(kept), odd, leader, is_contested, has_purged)
 
     def _may_have_purged(self, copy: Copy, comparison: Comparison) -> bool:
-        """Tell whether a copy can have more messages than all others because its server has forgotten a purge."""
-        others = [each for each in comparison.copies.values() if each is not copy]
-        is_lasting = any(comparison.differs(copy, each) for each in others)
-        return is_lasting and may_have_forgotten_purge(self._cluster, copy, others)
+        """Tell whether a copy can begin earlier than others because a server has forgotten a purge."""
+        reported = [each for each in comparison.copies.values() if each.messages is not None]
+        later = [each for each in reported if each.first > copy.first and comparison.differs(copy, each)]
+        # such a purge leaves no gap, and takes no message that a consumer still waits for
+        shorter = [each for each in later if each.gaps <= copy.gaps and not each.shortfall]
+        if not copy.messages or not shorter:
+            return False
+        longer = [each for each in reported if each is copy or not comparison.differs(copy, each)]
+        return may_have_forgotten_purge(self._cluster, longer, shorter)
 
     def _voters(self, stream: Stream, comparison: Comparison) -> list[Copy]:
         """Return the leader's copy, and those that the servers of its replicas report, unless they catch up."""

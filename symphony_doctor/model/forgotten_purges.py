@@ -1,12 +1,14 @@
 """Purged messages that a server has brought back after a crash.
 
 Before 2.10.28 and 2.11.2, a purge of the first messages of a stream writes no tombstones (``Compact`` and ``PurgeEx``
-in filestore.go). Only the stream's index records it, and a server that was killed rebuilds that from the blocks.
+in filestore.go). Only the stream's index records it. A server that was killed, or could not write at its end, rebuilds
+the index from the blocks. A new replica can then copy these messages.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import math
+from collections.abc import Sequence
 from typing import Final
 
 from symphony_doctor.model.cluster import Cluster
@@ -16,24 +18,27 @@ from symphony_doctor.model.version_defaults import release_numbers
 
 _CORRECTED_IN: Final = {(2, 10): (2, 10, 28), (2, 11): (2, 11, 2)}
 
-_MIN_OTHER_COPIES: Final = 2
-"""One damaged disk explains one short copy at least as well."""
 
+def may_have_forgotten_purge(cluster: Cluster, longer: Sequence[Copy], shorter: Sequence[Copy]) -> bool:
+    """Tell whether a forgotten purge can explain that the ``longer`` copies begin earlier than the ``shorter`` ones.
 
-def may_have_forgotten_purge(cluster: Cluster, copy: Copy, other_copies: Iterable[Copy]) -> bool:
-    """Tell whether a copy alone begins earlier than the other copies, and such a crash can explain that.
-
-    That is not a proof: the others can have lost their first messages. But such a loss shows and spreads when a server
-    starts, so the server of the fuller copy must be the last one that has started.
+    That is not a proof: the shorter copies can have lost their first messages. But both faults show and spread when
+    a server starts, so a server that has run for longer is the better witness.
     """
-    others = [each for each in other_copies if each.messages is not None]
-    if not copy.messages or len(others) < _MIN_OTHER_COPIES or any(each.first <= copy.first for each in others):
+    servers = [server_with(cluster, each) for each in longer]
+    if not any(each is not None and _forgets_purges(each.version) for each in servers):
         return False
-    server = server_with(cluster, copy)
-    if server is None or not _forgets_purges(server.version):
+    first_written_at = min(each.first_at for each in longer)
+    longer_since = min(each.started_at if each is not None else 0.0 for each in servers)
+    if longer_since <= first_written_at:
+        # a server that has run since then has not rebuilt its index
         return False
-    other_servers = (server_with(cluster, each) for each in others)
-    return all(each is not None and each.started_at < server.started_at for each in other_servers)
+    witnesses = filter(None, (server_with(cluster, each) for each in shorter))
+    shorter_since = min((each.started_at for each in witnesses), default=math.inf)
+    if len(shorter) > len(longer):
+        return shorter_since < longer_since
+    # one damaged disk explains a minority as well, unless its server has run through the whole life of these messages
+    return shorter_since < first_written_at
 
 
 def _forgets_purges(version: str) -> bool:

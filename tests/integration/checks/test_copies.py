@@ -38,6 +38,7 @@ from tests.support.diagnosing import Doctor
 from tests.support.fixing import Repairer
 from tests.support.program import lab_service
 from tests.support.servers import NEWEST, OLDEST, server_of
+from tests.untidy import reading
 
 pytestmark = pytest.mark.cluster
 
@@ -98,8 +99,13 @@ def test_js016_fault_two_short_copies_and_one_of_them_leads(start: Callable[...,
     eventually(lambda: is_whole(lab, "FILES"), output, 30)
 
 
-def test_purged_messages_that_a_killed_server_brings_back_do_not_spread(start: Callable[..., Lab]) -> None:
-    """Without a confirmation, the repair changes nothing. With it, only the copy of the killed server goes."""
+@pytest.mark.parametrize(
+    ("node2_is_rebuilt_from", "longer"),
+    [(None, ["node3"]), ("node1", ["node3"]), ("node3", ["node2", "node3"])],
+    ids=["no rebuild", "rebuilt from node1", "rebuilt from node3"],
+)
+def test_purged_messages_that_a_killed_server_brings_back_do_not_spread(node2_is_rebuilt_from, longer, start):
+    """Without a confirmation, the repair changes no copy. With it, only the copies with the purged messages go."""
     lab = start(server=server_of(OLDEST))
     kept = dict.fromkeys(NODES, MESSAGES - 3)
 
@@ -117,13 +123,24 @@ def test_purged_messages_that_a_killed_server_brings_back_do_not_spread(start: C
     async def differ() -> str | None:
         return None if await counts(lab, "FILES") == kept else "the purge has not reached every replica"
 
+    async def rebuild_node2(source: str) -> None:
+        async with lab.client("alice") as client:
+            # makes it the leader
+            await reading.messages_on(client, "FILES", source)
+        await lab.stop_node("node2")
+        shutil.rmtree(lab.node("node2").directory / "storage" / "jetstream")
+        await lab.start_node("node2")
+        await lab.wait_healthy()
+
     asyncio.run(purge_and_crash())
-    (found,) = eventually(lambda: with_code(diagnose(lab), "JS016"), "no finding")
-    assert found["nodes"] == ["node3"]
-    assert "probably purged" in found["detail"]
+    if node2_is_rebuilt_from:
+        asyncio.run(rebuild_node2(node2_is_rebuilt_from))
+    found = eventually(lambda: with_code(diagnose(lab), "JS016"), "no finding")
+    assert sorted(node for each in found for node in each["nodes"]) == longer
+    assert all("probably purged" in each["detail"] for each in found)
     unconfirmed = Repairer(lab).fix("--yes", "--restart", "--temporary-keys", "--service", lab_service(lab.root))
-    assert "use --yes-destructive node3" in unconfirmed.stderr
-    assert asyncio.run(counts(lab, "FILES")) == kept | {"node3": MESSAGES + 1}
+    assert f"use --yes-destructive {longer[0]}" in unconfirmed.stderr
+    assert asyncio.run(counts(lab, "FILES")) == kept | dict.fromkeys(longer, MESSAGES + 1)
     output = fix(lab)
     eventually(lambda: asyncio.run(counts(lab, "FILES")) == kept, output, 30)
 

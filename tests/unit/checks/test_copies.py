@@ -150,8 +150,8 @@ def test_js016_fault_one_copy_went_on_while_its_node_ran_alone() -> None:
 PURGED = (20, 201, 220)
 
 
-def restarted(cluster: Cluster, node: str, version: str) -> Cluster:
-    server = replace(cluster.node(node).server.get(), started_at=NOW - 60, version=version)
+def restarted(cluster: Cluster, node: str, version: str, *, ago: float = 60) -> Cluster:
+    server = replace(cluster.node(node).server.get(), started_at=NOW - ago, version=version)
     return changed(cluster, node, server=Seen(server, "VARZ"))
 
 
@@ -184,6 +184,53 @@ def test_js016_near_miss_no_forgotten_purge_explains_the_further_messages(copies
     findings = found("JS016", restarted(with_numbers({FIRST: copies}), started_last, version))
     assert {each.nodes[0] for each in findings} == lacking
     assert not any(each.decision for each in findings)
+
+
+def started_around_the_first_message(copies: tuple[Numbers, ...], *starts: tuple[str, float]) -> Cluster:
+    """Return a stream that began 1000 s ago, on servers with these versions that have run for these seconds."""
+    cluster = with_streams(with_numbers({FIRST: copies}), lambda _, state: replace(state, first_at=NOW - 1000))
+    for name, (version, ago) in zip(NODES, starts, strict=True):
+        cluster = restarted(cluster, name, version, ago=ago)
+    return cluster
+
+
+@pytest.mark.parametrize(
+    ("rebuilt_copy", "version", "named"),
+    [
+        pytest.param(PURGED, "2.10.26", {"node3"}, id="from a correct leader"),
+        pytest.param(WHOLE, "2.10.26", {"node2", "node3"}, id="from the killed server"),
+        pytest.param(WHOLE, "2.11.11", {"node2", "node3"}, id="from the killed server, by a corrected one"),
+    ],
+)
+def test_js016_fault_a_node_is_rebuilt_after_another_has_forgotten_a_purge(rebuilt_copy, version, named):
+    """The server of node1 has run all the time, node3 was killed, and node2 has copied the stream afterwards."""
+    starts = (("2.10.26", 2000), (version, 60), ("2.10.26", 120))
+    findings = found("JS016", started_around_the_first_message((PURGED, rebuilt_copy, WHOLE), *starts))
+    assert {each.nodes[0] for each in findings} == named
+    assert all(each.decision and "probably purged" in each.detail for each in findings)
+
+
+@pytest.mark.parametrize(
+    ("copies", "running_for", "lacking"),
+    [
+        pytest.param((PURGED, WHOLE, WHOLE), (180, 120, 60), {"node1"}, id="a rolling restart began with a bad disk"),
+        pytest.param((PURGED, WHOLE, WHOLE), (2000, 1999, 60), {"node1"}, id="a longer copy has run all the time"),
+        pytest.param((PURGED, PURGED, WHOLE), (2001, 60, 2000), {"node1", "node2"}, id="the only one has"),
+        pytest.param(((190, 2, 220), WHOLE, WHOLE), (2000, 120, 60), {"node1"}, id="the middle is missing too"),
+    ],
+)
+def test_js016_near_miss_the_starts_do_not_fit_a_forgotten_purge(copies, running_for, lacking):
+    cluster = started_around_the_first_message(copies, *(("2.10.26", ago) for ago in running_for))
+    findings = found("JS016", cluster)
+    assert {each.nodes[0] for each in findings} == lacking
+    assert not any(each.decision for each in findings)
+
+
+def test_js016_near_miss_the_shorter_copy_lacks_what_a_consumer_waits_for() -> None:
+    starts = (("2.10.26", 2000), ("2.10.26", 600), ("2.10.26", 700))
+    cluster = started_around_the_first_message((PURGED, WHOLE, WHOLE), *starts)
+    cluster = with_streams(cluster, lambda node, state: replace(state, shortfall=5 if node == "node1" else 0))
+    assert only("JS016", cluster).nodes == ("node1",)
 
 
 def test_js016_near_miss_the_clocks_of_the_servers_are_behind() -> None:
