@@ -220,6 +220,7 @@ def test_js016_fault_a_node_is_rebuilt_after_another_has_forgotten_a_purge(rebui
     ],
 )
 def test_js016_near_miss_the_starts_do_not_fit_a_forgotten_purge(copies, running_for, lacking):
+    """No server with the shorter copy is a better witness than those with the longer one."""
     cluster = started_around_the_first_message(copies, *(("2.10.26", ago) for ago in running_for))
     findings = found("JS016", cluster)
     assert {each.nodes[0] for each in findings} == lacking
@@ -227,6 +228,7 @@ def test_js016_near_miss_the_starts_do_not_fit_a_forgotten_purge(copies, running
 
 
 def test_js016_near_miss_the_shorter_copy_lacks_what_a_consumer_waits_for() -> None:
+    """A purge would have moved the consumer past these messages."""
     starts = (("2.10.26", 2000), ("2.10.26", 600), ("2.10.26", 700))
     cluster = started_around_the_first_message((PURGED, WHOLE, WHOLE), *starts)
     cluster = with_streams(cluster, lambda node, state: replace(state, shortfall=5 if node == "node1" else 0))

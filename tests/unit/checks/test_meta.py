@@ -113,6 +113,7 @@ def test_js006_near_miss_ten_seconds_to_settle(seconds: float, young: bool) -> N
 
 
 def test_js006_fault_of_a_minority_offers_to_force_its_quorum() -> None:
+    """Only a minority of the servers is up, so they cannot elect a leader by themselves."""
     cluster = healthy(5)
     for name in ("node1", "node2"):
         cluster = following(cluster, name, "")
