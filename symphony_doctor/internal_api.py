@@ -62,6 +62,7 @@ from symphony_doctor.safety.file_damage import (
 )
 from symphony_doctor.safety.lost_machines import (
     can_take_store_of,
+    has_lost_store,
     has_moved,
     is_host_unreachable,
     name_of,
@@ -213,6 +214,7 @@ __all__ = [
     "gaps_of",
     "hangs",
     "has_consumer_limit",
+    "has_lost_store",
     "has_moved",
     "has_newer_settings",
     "has_vanished_store",

@@ -30,6 +30,7 @@ from symphony_doctor.internal_api import (
     aside_base,
     denied_data,
     hangs,
+    has_lost_store,
     items_of,
     rebuild,
     refused_system_account,
@@ -94,7 +95,8 @@ def _start_remedies(cluster: Cluster, nodes: list[Node]) -> Iterator[Remedy]:
     # plain starts and restarts come before the manual repairs, because they may restore the quorum
     others = [node for node in nodes if node.name not in fatal_lines]
     hung = [node.name for node in others if hangs(node)]
-    stopped = [node.name for node in others if node.name not in hung]
+    # an empty node votes for any peer, so those with data start first
+    stopped = [node.name for node in sorted(others, key=has_lost_store) if node.name not in hung]
     if stopped:
         yield start(stopped)
     if hung:

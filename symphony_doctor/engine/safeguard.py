@@ -12,9 +12,12 @@ from msgspec.structs import replace
 
 from symphony_doctor.engine.gating import COMING_BACK, Gating
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.command import Operation
 from symphony_doctor.model.copies import Copies
 from symphony_doctor.model.finding import Remedy, Risk, with_condition
 from symphony_doctor.model.report import ReportedFinding
+from symphony_doctor.model.words import join_names
+from symphony_doctor.safety.lost_machines import peers_to_start_first
 from symphony_doctor.safety.prediction import Loss, Prediction
 from symphony_doctor.safety.premises import check_premises
 from symphony_doctor.safety.refusal import condition, copy_condition, copy_refusal, operations, refusal
@@ -39,7 +42,7 @@ def safeguard(
     def checked(remedy: Remedy, *, repairs_start: bool) -> Remedy:
         possible = _with_true_premises(with_procedure(remedy), cluster)
         kept = _checked(_with_copies_kept(possible, copies), prediction, procedures)
-        return gating.remedy(kept, COMING_BACK if repairs_start else ())
+        return gating.remedy(_with_data_started_first(kept, cluster), COMING_BACK if repairs_start else ())
 
     return tuple(
         each.with_remedies(checked(remedy, repairs_start=each.code in starting) for remedy in each.finding.remedies)
@@ -71,6 +74,19 @@ def _with_copies_kept(remedy: Remedy, copies: Copies) -> Remedy:
         parameters=(),
         refused_action=remedy.action,
     )
+
+
+def _with_data_started_first(remedy: Remedy, cluster: Cluster) -> Remedy:
+    """Put a condition before a remedy that starts an empty node while nodes with data are away, as ``fix`` has it."""
+    started: set[str] = set()
+    for name in operations(remedy.procedure).get(Operation.START, ()):
+        node = cluster.node(name)
+        holders = peers_to_start_first(cluster, node) if node is not None else []
+        if away := [holder for holder in holders if holder not in started]:
+            words = f"Do not start {name} before the return of {join_names(away)}: it has no data, and could outvote"
+            return with_condition(f"{words} the copies there. Then:", remedy)
+        started.add(name)
+    return remedy
 
 
 def _checked(remedy: Remedy, prediction: Prediction, procedures: Mapping[str, str]) -> Remedy:

@@ -7,13 +7,14 @@ from msgspec.structs import replace
 from symphony_doctor.checks.remedies.starting import bring_up
 
 from symphony_doctor.api import Cluster, Missing, Reason, Running, Seen
+from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.instance import DeniedData, Instance
 from symphony_doctor.model.jetstream import MetaView, Position, StoreLayout, UnusedStore
 from symphony_doctor.model.steps import ChangeOwner, CopyFiles, MakeDirectory, Move, MoveTorn, Pause, Start, Stop, Wait
 from symphony_doctor.safety.gate import Gate, Ground
 from symphony_doctor.safety.store_damage import META_GROUP, StoreDamages
 from symphony_doctor.steps.rebuild import rebuild
-from symphony_doctor.testing import NOW, SYSTEM, USER, changed, healthy, judge
+from symphony_doctor.testing import NOW, SYSTEM, USER, changed, healthy, installed_checks, judge
 
 from .judging import causes, only, silent, with_streams
 from .node_data import node_of
@@ -150,6 +151,33 @@ def test_a_rebuild_does_not_wait_for_a_node_that_it_leaves_stopped():
     remedy = rebuild(cluster, node_of(cluster, "node2"))
     assert "Start it only after node1 and node3" in remedy.title
     assert not any(isinstance(step, Start | Wait) for step in remedy.commands)
+
+
+@pytest.mark.parametrize(
+    ("down", "is_empty", "are_separated", "awaited"),
+    [
+        pytest.param(("node2",), True, True, "node1 and node3", id="the others have no route"),
+        pytest.param(("node2", "node3"), True, False, "", id="the same commands start a node with data"),
+        pytest.param(("node2",), True, False, "", id="the others have a quorum"),
+        pytest.param(("node2",), False, True, "", id="it has its data"),
+    ],
+)
+def test_the_printed_start_of_an_empty_node_waits_for_those_with_data(down, is_empty, are_separated, awaited):
+    cluster = with_groups()
+    if is_empty:
+        absent = Missing.of(Reason.NOT_FOUND, "/node2")
+        cluster = changed(cluster, "node2", store=absent, stream_directories=absent)
+    for name in down:
+        cluster = stopped(cluster, name)
+    for name in ("node1", "node3") if are_separated else ():
+        cluster = changed(cluster, name, routes=Seen((), "ROUTEZ"))
+    findings = diagnose(installed_checks(), cluster).findings
+    remedies = [remedy for each in findings for remedy in each.finding.remedies]
+    starts = [each for each in remedies if any(isinstance(it, Start) and it.node == "node2" for it in each.procedure)]
+    assert starts
+    assert all([it.node for it in each.procedure if isinstance(it, Start)][-1] == "node2" for each in starts)
+    conditions = {each.title.partition(":")[0] if "outvote" in each.title else "" for each in starts}
+    assert conditions == {f"Do not start node2 before the return of {awaited}" if awaited else ""}
 
 
 def test_a_node_without_account_jwts_gets_those_of_a_peer_with_its_own_user():
