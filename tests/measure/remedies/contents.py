@@ -180,7 +180,8 @@ async def reduce_to_one_replica(lab: Lab, client: Client, single: dict[str, Any]
                 return
 
     async def complaint() -> str | None:
-        info = await buckets.request(client, f"STREAM.INFO.{stream}")
+        # nobody responds during an election, and the one after a step-down can need a second round
+        info = await buckets.request(client, f"STREAM.INFO.{stream}", within=45)
         if common.leader_of(lab, info) != holder:
             await step_down()
         elif info["config"]["num_replicas"] > 1:
