@@ -135,6 +135,7 @@ def test_a_restart_that_did_not_help_is_not_repeated(start_detached):
     """Each start rewrites nats.config afterwards, as a configuration manager can."""
     lab = start_detached(mirror_replicas=3)
     config = lab.node("node2").directory / "nats.config"
+    time.sleep(1)  # the doctor reads the time of a file in whole seconds
     config.write_text(f"{config.read_text()}\nmax_payload: 1MB\n")
     script = lab.root / "rewriting"
     start_it = lab_service(lab.root).format(action="$1", directory="$2")
