@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import re
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from json import JSONDecoder
@@ -44,9 +45,7 @@ class JsonStream:
         self._remembered: dict[str, Any] = {}
         self._limits = limits or {}
         self._counts = Counter[str]()
-        self._longest = Counter[str]()
-        self._unindexed: dict[str, list[tuple[object, ...]]] = {}
-        self._index: dict[object, object] = {}
+        self._earlier_lists: dict[str, list[tuple[object, ...]]] = {}
         self.same: dict[Any, Any] = {}
         """values that come again and again: each is kept once"""
 
@@ -100,23 +99,25 @@ class JsonStream:
             self._remembered[spelt] = found
         return found
 
-    def add(self, items: list[Any], item: Any) -> None:  # noqa: ANN401 - an item of any list
-        """Add an item to a list. Raises ``PieceError`` where there are too many of its class."""
+    def add(self, items: list[Any], item: object, order: Callable[[Any], Any] | None = None) -> None:
+        """Add an item to a list. Raises ``PieceError`` where there are too many of its class.
+
+        ``order`` is the key by which the caller sorts the list when it is complete.
+        """
         items.append(item)
         kind = type(item).__name__
         most = self._limits.get(kind)
         if most is None or self._counts[kind] + len(items) <= most:
             return
         # Beyond the limit, the list can only repeat an earlier one. It shares those items, so it takes no more memory
-        if len(items) > self._longest[kind] or (earlier := self._earlier(kind, item)) is None:
-            raise _too_many(kind, most)
-        items[-1] = earlier
-
-    def _earlier(self, kind: str, item: object) -> object | None:
-        """Return the equal item of an earlier list. Few documents reach a limit, so the index is built on demand."""
-        for each in self._unindexed.pop(kind, ()):
-            self._index.update(zip(each, each, strict=True))
-        return self._index.get(item)
+        for earlier in self._earlier_lists.get(kind, ()):
+            if len(earlier) < len(items):
+                continue
+            position = len(items) - 1 if order is None else bisect_left(earlier, order(item), key=order)
+            if position < len(earlier) and earlier[position] == item:
+                items[-1] = earlier[position]
+                return
+        raise _too_many(kind, most)
 
     def once(self, items: list[Any]) -> tuple[Any, ...]:
         """Return a list as a tuple; where nodes have the same, they share it."""
@@ -127,8 +128,7 @@ class JsonStream:
         if known is made:
             for kind, count in Counter(type(item).__name__ for item in made).items():
                 self._counts[kind] += count
-                self._unindexed.setdefault(kind, []).append(made)
-                self._longest[kind] = max(self._longest[kind], count)
+                self._earlier_lists.setdefault(kind, []).append(made)
                 if self._counts[kind] > self._limits.get(kind, self._counts[kind]):
                     raise _too_many(kind, self._limits[kind])
         return known  # type: ignore[no-any-return] # what was put there

@@ -62,7 +62,7 @@ def read_streams(stream: JsonStream, plainly: Callable[[JsonStream], Any], confi
                     if not isinstance(name, str) or (last is not None and name <= last):
                         raise TypeError("no name, or not in order")
                     last = name
-                    stream.add(found, StreamDirectory(account, name, replace(shared, name=name), None))
+                    stream.add(found, StreamDirectory(account, name, replace(shared, name=name), None), _ORDER)
     # two stable sorts need no tuple for each stream
     found.sort(key=_NAME)
     found.sort(key=attrgetter("account"))
@@ -129,6 +129,7 @@ def read_accounts(stream: JsonStream, plainly: Callable[[JsonStream], Any], toke
                     raise TypeError("not of the types of a token")
                 size, *claims = values
                 own = dict(zip(tuple(_OWN)[1:], claims, strict=True))
-                stream.add(found, AccountFile(f"{account}.jwt", size, replace(shared, subject=account, **own)))
+                file = AccountFile(f"{account}.jwt", size, replace(shared, subject=account, **own))
+                stream.add(found, file, _NAME)
     found.sort(key=_NAME)
     return stream.once(found)

@@ -27,13 +27,29 @@ def read_list(stream: JsonStream, items: Iterable[str]) -> tuple[str, ...]:
     return stream.once(found)
 
 
-def test_equal_lists_count_once_in_any_order_of_their_items() -> None:
+def test_equal_lists_count_once() -> None:
+    stream = JsonStream(lambda _: b"", limits={"str": 5})
+    first = read_list(stream, "cadb")
+    assert read_list(stream, "cadb") is first
+
+
+def test_equal_sorted_lists_count_once_in_any_order_of_their_items() -> None:
     stream = JsonStream(lambda _: b"", limits={"str": 5})
     first = read_list(stream, "abcd")
     found = []
     for each in "dcba":
-        stream.add(found, each)
+        stream.add(found, each, order=str)
     assert stream.once(sorted(found)) is first
+
+
+def test_a_longer_list_of_the_same_items_is_refused() -> None:
+    stream = JsonStream(lambda _: b"", limits={"str": 5})
+    read_list(stream, "abcd")
+    found = []
+    for each in "aaaa":
+        stream.add(found, each, order=str)
+    with pytest.raises(PieceError, match="more than 5 of str"):
+        stream.add(found, "a", order=str)
 
 
 def test_another_list_is_refused_at_its_first_item_beyond_the_limit() -> None:
