@@ -28,7 +28,7 @@ from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.replica_sync import ReplicaSync
 
-_ELECTION_SECONDS: Final = timing.ELECTION_TIMEOUT_MAX + timing.HEARTBEAT
+_ELECTION_SECONDS: Final = timing.ELECTION_ROUND
 """Seconds within which a group has a new leader, even if the transfer fails."""
 
 _ACCOUNTS_AT_ONCE: Final = 8

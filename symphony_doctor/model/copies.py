@@ -21,7 +21,7 @@ from symphony_doctor.model.lookup import by_key, reported_consumers
 _SWEPT: Final = 2 * timing.INTEREST_SWEEP
 """Seconds after its start within which a server removes acknowledged messages."""
 
-_SETTLING: Final = timing.ELECTION_TIMEOUT_MAX + timing.HEARTBEAT
+_SETTLING: Final = timing.ELECTION_ROUND
 """Seconds after its start in which a server can be unhealthy without a finding."""
 
 

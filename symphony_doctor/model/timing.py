@@ -41,7 +41,9 @@ ROUTE_PING: Final = 30.0
 RESOLVER_SYNC: Final = 60.0
 """Between two comparisons of the resolvers' accounts, by default (accounts.go, syncInterval)."""
 
-ELECTION: Final = 3 * (ELECTION_TIMEOUT_MAX + HEARTBEAT)
+ELECTION_ROUND: Final = ELECTION_TIMEOUT_MAX + HEARTBEAT
+"""Within this time, an election ends or its next round begins."""
+ELECTION: Final = 3 * ELECTION_ROUND
 """The time allowed for an election: three rounds, because a split vote repeats it."""
 SOURCE_CONTACT: Final = 3 * SOURCE_HEARTBEAT
 """An origin counts as connected for this long after its last contact."""

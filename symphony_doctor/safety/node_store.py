@@ -25,7 +25,7 @@ _MIN_MISSING_STREAMS: Final = 2
 _MAX_READ_DELAY_SECONDS: Final = 10.0
 """Seconds of messages that a busy stream can get between the reading of its disk and the response of its server."""
 
-NEW_STREAM_SECONDS: Final = timing.NEW_STREAM + timing.ELECTION_TIMEOUT_MAX + timing.HEARTBEAT
+NEW_STREAM_SECONDS: Final = timing.NEW_STREAM + timing.ELECTION_ROUND
 """Seconds after which a new stream has its leader, and its directories on all nodes."""
 
 

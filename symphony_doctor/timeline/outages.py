@@ -22,11 +22,6 @@ from symphony_doctor.timeline.log_clocks import NodeHistory
 SHORTEST: Final = timing.ELECTION_TIMEOUT_MIN
 """Seconds from which on a pause of writes is an outage. A handover takes less, an election at least that."""
 
-_ROUND: Final = timing.ELECTION_TIMEOUT_MAX + timing.HEARTBEAT
-"""Seconds within which an election ends, or the next round begins."""
-
-_MAX_ROUNDS: Final = 3
-
 
 def outages_of(histories: Sequence[NodeHistory], absences: Sequence[Absence], witnesses: Witnesses) -> list[Outage]:
     """Return the outages by time. They do not overlap."""
@@ -39,7 +34,7 @@ def outages_of(histories: Sequence[NodeHistory], absences: Sequence[Absence], wi
         *(Outage(each.at, _replaced_at(each, witnesses), Scope.STREAMS) for each in absences),
     ]
     for entry in (entry for each in histories for entry in each.of(EntryKind.DEPOSED)):
-        elected = witnesses.elections_in(entry.at, entry.at + _ROUND)
+        elected = witnesses.elections_in(entry.at, entry.at + timing.ELECTION_ROUND)
         found += [Outage(entry.at, at, Scope.STREAMS) for at, _, _ in elected[-1:]]
     return [each for run in _runs(_flattened(found)) if run[-1].until - run[0].at >= SHORTEST for each in run]
 
@@ -73,15 +68,16 @@ def has_witnesses(histories: Sequence[NodeHistory], absence: Absence) -> bool:
 
 def _first_election(after: float, witnesses: Witnesses) -> float:
     # the election that ends a node's absence is at its very end
-    return next((at for at, _, _ in witnesses.elections_in(after - 0.001, after + _MAX_ROUNDS * _ROUND)), after)
+    elections = witnesses.elections_in(after - 0.001, after + timing.ELECTION)
+    return next((at for at, _, _ in elections), after)
 
 
 def _last_election(after: float, witnesses: Witnesses) -> float:
     """Return the end of the elections that follow a return of the quorum."""
     last = _first_election(after, witnesses)
-    for at, _, former in witnesses.elections_in(last, after + _MAX_ROUNDS * _ROUND):
+    for at, _, former in witnesses.elections_in(last, after + timing.ELECTION):
         # a stream without a known leader can be a new one
-        if at - (last if former else after) <= _ROUND:
+        if at - (last if former else after) <= timing.ELECTION_ROUND:
             last = at
     return last
 
@@ -92,9 +88,13 @@ def _replaced_at(absence: Absence, witnesses: Witnesses) -> float:
     return max(
         (
             at
-            for at, winner, former in witnesses.elections_in(absence.at, absence.at + 2 * _ROUND)
-            if (former == absence.node and at < absence.until + _ROUND and (winner != former or is_sudden))
-            or (not former and is_sudden and winner != absence.node and at - absence.at <= _ROUND)
+            for at, winner, former in witnesses.elections_in(absence.at, absence.at + 2 * timing.ELECTION_ROUND)
+            if (
+                former == absence.node
+                and at < absence.until + timing.ELECTION_ROUND
+                and (winner != former or is_sudden)
+            )
+            or (not former and is_sudden and winner != absence.node and at - absence.at <= timing.ELECTION_ROUND)
         ),
         default=absence.at,
     )
