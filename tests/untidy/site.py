@@ -251,7 +251,7 @@ async def _require(probe: Callable[[], Awaitable[list[str]]], stream: Stream) ->
 
 async def place(site: Site, server: str, *names: data.Name) -> None:
     """Move streams with one replica to a server. Each has its name as a tag."""
-    keys = {each.name: each.key for each in site.lab.keys.users}
+    keys = {each.name: each.key for each in (site.lab.keys.identity.symphony, *site.lab.keys.users)}
     async with site.lab.system_client() as system:
 
         async def misplaced() -> list[str]:
