@@ -6,7 +6,6 @@ import asyncio
 import json
 import os
 import re
-import shutil
 import signal
 import subprocess
 from contextlib import asynccontextmanager, suppress
@@ -247,15 +246,17 @@ def test_a_disk_that_fills_costs_no_stream(tmp_path, small_disk, version):
         assert (done.status, await content(lab, "alice") == before) == (1, True)
         (copies / "filler").unlink()
 
-        async def fill():
-            # A server that deletes the trial stream late would gain room for the backup, and send it to the full disks.
-            # Their servers then disable JetStream, and no stream can come back.
-            while any(shutil.disk_usage(each).used > 2000 * _KB for each in stores):  # noqa: ASYNC110
-                await asyncio.sleep(0.005)
+        async def shrink():
+            # Unlike a filler, this gives no room to a server that deletes the trial stream late. It fails until then.
             for each in stores:
-                _fill(each, 3000 * _KB)
+                command = ("/bin/mount", "-o", "remount,size=3500k", each)
+                while await (await asyncio.create_subprocess_exec(*command)).wait():  # noqa: ASYNC110
+                    await asyncio.sleep(0.005)
 
-        done = await _at(lab, f"$JS.API.STREAM.SNAPSHOT.{STREAM}", fill)
+        done = await _at(lab, f"$JS.API.STREAM.SNAPSHOT.{STREAM}", shrink)
+        logs = "".join((each.directory / "nats.log").read_text() for each in lab.nodes)
+        failed_uploads = re.findall(f"Restore failed for .* > {STREAM}'", logs)
+        assert len(failed_uploads) == 1, "the backup is not tried on another server"
         assert (done.status, "The former stream is back" in " ".join(done.output.split())) == (1, True)
         assert await content(lab, "alice") == before
 

@@ -62,6 +62,9 @@ _BATCH_BYTES: Final = 256 * 1024 * 1024
 _REFUSALS_OF_REPLICAS: Final = LIMITS_OF_TIER | {Code.INVALID_CONFIG, Code.NO_PEERS, Code.NO_RESOURCES}
 """The errors that can depend on the number of replicas."""
 
+_CANNOT_STORE: Final = ("no space left on device", "failed to store message")
+"""The errors of a server whose disk is full during an upload. NATS 2.15 hides the cause (stream_backup.go)."""
+
 _ATTEMPTS: Final = 3
 LOGIN_LASTS: Final = 7 * 24 * 3600.0
 """Seconds: a server closes the connection of a user that expires."""
@@ -440,6 +443,9 @@ class Restore(Struct, dict=True):
                 self._fail(label, error)
         except FAILURES as error:
             self._fail(label, error)
+            # a retry can reach a server with room. Its copies would then fill the other disks, which disables JetStream
+            if isinstance(error, RequestFailed) and any(words in error.reason for words in _CANNOT_STORE):
+                del pending[name]
         return None
 
     async def _finish(self, client: JetStream, loaded: Loaded) -> None:
