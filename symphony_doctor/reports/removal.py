@@ -111,7 +111,7 @@ def _losses(removal: Removal) -> Iterator[str]:
         yield one_line(f"DATA LOSS: only {removal.node} has this data:")
         yield from (_wrapped(each.words, "  - ") for each in removal.lost)
     for each in removal.doubts:
-        yield _wrapped(f"POSSIBLE DATA LOSS. Unknown: {each}")
+        yield _wrapped(f"POSSIBLE DATA LOSS: {each}")
 
 
 def _wrapped(text: str, first: str = "") -> str:
