@@ -111,6 +111,7 @@ async def replicate_consumers(account: JetStream, stream: str, names: Collection
             follows = number == replicas and config.get("durable_name")
             await account.update_consumer(stream, {**config, "num_replicas": 0 if follows else number})
             await _settle_consumer(account, stream, name, number, dead)
+        await scaling.correct_consumer_peers(account, info, name)
 
 
 async def _settle_consumer(account: JetStream, stream: str, name: str, replicas: int, dead: str) -> None:

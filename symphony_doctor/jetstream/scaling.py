@@ -13,6 +13,8 @@ Some streams need more than one STREAM.UPDATE. They carry a mark in their metada
 - Before 2.15, new replicas that are a majority can elect one of themselves, which is empty. From 2.12 on that concerns
   only consumers: they are pinned to their one replica and scaled afterwards, and an interest stream is held as above.
   Work queues, and all streams of older servers, get their replicas one at a time.
+- From 2.12 to 2.14, a third or later replica can lack itself among its peers. Another update adds it: for the stream,
+  that is the one which removes the mark.
 - A mirror or a stream with sources can stop following its origin. A change of its leader starts it again.
 
 STREAM.UPDATE resets omitted settings, so the whole configuration is read before each change.
@@ -35,7 +37,7 @@ from symphony_doctor.model.action import RepairFailed, RepairRefused
 from symphony_doctor.model.scaling_mark import Mark, mark_of, pinned, unpinned, with_mark, without_mark
 from symphony_doctor.polling import poll
 from symphony_doctor.safety.ledger import followed
-from symphony_doctor.safety.scaling import is_staged, needs_hold, needs_pins, obstacle, stages
+from symphony_doctor.safety.scaling import is_staged, needs_hold, needs_pins, needs_second_update, obstacle, stages
 
 SETTLE: Final = 60.0
 """Seconds in which an empty stream must have its replicas."""
@@ -129,7 +131,8 @@ async def _resize(account: JetStream, info: StreamInfo, mark: Mark, lowest: int 
     lowered = [consumer.config for consumer in await account.consumers(stream)] if lowest else []
     has_origins = bool(info.config.get("mirror") or info.config.get("sources"))
     between = stages(info.config, asdict(info.state), info.version, lowest or info.members, replicas)
-    is_marked = any((mark_of(info.config), lowest, mark.is_held, has_origins, pins, between))
+    updates_again = needs_second_update(info.version, lowest or info.members, replicas)
+    is_marked = any((mark_of(info.config), lowest, mark.is_held, has_origins, pins, between, updates_again))
     # set the mark before the pins, because a later run finds them by it
     for number in filter(None, (lowest or (1 if pins else None), *between, replicas)):
         elects = info.members == 1 < number and not is_staged(info.version)
@@ -224,13 +227,25 @@ async def _scale_consumers(account: JetStream, info: StreamInfo, mark: Mark) -> 
     """Scale the pinned consumers up. On a held stream, give every consumer the stream's replica count."""
     stream = info.name
     replicas = info.replicas
-    for consumer in await account.consumers(stream):
+    consumers = await account.consumers(stream)
+    for consumer in consumers:
         config = unpinned(consumer.config)
         if mark.is_held and config.get("num_replicas"):
             config["num_replicas"] = replicas
         if config != consumer.config:
             await account.update_consumer(stream, config)
     await settle_consumers(account, info)
+    # the others were scaled together with the stream
+    for consumer in consumers:
+        if consumer.members > 1:
+            await correct_consumer_peers(account, info, consumer.name)
+
+
+async def correct_consumer_peers(account: JetStream, info: StreamInfo, name: str) -> None:
+    """Update a consumer without a change, if it may have got a third replica on a server that needs that."""
+    consumer = await account.find_consumer(info.name, name)
+    if consumer is not None and needs_second_update(info.version, had=2, wanted=consumer.members):
+        await account.update_consumer(info.name, consumer.config)
 
 
 async def settle_consumers(account: JetStream, info: StreamInfo) -> None:

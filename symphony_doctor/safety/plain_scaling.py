@@ -21,6 +21,7 @@ from symphony_doctor.safety.scaling import (
     can_skip_messages,
     is_staged,
     needs_pins,
+    needs_second_update,
     stages,
     stream_obstacle,
 )
@@ -88,8 +89,8 @@ class PlainScaling:
         """Return what can go wrong if one plain request adds replicas to a stream; empty if nothing can.
 
         ``step.had`` is the replica count before. Each precaution that the doctor would take on one of the server
-        versions is a hazard: scaling in stages, scaling the consumers separately, and comparing the replicas
-        afterwards.
+        versions is a hazard: scaling in stages, scaling the consumers separately, a second update, and comparing the
+        replicas afterwards.
         """
         for replica in state.replicas:
             # if the step begins at one replica, a follower that is behind now will have been dropped by then
@@ -101,6 +102,8 @@ class PlainScaling:
                 return f"an empty replica can become the leader {on_version}"
             if needs_pins(version) and step.had == 1 and state.consumers:
                 return f"a consumer can lose its position {on_version}"
+            if needs_second_update(version, step.had, step.replicas):
+                return f"a new replica can leave servers unhealthy when it leads {on_version}"
             if can_skip_messages(version) and state.last_sequence:
                 return f"a new replica can skip messages {on_version}"
         return ""

@@ -41,6 +41,16 @@ def needs_pins(version: str) -> bool:
     return _ELECTION_GUARD_SINCE <= version_numbers(version) < _STAGED_SINCE
 
 
+def needs_second_update(version: str, had: int, wanted: int) -> bool:
+    """Tell whether a stream or a consumer needs another update after it is scaled up, to correct its peers.
+
+    A replica that joins an existing Raft group gets the former peers when it catches up. If it then becomes the leader,
+    the other replicas do not count it as a peer, and their servers are unhealthy. Any update sets the peers again
+    (jetstream_cluster.go, ``createRaftGroup``).
+    """
+    return 1 < had < wanted and _ELECTION_GUARD_SINCE <= version_numbers(version) < _STAGED_SINCE
+
+
 def needs_hold(config: Mapping[str, Any], version: str) -> bool:
     """Tell whether an interest stream must be held at limits retention while it is scaled.
 

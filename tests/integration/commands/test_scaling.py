@@ -17,6 +17,7 @@ from nats.aio.client import Client
 
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.leadership import move_leader
 from symphony_doctor.jetstream.ledger import Ledger, Servers, take_record
 from symphony_doctor.jetstream.scaling import scale
 from symphony_doctor.lab import buckets, control
@@ -176,6 +177,34 @@ def test_scaling_under_load_keeps_every_message_and_setting(version: str, start:
             await until_followed(client, ["MIRROR0", "SOURCED0"])
             await scale(account, "SOURCED0", 1)
             assert await ledger.verify(record, dict.fromkeys((*WRITTEN, "MIRROR0", "SOURCED0"), 1)) == []
+
+    asyncio.run(run())
+
+
+@pytest.mark.drawn("version")
+@pytest.mark.parametrize("version", [MIDDLE, "2.14.6", NEWEST])
+@pytest.mark.parametrize("had", [1, 2])
+def test_every_server_is_healthy_when_a_new_replica_leads(version, had, start):
+    lab = start(server=server_of(version))
+    nodes = [node.name for node in lab.nodes]
+
+    async def unhealthy(system):
+        answers = await control.ping(system, "HEALTHZ", expect=len(nodes))
+        return next((answer["error"] for answer in answers.values() if answer.get("error")), None)
+
+    async def run():
+        async with lab.client("alice") as client, lab.system_client() as system:
+            account = JetStream(client)
+            names = [f"{retention}{number}" for retention in ("limits", "workqueue") for number in range(10)]
+            for name in names:
+                await create(client, name, retention=name[:-1], num_replicas=had)
+                await consumer(client, name, "reader")
+                await buckets.put(client, f"{name}.first", b"x")
+            await asyncio.gather(*(scale(account, name, 3) for name in names))
+            for node in nodes:
+                moves = (move_leader(account, name, reader, to=node) for name in names for reader in ("", "reader"))
+                assert all(await asyncio.gather(*moves))
+                await control.until(lambda: unhealthy(system), within=20)
 
     asyncio.run(run())
 

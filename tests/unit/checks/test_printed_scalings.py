@@ -91,21 +91,21 @@ def copied_again(retention: str, version: str) -> Remedy:
 @every_version
 @every_retention
 @pytest.mark.parametrize(
-    ("remedy_for", "counts", "by_hand_from"),
+    ("remedy_for", "counts", "by_hand_on"),
     [
-        (one_of_three, [3], "2.15.1"),
-        (one_of_three_without_consumers, [3], "2.12.8"),
-        (three_of_five, [5], "2.11.11"),
-        (member_missing, [2, 3], "2.11.11"),
-        (copied_again, [1, 3], "2.15.1"),
+        (one_of_three, [3], ["2.15.1"]),
+        (one_of_three_without_consumers, [3], ["2.12.8", "2.14.6", "2.15.1"]),
+        (three_of_five, [5], ["2.11.11", "2.15.1"]),
+        (member_missing, [2, 3], ["2.11.11", "2.15.1"]),
+        (copied_again, [1, 3], ["2.15.1"]),
     ],
 )
 def test_a_remedy_with_an_action_has_commands_only_if_they_are_safe(
-    remedy_for: Callable[[str, str], Remedy], counts: list[int], by_hand_from: str, retention: str, version: str
+    remedy_for: Callable[[str, str], Remedy], counts: list[int], by_hand_on: list[str], retention: str, version: str
 ) -> None:
     remedy = remedy_for(retention, version)
     assert remedy.action is not None
-    if retention != "interest" and VERSIONS.index(version) >= VERSIONS.index(by_hand_from):
+    if retention != "interest" and version in by_hand_on:
         assert printed_counts(remedy) == counts
     else:
         assert remedy.lines == ()
