@@ -15,10 +15,11 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, ClassVar
 
+import nats.errors
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.lab import layout, processes
+from symphony_doctor.lab import control, layout, processes, sample_data
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.layout import NodeAddress
 from symphony_doctor.lab.processes import Process
@@ -174,6 +175,19 @@ class HostLab(Lab):
             with (self.root / f"{name}-journal.log").open("w") as file:
                 command = machine.command("journalctl", f"--unit={self.unit_of(name)}", "--output=cat", "--lines=20000")
                 subprocess.run(command, stdout=file, stderr=file, check=False)
+
+    async def wait_healthy(self, *, within: float = sample_data.HEALTHY_WITHIN) -> None:
+        """Wait for a connection first: after a restart of every service, the lab may not have found any server yet."""
+
+        async def refusal() -> str | None:
+            try:
+                async with self.system_client():
+                    return None
+            except nats.errors.NoServersError:
+                return "no server accepts a connection"
+
+        await control.until(refusal, within=within)
+        await super().wait_healthy(within=within)
 
     async def stop(self) -> None:
         self.save_journals()
