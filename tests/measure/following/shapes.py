@@ -6,10 +6,13 @@ import re
 from dataclasses import dataclass
 from random import Random
 
-from tests.support.servers import BETWEEN, MIDDLE, NEWEST, OLDEST
+from tests.support.servers import BETWEEN, MIDDLE, NEWEST, OLDEST, last_patch_of, series_of
 
 FIRST_SHAPED_SEED = 100_000
 """Earlier seeds have the plain shape, so that tests and published figures keep their meaning."""
+
+FIRST_PATCHED_SEED = 200_000
+"""From this seed on, an older series can also run its last patch release."""
 
 HOSTS = "hosts"
 ONE_HOST = "one host"
@@ -32,6 +35,7 @@ KILLED = "killed doctor"
 
 _VERSIONS = (*sorted((OLDEST, MIDDLE, *BETWEEN)), NEWEST)
 _SHARE_OF_UPGRADES = 0.2
+_SHARE_OF_LAST_PATCHES = 2 / 3
 
 
 @dataclass(frozen=True)
@@ -54,6 +58,10 @@ class Shape:
         return tuple(f"node{number}" for number in range(1, len(self.versions) + 1))
 
     @property
+    def oldest_series(self) -> str:
+        return min(map(series_of, self.versions))
+
+    @property
     def has_tls(self) -> bool:
         return self.tls != NO_TLS
 
@@ -65,7 +73,7 @@ class Shape:
         """Tell whether the heading of a problem is a true statement about the shape itself."""
         statements = {
             "SV001": self.is_upgrading,
-            "CO005": self.is_upgrading and OLDEST in self.versions,
+            "CO005": self.is_upgrading and self.oldest_series == "2.10",
             "jetstream.max_file is not set": not self.has_max_file,
             "Reading the log of": self.trouble == SLOW_JOURNAL,
             # a mirror has what was purged from its origin, and consumers leave messages pending
@@ -97,7 +105,7 @@ def draw_shape(seed: int) -> Shape:
     journal_troubles = () if place == COMPOSE else (SLOW_JOURNAL, FLOODED_JOURNAL)
     return Shape(
         place=place,
-        versions=_draw_versions(random, size=random.choice((3, 3, 3, 5))),
+        versions=_draw_patches(seed, _draw_versions(random, size=random.choice((3, 3, 3, 5)))),
         tls=random.choice((NO_TLS, SHARED_CERTIFICATE, OWN_CERTIFICATES)),
         store=random.choice((DIRECTORY, LINK, MOUNT_POINT, HALF_FULL)),
         has_max_file=random.random() < 0.5,
@@ -113,3 +121,10 @@ def _draw_versions(random: Random, size: int) -> tuple[str, ...]:
     older = random.randrange(len(_VERSIONS) - 1)
     upgraded = random.randrange(1, size)
     return (_VERSIONS[older + 1],) * upgraded + (_VERSIONS[older],) * (size - upgraded)
+
+
+def _draw_patches(seed: int, versions: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the versions, or the last patches of their series. Another generator decides, and shifts no draw."""
+    if seed < FIRST_PATCHED_SEED or Random(f"patch {seed}").random() >= _SHARE_OF_LAST_PATCHES:
+        return versions
+    return tuple(map(last_patch_of, versions))

@@ -13,7 +13,7 @@ from symphony_doctor.lab import buckets, layout
 from symphony_doctor.lab.identity import create_identity
 from symphony_doctor.lab.layout import NodeAddress
 from tests.hosts.lab import lab_of_hosts
-from tests.support.servers import OLDEST
+from tests.support.servers import LAST_PATCHES, OLDEST
 
 from . import judge
 from .entries import FORMATS, NatsConfig, SymphonyConfig
@@ -21,7 +21,7 @@ from .hosts import Site
 from .losses import FIRST_SEED, draw_losses, lost_nodes
 from .screens import Screen, next_line, next_offer, typed_confirmations
 from .seeded import follow_seed, site_of
-from .shapes import FIRST_SHAPED_SEED, KILLED, OWN_CERTIFICATES, Shape, draw_shape
+from .shapes import FIRST_PATCHED_SEED, FIRST_SHAPED_SEED, KILLED, OWN_CERTIFICATES, Shape, draw_shape
 from .symphony import stored
 from .workplaces import JUMP, ROLES, ROOT, draw_workplace
 
@@ -276,6 +276,16 @@ def test_earlier_seeds_keep_the_plain_shape_and_later_ones_draw_every_value():
     drawn = [draw_shape(FIRST_SHAPED_SEED + offset).values for offset in range(100)]
     counts = {part: len({values[part] for values in drawn}) for part in drawn[0]}
     assert counts == {"size": 2, "place": 3, "TLS": 3, "store": 4, "limit": 2, "server": 6, "trouble": 5}
+
+
+@pytest.mark.quick
+def test_only_later_seeds_draw_the_last_patch_releases():
+    def patches_from(first_seed):
+        drawn = {version for seed in range(first_seed, first_seed + 100) for version in draw_shape(seed).versions}
+        return drawn.intersection(LAST_PATCHES)
+
+    assert patches_from(FIRST_PATCHED_SEED - 100) == set()
+    assert patches_from(FIRST_PATCHED_SEED) == set(LAST_PATCHES)
 
 
 @pytest.mark.quick

@@ -11,7 +11,6 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from threading import Event
 
-from tests.support.servers import MIDDLE, OLDEST
 from tests.untidy import audit, clients, data, reading
 from tests.untidy import site as untidy
 
@@ -126,11 +125,11 @@ def _streams_for(shape: Shape) -> tuple[data.Stream, ...]:
     streams = []
     for stream in data.STREAMS:
         lacks_tier = stream.account == "tiered" and len(shape.nodes) > 3
-        is_unsupported = "allow_msg_ttl" in stream.settings and OLDEST in shape.versions
+        is_unsupported = "allow_msg_ttl" in stream.settings and shape.oldest_series == "2.10"
         if (stream.account, stream.name) in data.UNFIT or lacks_tier or is_unsupported:
             continue
         consumers = stream.consumers
-        if stream.settings.get("storage") == "memory" and min(shape.versions) < MIDDLE:
+        if stream.settings.get("storage") == "memory" and shape.oldest_series < "2.12":
             # after a plain restart of a healthy node, 2.11 can fail for good to catch up on such a consumer
             consumers = {}
         settings = stream.settings
