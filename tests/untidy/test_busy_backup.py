@@ -10,7 +10,7 @@ from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.sources.backups import open_backup
 from tests.support.backups import ask, save_words
 from tests.support.program import PROGRAM
-from tests.support.servers import BETWEEN, MIDDLE, NEWEST, OLDEST, server_of
+from tests.support.servers import BETWEEN, LAST_PATCHES, MIDDLE, NEWEST, OLDEST, server_of
 from tests.untidy import commands
 from tests.untidy.busy_buckets import BusyBucket, BusyObjectStore
 
@@ -85,7 +85,7 @@ async def _problems(lab, seed, directory):
     ("version", "nodes", "seed"),
     [
         *(pytest.param(version, 1, 0, marks=pytest.mark.safety) for version in (MIDDLE, NEWEST)),
-        *((version, 3, seed) for version in (OLDEST, MIDDLE, *BETWEEN, NEWEST) for seed in range(1, 4)),
+        *((version, 3, seed) for version in (OLDEST, MIDDLE, *BETWEEN, *LAST_PATCHES, NEWEST) for seed in range(1, 4)),
     ],
 )
 def test_a_complete_backup_has_every_key_and_object(tmp_path, version, nodes, seed):

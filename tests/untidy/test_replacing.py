@@ -20,7 +20,7 @@ from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.sources.backups import open_backup
 from tests.support.backups import promise_more, save_words
 from tests.support.program import PROGRAM
-from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
+from tests.support.servers import LAST_PATCHES, MIDDLE, NEWEST, OLDEST, server_of
 from tests.untidy import commands
 from tests.untidy.draws import STREAM, content, limit
 
@@ -127,7 +127,7 @@ def test_a_message_above_the_servers_new_limit_stops_the_restore_before_the_dele
 
 @pytest.mark.safety_case(version=NEWEST, fails=True)
 @pytest.mark.drawn("version")
-@pytest.mark.parametrize("version", [NEWEST, MIDDLE, OLDEST])
+@pytest.mark.parametrize("version", [NEWEST, MIDDLE, OLDEST, *LAST_PATCHES])
 @pytest.mark.parametrize("fails", [False, True], ids=["restored", "put-back"])
 def test_writers_lose_nothing_when_a_replacement_is_killed_at_each_phase(tmp_path, version, fails):
     phases = (
@@ -166,7 +166,7 @@ def test_writers_lose_nothing_when_a_replacement_is_killed_at_each_phase(tmp_pat
 
 
 @pytest.mark.drawn("version")
-@pytest.mark.parametrize("version", [NEWEST, MIDDLE, OLDEST])
+@pytest.mark.parametrize("version", [NEWEST, MIDDLE, OLDEST, *LAST_PATCHES])
 def test_the_trials_reach_no_client_and_cause_no_finding(tmp_path, version):
     async def scenario(lab):
         await _put(lab, "alice", 10, 10, republish={"src": "s.>", "dest": "again.>"})

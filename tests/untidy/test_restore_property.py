@@ -11,7 +11,7 @@ from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.lab.cluster import Lab
 from tests.support.backups import promise_more, save_words
 from tests.support.program import PROGRAM
-from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
+from tests.support.servers import LAST_PATCHES, MIDDLE, NEWEST, OLDEST, server_of
 from tests.untidy import commands
 from tests.untidy.draws import STREAM, Draw, content
 
@@ -71,7 +71,7 @@ async def _problems(lab, seeds, directory):
         pytest.param(NEWEST, range(12), id="few", marks=pytest.mark.safety),
         *(
             pytest.param(version, range(first, first + _ROUND), id=f"{version}-from-{first}")
-            for version in (NEWEST, MIDDLE, OLDEST)
+            for version in (NEWEST, MIDDLE, OLDEST, *LAST_PATCHES)
             for first in range(0, 200, _ROUND)
         ),
     ],

@@ -10,7 +10,7 @@ import pytest
 from symphony_doctor.jetstream.closing import restoring
 from symphony_doctor.lab.faults import common
 from tests.support.program import killing_service, lab_service
-from tests.support.servers import NEWEST, OLDEST, server_of
+from tests.support.servers import LAST_PATCHES, NEWEST, OLDEST, server_of
 from tests.untidy import audit, clients, commands, reading, repairing, site
 from tests.untidy.commands import NODES
 
@@ -55,7 +55,7 @@ KILLS = {"starting": kill_between_starts, "restoring": kill_during_restore}
 @pytest.mark.safety_case(version=NEWEST, stage="restoring")
 @pytest.mark.drawn("version", "stage")
 @pytest.mark.parametrize("stage", KILLS)
-@pytest.mark.parametrize("version", [NEWEST, OLDEST])
+@pytest.mark.parametrize("version", [NEWEST, OLDEST, *LAST_PATCHES])
 def test_a_killed_repair_of_a_lost_meta_group_loses_nothing(tmp_path, version, stage):
     async def scenario():
         async with site.running(tmp_path / "lab", nodes=3, single=site.AS_JOINED, server=server) as one:

@@ -21,7 +21,7 @@ from tests.measure.joining.instance import wait_for_peers
 from tests.support.account_writer import dropping_keys
 from tests.support.disks import mount_tmpfs, resize_tmpfs
 from tests.support.program import killing_service
-from tests.support.servers import NEWEST, OLDEST, server_of
+from tests.support.servers import LAST_PATCHES, NEWEST, OLDEST, series_of, server_of
 from tests.untidy import audit, clients, data, draws, repairing, site, variants
 from tests.untidy.commands import NODES, Done
 from tests.untidy.joining import run_join
@@ -209,7 +209,7 @@ async def _finish(one: Site, disturbed: Callable[[], Awaitable[None]], sequel: s
 @_SEQUELS
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT], ids=lambda each: each.name)
 @pytest.mark.parametrize("phase", _PHASES, ids=lambda each: each.name)
-@pytest.mark.parametrize("version", [NEWEST, OLDEST])
+@pytest.mark.parametrize("version", [NEWEST, OLDEST, *LAST_PATCHES])
 def test_a_join_that_is_stopped_loses_nothing(
     tmp_path: Path, version: str, phase: Phase, number: signal.Signals, sequel: str
 ) -> None:
@@ -228,7 +228,7 @@ def test_a_join_that_is_stopped_loses_nothing(
 
 @pytest.mark.drawn("version", "node")
 @pytest.mark.parametrize("node", NODES)
-@pytest.mark.parametrize("version", [NEWEST, OLDEST])
+@pytest.mark.parametrize("version", [NEWEST, OLDEST, *LAST_PATCHES])
 def test_a_node_that_starts_late_loses_nothing(tmp_path: Path, version: str, node: str) -> None:
     """Every start of this node takes longer than the servers wait before they delete unknown streams."""
     slow = tmp_path / "slow"
@@ -250,7 +250,7 @@ def test_a_node_that_starts_late_loses_nothing(tmp_path: Path, version: str, nod
 
 @pytest.mark.drawn("version", "sequel")
 @_SEQUELS
-@pytest.mark.parametrize("version", [NEWEST, OLDEST])
+@pytest.mark.parametrize("version", [NEWEST, OLDEST, *LAST_PATCHES])
 def test_growing_that_is_killed_loses_nothing(tmp_path: Path, version: str, sequel: str) -> None:
     """The join is killed when node4 is a peer. The undo is killed too, when it has stopped node4."""
     five = (*NODES, "node4", "node5")
@@ -266,7 +266,7 @@ def test_growing_that_is_killed_loses_nothing(tmp_path: Path, version: str, sequ
                     await _kill(one, killing_service(one.root, "stop", "node5"), "--undo", nodes=five)
                     assert (await run_join(one, "--undo", nodes=five)).status == 0
             # on 2.10, the replicas of a scaled stream with interest retention can differ by an acknowledged message
-            one.records["alice", "EVENTS"].may_keep_more = version == OLDEST
+            one.records["alice", "EVENTS"].may_keep_more = series_of(version) == "2.10"
             await wait_for_peers(one.lab, len(five if sequel == "continued" else NODES))
             assert await audit.after_change(one) == []
 

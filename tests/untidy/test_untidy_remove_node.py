@@ -12,12 +12,12 @@ import pytest
 
 from symphony_doctor.lab import sample_data
 from tests.support.program import crashing_service
-from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
+from tests.support.servers import LAST_PATCHES, MIDDLE, NEWEST, OLDEST, series_of, server_of
 from tests.untidy import audit, clients, commands, data, reading, site, variants
 from tests.untidy.site import Site
 
 pytestmark = pytest.mark.cluster
-every_version = pytest.mark.parametrize("version", [NEWEST, MIDDLE, OLDEST])
+every_version = pytest.mark.parametrize("version", [NEWEST, MIDDLE, OLDEST, *LAST_PATCHES])
 
 _PHASES = (
     '"words":"scale or move',
@@ -166,7 +166,7 @@ _PAIRS = ("ORDERS", "EVENTS", "JOBS", "TASKS", "KV_prices", "COPY")
 def test_a_dead_node_that_blocks_streams_with_two_replicas_is_removed(tmp_path: Path, version: str) -> None:
     """The node dies while clients write. The removal is killed right after the peer is gone."""
     # on 2.10, a third replica of a busy work queue can keep acknowledged messages: see docs/reference/maintenance.md
-    pairs = [name for name in _PAIRS if name != "JOBS" or version != OLDEST]
+    pairs = [name for name in _PAIRS if name != "JOBS" or series_of(version) != "2.10"]
 
     async def scenario() -> None:
         streams = tuple(

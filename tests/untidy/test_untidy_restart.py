@@ -18,7 +18,7 @@ import pytest
 from symphony_doctor.changes.unfinished_work import abandoned_work
 from symphony_doctor.formats.nats import jwt
 from tests.support.program import PROGRAM, crashing_service, lab_service
-from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
+from tests.support.servers import LAST_PATCHES, MIDDLE, NEWEST, OLDEST, server_of
 from tests.untidy import audit, clients, commands, data, repairing, site
 from tests.untidy.data import Name
 from tests.untidy.site import Site
@@ -152,7 +152,7 @@ def test_an_upgrade_under_load_loses_nothing(tmp_path: Path) -> None:
 
 @pytest.mark.safety_case(version=NEWEST)
 @pytest.mark.drawn("version")
-@pytest.mark.parametrize("version", [NEWEST, MIDDLE, OLDEST])
+@pytest.mark.parametrize("version", [NEWEST, MIDDLE, OLDEST, *LAST_PATCHES])
 def test_a_restart_that_is_killed_in_each_phase_continues(tmp_path: Path, version: str) -> None:
     log = tmp_path / "ran"
 
@@ -199,7 +199,7 @@ def test_a_restart_that_is_killed_in_each_phase_continues(tmp_path: Path, versio
 
 @pytest.mark.safety_case(version=NEWEST)
 @pytest.mark.drawn("version")
-@pytest.mark.parametrize("version", [NEWEST, MIDDLE, OLDEST])
+@pytest.mark.parametrize("version", [NEWEST, MIDDLE, OLDEST, *LAST_PATCHES])
 def test_a_fix_that_is_killed_in_its_restart_continues(tmp_path: Path, version: str) -> None:
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=3, single=_SINGLE, server=server) as one:

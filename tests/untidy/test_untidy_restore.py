@@ -13,7 +13,7 @@ import pyrage
 import pytest
 
 from tests.support.program import PROGRAM
-from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
+from tests.support.servers import LAST_PATCHES, MIDDLE, NEWEST, OLDEST, server_of
 from tests.untidy import audit, clients, commands, data, reading, site, variants
 from tests.untidy.data import Name
 from tests.untidy.record import StreamRecord
@@ -87,7 +87,8 @@ async def _accept_noted_starts(one: Site, output: str) -> None:
 @pytest.mark.safety_case(saved_by=NEWEST)
 @pytest.mark.drawn("saved_by", "restored_on")
 @pytest.mark.parametrize(
-    ("saved_by", "restored_on"), [(NEWEST, NEWEST), (MIDDLE, MIDDLE), (OLDEST, OLDEST), (OLDEST, NEWEST)]
+    ("saved_by", "restored_on"),
+    [*((version, version) for version in (NEWEST, MIDDLE, OLDEST, *LAST_PATCHES)), (OLDEST, NEWEST)],
 )
 def test_new_nodes_get_all_that_was_acknowledged(tmp_path: Path, saved_by: str, restored_on: str) -> None:
     async def scenario() -> None:

@@ -14,7 +14,7 @@ from symphony_doctor.jetstream.leadership import move_leader
 from symphony_doctor.lab import buckets, layout
 from tests.support.diagnosing import Doctor
 from tests.support.program import PROGRAM, lab_service
-from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
+from tests.support.servers import LAST_PATCHES, MIDDLE, NEWEST, OLDEST, server_of
 from tests.untidy import audit, clients, commands, data, site
 
 pytestmark = pytest.mark.cluster
@@ -26,7 +26,8 @@ FOLLOWED = ("HOLES", "OBJ_files", "ARCHIVE")
 @pytest.mark.safety_case(end="killed")
 @pytest.mark.drawn("version")
 @pytest.mark.parametrize(
-    ("version", "end"), [(NEWEST, "whole"), (NEWEST, "killed"), (MIDDLE, "whole"), (OLDEST, "whole")]
+    ("version", "end"),
+    [(NEWEST, "killed"), *((version, "whole") for version in (NEWEST, MIDDLE, OLDEST, *LAST_PATCHES))],
 )
 def test_missing_directories_come_back(tmp_path: Path, version: str, end: str) -> None:
     name = "node2"

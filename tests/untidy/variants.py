@@ -6,12 +6,12 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.support.servers import BETWEEN, MIDDLE, NEWEST, OLDEST
+from tests.support.servers import BETWEEN, LAST_PATCHES, MIDDLE, NEWEST, OLDEST
 from tests.untidy import audit, data
 from tests.untidy.site import Site
 
 SERVERS = [
-    *(pytest.param(version, False, id=version) for version in (NEWEST, *BETWEEN, MIDDLE, OLDEST)),
+    *(pytest.param(version, False, id=version) for version in (NEWEST, *BETWEEN, MIDDLE, OLDEST, *LAST_PATCHES)),
     pytest.param(NEWEST, True, id="encrypted"),
 ]
 

@@ -1,4 +1,4 @@
-"""Healthy clusters on three server versions, with TLS and without; and two versions in one cluster."""
+"""Healthy clusters on several server versions, with TLS and without; and two versions in one cluster."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.errors import LabError
 from tests.plugins.recording import Recorder
 from tests.support.diagnosing import Doctor, above_info, roots
-from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
+from tests.support.servers import LAST_PATCHES, MIDDLE, NEWEST, OLDEST, server_of
 
 UNPROVEN = 3
 """Exit status of a run in which a check could not be decided."""
@@ -22,7 +22,7 @@ UNPROVEN = 3
 pytestmark = pytest.mark.cluster
 
 
-CLUSTERS = tuple(itertools.product((OLDEST, MIDDLE, NEWEST), (1, 3, 4, 5), (False, True)))
+CLUSTERS = tuple(itertools.product((OLDEST, MIDDLE, NEWEST, *LAST_PATCHES), (1, 3, 4, 5), (False, True)))
 """Version, number of nodes, and whether routes and clients have TLS."""
 
 

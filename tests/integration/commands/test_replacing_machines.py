@@ -20,13 +20,13 @@ from tests.measure.joining import clients
 from tests.measure.joining.instance import Instance
 from tests.measure.remedies import contents
 from tests.support.program import PROGRAM, killing_service, lab_service
-from tests.support.servers import NEWEST, OLDEST, server_of
+from tests.support.servers import LAST_PATCHES, NEWEST, OLDEST, server_of
 from tests.untidy import commands
 from tests.untidy.commands import Done
 
 pytestmark = pytest.mark.cluster
 
-_VERSIONS = pytest.mark.parametrize("version", [OLDEST, NEWEST])
+_VERSIONS = pytest.mark.parametrize("version", [OLDEST, NEWEST, *LAST_PATCHES])
 _KEYS = ("--system-key", "--temporary-keys")
 _TWO_LOST = ("--replace=node2", "--replace=node3")
 _CONFIRMED = ("--yes-destructive=node2", "--yes-destructive=node3")

@@ -20,7 +20,7 @@ from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.sources.backups import open_backup
 from tests.support.backups import PATIENCE, restore_archive, save_words, stream_of
 from tests.support.program import PROGRAM
-from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
+from tests.support.servers import LAST_PATCHES, MIDDLE, NEWEST, OLDEST, server_of
 from tests.untidy import commands
 from tests.untidy.commands import Done
 
@@ -118,7 +118,7 @@ def offered(done: Done) -> list[str]:
     return [str(PROGRAM), *shlex.split(lines[-1])[1:]]
 
 
-@pytest.fixture(scope="module", params=[NEWEST, MIDDLE, OLDEST])
+@pytest.fixture(scope="module", params=[NEWEST, MIDDLE, OLDEST, *LAST_PATCHES])
 def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
     root = tmp_path_factory.mktemp("followers")
     server = server_of(request.param)

@@ -20,7 +20,7 @@ from symphony_doctor.sources.backups import Backup, open_backup
 from tests.support.backups import PATIENCE, restore_archive, save_words
 from tests.support.limited_accounts import limit_account, log_in
 from tests.support.program import doctor
-from tests.support.servers import BETWEEN, MIDDLE, NEWEST, OLDEST, server_of
+from tests.support.servers import BETWEEN, LAST_PATCHES, MIDDLE, NEWEST, OLDEST, series_of, server_of
 
 pytestmark = pytest.mark.cluster
 
@@ -80,7 +80,7 @@ def warnings_of(lab, directory):
 
 
 @pytest.mark.drawn("version")
-@pytest.mark.parametrize("version", [OLDEST, MIDDLE, *BETWEEN])
+@pytest.mark.parametrize("version", [OLDEST, MIDDLE, *BETWEEN, *LAST_PATCHES])
 def test_a_memory_stream_keeps_every_byte_of_its_headers(version, start, tmp_path):
     async def scenario(client):
         await make(client, "ODD", ("a", b"a: 1", b"a:\xff ", b"no colon"), ("b", b"Nats-Expected-Stream: ODD"))
@@ -139,14 +139,14 @@ def test_counters_schedules_and_batches_do_not_act_again(version, start, tmp_pat
 
 
 @pytest.mark.drawn("version")
-@pytest.mark.parametrize("version", [OLDEST, MIDDLE, NEWEST])
+@pytest.mark.parametrize("version", [OLDEST, MIDDLE, NEWEST, *LAST_PATCHES])
 def test_expired_messages_are_counted_and_do_not_come_back(version, start, tmp_path):
     async def scenario(client):
         backups = []
         for storage in ("file", "memory"):
             await make(client, storage, ("a",), ("b",), max_age=3 * SECOND, storage=storage)
             backups.append((await saved_copy(client, tmp_path, storage), 0))
-            if version != OLDEST:
+            if series_of(version) != "2.10":
                 steps = ("a", b"Nats-TTL: never"), ("b", b"Nats-TTL: 3"), ("c", b"Nats-TTL: 1h"), ("d", b"Nats-TTL: 3s")
                 await make(client, f"ttl{storage}", *steps, allow_msg_ttl=True, storage=storage)
                 backups.append((await saved_copy(client, tmp_path, f"ttl{storage}"), 2))
@@ -228,7 +228,7 @@ BUSY = {
 
 
 @pytest.mark.drawn("version")
-@pytest.mark.parametrize("version", [OLDEST, MIDDLE, NEWEST])
+@pytest.mark.parametrize("version", [OLDEST, MIDDLE, NEWEST, *LAST_PATCHES])
 def test_a_stream_that_changed_during_its_backup_is_not_refused(version, start, tmp_path):
     async def write(client, name):
         draw = random.Random(1).randrange  # noqa: S311

@@ -34,11 +34,11 @@ from symphony_doctor.workflows.fix.repair import diagnose_and_repair
 from symphony_doctor.workflows.sessions import open_session
 from tests.measure.remedies import faults
 from tests.support.fixing import Repairer, stream_config
-from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
+from tests.support.servers import BETWEEN, LAST_PATCHES, MIDDLE, NEWEST, OLDEST, server_of
 
 pytestmark = pytest.mark.cluster
 
-VERSIONS = [NEWEST, OLDEST, MIDDLE]
+VERSIONS = [NEWEST, OLDEST, MIDDLE, *LAST_PATCHES]
 WRITTEN = ("EVENTS", "JOBS", "ORDERS")
 
 
@@ -182,7 +182,7 @@ def test_scaling_under_load_keeps_every_message_and_setting(version: str, start:
 
 
 @pytest.mark.drawn("version")
-@pytest.mark.parametrize("version", [MIDDLE, "2.14.6", NEWEST])
+@pytest.mark.parametrize("version", [MIDDLE, *BETWEEN, *LAST_PATCHES, NEWEST])
 @pytest.mark.parametrize("had", [1, 2])
 def test_every_server_is_healthy_when_a_new_replica_leads(version, had, start):
     lab = start(server=server_of(version))
