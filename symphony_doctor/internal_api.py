@@ -20,6 +20,14 @@ from symphony_doctor.model.check import Check
 from symphony_doctor.model.command import doctor_command, shell_line
 from symphony_doctor.model.copy_samples import CopySamples
 from symphony_doctor.model.edits import action_of_edits
+from symphony_doctor.model.file_times import (
+    clock_offset,
+    is_written_since_start,
+    last_start,
+    started_at,
+    written_at,
+    written_by_own_clock,
+)
 from symphony_doctor.model.finding import EvidenceEntry, Finding, Remedy, Severity, Subject, with_condition
 from symphony_doctor.model.identity import Share
 from symphony_doctor.model.instance import UnitStart
@@ -200,6 +208,7 @@ __all__ = [
     "awaits_copy",
     "by_key",
     "can_take_store_of",
+    "clock_offset",
     "cluster_finding",
     "consumer_count_words",
     "covers",
@@ -229,9 +238,11 @@ __all__ = [
     "is_single_by_rule",
     "is_store_fixed",
     "is_unusable",
+    "is_written_since_start",
     "items_of",
     "keeping_settings",
     "last_ports",
+    "last_start",
     "logged_errors",
     "login_fault",
     "lost_with",
@@ -264,6 +275,7 @@ __all__ = [
     "second_copies",
     "selects_all",
     "shell_line",
+    "started_at",
     "store_in_use",
     "store_sharers",
     "stored_peers",
@@ -283,4 +295,6 @@ __all__ = [
     "voters",
     "with_condition",
     "with_wrong_name",
+    "written_at",
+    "written_by_own_clock",
 ]

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from msgspec import Struct
-from symphony_doctor.api import Cluster, Gap, Iterator, Missing, Node, Seen, State
-from symphony_doctor.internal_api import items_of, node_of, read_at
+from symphony_doctor.api import Cluster, Gap, Iterator, Missing, Seen, State
+from symphony_doctor.internal_api import node_of, read_at
 
 
 def is_young(cluster: Cluster, name: str, seconds: float) -> bool:
@@ -58,9 +58,3 @@ def odd_clocks(clocks: Mapping[str, Clock], most: float) -> tuple[tuple[str, ...
 
 def _differ(one: Clock, other: Clock, most: float) -> bool:
     return abs(one.offset - other.offset) - one.uncertainty - other.uncertainty > most
-
-
-def last_start(node: Node) -> float:
-    """Return when the server of a node was last started, by the server or its log, in Unix seconds; 0 if unknown."""
-    reported = node.server.value.started_at if isinstance(node.server, Seen) else 0.0
-    return max((reported, *(log.started_at or 0.0 for log in items_of(node.log))))

@@ -20,9 +20,8 @@ from symphony_doctor.api import (
     State,
     known,
 )
-from symphony_doctor.internal_api import read_at, timing
+from symphony_doctor.internal_api import last_start, read_at, timing
 
-from .clocks import last_start
 from .wording import time_words
 
 FEWEST = 3

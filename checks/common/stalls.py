@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from symphony_doctor.api import Cluster, Node, Seen
-from symphony_doctor.internal_api import EntryKind, items_of, node_of, routes_between, timing
+from symphony_doctor.internal_api import EntryKind, items_of, last_start, node_of, routes_between, timing
 
-from .clocks import last_start
 from .samples import earlier_sample
 
 _ELECTED = (EntryKind.STREAM_LEADER, EntryKind.META_LEADER)

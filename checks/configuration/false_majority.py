@@ -7,9 +7,8 @@ from difflib import get_close_matches
 
 from msgspec.structs import replace
 from symphony_doctor.api import Cluster, Difference, Seen, cannot_start
-from symphony_doctor.internal_api import node_of, tls_protections, valid_key_paths
+from symphony_doctor.internal_api import node_of, tls_protections, valid_key_paths, written_by_own_clock
 
-from ..common.file_times import written_by_own_clock
 from ..common.wording import Settings
 from .deliberate import EMPTY, first_lacking
 

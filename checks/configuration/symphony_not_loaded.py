@@ -19,9 +19,17 @@ from symphony_doctor.api import (
     Subject,
     SymphonyConfig,
 )
-from symphony_doctor.internal_api import gaps_in, node_finding, plain_issuer
+from symphony_doctor.internal_api import (
+    clock_offset,
+    gaps_in,
+    is_written_since_start,
+    node_finding,
+    plain_issuer,
+    started_at,
+    written_at,
+    written_by_own_clock,
+)
 
-from ..common.file_times import clock_offset, is_written_since_start, started_at, written_at, written_by_own_clock
 from ..common.terminating import terminating
 from ..common.wording import listing, time_words
 from ..remedies.commands import restart, restart_commands

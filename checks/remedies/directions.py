@@ -7,9 +7,8 @@ from collections.abc import Collection, Iterable
 
 from msgspec.structs import replace
 from symphony_doctor.api import AnyStep, Cluster, Finding, Node, Remedy, Seen, SettingChange
-from symphony_doctor.internal_api import effective, node_of
+from symphony_doctor.internal_api import effective, is_written_since_start, node_of, written_by_own_clock
 
-from ..common.file_times import is_written_since_start, written_by_own_clock
 from ..common.wording import listing, verb
 from .commands import RESTART, WAIT, edit
 

@@ -19,10 +19,9 @@ from symphony_doctor.api import (
     check,
     is_address,
 )
-from symphony_doctor.internal_api import ROUTE_ENDED, items_of, node_finding, read_at, require
+from symphony_doctor.internal_api import ROUTE_ENDED, items_of, last_start, node_finding, read_at, require
 
 from ..common.causes import SLOW_SERVER, anywhere, on_same_node
-from ..common.clocks import last_start
 from ..common.ongoing_complaints import AFTER_START, events_of, logged_lines, recent_events
 from ..common.route_targets import host_of
 from ..common.wording import by_server_name, listing, minute_words

@@ -17,10 +17,9 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
-from symphony_doctor.internal_api import items_of, node_finding, require
+from symphony_doctor.internal_api import items_of, last_start, node_finding, require
 
 from ..common.causes import DIVIDED, LESS_REDUNDANT, SLOW_SERVER, anywhere
-from ..common.clocks import last_start
 from ..common.ongoing_complaints import logged_lines, recent_events
 from ..common.wording import minute_words
 from ..remedies.commands import LIST_SERVERS

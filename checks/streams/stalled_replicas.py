@@ -17,10 +17,18 @@ from symphony_doctor.api import (
     Severity,
     check,
 )
-from symphony_doctor.internal_api import CopySamples, gaps_in, node_finding, node_of, read_at, retention, timing
+from symphony_doctor.internal_api import (
+    CopySamples,
+    gaps_in,
+    last_start,
+    node_finding,
+    node_of,
+    read_at,
+    retention,
+    timing,
+)
 
 from ..common.causes import AT_RISK, DIVIDED, ISOLATED, STORE_OUTDATED, anywhere, on_same_node
-from ..common.clocks import last_start
 from ..common.samples import earlier_sample
 from ..common.wording import listing, verb
 from ..remedies.commands import restart

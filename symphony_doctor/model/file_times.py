@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from symphony_doctor.api import Cluster, Node, Seen
-
-from .clocks import last_start
+from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.lookup import items_of
 
 _ROUNDING = 2.0
 """Seconds by which a start can appear too early: the boot time and the times of files are whole seconds."""
@@ -32,6 +32,12 @@ def written_by_own_clock(node: Node, file: str) -> float | None:
     """Return when a file was last written, by the doctor's clock; ``None`` if unknown."""
     written = written_at(node, file)
     return None if written is None else written - clock_offset(node)
+
+
+def last_start(node: Node) -> float:
+    """Return when the server of a node was last started, by the server or its log, in Unix seconds; 0 if unknown."""
+    reported = node.server.value.started_at if isinstance(node.server, Seen) else 0.0
+    return max((reported, *(log.started_at or 0.0 for log in items_of(node.log))))
 
 
 def started_at(node: Node) -> float | None:
