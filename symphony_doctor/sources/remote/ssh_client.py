@@ -31,6 +31,8 @@ SSH_FAILED: Final = 255
 _DEFAULT_OPTIONS: Final = (
     "-T", "-a", "-x",
     *("-o", "BatchMode=yes"), *("-o", "ControlMaster=no"), *("-o", "ClearAllForwardings=yes"),
+    # RemoteCommand is unknown before OpenSSH 7.6. This list replaces the user's own, so it must match those names too
+    *("-o", "IgnoreUnknown=*"),
     *("-o", "PermitLocalCommand=no"), *("-o", "RemoteCommand=none"), *("-o", "EscapeChar=none"),
     *("-o", "LogLevel=ERROR"), *("-o", "ServerAliveInterval=15"),
 )  # fmt: skip
