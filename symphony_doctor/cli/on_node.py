@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from symphony_doctor.errors import defer_warning
-from symphony_doctor.model.command import shell_line
+from symphony_doctor.model.command import for_login_shell, shell_line
 from symphony_doctor.model.offers import PROGRAM
 from symphony_doctor.sources.connecting import current_tunnels, forwarding
 
@@ -35,9 +34,7 @@ def forwarding_or_advice(arguments: Sequence[str]) -> Iterator[None]:
 def command_on_node(host: SshHost, arguments: Sequence[str]) -> str:
     """Return the line that runs a command of the doctor on an SSH host, as if it were typed there."""
     remote = (*(("sudo",) if host.sudo else ()), PROGRAM, *_without_way_to_cluster(arguments))
-    # the remote shell splits the words again
-    quoted = map(shlex.quote, remote)
-    return shell_line("ssh", "-t", *host.options, host.destination, *quoted)
+    return shell_line("ssh", "-t", *host.options, host.destination, *for_login_shell(remote))
 
 
 def _without_way_to_cluster(arguments: Sequence[str]) -> list[str]:

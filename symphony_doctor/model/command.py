@@ -53,6 +53,9 @@ _PLAIN: Final = re.compile(r'[\w ,./:-]*|"[\w ,./:-]*"')
 _SYNTAX: Final = re.compile(r"[|&;<>()]+|\d*[<>].*|.*[;&]")
 """A word that a shell reads as an operator or a redirection."""
 
+_SPECIAL_IN_QUOTES: Final = re.compile(r"(\\|!(?![ =]))")
+"""Within single quotes, fish treats a backslash as an escape, and csh expands an exclamation mark before a word."""
+
 
 class Operation(StrEnum):
     """The effect of a step on a node, as far as it matters for the node's data."""
@@ -335,7 +338,7 @@ def harmless(text: str, most: int = _LONGEST_COMMENT) -> str:
 
 
 def command_line(command: Command) -> str:
-    """Return a command as one line for sh, bash, zsh and fish."""
+    """Return a command as one line for sh, bash, zsh, fish and csh."""
     if command.is_shell_line:
         return command.arguments[0]
     # a command for another machine keeps the doctor's plain name
@@ -362,13 +365,20 @@ def _join(arguments: tuple[str, ...]) -> str:
 def _quote(argument: str) -> str:
     """Quote one argument for a shell. No other code does that.
 
-    A backslash is quoted separately, because fish treats it as an escape within single quotes. zsh replaces a word that
-    begins with an equals sign by the path of a program. CI systems obey ``##[command]`` in any output.
+    zsh replaces a word that begins with an equals sign by the path of a program. CI systems obey ``##[command]`` in any
+    output.
     """
-    quoted = '"\\\\"'.join(map(shlex.quote, argument.split("\\")))
+    quoted = ""
+    for part in filter(None, _SPECIAL_IN_QUOTES.split(argument)):
+        quoted += f"\\{part}" if part in {"\\", "!"} else shlex.quote(part)
     if quoted.startswith("="):
-        return f"'{quoted}'"
-    return quoted.replace("##", "#''#")
+        quoted = f"'='{quoted[1:]}"
+    return quoted.replace("##", "#''#") or "''"
+
+
+def for_login_shell(arguments: Sequence[str]) -> tuple[str, ...]:
+    """Return the arguments for ssh that run a command on its host, where any login shell splits them again."""
+    return tuple(map(_quote, arguments))
 
 
 def without_sudo(arguments: Sequence[str]) -> tuple[str, ...]:

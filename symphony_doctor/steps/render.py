@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import posixpath
 import re
-import shlex
 from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
 from functools import cache
@@ -14,7 +13,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.access import REPAIR_FILE
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import EDITOR, Command, Operation, path_argument, shell_line
+from symphony_doctor.model.command import EDITOR, Command, Operation, for_login_shell, path_argument, shell_line
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Finding, Remedy
 from symphony_doctor.model.offers import needs_sudo_on_nodes
@@ -305,8 +304,7 @@ class _Pass:
         yield from self._containers.before_change(step.node, (path, target) if is_local else (path,))
         for call in (*copy.stage, *copy.place):
             if is_by_ssh:
-                # the shell of the other host splits the words again
-                on_target = ("ssh", step.to, "sudo", *map(shlex.quote, call.words))
+                on_target = ("ssh", step.to, "sudo", *for_login_shell(call.words))
             else:
                 on_target = self._as_root(step.to, call.words, has_input=bool(call.feed))
             if call.feed:

@@ -114,7 +114,7 @@ def test_a_path_is_no_option(path: str, argument: str) -> None:
     assert path_argument(path) == argument
 
 
-@pytest.mark.parametrize("shell", ["sh", "bash", "zsh", "fish"])
+@pytest.mark.parametrize("shell", ["sh", "bash", "zsh", "fish", "tcsh"])
 @pytest.mark.parametrize(
     "name", [HOSTILE, "\\'$(touch pwned)\"", "=ls", "a\\", "##[error]x", "!!", "~root", "", "%1", "a'b", "*", "-n"]
 )
