@@ -40,7 +40,7 @@ find_newest_python() {
 
 # install_programs STAGE
 install_programs() {
-    from_debian nginx libnginx-mod-stream haproxy openssh-client openssh-server sudo iproute2 zsh fish libarchive-tools
+    from_debian nginx libnginx-mod-stream haproxy openssh-client openssh-server sudo iproute2 zsh fish tcsh libarchive-tools
     from_debian caddy
     from_debian systemd-container procps dbus nftables
     from_debian docker.io busybox-static containernetworking-plugins

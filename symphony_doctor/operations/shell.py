@@ -29,7 +29,7 @@ from symphony_doctor.sources.discovery.docker import DockerVolumes, docker_of
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.container_host import ContainerHost, harmless_line
 from symphony_doctor.sources.remote.host import SshHost
-from symphony_doctor.sources.remote.remote_sudo import password_lines, remote_command, sudo_obstacle, unlock_sudo
+from symphony_doctor.sources.remote.remote_sudo import remote_command, remote_input, sudo_obstacle, unlock_sudo
 from symphony_doctor.sources.remote.ssh_client import choose_login, ssh_command, ssh_environment
 from symphony_doctor.sources.sudo_password import requires_password
 from symphony_doctor.steps.containers import (
@@ -307,31 +307,29 @@ class NodeShell(Struct, frozen=True):
         """
         sender_environment = await self._log_in()
         receiver_environment = await other._log_in()
-        sender_command = self.command(_IN_DIRECTORY, (self.working_directory, *arguments))
+        sender_command, sender_input = self.command(_IN_DIRECTORY, (self.working_directory, *arguments))
         receiver_script = _SKIP_TO_MARK + _IN_DIRECTORY if self._is_behind_ssh else _IN_DIRECTORY
-        receiver_command = other.command(receiver_script, (other.working_directory, *reading))
-        async with contextlib.AsyncExitStack() as stack:
-            reader, writer = os.pipe()
-            try:
-                # the receiver reads any sudo password from the pipe, before the data
-                os.write(writer, password_lines(other.place.host))
-                sending = child_process(sender_command, sender_environment, stdin=PIPE, stdout=writer, stderr=PIPE)
-                receiving = child_process(
-                    receiver_command, receiver_environment, stdin=reader, stdout=DEVNULL, stderr=PIPE
+        receiver_command, receiver_input = other.command(receiver_script, (other.working_directory, *reading))
+        try:
+            async with contextlib.AsyncExitStack() as stack, asyncio.timeout(seconds):
+                reader, writer = os.pipe()
+                # the children get their copies of the pipe; an open end here would keep the other child waiting
+                with os.fdopen(writer, "wb", buffering=0) as write_end:
+                    with os.fdopen(reader, "rb"):
+                        receiving = child_process(
+                            receiver_command, receiver_environment, stdin=reader, stdout=DEVNULL, stderr=PIPE
+                        )
+                        receiver = await stack.enter_async_context(receiving)
+                    # this precedes the data, and may exceed the pipe's buffer; a receiver that has ended reports why
+                    with contextlib.suppress(BrokenPipeError):
+                        await asyncio.to_thread(write_end.write, receiver_input)
+                    sending = child_process(sender_command, sender_environment, stdin=PIPE, stdout=writer, stderr=PIPE)
+                    sender = await stack.enter_async_context(sending)
+                (_, sender_errors), (_, receiver_errors) = await asyncio.gather(
+                    sender.communicate(sender_input), receiver.communicate()
                 )
-                sender = await stack.enter_async_context(sending)
-                receiver = await stack.enter_async_context(receiving)
-            finally:
-                # the children have their copies of the pipe; an open write end here would keep the receiver waiting
-                os.close(reader)
-                os.close(writer)
-            try:
-                async with asyncio.timeout(seconds):
-                    (_, sender_errors), (_, receiver_errors) = await asyncio.gather(
-                        sender.communicate(password_lines(self.place.host)), receiver.communicate()
-                    )
-            except TimeoutError:
-                raise self.failure(f"the copy to {other.name} did not end within {seconds:g} s") from None
+        except TimeoutError:
+            raise self.failure(f"the copy to {other.name} did not end within {seconds:g} s") from None
         if sender.returncode or receiver.returncode:
             errors = _after_mark(sender_errors) + _after_mark(receiver_errors)
             raise self.failure(f"cannot copy to {other.name}", errors)
@@ -376,18 +374,18 @@ class NodeShell(Struct, frozen=True):
     async def started(self, script: str, *arguments: str, errors: int = DEVNULL) -> AsyncIterator[Process]:
         """Run a shell script on the node's host until the block ends. Raises ``NodeFailed``.
 
-        Yield its process, which has been sent any sudo password. ``errors`` is the target of its standard error.
+        Yield its process, whose further input goes to the script. ``errors`` is the target of its standard error.
         """
         environment = await self._log_in()
-        password = password_lines(self.place.host)
-        shell = child_process(self.command(script, arguments), environment, stdin=PIPE, stderr=errors)
+        command, first_input = self.command(script, arguments)
+        shell = child_process(command, environment, stdin=PIPE, stderr=errors)
         async with contextlib.AsyncExitStack() as stack:
             try:
                 process = await stack.enter_async_context(shell)
             except OSError as error:
                 raise self.failure(f"cannot run a shell: {error.strerror}") from None
-            if password and process.stdin is not None:
-                process.stdin.write(password)
+            if first_input and process.stdin is not None:
+                process.stdin.write(first_input)
             yield process
 
     async def _log_in(self) -> Mapping[str, str]:
@@ -399,15 +397,16 @@ class NodeShell(Struct, frozen=True):
         await unlock_sudo((host,), self.environment)
         return ssh_environment(host, self.environment)
 
-    def command(self, script: str, arguments: tuple[str, ...]) -> tuple[str, ...]:
-        """Return the program and its arguments that run a shell script on the node's host."""
+    def command(self, script: str, arguments: tuple[str, ...]) -> tuple[tuple[str, ...], bytes]:
+        """Return the command that runs a shell script on the node's host, and what its input must begin with."""
         host = self.place.host
         if isinstance(host, ContainerHost):
-            return self._container_command(host, script, arguments)
+            return self._container_command(host, script, arguments), b""
+        command = _sh_command(script, *arguments)
         if host is None:
-            return _sh_command(script, *arguments)
-        command = _sh_command(_PRINT_MARK + script, *arguments)
-        return ssh_command(host, self.environment, remote_command(host, shlex.join(command)))
+            return command, b""
+        first_input = remote_input(host, f"{_PRINT_MARK}exec {shlex.join(command)}")
+        return ssh_command(host, self.environment, remote_command(host)), first_input
 
     def _container_command(self, host: ContainerHost, script: str, arguments: tuple[str, ...]) -> tuple[str, ...]:
         """Return the program and its arguments that run a shell script on the files of a container or a pod.

@@ -8,6 +8,7 @@ import zlib
 
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.remote.script import script
+from symphony_doctor.sources.remote.script_input import READ_SCRIPT, script_lines
 
 MARK = "END0123456789abcdef"
 
@@ -22,16 +23,15 @@ class Shell:
     ) -> None:
         self.asked: list[bytes] = []
         text = script(MARK).replace(b"/proc/", f"{proc}/".encode())
-        command = f'eval "$(dd bs=1 count={len(text)} 2>/dev/null)"'
         # setpriv takes from root what an ordinary user has not: reading what permissions forbid
         without = ("setpriv", "--bounding-set=-dac_override,-dac_read_search", "--inh-caps=-all") if powerless else ()
         self.process = subprocess.Popen(
-            [*without, *shell, "-c", command, "symphony-doctor", ""],
+            [*without, *shell, "-c", READ_SCRIPT, "symphony-doctor", ""],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             env={**os.environ, "PATH": path or os.environ["PATH"]},
         )
-        self.write(text)
+        self.write(script_lines(text.decode()))
         assert self.read().startswith(b"symphony-doctor 1\n")
 
     def write(self, data: bytes) -> None:

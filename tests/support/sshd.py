@@ -21,6 +21,8 @@ SSH = shutil.which("ssh")
 USER = os.environ.get("USER") or ("root" if os.getuid() == 0 else Path.home().name)
 _KEYS = "/mnt"
 OPERATOR = "doctor-operator"
+PASSWORD = "it's a \\secret!"
+_PASSWORD_HASH = "$5$test$WxnAXsLU5Dj0TeUz4hIjvQ8V/85SLvf5q1ODu.9k4h9"
 CAN_SUDO = os.getuid() == 0 and all(map(shutil.which, ("sudo", "unshare")))
 WHY = "there is no sshd here (Debian: openssh-server)"
 
@@ -55,10 +57,18 @@ class Host:
 
 
 @contextlib.contextmanager
-def host(root: Path, *settings: str, powerless: bool = False, operator: bool = False) -> Iterator[Host]:
+def host(
+    root: Path,
+    *settings: str,
+    powerless: bool = False,
+    operator: bool = False,
+    login_shell: str = "/bin/sh",
+    sudo_password: bool = False,
+) -> Iterator[Host]:
     """Run an sshd until the block ends. With ``powerless`` who connects may read what permissions allow, as no root.
 
     With ``operator`` an ordinary user connects, whom only this sshd knows, and who may run sh by sudo.
+    That user has the ``login_shell``. With ``sudo_password``, sudo asks for ``PASSWORD``.
     """
     root.mkdir(parents=True)
     public = key(root / "host_key")
@@ -86,8 +96,9 @@ def host(root: Path, *settings: str, powerless: bool = False, operator: bool = F
     if os.getuid() == 0:
         Path("/run/sshd").mkdir(exist_ok=True)
     environment = {"PATH": f"{programs}:{os.environ['PATH']}"}
+    prefix = _with_operator(root, login_shell, sudo_password=sudo_password) if operator else ()
     process = subprocess.Popen(
-        [*(_with_operator(root) if operator else ()), str(SSHD), "-D", "-f", root / "sshd_config", "-E", root / "log"],
+        [*prefix, str(SSHD), "-D", "-f", root / "sshd_config", "-E", root / "log"],
         preexec_fn=bounds(powerless=powerless),  # noqa: PLW1509 - no thread of a test is running
     )
     found = Host(root, port, environment, process, OPERATOR if operator else USER)
@@ -100,11 +111,13 @@ def host(root: Path, *settings: str, powerless: bool = False, operator: bool = F
         process.wait(10)
 
 
-def _with_operator(root: Path) -> tuple[str, ...]:
+def _with_operator(root: Path, login_shell: str, *, sudo_password: bool) -> tuple[str, ...]:
     """Return the command that runs sshd where the files of users and of sudo have one user more."""
+    password_hash = _PASSWORD_HASH if sudo_password else "*"
+    tag = "PASSWD" if sudo_password else "NOPASSWD"
     files = {
-        "passwd": f"{Path('/etc/passwd').read_text()}{OPERATOR}:*:54321:54321::/:/bin/sh\n",
-        "sudoers": f"root ALL=(ALL) ALL\n{OPERATOR} ALL=(root) NOPASSWD: /bin/sh\n",
+        "passwd": f"{Path('/etc/passwd').read_text()}{OPERATOR}:{password_hash}:54321:54321::/:{login_shell}\n",
+        "sudoers": f"root ALL=(ALL) ALL\n{OPERATOR} ALL=(root) {tag}: /bin/sh\n",
     }
     for name, text in files.items():
         (root / name).write_text(text)

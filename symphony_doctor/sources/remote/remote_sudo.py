@@ -16,6 +16,7 @@ from typing import Final
 from symphony_doctor.sources.child_start import child_process
 from symphony_doctor.sources.remote.container_host import harmless_line
 from symphony_doctor.sources.remote.host import RemoteHost, SshHost
+from symphony_doctor.sources.remote.script_input import READ_SCRIPT, script_lines
 from symphony_doctor.sources.remote.ssh_client import (
     CONNECT_SECONDS,
     SSH_FAILED,
@@ -33,11 +34,6 @@ from symphony_doctor.sources.sudo_password import (
 
 _UNLESS_ROOT: Final = '[ "$(id -u)" = 0 ] || set -- sudo -n -- "$@"; exec "$@"'
 """Runs a program as root. Root itself needs no sudo, which its host may lack."""
-
-_INPUT_MARK: Final = "symphony-doctor-input"
-
-_AFTER_MARK: Final = f'while IFS= read -r l; do [ "$l" = {_INPUT_MARK} ] && exec "$@"; done; exit 1'
-"""Runs a program with the input after the mark, so it never gets a password that sudo has not read."""
 
 _SUDO_FROM_INPUT: Final = "sudo -k -S -p '' --"
 _NOTHING: Final = "sh -c :"
@@ -67,23 +63,24 @@ class _Hosts:
 _hosts = _Hosts()
 
 
-def remote_command(host: SshHost, command: str) -> str:
-    """Return a line for any login shell that runs ``command``, as root if the host is read with sudo.
+def remote_command(host: SshHost) -> str:
+    """Return a line for any login shell that starts sh, as root if the host is read with sudo.
 
-    ``command`` is a program with its quoted arguments. Its input must begin with ``password_lines``.
+    Its input must begin with ``remote_input``. Words that follow the line become the arguments of the script.
     """
+    command = f"sh -c {shlex.quote(READ_SCRIPT)} symphony-doctor"
     if not host.sudo:
         return f"exec {command}"
     if host.url in _hosts.passwords:
-        return f"exec {_SUDO_FROM_INPUT} sh -c {shlex.quote(_AFTER_MARK)} sh {command}"
+        return f"exec {_SUDO_FROM_INPUT} {command}"
     return f"exec sh -c {shlex.quote(_UNLESS_ROOT)} sh {command}"
 
 
-def password_lines(host: RemoteHost | None) -> bytes:
-    """Return the start of the input of a ``remote_command``; empty if the host needs no password."""
-    if not isinstance(host, SshHost) or not host.sudo or host.url not in _hosts.passwords:
-        return b""
-    return os.fsencode(f"{_hosts.passwords[host.url]}\n{_INPUT_MARK}\n")
+def remote_input(host: SshHost, script: str) -> bytes:
+    """Return the start of the input of a ``remote_command``: any password for sudo, and the script to run."""
+    if not host.sudo or host.url not in _hosts.passwords:
+        return script_lines(script)
+    return os.fsencode(f"{_hosts.passwords[host.url]}\n") + script_lines(script)
 
 
 def note_success(host: RemoteHost) -> None:

@@ -23,12 +23,13 @@ from symphony_doctor.sources.remote.container_host import ContainerHost, contain
 from symphony_doctor.sources.remote.host import RemoteHost, SshHost
 from symphony_doctor.sources.remote.remote_sudo import (
     note_success,
-    password_lines,
     remote_command,
+    remote_input,
     sudo_obstacle,
     unlock_sudo,
 )
 from symphony_doctor.sources.remote.script import GREETING, PROGRESS, WATCH, script
+from symphony_doctor.sources.remote.script_input import READ_SCRIPT, script_lines
 from symphony_doctor.sources.remote.ssh_client import choose_login, ssh_command, ssh_environment
 
 
@@ -81,9 +82,6 @@ _LAST_WORDS: Final = 1.0
 
 _OUTPUT = 1
 _ERRORS = 2
-
-_READ_SCRIPT: Final = 'eval "$(dd bs=1 count={size} 2>/dev/null)"'
-"""Lets sh read the script of that size from its input, and run it."""
 
 
 class Answering(Protocol):
@@ -219,13 +217,11 @@ class RemoteSession:
             package = "the OpenSSH client" if name == "ssh" else name
             why = f"{name} is not installed. Install {package}, or use --node with a copy of the directory"
             raise UnreachedError(Missing.of(Reason.NO_CONNECTION, self.where, why))
-        program_there = script(self._mark)
         try:
-            await self._start_shell(program, len(program_there), deadline)
+            await self._start_shell(program, deadline)
         except OSError as error:
             why = f"cannot run {name}: {(error.strerror or 'unknown error').lower()}"
             raise UnreachedError(Missing.of(Reason.NO_CONNECTION, self.where, why)) from None
-        self._send(program_there)
         greeting = await self._answer(deadline)
         # whatever a shell's start file prints comes before it
         lines = greeting.partition(GREETING + b"\n")[2].decode("utf-8", "replace").split("\n")
@@ -238,12 +234,14 @@ class RemoteSession:
         connection = lines[0].split(" ")
         self.seen_as = connection[2] if len(connection) == 4 else None  # noqa: PLR2004 - client, port, server, port
 
-    async def _start_shell(self, program: str, size: int, deadline: Deadline) -> None:
-        """Start the program that runs the script of that size on the host. Raises ``OSError``."""
+    async def _start_shell(self, program: str, deadline: Deadline) -> None:
+        """Start the program that opens a shell on the host, and send it the script. Raises ``OSError``."""
+        reading_script = script(self._mark).decode()
         host = self.host
         if isinstance(host, ContainerHost):
-            words = (program, *host.words[1:], "sh", "-c", _READ_SCRIPT.format(size=size), "symphony-doctor")
+            words = (program, *host.words[1:], "sh", "-c", READ_SCRIPT, "symphony-doctor")
             await self._start(words, child_environment(self.environment))
+            self._send(script_lines(reading_script))
             return
         await choose_login(host, self.environment, deadline.remaining)
         # each of these steps can be a login of its own
@@ -251,11 +249,12 @@ class RemoteSession:
             deadline.note_progress()
         if await unlock_sudo((host,), self.environment, deadline.remaining, may_ask=False):
             deadline.note_progress()
-        command = _command(host, size)
-        password = password_lines(host)
+        # sudo would remove the variable
+        command = f'{remote_command(host)} "$SSH_CONNECTION"'
+        first_input = remote_input(host, reading_script)
         words = ssh_command(host, self.environment, command, connect_seconds=deadline.remaining)
         await self._start(words, ssh_environment(host, self.environment))
-        self._send(password)
+        self._send(first_input)
 
     async def _start(self, words: Sequence[str], environment: Mapping[str, str]) -> None:
         """Start the program in a new process group. Raises ``OSError``."""
@@ -320,8 +319,3 @@ class RemoteSession:
     def _too_large(self) -> Missing:
         why = f"the host sent more than {LIMIT:,} bytes. Run the doctor on this host, or use a bundle from it"
         return Missing.of(Reason.NO_CONNECTION, self.where, why)
-
-
-def _command(host: SshHost, size: int) -> str:
-    """Return the remote command, for any login shell: sh reads ``size`` bytes of script and runs them."""
-    return remote_command(host, f"""sh -c '{_READ_SCRIPT.format(size=size)}' symphony-doctor "$SSH_CONNECTION\"""")

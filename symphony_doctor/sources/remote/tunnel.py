@@ -32,7 +32,7 @@ _MASTER_OPTIONS: Final = (
     *("-o", "ServerAliveCountMax=3"),
 )
 
-_UNTIL_INPUT_ENDS: Final = "cat"
+_UNTIL_INPUT_ENDS: Final = "exec cat"
 """The remote command. Its input is a pipe from the doctor, so ssh also ends if the doctor is killed."""
 
 _LONGEST_DIRECTORY: Final = 50

@@ -211,7 +211,7 @@ def slow_sessions(remote: Host, folder: Path, *numbers: int) -> dict[str, str]:
     real = shutil.which("ssh", path=remote.environment["PATH"])
     (folder / "ssh").write_text(
         f"""#!/bin/sh
-case "$*" in *"dd bs=1"*)
+case "$*" in *SSH_CONNECTION*)
     echo >>{folder}/sessions
     case " {" ".join(map(str, numbers))} " in *" $(wc -l <{folder}/sessions) "*) exec sleep 600;; esac
 esac
@@ -369,7 +369,8 @@ def test_a_user_who_needs_sudo_reads_repairs_restarts_and_puts_back(
     broken = configuration(lab)
     service = lab_service(lab.root)
     journal = ("--journal", str(lab.root / "journal"))
-    with host(tmp_path_factory.mktemp("sshd") / "host", operator=True) as remote:
+    login_shell = shutil.which("tcsh") or "/bin/sh"
+    with host(tmp_path_factory.mktemp("sshd") / "host", operator=True, login_shell=login_shell) as remote:
         urls = [part for node in lab.nodes for part in ("--node", remote.url(node.directory))]
         options = (
             "--creds",

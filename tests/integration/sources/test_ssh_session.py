@@ -78,8 +78,7 @@ def test_what_a_start_file_prints_is_no_answer(tmp_path: Path) -> None:
 
 
 def test_programs_that_the_host_lacks_are_named(tmp_path: Path) -> None:
-    for name in ("sh", "dd"):
-        (tmp_path / name).symlink_to(f"/bin/{name}")
+    (tmp_path / "sh").symlink_to("/bin/sh")
     why = lost(session(tmp_path, f"PATH=$PLACE; {REMOTE}")).why
 
     assert "the doctor needs tar find xargs sed ls head tail on this host" in why

@@ -149,7 +149,7 @@ def test_printed_and_executed_steps_are_the_same(hosts: Hosts, step: AnyStep, mo
     executed = []
     command = NodeShell.command
 
-    def record(shell: NodeShell, script: str, arguments: tuple[str, ...]) -> tuple[str, ...]:
+    def record(shell: NodeShell, script: str, arguments: tuple[str, ...]) -> object:
         # other scripts only inspect, as the comparison of the files shows
         if script.endswith('exec "$@"'):
             executed.append((shell.name, *(arguments[1:] if "shift" in script else arguments)))

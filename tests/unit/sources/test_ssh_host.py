@@ -12,7 +12,6 @@ from symphony_doctor.model.evidence import State
 from symphony_doctor.sources.discovery.container import AddressMap
 from symphony_doctor.sources.remote import session as ssh_words
 from symphony_doctor.sources.remote.host import SshHost, SshUrlError, parse
-from symphony_doctor.sources.remote.session import _command
 
 HOST = SshHost("n2", "op", 2222)
 
@@ -74,14 +73,6 @@ def test_one_directory_of_a_host_is_one_node(tmp_path: Path) -> None:
     with pytest.raises(UsageError, match="are the same directory"):
         node_directories(("ssh://n1/opt/symphony", "x=ssh://n1/opt/symphony/"))
     assert node_directories((str(tmp_path),), sudo=True)[0].host is None
-
-
-def test_the_command_is_read_alike_by_every_shell() -> None:
-    for sudo in (False, True):
-        command = _command(SshHost("n2", sudo=sudo), 4000)
-        # what csh and fish would read otherwise than sh
-        assert not set(command) & set("\\!`\n")
-        assert (command.startswith("exec sh -c '"), "sudo -n -- " in command) == (True, sudo)
 
 
 @pytest.mark.parametrize(
