@@ -13,7 +13,7 @@ from symphony_doctor.api import Cluster, Evidence, Gap, Kind, Missing, Node, See
 from symphony_doctor.formats.host_port import host_port
 from symphony_doctor.formats.logs.messages import is_refused_login
 from symphony_doctor.formats.nats.known_errors import KnownError, exact_error
-from symphony_doctor.model import effective, retention, timing
+from symphony_doctor.model import effective, retention, server_versions, timing
 from symphony_doctor.model.access import RefusedLogin
 from symphony_doctor.model.ages import is_new, read_at, reported_at
 from symphony_doctor.model.check import Check
@@ -274,6 +274,7 @@ __all__ = [
     "routes_between",
     "second_copies",
     "selects_all",
+    "server_versions",
     "shell_line",
     "started_at",
     "store_in_use",

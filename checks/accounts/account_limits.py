@@ -20,10 +20,10 @@ from symphony_doctor.api import (
     check,
     plural,
 )
-from symphony_doctor.internal_api import by_key, gaps_of, node_finding, require
+from symphony_doctor.internal_api import by_key, gaps_of, node_finding, require, server_versions
 
 from ..common.causes import DIVIDED
-from ..common.consumer_tiers import COUNTS_BY_TIER, ConsumerCount, consumer_counts
+from ..common.consumer_tiers import ConsumerCount, consumer_counts
 from ..common.trust import account_holders
 from ..common.wording import account_words, listing, verb
 from ..remedies.commands import option, reissue, report
@@ -143,7 +143,8 @@ def _consumer_finding(cluster: Cluster, account: Account, full: list[ConsumerCou
                 f"{count.limit} and counts {count.used}."
             )
     if any(count.counts_all_tiers and not count.is_own_tier for count in of_stream):
-        detail += f" Before {COUNTS_BY_TIER}, the server counts the consumers of all tiers against each limit."
+        corrected_in = server_versions.COUNTS_CONSUMERS_BY_TIER.since[0]
+        detail += f" Before {corrected_in}, the server counts the consumers of all tiers against each limit."
     names = sorted(count.tier_name for count in of_stream)
     tiers = f"{verb(len(names), 'tier', 'tiers')} {listing(names)}"
     return replace(

@@ -7,12 +7,9 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 from symphony_doctor.api import Account, Cluster, Seen, Stream
+from symphony_doctor.internal_api import server_versions
 
 from .consumers import led_consumers
-from .wording import release_order
-
-COUNTS_BY_TIER = "2.14.6"
-"""From this version on, a tier counts only its own consumers (jsClusteredConsumerRequest of nats-server)."""
 
 
 class ConsumerCount(Struct, frozen=True):
@@ -62,4 +59,4 @@ def consumer_counts(cluster: Cluster, account: Account, streams: Sequence[Stream
 def _counts_all_tiers(cluster: Cluster) -> bool:
     """Tell whether a server that can lead the meta group counts the consumers of all tiers together."""
     versions = [node.version.value for node in cluster.nodes if isinstance(node.version, Seen)]
-    return any(release_order(version) < release_order(COUNTS_BY_TIER) for version in versions)
+    return any(version not in server_versions.COUNTS_CONSUMERS_BY_TIER for version in versions)

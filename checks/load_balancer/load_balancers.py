@@ -201,7 +201,7 @@ def lb_nats_not_passthrough(cluster: Cluster) -> Iterator[Finding | Gap]:
     How it is seen: a proxy_pass of nginx inside http, or a backend of HAProxy in mode http, that leads to the nodes'
     client ports. Also a TCP router of Traefik that waits for a TLS handshake (HostSNI with a name, or tls.passthrough),
     while the nodes do not use handshake_first. Also a listener that ends TLS, and TLS toward nodes without
-    handshake_first. Also the PROXY protocol toward a node without proxy_protocol, which needs nats-server 2.12.
+    handshake_first. Also the PROXY protocol toward a node without proxy_protocol, which needs nats-server 2.12.2.
 
     What else it could be: the upstream should use the WebSocket ports. With allow_non_tls on the nodes, clients that
     begin with TLS can use a listener that ends TLS; the finding is then only a note.

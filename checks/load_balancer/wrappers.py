@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-
 from symphony_doctor.api import (
     Cluster,
     Evidence,
@@ -22,7 +20,7 @@ from symphony_doctor.api import (
     Wrapper,
     known,
 )
-from symphony_doctor.internal_api import cluster_finding
+from symphony_doctor.internal_api import cluster_finding, server_versions
 
 from ..common.settings import is_on, setting_of
 from ..common.wording import listing
@@ -47,9 +45,6 @@ _PASS_THROUGH = {
     "Traefik": "use the rule HostSNI(`*`) without tls, on a port for NATS alone",
     LABELS: "use the rule HostSNI(`*`) without tls, on a port for NATS alone, and rename the router",
 }
-_PROXY_SINCE = (2, 12)
-_PROXY_WITHOUT_TLS_UNTIL = (2, 12, 8)
-"""The last version known to read the PROXY header only on a port that does not require TLS."""
 
 
 def unexpected(
@@ -72,7 +67,7 @@ def unexpected(
         if wrapper is Wrapper.PROXY and is_set:
             fault = "cannot read it"
             detail += (
-                " In their version, proxy_protocol does not work on a port with TLS. In nats-server 2.15.1 it does."
+                " In their version, proxy_protocol does not work on a port with TLS. It does from 2.12.9 and 2.14.1 on."
                 if service is Service.NATS
                 else " The setting proxy_protocol applies only to the NATS port."
             )
@@ -145,9 +140,9 @@ def _begins_with_tls(node: Node) -> Evidence[bool]:
 
 def _reads_proxy_header(node: Node) -> Evidence[bool]:
     running = next((each for each in (node.server, node.greeting) if isinstance(each, Seen)), None)
-    if running is not None:
-        version = tuple(int(each) for each in re.findall(r"[0-9]{1,6}", running.value.version)[:3])
-        if () < version < _PROXY_SINCE or (() < version <= _PROXY_WITHOUT_TLS_UNTIL and _requires_tls(node)):
+    if running is not None and running.value.version:
+        reading = server_versions.PROXY_PROTOCOL_WITH_TLS if _requires_tls(node) else server_versions.PROXY_PROTOCOL
+        if running.value.version not in reading:
             return Seen(value=False, where=running.where)
     config = node.configured("proxy_protocol")
     return Seen(is_on(node, "proxy_protocol"), config.where) if isinstance(config, Seen) else config

@@ -50,7 +50,8 @@ def tls_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | G
     How it is seen: the doctor reads the certificate of every port with TLS, and the certificate files in the tls blocks
     of nats.config. It compares their dates with the clock of this machine; a certificate that expires within soon_days
     is a warning. Key files are not read for this. If a port is unreachable, the doctor uses the expiry date that the
-    server reports (VARZ, from 2.11). It also checks the intermediate certificate, and the CA certificate in --tlsca.
+    server reports (VARZ, from 2.11.12 and 2.12.4). It also checks the intermediate certificate, and the CA certificate
+    in --tlsca.
 
     What else it could be: the clock of this machine is wrong (see SV002). Or the file was renewed, but the server has
     not loaded it yet. The finding then lists the port and not the file.

@@ -26,7 +26,7 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
-from symphony_doctor.internal_api import exact_error, node_finding
+from symphony_doctor.internal_api import exact_error, node_finding, server_versions
 
 from ..common.causes import DIVIDED, LESS_REDUNDANT, REJECTED, SLOW_SERVER, STORE_OUTDATED, anywhere, on_same_node
 from ..common.ongoing_complaints import current_logs, duration, end_of
@@ -245,7 +245,7 @@ def _ignores_fields(node: Node) -> bool:
     """Tell whether a server only logs unknown fields. In 2.11 that is the default."""
     if setting := setting_of(node, "jetstream.strict"):
         return setting.shown == "false"
-    return isinstance(node.version, Seen) and node.version.value.startswith("2.11.")
+    return isinstance(node.version, Seen) and node.version.value in server_versions.LOGS_UNKNOWN_FIELDS
 
 
 def _frequency(complaint: _Complaint) -> str:

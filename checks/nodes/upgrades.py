@@ -45,7 +45,7 @@ def upgrade_defaults(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from gaps_of(cluster, Kind.VERSION, Kind.JETSTREAM)
     for risk in upgrade_risks(cluster):
         default = risk.default
-        expected = f"within the default of {default.series}"
+        expected = f"within the default of {default.versions.since[0]}"
         yield node_finding(
             title=risk.title,
             detail=risk.detail,

@@ -180,8 +180,8 @@ def restore_stream(cluster: Cluster, key: StreamKey, replicas: int = 0) -> Nats:
     """Return the command that restores a stream from its backup, with a number of ``replicas``.
 
     By default, the stream gets the number that suits the size of the cluster. But a stream that had one replica is
-    restored with one, and ``replicate_restored`` adds the others: before NATS 2.15, an empty replica can become the
-    leader during a replicated restore.
+    restored with one, and ``replicate_restored`` adds the others: before NATS 2.15.1, an empty replica can become
+    the leader during a replicated restore.
     """
     command = _backup_command(("stream", "restore"), ("backup", "restore", "stream"), cluster, (key,))
     if not replicas:

@@ -32,6 +32,7 @@ from symphony_doctor.internal_api import (
     reported_at,
     retention,
     selects_all,
+    server_versions,
     stored_subjects,
     timing,
 )
@@ -268,7 +269,8 @@ def _unselected(cluster: Cluster, stream: Stream, state: StreamState, readers: S
 
 def _is_leaving_2_10(cluster: Cluster) -> bool:
     """Tell whether only some servers run 2.10. Each of these removes messages alone; newer ones await a proposal."""
-    are_old = [node.version.value.startswith("2.10.") for node in cluster.nodes if isinstance(node.version, Seen)]
+    versions = [node.version.value for node in cluster.nodes if isinstance(node.version, Seen)]
+    are_old = [version in server_versions.UNPROPOSED_REMOVALS for version in versions]
     return any(are_old) and not all(are_old)
 
 

@@ -46,8 +46,8 @@ def raft_overloaded(
     limits, and the server replays it at its next start. During a meta snapshot, changes of streams and consumers wait.
 
     How it is seen: VARZ reports the groups (ha_assets). JSZ reports the log of the meta group and the duration of its
-    last snapshot, from NATS 2.12. RAFTZ reports the logs of streams and consumers; the doctor requests it for the 4
-    accounts that have written the most. Servers normally compact a log at 8 MB.
+    last snapshot, from NATS 2.11.11 and 2.12.2. RAFTZ reports the logs of streams and consumers; the doctor requests it
+    for the 4 accounts that have written the most. Servers normally compact a log at 8 MB.
 
     What else it could be: machines that are sized for this number of groups; raise most_groups then. A log also grows
     while a replica copies a large stream.

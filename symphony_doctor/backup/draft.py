@@ -16,12 +16,12 @@ from symphony_doctor.backup.catch_up import CatchUp
 from symphony_doctor.backup.tar_repair import repair_tar, skipped_blocks
 from symphony_doctor.formats.nats.buckets import Bucket, has_keys
 from symphony_doctor.formats.nats.s2 import S2Error
-from symphony_doctor.formats.nats.stream_archive import NEW_ARCHIVES, TAR, Archive
+from symphony_doctor.formats.nats.stream_archive import TAR, Archive
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.jetstream.responses import State, StreamInfo
 from symphony_doctor.jetstream.snapshots import Head
-from symphony_doctor.model.version_defaults import version_numbers
+from symphony_doctor.model.server_versions import NEW_ARCHIVES
 
 Advance = Callable[[int], None]
 """Receives the number of bytes that were written."""
@@ -43,7 +43,7 @@ class Draft(Struct):
 
 def makes_tar(stream: StreamInfo) -> bool:
     """Tell whether a stream's snapshot is a tar file, because its leader is older than NATS 2.15."""
-    return version_numbers(stream.version) < NEW_ARCHIVES
+    return stream.version not in NEW_ARCHIVES
 
 
 async def can_do_without_snapshot(client: JetStream, before: StreamInfo) -> bool:

@@ -59,7 +59,7 @@ def for_restore(config: Mapping[str, Any], backup: str, consumers: int = 0) -> C
     """Return the configuration with which an archive is loaded, which has this number of consumers.
 
     It lacks subjects and sources, and the limits that an update can set below what a stream has. With ``first_seq``,
-    NATS 2.10 purges the stream that it has just loaded.
+    the versions ``PURGES_AT_FIRST_SEQ`` purge the stream that they have just loaded.
     """
     lifted = {"sources", "max_msg_size", "first_seq"}
     lifted |= {"max_consumers"} if 0 < config.get("max_consumers", 0) < consumers else set()

@@ -79,7 +79,7 @@ class Servers(Struct, frozen=True):
 
     async def streams(self, account: str) -> dict[str, tuple[StreamInfo, ...]]:
         """Return the streams of an account by server. Omit a server that returns an error, or does not respond."""
-        # by account: the paging of all accounts misses some on 2.10.25 to 2.11.1
+        # by account: the paging of all accounts misses some before 2.10.28 and 2.11.2
         subject = f"$SYS.REQ.ACCOUNT.{account}.JSZ"
         responses = await self.ask(subject, AccountDetail, streams=True, consumer=True, config=True)
         return {server: detail.stream_detail for server, detail in responses.items() if detail is not None}

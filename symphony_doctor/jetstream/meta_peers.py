@@ -1,8 +1,7 @@
 """Makes the removal of a peer from the meta group last beyond a restart.
 
-Before nats-server 2.11.12, and from 2.12.0 to 2.12.2, the leader removes a peer from its memory but not from its
-``peers.idx`` (raft.go: doRemovePeerAsLeader). If it restarts and wins the next election, the peer counts for the quorum
-again. As a follower it stores the peers that the new leader announces.
+In the versions ``KEEPS_REMOVED_PEERS``, the leader does not store the removal. If it restarts and wins the next
+election, the peer counts for the quorum again. As a follower it stores the peers that the new leader announces.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.jetstream.leadership import META_SUBJECTS, move_leader
 from symphony_doctor.jetstream.server_reports import ServerState, read_state
 from symphony_doctor.model import timing
-from symphony_doctor.model.version_defaults import release_numbers
+from symphony_doctor.model.server_versions import KEEPS_REMOVED_PEERS
 
 SUBJECTS: Final = (*META_SUBJECTS, "$SYS.REQ.SERVER.PING.VARZ")
 
@@ -39,10 +38,8 @@ async def store_removal(system: JetStream, leader_name: str) -> str:
 
 
 def _keeps_removed_peers(leader: ServerState) -> bool:
-    release = release_numbers(leader.version)
-    is_affected = release < (2, 11, 12) or (2, 12, 0) <= release < (2, 12, 3)
     # a group of one has no other leader
-    return is_affected and leader.size > 1
+    return leader.version in KEEPS_REMOVED_PEERS and leader.size > 1
 
 
 async def _has_committed(system: JetStream, leader_name: str) -> bool:

@@ -13,8 +13,8 @@ Some streams need more than one STREAM.UPDATE. They carry a mark in their metada
 - Before 2.15, new replicas that are a majority can elect one of themselves, which is empty. From 2.12 on that concerns
   only consumers: they are pinned to their one replica and scaled afterwards, and an interest stream is held as above.
   Work queues, and all streams of older servers, get their replicas one at a time.
-- From 2.12 to 2.14, a third or later replica can lack itself among its peers. Another update adds it: for the stream,
-  that is the one which removes the mark.
+- In the versions ``OUTDATED_PEERS``, a third or later replica can lack itself among its peers. Another update adds it:
+  for the stream, that is the one which removes the mark.
 - A mirror or a stream with sources can stop following its origin. A change of its leader starts it again.
 
 STREAM.UPDATE resets omitted settings, so the whole configuration is read before each change.

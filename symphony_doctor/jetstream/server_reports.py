@@ -153,7 +153,7 @@ async def read_streams(system: JetStream, server: str) -> tuple[StreamRecord, ..
         all_accounts = await accounts(limit=_ALL_ACCOUNTS)
         for offset in range(_ACCOUNTS_PER_PAGE, len(all_accounts), _ACCOUNTS_PER_PAGE):
             by_account |= await accounts(**details, limit=_ACCOUNTS_PER_PAGE, offset=offset)
-        # the first page is not sorted before 2.11.2, and accounts come and go between pages
+        # the first page is not sorted before 2.10.28 and 2.11.2, and accounts come and go between pages
         for account in all_accounts.keys() - by_account.keys():
             by_account |= await accounts(**details, account=account)
     records: list[StreamRecord] = []

@@ -25,12 +25,11 @@ from symphony_doctor.jetstream.snapshots import back_up, last_sequence, opened, 
 from symphony_doctor.jetstream.trials import trial_name, try_archive, try_consumers, try_settings
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
-from symphony_doctor.model.version_defaults import version_numbers
+from symphony_doctor.model.server_versions import NEW_ARCHIVES
 from symphony_doctor.polling import poll
 
 _HELD: Final = "held"
 _PLACEHOLDER: Final = "placeholder"
-_BACKS_UP_MEMORY: Final = (2, 15)
 _PAUSE: Final = timedelta(hours=1)
 _IN_FLIGHT_SECONDS: Final = 0.5
 """Seconds for clients to acknowledge the messages delivered before the pause."""
@@ -110,7 +109,7 @@ def obstacle(stream: StreamRecord, server: ServerState, cluster: str) -> str:
     """
     if server.is_clustered and not server.leader:
         return "a server without a quorum cannot back it up"
-    if version_numbers(server.version) < _BACKS_UP_MEMORY:
+    if server.version not in NEW_ARCHIVES:
         return f"NATS {server.version} cannot back it up"
     placement = stream.config.get("placement") or {}
     wanted = {tag.lower() for tag in placement.get("tags") or () if not tag.startswith("!")}

@@ -5,9 +5,7 @@ Planning changes nothing. Any uncertainty raises an error that names the missing
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Mapping, Sequence
-from typing import Final
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -42,15 +40,13 @@ from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.model.server import Greeting
+from symphony_doctor.model.server_versions import PURGES_AT_FIRST_SEQ
 from symphony_doctor.operations.files import FileCopy
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.safety.room import NodeRoom, Room, StreamUse
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.request import Request
-
-_FORGETS_NUMBERED: Final = re.compile(r"2\.10\.")
-"""Versions that restore no message of a stream with first_seq: measured with 2.10.26, and not with 2.11.11."""
 
 
 class JoinPlan(Struct, frozen=True):
@@ -312,7 +308,7 @@ async def _must_be_adoptable(primary: PlannedNode, state: ServerState, streams: 
         for stream in streams
         if stream.is_file and stream.config.get("first_seq", 0) > 1 and stream.messages
     ]
-    if numbered and _FORGETS_NUMBERED.match(state.version):
+    if numbered and state.version in PURGES_AT_FIRST_SEQ:
         raise InputError(
             f"NATS {state.version} loses the messages of stream {numbered[0]} at any restart, due to "
             "first_seq. Back the stream up, and upgrade first"

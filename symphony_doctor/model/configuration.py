@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from typing import TypeVar
 
 from msgspec import Struct
@@ -14,6 +13,7 @@ from symphony_doctor.model.file_access import FileAccess
 from symphony_doctor.model.identity import Flaw, Located, Preloaded, SeedReference, Token
 from symphony_doctor.model.names import format_address
 from symphony_doctor.model.oidc import Oidc
+from symphony_doctor.model.server_versions import refusing_versions
 from symphony_doctor.model.tls_files import TlsFiles
 
 T = TypeVar("T")
@@ -191,11 +191,7 @@ class ConfigProblem(Struct, frozen=True):
         """Tell whether a server of this version rejects the setting; true if the version is unknown."""
         if not self.since or version is None:
             return True
-        return _release(version) >= _release(self.since)
-
-
-def _release(version: str) -> tuple[int, ...]:
-    return tuple(int(part) for part in re.findall(r"\d{1,9}", version)[:2])
+        return version in refusing_versions(self.since)
 
 
 class ConfigPitfall(Struct, frozen=True):

@@ -1,22 +1,18 @@
 """Purged messages that a server has brought back after a crash.
 
-Before 2.10.28 and 2.11.2, a purge of the first messages of a stream writes no tombstones (``Compact`` and ``PurgeEx``
-in filestore.go). Only the stream's index records it. A server that was killed, or could not write at its end, rebuilds
-the index from the blocks. A new replica can then copy these messages.
+In the versions ``FORGETS_PURGES``, only a stream's index records a purge of its first messages. A server that was
+killed, or could not write at its end, rebuilds the index from the blocks. A new replica can then copy these messages.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from typing import Final
 
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.copy_comparison import Copy
 from symphony_doctor.model.copy_samples import server_with
-from symphony_doctor.model.version_defaults import release_numbers
-
-_CORRECTED_IN: Final = {(2, 10): (2, 10, 28), (2, 11): (2, 11, 2)}
+from symphony_doctor.model.server_versions import FORGETS_PURGES
 
 
 def may_have_forgotten_purge(cluster: Cluster, longer: Sequence[Copy], shorter: Sequence[Copy]) -> bool:
@@ -26,7 +22,7 @@ def may_have_forgotten_purge(cluster: Cluster, longer: Sequence[Copy], shorter: 
     a server starts, so a server that has run for longer is the better witness.
     """
     servers = [server_with(cluster, each) for each in longer]
-    if not any(each is not None and _forgets_purges(each.version) for each in servers):
+    if not any(each is not None and each.version in FORGETS_PURGES for each in servers):
         return False
     first_written_at = min(each.first_at for each in longer)
     longer_since = min(each.started_at if each is not None else 0.0 for each in servers)
@@ -39,8 +35,3 @@ def may_have_forgotten_purge(cluster: Cluster, longer: Sequence[Copy], shorter: 
         return shorter_since < longer_since
     # one damaged disk explains a minority as well, unless its server has run through the whole life of these messages
     return shorter_since < first_written_at
-
-
-def _forgets_purges(version: str) -> bool:
-    release = release_numbers(version)
-    return any(release[:2] == series and release < corrected for series, corrected in _CORRECTED_IN.items())

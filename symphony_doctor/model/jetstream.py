@@ -390,7 +390,7 @@ class Responder(Struct, frozen=True, gc=False):
 
 
 class MetaSnapshot(Struct, frozen=True):
-    """The last snapshot of the meta group on one server, and the log entries since then (JSZ, from 2.12).
+    """The last snapshot of the meta group on one server, and the log entries since then (from 2.11.11 and 2.12.2).
 
     ``taken_at`` is in Unix seconds and ``duration`` in seconds. Both are 0 if the server took none since its start.
     """

@@ -46,7 +46,7 @@ class RouteGreeting(Struct, frozen=True):
 class Listener(Struct, frozen=True):
     """A port of a server, as the server reports it (VARZ).
 
-    ``not_after`` is the expiry of its certificate in Unix seconds (servers from 2.11).
+    ``not_after`` is the expiry of its certificate in Unix seconds (servers from 2.11.12 and 2.12.4).
     """
 
     port: Port

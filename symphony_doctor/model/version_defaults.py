@@ -7,7 +7,6 @@ at rest.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator
 from typing import Final
 
@@ -19,18 +18,17 @@ from symphony_doctor.model.effective import DEFAULT_MAX_CONSUMERS
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.lookup import account_name, consumer_count_words, logged_errors
+from symphony_doctor.model.server_versions import DEFAULT_CONSUMER_LIMIT, STRICT_REQUESTS, Versions
 from symphony_doctor.model.words import first_few
 
 CONSUMERS_PER_STREAM: Final = 1000
 """``JSDefaultMaxConsumersPerStream`` in jetstream_api.go."""
 
-CONSUMERS_LIMITED_SINCE: Final = "2.15"
-
 
 class VersionDefault(Struct, frozen=True):
-    """A default of the setting ``key`` from a ``series`` on. ``exceeded_by`` describes the streams or accounts."""
+    """A default of the setting ``key`` in some ``versions``. ``exceeded_by`` describes the streams or accounts."""
 
-    series: str
+    versions: Versions
     key: str
     effect: str
     advice: str
@@ -47,22 +45,12 @@ class UpgradeRisk(Struct, frozen=True):
     @property
     def title(self) -> str:
         """Return what the upgrade changes."""
-        return f"From {self.default.series} on, {self.default.effect}"
+        return f"From {self.default.versions.since[0]} on, {self.default.effect}"
 
     @property
     def detail(self) -> str:
         """Return a sentence that names the affected streams or accounts."""
         return f"This affects {first_few(self.affected, 10)}."
-
-
-def release_numbers(version: str) -> tuple[int, ...]:
-    """Return the major, the minor and the patch number of a server version."""
-    return tuple(int(digits) for digits in re.findall(r"[0-9]{1,6}", version)[:3])
-
-
-def version_numbers(version: str) -> tuple[int, ...]:
-    """Return the major and the minor number of a server version."""
-    return release_numbers(version)[:2]
 
 
 def has_consumer_limit(cluster: Cluster, stream: Stream) -> bool:
@@ -92,14 +80,14 @@ def _accounts_with_unknown_fields(cluster: Cluster) -> Iterator[str]:
 
 VERSION_DEFAULTS: Final = (
     VersionDefault(
-        "2.12",
+        STRICT_REQUESTS,
         "jetstream.strict",
         "the servers refuse JetStream requests with unknown fields",
         "Correct these clients first, or set strict to false in the jetstream block",
         _accounts_with_unknown_fields,
     ),
     VersionDefault(
-        CONSUMERS_LIMITED_SINCE,
+        DEFAULT_CONSUMER_LIMIT,
         DEFAULT_MAX_CONSUMERS,
         f"a stream without a limit gets no more than {CONSUMERS_PER_STREAM:,} consumers",
         "Set max_consumers of the stream to a higher number first; -1 does not help. If the servers refuse that "
@@ -119,7 +107,7 @@ def upgrade_risks(cluster: Cluster) -> Iterator[UpgradeRisk]:
 
 def _would_get(node: Node, default: VersionDefault) -> bool:
     """Tell whether a node runs an older series, and has no known setting that replaces the default."""
-    if not isinstance(node.version, Seen) or version_numbers(node.version.value) >= version_numbers(default.series):
+    if not isinstance(node.version, Seen) or node.version.value in default.versions:
         return False
     settings = node.nats_config.value.settings if isinstance(node.nats_config, Seen) else ()
     return all(setting.key != default.key for setting in settings)

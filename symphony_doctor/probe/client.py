@@ -16,7 +16,7 @@ from msgspec import Struct
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.probe import ProbeStep
-from symphony_doctor.model.version_defaults import version_numbers
+from symphony_doctor.model.server_versions import MESSAGE_TRACES
 from symphony_doctor.polling import poll
 from symphony_doctor.sources.channel import Channel
 from symphony_doctor.sources.nats.credentials import Credentials
@@ -145,7 +145,7 @@ class Client:
         """
         info = self._channel.info
         with self._inbox() as (inbox, reports):
-            if info is None or version_numbers(info.version) < (2, 11) or not self.can_publish(inbox):
+            if info is None or info.version not in MESSAGE_TRACES or not self.can_publish(inbox):
                 return await self.request(subject, body)
             began = time.monotonic()
             reply = await self.request(subject, body, headers=f"NATS/1.0\r\nNats-Trace-Dest: {inbox}\r\n\r\n".encode())
@@ -201,7 +201,7 @@ class Client:
         Servers do pass such a message to their own handlers, so the subject must not lead to one of their APIs.
         """
         info = self._channel.info
-        if info is None or version_numbers(info.version) < (2, 11):
+        if info is None or info.version not in MESSAGE_TRACES:
             # it would deliver the message
             raise StepError(Missing.of(Reason.NOT_READ, "a message trace", "needs nats-server 2.11"), is_fault=False)
         with self._inbox() as (inbox, reports):

@@ -400,8 +400,8 @@ def _leader_lacks_messages(comparison: Comparison, follower: Copy, leader: Copy,
     ``comparison.lag(a, b)`` is how far ``a`` is behind ``b``. ``Relation.SAME`` means that ``a`` lacks nothing of
     ``b``.
     """
-    # on 2.10, a new replica skips all older messages if a new one reaches it first (jetstream_cluster.go,
-    # applyStreamEntries). It then has fewer gaps than the former single copy, but no additional message
+    # a new replica can skip all older messages (SKIPS_OLD_MESSAGES). It then has fewer gaps than the former single
+    # copy, but no additional message
     was_single_copy = recorded.members == (leader.node,)
     has_skipped_old_messages = leader.first <= recorded.last < follower.first and leader.removed < follower.removed
     if was_single_copy and has_skipped_old_messages and not comparison.lag(leader, follower):

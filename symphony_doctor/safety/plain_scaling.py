@@ -14,6 +14,7 @@ from symphony_doctor.model.jetstream import Consumer, Stream, StreamState
 from symphony_doctor.model.lookup import by_key, reported_consumers
 from symphony_doctor.model.retention import setting
 from symphony_doctor.model.scaling_mark import mark_in
+from symphony_doctor.model.server_versions import UNPROPOSED_REMOVALS
 from symphony_doctor.model.steps import ScaleStream
 from symphony_doctor.safety.scaling import (
     api_config,
@@ -104,8 +105,11 @@ class PlainScaling:
                 return f"a consumer can lose its position {on_version}"
             if needs_second_update(version, step.had, step.replicas):
                 return f"a new replica can leave servers unhealthy when it leads {on_version}"
-            if can_skip_messages(version) and state.last_sequence:
+            if can_skip_messages(version, step.had) and state.last_sequence:
                 return f"a new replica can skip messages {on_version}"
+            is_used_queue = setting(stream.config, "retention") == "workqueue" and state.last_sequence
+            if is_used_queue and version in UNPROPOSED_REMOVALS:
+                return f"a new replica can keep acknowledged messages {on_version}"
         return ""
 
     def _hazard_of_fewer(self, stream: Stream, step: ScaleStream) -> str:

@@ -21,8 +21,8 @@ list. An unknown value also refuses a change that depends on it: see ``Verdict.i
 The counting is that of nats-server (``selectPeerGroup``, ``checkBytesLimits``, ``wouldExceedLimits``):
 
 - A limit without tiers counts every replica. A tier counts each stream once, and only those with its replicas.
-- The sum of ``max_bytes`` is limited in the same way, apart from the stored bytes. Servers before 2.12 multiply that
-  of every stream of the account by the replicas of the changed one.
+- The sum of ``max_bytes`` is limited in the same way, apart from the stored bytes. Older servers multiply that of
+  every stream of the account by the replicas of the changed one (``MULTIPLIES_ALL_RESERVATIONS``).
 - The server chooses nodes by cluster, tags, ``max_bytes`` and ``max_ha_assets``, and not by the size of the stream.
   So every node that it may choose must have room for the data.
 - A server at its limit cannot lead, so it cannot fill new replicas: see ``source_needs``.
@@ -41,6 +41,7 @@ from msgspec.structs import replace
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.identity import Tier
 from symphony_doctor.model.jetstream import Stream
+from symphony_doctor.model.server_versions import MULTIPLIES_ALL_RESERVATIONS
 from symphony_doctor.model.sizes import UNITS, size_words
 from symphony_doctor.safety.room import UNLIMITED, AccountRoom, NodeRoom, Room, Space, StreamUse
 
@@ -214,8 +215,8 @@ class _Judge:
     def __init__(self, room: Room, changes: tuple[Change, ...]) -> None:
         """Prepare to judge ``changes`` one by one, with counters for the usage of nodes and accounts."""
         self._room = room
-        self._has_old_server = any(node.version.startswith(("2.9.", "2.10.", "2.11.")) for node in room.nodes)
-        """a server is older than 2.12, and counts the reserved bytes of an account differently"""
+        self._has_old_server = any(node.version in MULTIPLIES_ALL_RESERVATIONS for node in room.nodes if node.version)
+        """a server is known to count the reserved bytes of an account in the former way"""
         self._before = self._present_usage({change.stream.account for change in changes})
         """the usage before any change"""
         self._accepted = self._before.copy()
@@ -368,7 +369,7 @@ class _Judge:
         reserved_key = _Key(_Measure.RESERVED, account.key, tier.replicas, is_file)
         reserved = self._accepted[reserved_key] + growth[reserved_key]
         if self._has_old_server and not tier.replicas:
-            # before 2.12, a server multiplies max_bytes of all streams by the replicas of the changed one
+            # such a server multiplies max_bytes of all streams by the replicas of the changed one
             max_bytes_key = _Key(_Measure.MAX_BYTES, account.key, tier.replicas, is_file)
             total_max_bytes = self._accepted[max_bytes_key] + growth[max_bytes_key]
             reserved = max(reserved, total_max_bytes * change.replicas)

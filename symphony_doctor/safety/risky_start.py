@@ -19,8 +19,8 @@ from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.lookup import meta_leader, meta_view, reported_streams
 from symphony_doctor.model.names import is_account_key
 from symphony_doctor.model.raft import peer_id
+from symphony_doctor.model.server_versions import OVERWRITES_BLOCKS
 from symphony_doctor.model.steps import AnyStep, CopyFiles, Edit, Move, MoveAside, MoveTorn
-from symphony_doctor.model.version_defaults import version_numbers
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.node_store import (
     StreamKey,
@@ -31,9 +31,6 @@ from symphony_doctor.safety.node_store import (
     stream_directories,
 )
 from symphony_doctor.safety.second_copies import last_server_name
-
-_REPLACES_BLOCKS_SINCE: Final = (2, 12)
-"""From this version on, an erase or a partial purge is known to replace a block, and not to overwrite it."""
 
 _REWRITING_SETTINGS: Final = frozenset({"key", "ek", "encryption_key", "tpm", "sync", "sync_interval"})
 """With these settings of the jetstream block, a start can encrypt or truncate earlier blocks in place."""
@@ -160,7 +157,7 @@ def replicated_on(cluster: Cluster, others: Iterable[Node], raft_groups: Collect
 
 def may_link_blocks(config: NatsConfig | None, version: str) -> bool:
     """Tell whether a hard link keeps the content of a stream's earlier blocks, whatever the server does."""
-    if config is None or config.unknown or version_numbers(version) < _REPLACES_BLOCKS_SINCE:
+    if config is None or config.unknown or version in OVERWRITES_BLOCKS:
         return False
     of_jetstream = (setting.path[1:] for setting in config.settings if setting.path[0] == "jetstream")
     return all(_REWRITING_SETTINGS.isdisjoint(path) for path in of_jetstream)

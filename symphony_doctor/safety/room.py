@@ -6,7 +6,6 @@ Sizes are bytes. ``None`` is unknown, and ``UNLIMITED`` means no limit. ``prefli
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
@@ -19,18 +18,15 @@ from symphony_doctor.model.identity import Tier, Token
 from symphony_doctor.model.jetstream import Stream, reported_accounts
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.retention import number
+from symphony_doctor.model.server_versions import COUNTS_OWN_STORE
 
 UNLIMITED: Final = -1
 _GLOBAL_ACCOUNT: Final = "$G"
 
-_COUNTS_OWN_STORE_SINCE: Final = (2, 14, 6)
-"""From this version on, the default limit includes the stored bytes (jetstream.go, ``finalizeDynamicMaxStore``)."""
-
 
 def default_file_limit(free_bytes: int, store_bytes: int, version: str) -> int:
     """Return the limit that a server without max_file takes at its start. An unknown version counts as an old one."""
-    numbers = tuple(int(digits) for digits in re.findall(r"[0-9]{1,6}", version)[:3])
-    capacity = free_bytes + store_bytes if numbers >= _COUNTS_OWN_STORE_SINCE else free_bytes
+    capacity = free_bytes + store_bytes if version in COUNTS_OWN_STORE else free_bytes
     return capacity // 4 * 3
 
 

@@ -7,21 +7,14 @@ from typing import Any, Final
 
 from symphony_doctor.model.jetstream import Stream, StreamConfig, StreamState
 from symphony_doctor.model.retention import number, setting
-from symphony_doctor.model.version_defaults import version_numbers
-
-_STAGED_SINCE: Final = (2, 15)
-"""From this version on, a stream gets its replicas before its consumers do, and stores how far it read its sources."""
-
-_ELECTION_GUARD_SINCE: Final = (2, 12)
-"""From this version on, empty replicas stay out of the election when a stream or a consumer is scaled (ScaleUp).
-
-That does not hold for a consumer that is scaled together with its stream, until the staged version. And it holds
-only until they restart or get an entry of the log, so a server with the messages must be able to lead at once.
-``preflight.source_needs`` refuses a scaling from servers that are too full for that.
-"""
-
-_COMPLETE_CATCH_UP_SINCE: Final = (2, 11)
-"""Before this version, a new replica drops all older messages if a new one arrives before the leader's snapshot."""
+from symphony_doctor.model.server_versions import (
+    ELECTION_GUARD,
+    OUTDATED_PEERS,
+    SKIPS_OLD_MESSAGES,
+    SOURCE_POSITIONS,
+    STAGED_SCALING,
+    UNGUARDED_CONSUMERS,
+)
 
 _NEARLY_FULL_FRACTION: Final = 0.8
 
@@ -30,7 +23,7 @@ ONLY_ONE_REPLICA: Final = "a stream with persist_mode async can have only one re
 
 def is_staged(version: str) -> bool:
     """Tell whether a server version, 2.15 or later, scales a stream before its consumers. False if it is empty."""
-    return version_numbers(version) >= _STAGED_SINCE
+    return version in STAGED_SCALING
 
 
 def needs_pins(version: str) -> bool:
@@ -38,7 +31,7 @@ def needs_pins(version: str) -> bool:
 
     They are then pinned to their one replica while the stream is scaled, and get more afterwards.
     """
-    return _ELECTION_GUARD_SINCE <= version_numbers(version) < _STAGED_SINCE
+    return version in UNGUARDED_CONSUMERS
 
 
 def needs_second_update(version: str, had: int, wanted: int) -> bool:
@@ -48,7 +41,7 @@ def needs_second_update(version: str, had: int, wanted: int) -> bool:
     the other replicas do not count it as a peer, and their servers are unhealthy. Any update sets the peers again
     (jetstream_cluster.go, ``createRaftGroup``).
     """
-    return 1 < had < wanted and _ELECTION_GUARD_SINCE <= version_numbers(version) < _STAGED_SINCE
+    return 1 < had < wanted and version in OUTDATED_PEERS
 
 
 def needs_hold(config: Mapping[str, Any], version: str) -> bool:
@@ -56,12 +49,12 @@ def needs_hold(config: Mapping[str, Any], version: str) -> bool:
 
     Otherwise its new replicas would drop the messages that arrive before they have the consumers.
     """
-    return config.get("retention") == "interest" and version_numbers(version) >= _ELECTION_GUARD_SINCE
+    return config.get("retention") == "interest" and version in ELECTION_GUARD
 
 
-def can_skip_messages(version: str) -> bool:
+def can_skip_messages(version: str, had: int) -> bool:
     """Tell whether a new replica can lack the older messages, so that the replicas must be compared afterwards."""
-    return version_numbers(version) < _COMPLETE_CATCH_UP_SINCE
+    return had == 1 and version in SKIPS_OLD_MESSAGES
 
 
 def is_single_by_rule(config: StreamConfig | Mapping[str, Any]) -> bool:
@@ -77,7 +70,7 @@ def stages(config: Mapping[str, Any], state: Mapping[str, Any], version: str, ha
     and 3 ensure that up to the maximum of 5. Before 2.12, any stream that has had messages or has consumers is at risk.
     From then until 2.15, only a work queue with consumers is. ``config`` and ``state`` have the keys of STREAM.INFO.
     """
-    if version_numbers(version) >= _ELECTION_GUARD_SINCE:
+    if version in ELECTION_GUARD:
         # the consumers of a work queue cannot be scaled apart from it
         is_at_risk = needs_pins(version) and config.get("retention") == "workqueue" and state.get("consumer_count")
     else:
@@ -96,7 +89,7 @@ def obstacle(config: Mapping[str, Any], state: Mapping[str, Any], version: str) 
         return ONLY_ONE_REPLICA
     # acknowledgements remove its messages, or all of them are gone already
     drops_messages = config.get("retention", "limits") != "limits" or (state["last_seq"] and not state["messages"])
-    if config.get("sources") and drops_messages and not is_staged(version):
+    if config.get("sources") and drops_messages and version not in SOURCE_POSITIONS:
         return (
             "before nats-server 2.15, a new leader finds its position in a source by the messages that it still has, "
             "so this stream would receive messages twice. Upgrade the servers first"

@@ -7,12 +7,10 @@ from typing import Final
 
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.server_versions import TESTED_SERIES
 from symphony_doctor.model.words import join_names
 
-TESTED: Final = ("2.10", "2.11", "2.12", "2.14", "2.15")
-"""The release series of nats-server on which the live tests join nodes and undo that. NATS skipped 2.13."""
-
-ONLY_TESTED: Final = f"The doctor changes a server's files only for NATS {join_names(TESTED)}"
+ONLY_TESTED: Final = f"The doctor changes a server's files only for NATS {join_names(TESTED_SERIES)}"
 
 
 def versions_in(cluster: Cluster) -> dict[str, str]:
@@ -27,7 +25,7 @@ def untested(versions: Mapping[str, str]) -> str:
     """
     for node, version in versions.items():
         series, _, patch = version.rpartition(".")
-        if series not in TESTED or not patch.isdigit():
+        if series not in TESTED_SERIES or not patch.isdigit():
             return (
                 f"{node} runs NATS {version or 'of an unknown version'}, which is not tested. {ONLY_TESTED}. "
                 "Use one of these, or a newer symphony-doctor"

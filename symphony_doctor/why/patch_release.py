@@ -7,9 +7,7 @@ from typing import Final
 
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
-
-NEWEST_PATCHES: Final = {(2, 10): 29, (2, 11): 17, (2, 12): 15, (2, 14): 11, (2, 15): 4}
-"""The last patch release of each series that is known to exist. An outdated entry only hides the hint."""
+from symphony_doctor.model.server_versions import NEWEST_PATCHES
 
 _RELEASE: Final = re.compile(r"v?([0-9]{1,6})\.([0-9]{1,6})\.([0-9]{1,6})")
 

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from msgspec import Struct, ValidationError, convert
 
+from symphony_doctor.model.server_versions import PRIORITY_GROUPS, PULL_PRIORITIES
 from symphony_doctor.model.timing import NANOSECONDS
-from symphony_doctor.model.version_defaults import version_numbers
 from symphony_doctor.model.words import first_few
 from symphony_doctor.why.responses import PullRefusal, parsed
 
@@ -126,9 +126,9 @@ def _limit_refusal(pull: Pull, config: Mapping[str, Any]) -> PullRefusal | None:
 
 def _priority_refusal(pull: Pull, config: Mapping[str, Any]) -> PullRefusal | None:
     """Return a refusal if the priority options of a pull do not fit the policy or the groups of its consumer."""
-    # priorities exist from nats-server 2.11, which is also the first to write its version into the metadata
-    version = version_numbers(config.get("metadata", {}).get("_nats.ver", "2.10.0"))
-    if not pull.is_json or version < (2, 11):
+    # a server before 2.11 does not write its version into the metadata
+    version = config.get("metadata", {}).get("_nats.ver", "")
+    if not pull.is_json or version not in PRIORITY_GROUPS:
         return None
     policy = _priority_policy(config)
     if (pull.min_pending or pull.min_ack_pending) and policy != "overflow":
@@ -137,7 +137,7 @@ def _priority_refusal(pull: Pull, config: Mapping[str, Any]) -> PullRefusal | No
     if pull.id and policy != "pinned_client":
         reason = "they have a pin ID, and its priority_policy is not pinned_client"
         return PullRefusal("pinned", reason, "Restart the client, or use a consumer with that policy")
-    if version >= (2, 12) and not 0 <= pull.priority <= _HIGHEST_PRIORITY:
+    if version in PULL_PRIORITIES and not 0 <= pull.priority <= _HIGHEST_PRIORITY:
         return PullRefusal("priority", f"their priority is {pull.priority}", "Use a priority from 0 to 9 in the client")
     if policy != "none" and pull.group not in config.get("priority_groups", ()):
         reason = "their priority group is not one of its own" if pull.group else "they name no priority group"

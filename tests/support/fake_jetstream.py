@@ -15,7 +15,7 @@ import nats.errors
 from symphony_doctor.formats.nats.stream_archive import END, MAGIC, S2_HEAD, Archive, ArchiveEntry, chunks_of
 from symphony_doctor.jetstream.closing import TRIAL
 from symphony_doctor.jetstream.trials import trial_name
-from symphony_doctor.model.version_defaults import version_numbers
+from symphony_doctor.model.server_versions import release_numbers
 from symphony_doctor.polling import now
 from symphony_doctor.testing.parts import NOW, USER
 
@@ -64,7 +64,7 @@ class Stream:
         self.members = dict.fromkeys(NODES[: config["num_replicas"]], 0.0)
 
     def update(self, config):
-        version = version_numbers(self.version)
+        version = release_numbers(self.version)
         wanted = config["num_replicas"]
         order = sorted(NODES, key=lambda each: (each != self.leader, each not in self.members))
         self.config = config

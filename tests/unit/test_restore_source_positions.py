@@ -15,15 +15,16 @@ from tests.support.made_backups import saved_stream
 @pytest.mark.parametrize(
     ("version", "is_put_back", "stored", "starts"),
     [
-        pytest.param((2, 10, 26), True, 3, [4], id="2.10"),
-        pytest.param((2, 11, 1), True, 3, [4], id="2.11"),
-        pytest.param((2, 12, 8), True, 3, [], id="2.12"),
-        pytest.param((2, 10, 26), True, 5, [], id="has-continued"),
-        pytest.param((2, 10, 26), False, 3, [], id="restored"),
+        pytest.param("2.10.26", True, 3, [4], id="2.10"),
+        pytest.param("2.11.1", True, 3, [4], id="2.11"),
+        pytest.param("2.12.7", True, 3, [4], id="early-2.12"),
+        pytest.param("2.12.8", True, 3, [], id="2.12"),
+        pytest.param("2.10.26", True, 5, [], id="has-continued"),
+        pytest.param("2.10.26", False, 3, [], id="restored"),
     ],
 )
 def test_a_source_gets_a_start_if_a_rejected_stream_can_have_moved_it_back(
-    monkeypatch: pytest.MonkeyPatch, version: tuple[int, ...], stored: int, starts: list[int], *, is_put_back: bool
+    monkeypatch: pytest.MonkeyPatch, version: str, stored: int, starts: list[int], *, is_put_back: bool
 ) -> None:
     wanted = saved_stream("LOG", 5)
     replaced = saved_stream("LOG", 5)

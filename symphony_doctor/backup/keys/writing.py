@@ -229,7 +229,7 @@ class Writer(LiveBucket, frozen=True):
         """Return the header that makes a server refuse a write unless the key still has this revision.
 
         With ``is_serial``, an unchanged key is guarded by the last sequence of the whole stream. That is for mirrors
-        before NATS 2.12, which check a key's expected revision themselves, and can stall on it.
+        before NATS 2.11.5, which check a key's expected revision themselves, and can stall on it.
         """
         if self.is_serial:
             info = await self.client.stream(self.bucket.stream)

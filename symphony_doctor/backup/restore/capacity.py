@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -14,12 +12,10 @@ from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.jetstream.responses import Config
 from symphony_doctor.jetstream.trials import trial_name
 from symphony_doctor.model.policy import replicas_wanted
+from symphony_doctor.model.server_versions import TAR_COUNTS_AGAINST_LIMITS
 from symphony_doctor.safety.preflight import HEADROOM_PERCENT, Change, Shortage, preflight
 from symphony_doctor.safety.room import NodeRoom, Room, Space, StreamUse
 from symphony_doctor.safety.scaling import is_single_by_rule
-
-_VERSIONS_WITHOUT_TAR_LIMIT: Final = re.compile(r"2\.10\.(1?\d|2[0-6])|2\.11\.0")
-"""The server versions that do not count the size of a tar file against any limit."""
 
 
 class Fit(Struct, frozen=True):
@@ -114,7 +110,7 @@ def load_obstacle(room: Room, saved: SavedStream, configs: Iterable[Config], unp
     that of the last configuration, unless the account forbids that one outright.
     """
     room = _after_deleting(room, {saved.key})
-    if all(_VERSIONS_WITHOUT_TAR_LIMIT.fullmatch(node.version) for node in room.nodes):
+    if all(node.version and node.version not in TAR_COUNTS_AGAINST_LIMITS for node in room.nodes):
         unpacked = 0
     reason = ""
     for config in configs:

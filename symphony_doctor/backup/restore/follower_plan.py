@@ -22,9 +22,7 @@ from symphony_doctor.formats.backup_manifest import SavedConsumer, SavedStream
 from symphony_doctor.jetstream.closing import restoring
 from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
-
-_RELIABLE_REFILL_VERSION = (2, 12)
-"""In older versions, a new mirror can refuse a key that was written with an expected revision."""
+from symphony_doctor.model.server_versions import MIRROR_CHECKS_REVISIONS
 
 
 def whole_plan(situation: Situation, selection: Selection) -> RestorePlan:
@@ -143,7 +141,7 @@ class _MirrorPlanner:
             account_steps = [AccountStep(account, RestoreAction.KEEP) for account in accounts]
             steps = plans.check_feasibility(self._situation, account_steps, future_cluster, steps, plan.version)
             for key, step in steps.items():
-                can_rebuild_reliably = step.action.changes and plan.version >= _RELIABLE_REFILL_VERSION
+                can_rebuild_reliably = step.action.changes and plan.version not in MIRROR_CHECKS_REVISIONS
                 if can_rebuild_reliably or not rebuilds[key].is_optional:
                     self._steps[key] = step
                     mirrors.add(key)
@@ -315,8 +313,8 @@ def _rebuilt_definition(mirror: StreamRecord, origin: SavedStream) -> SavedStrea
 
 def _side_effect_notes(plan: RestorePlan) -> Iterator[str]:
     """Yield warnings about the effects of a plan on mirrors, sources and consumers."""
-    if plan.version < _RELIABLE_REFILL_VERSION and any(name.startswith("KV_") for _, name in plan.mirrors):
-        yield "Before NATS 2.12, a rebuilt mirror can stall at an updated key. Use --keys PATTERN to avoid that."
+    if plan.version in MIRROR_CHECKS_REVISIONS and any(name.startswith("KV_") for _, name in plan.mirrors):
+        yield "Before NATS 2.11.5, a rebuilt mirror can stall at an updated key. Use --keys PATTERN to avoid that."
     for follower in plan.followers:
         label = plan.label(follower.key)
         yield f"Stream {label} keeps its position. For that, the start and the filters of its source can be rewritten."

@@ -26,12 +26,11 @@ from symphony_doctor.backup.restore.sources import (
 from symphony_doctor.backup.restore.stream import SUBJECTS, Loaded
 from symphony_doctor.changes.temporary_keys import AccountClients, Login
 from symphony_doctor.formats.backup_manifest import SavedStream
-from symphony_doctor.formats.nats.stream_archive import NEW_ARCHIVES
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import FAILURES, RequestFailed
 from symphony_doctor.jetstream.responses import Config, StreamInfo
 from symphony_doctor.model.action import Access
-from symphony_doctor.model.version_defaults import version_numbers
+from symphony_doctor.model.server_versions import SOURCE_MOVES_BACK, SOURCE_POSITIONS
 from symphony_doctor.safety.ledger import settings_changed
 from symphony_doctor.sources.backups import Backup
 
@@ -169,12 +168,12 @@ class Following:
         info = await client.stream(name)
         origin_last_seq = loaded.last_seq if loaded else origin.last_seq
         sources = info.config.get("sources") or []  # changes to this list also change ``info.config``
-        is_new_server = version_numbers(info.version) >= NEW_ARCHIVES
+        is_new_server = info.version in SOURCE_POSITIONS
         is_rollback = self._is_rollback(origin)
         # the follower has copied from a stream that shares only its name with the saved origin
         has_unrelated_sequences = not is_rollback and self._plan.recreated.get(origin.key)
-        # before NATS 2.12, a source can have moved back to the end of the failed restore (trySetupSourceConsumer)
-        may_have_moved_back = is_rollback and self._plan.version < (2, 12)
+        # a source can have moved back to the end of the failed restore
+        may_have_moved_back = is_rollback and self._plan.version in SOURCE_MOVES_BACK
         reported_positions = await positions(client, info)
         last_messages = await last_copied(client, info.name, sources)
 
@@ -307,7 +306,9 @@ class Following:
             return []
         final_config = with_starts(config, starts)
         with suppress(RequestFailed):
-            final_config = await remove_starts(client, config, starts, is_new_server=self._plan.version >= NEW_ARCHIVES)
+            final_config = await remove_starts(
+                client, config, starts, is_new_server=self._plan.version in SOURCE_POSITIONS
+            )
         notes = []
         for index in starts:
             settings = settings_changed(loaded.config["sources"][index], final_config["sources"][index])

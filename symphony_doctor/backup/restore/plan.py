@@ -19,7 +19,6 @@ from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats.backup_manifest import Manifest, Omission, SavedStream
 from symphony_doctor.formats.nats.jwt import Jwt, untimely
 from symphony_doctor.formats.nats.jwt_change import issued_at
-from symphony_doctor.formats.nats.stream_archive import NEW_ARCHIVES
 from symphony_doctor.jetstream.closing import is_replacing, restoring
 from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.model.accounts import Account
@@ -29,7 +28,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.keys import newest_token, operator_keys, system_account, trusted_signers
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
-from symphony_doctor.model.version_defaults import version_numbers
+from symphony_doctor.model.server_versions import NEW_ARCHIVES, release_numbers
 from symphony_doctor.model.words import first_few
 from symphony_doctor.safety.room import Room
 from symphony_doctor.sources.node.tokens import token_of
@@ -112,7 +111,7 @@ class RestorePlan(Struct, frozen=True):
     followers: tuple[StreamRecord, ...]
     """the streams that stay, and have a restored source"""
     notes: tuple[str, ...]
-    version: tuple[int, ...]
+    version: str
     omitted: tuple[Omission, ...] = ()
     other_copies: tuple[OtherCopy, ...] = ()
     index: OriginIndex = OriginIndex()
@@ -247,7 +246,7 @@ def is_empty(config: Mapping[str, Any], messages: int, last_seq: int) -> bool:
     return not is_drained_queue
 
 
-def needs_new_server(saved: SavedStream, version: tuple[int, ...]) -> bool:
+def needs_new_server(saved: SavedStream, version: str) -> bool:
     """Tell whether a server of this version is too old for the archive of a stream.
 
     Only a server's snapshot can be too new. The messages of an archive that the doctor wrote can be published again.
@@ -255,7 +254,7 @@ def needs_new_server(saved: SavedStream, version: tuple[int, ...]) -> bool:
     if saved.method != "snapshot" or saved.archive is None:
         return False
     has_new_format = saved.archive.path.endswith(".arc.s2")
-    return has_new_format and version < NEW_ARCHIVES
+    return has_new_format and version not in NEW_ARCHIVES
 
 
 def with_pushed(cluster: Cluster, steps: Collection[AccountStep]) -> Cluster:
@@ -314,8 +313,8 @@ def make_plan(situation: Situation, selection: Selection) -> RestorePlan:
     cluster = situation.cluster
     account_keys, streams = select(manifest, selection)
     names = account_names(manifest)
-    versions = [version_numbers(node.version.value) for node in cluster.nodes if isinstance(node.version, Seen)]
-    oldest_version = min(versions, default=())
+    versions = [node.version.value for node in cluster.nodes if isinstance(node.version, Seen)]
+    oldest_version = min(versions, key=release_numbers, default="")
     is_same_cluster = is_saved_cluster(situation)
 
     account_steps = [_plan_account(situation, selection, key, is_same_cluster=is_same_cluster) for key in account_keys]
@@ -600,7 +599,7 @@ def check_feasibility(
     accounts: Sequence[AccountStep],
     future_cluster: Cluster,
     steps: Mapping[Key, StreamStep],
-    version: tuple[int, ...],
+    version: str,
 ) -> dict[Key, StreamStep]:
     """Return the steps with a refusal for each stream that cannot be restored, and a replica count for the others.
 

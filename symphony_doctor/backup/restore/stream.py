@@ -17,13 +17,14 @@ from symphony_doctor.backup.saved_gaps import gap_after_loading
 from symphony_doctor.backup.shortfall import require_messages
 from symphony_doctor.formats.backup_manifest import SavedFile, SavedStream
 from symphony_doctor.formats.nats.s2 import S2Error
-from symphony_doctor.formats.nats.stream_archive import NEW_ARCHIVES, TAR, Archive
+from symphony_doctor.formats.nats.stream_archive import TAR, Archive
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import for_restore, reopened
 from symphony_doctor.jetstream.errors import NAME_TAKEN, NO_ROOM, Code, RequestFailed, ignoring
 from symphony_doctor.jetstream.responses import Config, State, StreamInfo
 from symphony_doctor.jetstream.scaling import scale
 from symphony_doctor.jetstream.snapshots import Head, upload
+from symphony_doctor.model.server_versions import NEW_ARCHIVES, RESTORE_ELECTION_GUARD
 from symphony_doctor.polling import poll
 from symphony_doctor.safety.ledger import StreamCopy
 from symphony_doctor.sources.backups import Backup, reason_of
@@ -79,7 +80,7 @@ class Loader(Struct, frozen=True):
 
     client: JetStream
     backup: Backup
-    version: tuple[int, ...]
+    version: str
     advance: Callable[[int], None] = lambda _: None
     sourced: frozenset[tuple[str, str]] = frozenset()
     """the streams that are a source of another one"""
@@ -104,7 +105,7 @@ class Loader(Struct, frozen=True):
             saved,
             in_archive=uploaded.state.consumer_count,
             last_seq=last_seq,
-            can_reset=self.version >= NEW_ARCHIVES,
+            can_reset=self.version in NEW_ARCHIVES,
         )
         if current_replicas != replicas:
             await scale(self.client, saved.name, replicas)
@@ -139,20 +140,21 @@ class Loader(Struct, frozen=True):
     def _upload_replicas(self, saved: SavedStream, replicas: int) -> int:
         """Return the replica count for an upload: 1 if the final count, ``replicas``, is unsafe and can be avoided.
 
-        Before 2.15 an empty replica can win an election during the upload. The server that receives the archive then
-        crashes (jetstream_cluster.go, ``monitorStream``). So it starts alone, and the others copy from it. Messages
-        that are published again must not enter a Raft log either: a replica that restarts would apply them without the
-        transform of their subjects.
+        Without the ``RESTORE_ELECTION_GUARD``, an empty replica can win an election during the upload. The server that
+        receives the archive can then crash (jetstream_cluster.go, ``monitorStream``). So it starts alone, and the
+        others copy from it. Before 2.15, messages that are published again must not enter a Raft log either: a replica
+        that restarts would apply them without the transform of their subjects.
 
-        On 2.15, only the streams that others source (``sourced``) start alone. The leader of a replicated upload has
-        its own creation time until it restarts. A stream that sources it then takes it for a new stream, and copies all
-        messages again. A single replica gets the right time.
+        From 2.15.1 on, only the streams that others source (``sourced``) start alone. The leader of a replicated upload
+        has its own creation time until it restarts. A stream that sources it then takes it for a new stream, and copies
+        all messages again. A single replica gets the right time.
         """
         # such a stream has no archive, and is only created
         if saved.method == "definition":
             return replicas
-        is_new_server = self.version >= NEW_ARCHIVES
-        if is_new_server and saved.key not in self.sourced:
+        is_new_server = self.version in NEW_ARCHIVES
+        is_guarded = is_new_server and self.version in RESTORE_ELECTION_GUARD
+        if is_guarded and saved.key not in self.sourced:
             return replicas
         upload_creates_consumers = saved.method == "snapshot" or is_new_server
         if upload_creates_consumers and consumer_replicas(saved) > 1:
@@ -188,7 +190,7 @@ class Loader(Struct, frozen=True):
 
     def replays(self, saved: SavedStream) -> bool:
         """Tell whether the messages are published again, because the server cannot read their archive."""
-        return saved.method == "messages" and self.version < NEW_ARCHIVES
+        return saved.method == "messages" and self.version not in NEW_ARCHIVES
 
     def head(self, saved: SavedStream) -> Head:
         """Return the backup.json of a stream. Raises ``RequestFailed``."""

@@ -27,9 +27,6 @@ TAR: Final = "stream.tar.s2"
 ENTRIES: Final = "stream.arc.s2"
 """The names that ``nats backup`` uses."""
 
-NEW_ARCHIVES: Final = (2, 15)
-"""The first server version that reads stream.arc.s2, and that notices a recreated source."""
-
 MAGIC: Final = b"NATSARC1"
 S2_HEAD: Final = b"\xff\x06\x00\x00S2sTwO"
 END: Final = bytes(5)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 
 from symphony_doctor.jetstream import meta_peers
@@ -17,6 +16,7 @@ from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.jetstream import MetaView, Replica
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.quorum import quorum_of
+from symphony_doctor.model.server_versions import META_RESCUE
 from symphony_doctor.model.words import first_few
 from symphony_doctor.repairs.actions._shared import (
     DIAGNOSE_AGAIN,
@@ -30,7 +30,6 @@ from symphony_doctor.repairs.actions._shared import (
 from symphony_doctor.safety.only_copies import Holdings
 from symphony_doctor.safety.prediction import Prediction
 
-_RESCUE_SINCE = (2, 15)
 _JSZ = "$SYS.REQ.SERVER.PING.JSZ"
 _PING = "$SYS.REQ.SERVER.PING"
 _REMOVE = "$JS.API.SERVER.REMOVE"
@@ -238,12 +237,7 @@ def _describe_lost_streams(cluster: Cluster, lost: list[str]) -> tuple[str, ...]
 
 def _supports_rescue(node: Node) -> bool:
     """Tell whether a server is known to run a version that has META.RESCUE."""
-    version = node.server.value.version if isinstance(node.server, Seen) else ""
-    match = re.match(r"(\d+)\.(\d+)", version)
-    if match is None:
-        return False
-    major, minor = match.groups()
-    return (int(major), int(minor)) >= _RESCUE_SINCE
+    return isinstance(node.server, Seen) and node.server.value.version in META_RESCUE
 
 
 def _refuse_if_recoverable(

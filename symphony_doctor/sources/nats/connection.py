@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import re
 import ssl
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -24,6 +23,7 @@ from symphony_doctor.formats.nats.permissions import Permissions, Subjects
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
 from symphony_doctor.model.server import Greeting
+from symphony_doctor.model.server_versions import SYSTEM_RAFTZ
 from symphony_doctor.polling import now
 from symphony_doctor.sources.deadline import Deadline, connection_failure
 from symphony_doctor.sources.nats.credentials import Credentials, nkey_seed, sign_in
@@ -277,11 +277,6 @@ class _Sent(msgspec.Struct):
     server: Identified
 
 
-def _is_before_raftz(version: str) -> bool:
-    """Tell whether a server has RAFTZ only on its monitoring port."""
-    return [int(number) for number in re.findall(r"[0-9]{1,6}", version)[:3]] < [2, 10, 26]
-
-
 def _sender(reply: bytes) -> str:
     """Return the id of the server that a reply is from."""
     return msgspec.json.decode(reply, type=_Sent).server.id
@@ -384,7 +379,7 @@ class Connection:
     def _without_responder(self, server_id: str, endpoint: str) -> Missing:
         if server_id != self.server_id:
             return Missing.of(Reason.NO_RESPONDER, endpoint)
-        if endpoint == "RAFTZ" and _is_before_raftz(self.greeting.version):
+        if endpoint == "RAFTZ" and self.greeting.version not in SYSTEM_RAFTZ:
             return Missing.of(Reason.NOT_READ, endpoint, "needs nats-server 2.10.26 or later")
         return self._not_system()
 

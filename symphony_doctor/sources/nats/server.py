@@ -262,7 +262,7 @@ async def _jetstream(
     read_at = time.time()
     keys = page.value.account_keys if isinstance(page, Seen) else []
     if len(keys) == PAGE and keys != sorted(keys):
-        # 2.10, 2.11.0 and 2.11.1 sort only if the offset is not 0: the first account is asked for by its key
+        # before 2.10.28 and 2.11.2, only an offset makes a server sort: the first account is asked for by its key
         every = await transport.ask(
             server_id, "JSZ", jsz.Jsz, _itself, deadline, is_recorded=False, accounts=True, limit=_ALL
         )

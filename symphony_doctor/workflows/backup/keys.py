@@ -30,7 +30,7 @@ from symphony_doctor.jetstream.errors import FAILURES, Code, RequestFailed
 from symphony_doctor.model.action import Access, RepairFailed, RepairRefused
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.version_defaults import version_numbers
+from symphony_doctor.model.server_versions import MIRROR_CHECKS_REVISIONS
 from symphony_doctor.sources.backups import Backup, is_fuller, other_backups
 from symphony_doctor.workflows.access_step import (
     accounts_needing_keys,
@@ -298,13 +298,13 @@ def _describe_alternative(bucket: Comparison, other_copy: SavedStream, *, is_new
 
 
 def _has_old_mirror(session: ChangeSession, stream: str) -> bool:
-    """Tell whether a stream may have a mirror on a server before NATS 2.12.
+    """Tell whether a stream may have a mirror on a server before NATS 2.11.5.
 
     Such a mirror checks the expected revision of a key against its own content, and stalls if that differs.
     """
     cluster = session.cluster
     versions = [node.version.value for node in cluster.nodes if isinstance(node.version, Seen)]
-    if not any(version_numbers(version) < (2, 12) for version in versions):
+    if not any(version in MIRROR_CHECKS_REVISIONS for version in versions):
         return False
     is_mirrored = any(other.config.mirror == stream for other in cluster.streams)
     have_all_reported = all(isinstance(node.jetstream, Seen) for node in cluster.nodes)

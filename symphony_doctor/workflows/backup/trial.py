@@ -122,12 +122,9 @@ async def restore_test(backup: Backup, known_gaps: Gaps, advance: Callable[[int]
             log_in(user=_SYSTEM_ACCOUNT) as system,
         ):
             reported = system.nats.connected_server_version
-            version = (reported.major or 0, reported.minor or 0)
-            version_text = f"{reported.major}.{reported.minor}.{reported.patch}"
+            version = f"{reported.major}.{reported.minor}.{reported.patch}"
             if any(needs_new_server(saved, version) for saved in stream_by_account.values()):
-                raise InputError(
-                    f"the backup needs nats-server 2.15 or later for the restore test; found {version_text}"
-                )
+                raise InputError(f"the backup needs nats-server 2.15 or later for the restore test; found {version}")
 
             async def test_account(account: str) -> None:
                 """Test the one stream of a temporary account, and add it to ``passed`` or ``failed``."""
@@ -148,13 +145,13 @@ async def restore_test(backup: Backup, known_gaps: Gaps, advance: Callable[[int]
             await for_each(test_account, large, at_once=1)
 
     return Trial(
-        server_version=version_text,
+        server_version=version,
         streams=len(passed),
         messages=sum(loaded.messages for loaded in passed),
         consumers=sum(len(loaded.saved.consumers) for loaded in passed),
         failed=failed,
         notes=sorted(_stream_notes(manifest, passed)),
-        not_tested=list(_untested_aspects(manifest, version_text, account_configs.values())),
+        not_tested=list(_untested_aspects(manifest, version, account_configs.values())),
         gaps=known_gaps | {loaded.saved.key: loaded.gap for loaded in passed if loaded.gap},
     )
 

@@ -223,7 +223,7 @@ def test_a_bucket_that_is_created_again_meanwhile_gives_way(saved: Saved) -> Non
 
             await ask(client, "STREAM.DELETE.AGAIN")
             await create()
-            loaded = await Loader(JetStream(client), saved.backup, (2, 15)).load(step.saved, 3, clear)
+            loaded = await Loader(JetStream(client), saved.backup, "2.15.1").load(step.saved, 3, clear)
             assert (loaded.messages, len(calls) >= 2) == (_SAVED, True)
 
     asyncio.run(scenario())

@@ -23,7 +23,7 @@ from .judging import jetstream_of, only
 from .node_data import holding, known_streams, single
 from .stream_states import plus, seen_by_leader, without_directory
 
-VERSIONS = ("2.10.26", "2.11.11", "2.12.8", "2.14.6", "2.15.1")
+VERSIONS = ("2.10.26", "2.11.11", "2.11.17", "2.12.2", "2.12.8", "2.14.6", "2.15.1")
 RETENTIONS = ("limits", "workqueue", "interest")
 ORDERS = StreamKey(USER, "ORDERS")
 FIX = "symphony-doctor fix --select JS001 "
@@ -94,9 +94,9 @@ def copied_again(retention: str, version: str) -> Remedy:
     ("remedy_for", "counts", "by_hand_on"),
     [
         (one_of_three, [3], ["2.15.1"]),
-        (one_of_three_without_consumers, [3], ["2.12.8", "2.14.6", "2.15.1"]),
-        (three_of_five, [5], ["2.11.11", "2.15.1"]),
-        (member_missing, [2, 3], ["2.11.11", "2.15.1"]),
+        (one_of_three_without_consumers, [3], ["2.15.1"]),
+        (three_of_five, [5], ["2.10.26", "2.11.11", "2.12.2", "2.15.1"]),
+        (member_missing, [2, 3], ["2.10.26", "2.11.11", "2.12.2", "2.15.1"]),
         (copied_again, [1, 3], ["2.15.1"]),
     ],
 )
@@ -105,7 +105,8 @@ def test_a_remedy_with_an_action_has_commands_only_if_they_are_safe(
 ) -> None:
     remedy = remedy_for(retention, version)
     assert remedy.action is not None
-    if retention != "interest" and version in by_hand_on:
+    keeps_acknowledged = (retention, version) == ("workqueue", "2.10.26")
+    if retention != "interest" and version in by_hand_on and not keeps_acknowledged:
         assert printed_counts(remedy) == counts
     else:
         assert remedy.lines == ()

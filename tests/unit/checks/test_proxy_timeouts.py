@@ -131,6 +131,7 @@ def test_each_node_must_expect_the_proxy_protocol() -> None:
 @pytest.mark.parametrize(
     ("version", "tls", "status"),
     [("2.11.1", False, Status.FAILED), ("2.12.8", False, Status.PASSED), ("2.12.8", True, Status.FAILED),
+     ("2.12.1", False, Status.FAILED), ("2.12.9", True, Status.PASSED), ("2.14.0", True, Status.FAILED),
      ("2.15.1", True, Status.PASSED)],
 )  # fmt: skip
 def test_the_version_decides_on_the_proxy_protocol(*, version: str, tls: bool, status: Status) -> None:

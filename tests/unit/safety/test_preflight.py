@@ -103,7 +103,10 @@ def test_limits_of_an_account(tiers: tuple[Tier, ...] | None, changed: dict[str,
     assert shortages(judge(stream(**changed), tiers=tiers)) == [[shortage]]
 
 
-@pytest.mark.parametrize(("version", "fits"), [("2.10.26", False), ("2.12.8", True)])
+@pytest.mark.parametrize(
+    ("version", "fits"),
+    [("2.10.26", False), ("2.11.14", False), ("2.11.15", True), ("2.12.4", False), ("2.12.8", True)],
+)
 def test_old_servers_multiply_the_reservations_of_other_streams(version: str, *, fits: bool) -> None:
     others = (stream("x", max_bytes=40 * MB),)
     nodes = (node("n1", version=version),)

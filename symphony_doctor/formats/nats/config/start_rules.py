@@ -22,6 +22,7 @@ from symphony_doctor.formats.nats.config.options import Problem
 from symphony_doctor.formats.nats.config.tree import Array, Entry, Map, Unknown, Value
 from symphony_doctor.formats.nats.jwt import Jwt, JwtError, decode
 from symphony_doctor.formats.nats.nkey import Kind, is_public
+from symphony_doctor.model.server_versions import REFUSES_BARE_ORIGINS, REFUSES_INSECURE_CIPHERS
 
 OPERATOR: Final = ("operator", "operators", "root", "roots", "root_operator", "root_operators")
 _RESOLVER: Final = ("resolver", "account_resolver", "accounts_resolver")
@@ -506,7 +507,8 @@ def _websocket(setup: _Setup) -> Iterator[Problem]:
     origins = websocket.get("allowed_origins", "allowed_origin", "allow_origins", "allow_origin", "origins", "origin")
     for item in origins.items if isinstance(origins, Array) else (origins,):
         if item is not None and isinstance(text := scalar(item), str) and not _is_origin(text):
-            yield Problem(item.position, "websocket.allowed_origins: expected URLs such as https://host", since="2.12")
+            message = "websocket.allowed_origins: expected URLs such as https://host"
+            yield Problem(item.position, message, since=REFUSES_BARE_ORIGINS.since[0])
     yield from _no_auth_user(setup, websocket.get("no_auth_user"))
     yield from _login_beside_users(setup, websocket, "websocket")
     cookie = websocket.get("jwt_cookie")
@@ -628,7 +630,9 @@ def _certificates(setup: _Setup) -> Iterator[Problem]:
         insecure = isinstance(suites, Array) and any(scalar(item) in INSECURE_CIPHERS for item in suites.items)
         if insecure and suites is not None and block.get("allow_insecure_cipher_suites") is None:
             yield Problem(
-                suites.position, "tls: insecure cipher suites need allow_insecure_cipher_suites: true", since="2.12"
+                suites.position,
+                "tls: insecure cipher suites need allow_insecure_cipher_suites: true",
+                since=REFUSES_INSECURE_CIPHERS.since[0],
             )
 
 
