@@ -89,6 +89,7 @@ _PER_NODE_INNER = frozenset(
         ("websocket", "port"), ("websocket", "listen"), ("websocket", "host"), ("websocket", "advertise"),
         ("mqtt", "port"), ("mqtt", "listen"), ("mqtt", "host"),
         ("leafnodes", "port"), ("leafnodes", "listen"), ("leafnodes", "host"), ("leafnodes", "advertise"),
+        ("leafnodes", "leafnode_advertise"),
         ("gateway", "port"), ("gateway", "listen"), ("gateway", "host"), ("gateway", "advertise"),
         ("jetstream", "store_dir"), ("jetstream", "prev_key"),
     }

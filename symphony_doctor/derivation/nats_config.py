@@ -9,33 +9,27 @@ from collections.abc import Iterable
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
-from symphony_doctor.formats.nats.edit import EditError, remove_key, set_source, set_value, source_at, spelled
+from symphony_doctor.derivation.adaptation import Adaptation, Destination, Origin
+from symphony_doctor.derivation.own_settings import Kind, kind_of, settings_of_kind, sources_of, with_sources
+from symphony_doctor.formats.nats.edit import (
+    EditError,
+    Path,
+    append_source,
+    inline_variables,
+    remove_key,
+    set_source,
+    set_value,
+    source_at,
+    spelled,
+)
 from symphony_doctor.formats.position import FormatError
 from symphony_doctor.safety.preflight import NO_PLACEMENT_TAG
 
-_OWN: Final = (
-    ("server_name",),
-    ("host", "net", "port", "listen", "client_advertise"),
-    ("http", "http_port", "https", "https_port", "monitor_port"),
-    ("logfile", "log_file"),
-    ("pidfile", "pid_file"),
-    ("ports_file_dir",),
-    ("tls",),
-    ("websocket", "ws"),
-    ("server_tags",),
-)
-"""Groups of per-node settings. If a node sets any key of a group, it takes none of that group from the primary."""
-
-_OWN_BELOW: Final = (
-    ("jetstream", "store_dir"),
-    ("jetstream", "max_mem"),
-    ("jetstream", "max_memory_store"),
-    ("jetstream", "max_file"),
-    ("jetstream", "max_file_store"),
-    ("resolver", "dir"),
-)
-"""Per-node settings inside blocks that otherwise come from the primary."""
+_SERVER_NAME: Final = ("server_name",)
+_WEBSOCKET: Final = ("websocket",)
+_CLUSTER: Final = ("cluster",)
 
 
 class NodeNetwork(Struct, frozen=True):
@@ -49,71 +43,39 @@ class NodeNetwork(Struct, frozen=True):
     websocket_port: int | None = None
 
 
-_MONITORING: Final = _OWN[2]
-_OTHER_PORTS: Final = ("leafnodes", "leaf", "leafnode", "mqtt", "gateway")
-
-
-def joining_config(
-    primary: str,
-    own: str | None,
-    network: NodeNetwork,
-    moved: tuple[str, str],
-    file: str,
-    *,
-    shares_machine: bool = False,
-) -> str:
-    """Return the nats.config of a joining node. Raises ``EditError`` or ``FormatError``.
-
-    ``own`` is the node's current nats.config. ``moved`` are the directories of the primary and of the node: absolute
-    paths in the first are mapped to the second. With ``shares_machine``, the node cannot use the primary's ports.
-    """
-    text = primary
-    if name_variable(text, file):
+def joining_config(peer: Origin, node: Destination, network: NodeNetwork, file: str) -> str:
+    """Return a peer's nats.config, adapted to a node. Raises ``EditError`` or ``FormatError``."""
+    peer = replace(peer, text=_inlined(peer.text, file), others=[_inlined(other, file) for other in peer.others])
+    node = replace(node, own=_inlined(node.own, file))
+    text = peer.text
+    if name_variable(text, file) and not name_variable(node.own, file):
         # the unit of this node may not set the variable
-        text = set_source(text, file, ("server_name",), spelled(network.server_name))
-    header = []
-    for group in _OWN:
-        mine = [(key, source) for key in group if own and (source := source_at(own, file, (key,))) is not None]
-        # the primary's tags describe its machine, so they are never copied
-        if mine or "server_tags" in group or (shares_machine and group is _MONITORING):
-            for key in group:
-                text = remove_key(text, file, (key,))
-            header += [f"{key}: {source}" for key, source in mine]
-    for path in _OWN_BELOW:
-        source = _source_below(own, file, path)
-        if source is not None:
-            text = set_source(text, file, path, source)
-    for key in _OTHER_PORTS if shares_machine else ():
-        if source_at(text, file, (key,)) is not None:
-            raise EditError(f"{key} listens on a port, which two nodes of one machine cannot share")
-    text = _rebased("\n".join((*header, text)), file, moved)
-    return clustered_config(text, _shared_block(primary, own, file), network, file)
+        text = set_source(text, file, _SERVER_NAME, spelled(network.server_name))
+    text = _with_own_settings(text, node.own, file)
+    return Adaptation(peer, node, file).apply(clustered_config(text, network, file))
 
 
-def _shared_block(primary: str, own: str | None, file: str) -> str | None:
-    """Return the primary's cluster block with the node's own advertised address and TLS files.
+def _inlined(text: str, file: str) -> str:
+    """Return a nats.config whose settings for its machine use none of the variables that the file defines."""
 
-    If the primary has none, return the node's own block without the route credentials of its former cluster.
-    """
-    shared = source_at(primary, file, ("cluster",))
-    mine = source_at(own, file, ("cluster",)) if own else None
-    text = f"cluster {shared if shared is not None else mine or '{}'}"
-    if shared is None:
-        return source_at(remove_key(text, file, ("cluster", "authorization")), file, ("cluster",))
-    for key in ("advertise", "cluster_advertise"):
-        text = remove_key(text, file, ("cluster", key))
-    for key in ("advertise", "cluster_advertise", "tls"):
-        source = _source_below(own, file, ("cluster", key))
-        if source is not None:
-            text = set_source(text, file, ("cluster", key), source)
-    return source_at(text, file, ("cluster",))
+    def is_own(path: Path) -> bool:
+        return path == _SERVER_NAME or path[0] == "websocket" or any(map(kind_of, (path, path[:1], path[:2])))
+
+    return inline_variables(text, file, is_own)
 
 
-def _source_below(own: str | None, file: str, path: tuple[str, ...]) -> str | None:
-    try:
-        return source_at(own, file, path) if own else None
-    except EditError:
-        return None  # the block is a plain value such as `jetstream: enabled`
+def _with_own_settings(text: str, own: str, file: str) -> str:
+    """Give a peer's nats.config the settings that a node has for its machine."""
+    own_cluster = source_at(own, file, _CLUSTER)
+    if own_cluster is not None and source_at(text, file, _CLUSTER) is None:
+        # the route credentials are those of its former cluster
+        text = remove_key(append_source(text, "cluster", own_cluster), file, (*_CLUSTER, "authorization"))
+    for setting in settings_of_kind(Kind.DESCRIPTION):
+        text = with_sources(text, file, setting, {})
+    for setting in ((_SERVER_NAME,), (_WEBSOCKET,), *settings_of_kind(*Kind)):
+        if sources := sources_of(own, file, setting):
+            text = with_sources(text, file, setting, sources)
+    return text
 
 
 def name_variable(text: str, file: str) -> str:
@@ -125,15 +87,15 @@ def name_variable(text: str, file: str) -> str:
     return source[1:] if source.startswith("$") else ""
 
 
-def clustered_config(text: str, block: str | None, network: NodeNetwork, file: str) -> str:
-    """Return a nats.config with the name, the ports and the cluster block of a member; ``block`` is its former one."""
+def clustered_config(text: str, network: NodeNetwork, file: str) -> str:
+    """Return a nats.config with the name, the ports and the cluster block of a member."""
     if not name_variable(text, file):
         text = set_value(text, file, ("server_name",), network.server_name)
     if network.client_port is not None:
         text = _with_port(text, file, (), network.client_port)
     if network.websocket_port is not None:
         text = _with_port(text, file, ("websocket",), network.websocket_port)
-    block = block if block is not None else source_at(text, file, ("cluster",))
+    block = source_at(text, file, ("cluster",))
     text = remove_key(text, file, ("cluster",)).rstrip("\n")
     return f"{text}\n\ncluster {_cluster(block, network, file)}\n"
 
@@ -158,7 +120,7 @@ def _cluster(block: str | None, network: NodeNetwork, file: str) -> str:
             f"  routes: {routes}\n}}"
         )
     text = f"cluster {block}"
-    for key in ("host", "net", "port"):
+    for key in ("host", "port"):
         text = remove_key(text, file, ("cluster", key))
     text = set_source(text, file, ("cluster", "routes"), routes)
     text = set_source(text, file, ("cluster", "listen"), spelled(network.route_listen))
@@ -177,42 +139,3 @@ def _with_port(text: str, file: str, block: tuple[str, ...], port: int) -> str:
         return set_source(text, file, (*block, "port"), str(port))
     host, colon, _ = listen.strip("\"'").rpartition(":")
     return set_source(text, file, (*block, "listen"), spelled(f"{host}{colon}{port}"))
-
-
-def with_host(text: str, file: str, block: tuple[str, ...], host: str) -> str:
-    """Return a nats.config whose client or WebSocket port listens on another host."""
-    listen = source_at(text, file, (*block, "listen"))
-    if listen is not None:
-        return set_source(text, file, (*block, "listen"), spelled(f"{host}:{listen.strip(chr(34)).rpartition(':')[2]}"))
-    key = "net" if source_at(text, file, (*block, "net")) is not None else "host"
-    return set_source(text, file, (*block, key), spelled(host))
-
-
-_PATHS: Final = (
-    ("logfile",),
-    ("log_file",),
-    ("pidfile",),
-    ("pid_file",),
-    ("ports_file_dir",),
-    ("jetstream", "store_dir"),
-    ("resolver", "dir"),
-    ("tls", "cert_file"),
-    ("tls", "key_file"),
-    ("tls", "ca_file"),
-    ("websocket", "tls", "cert_file"),
-    ("websocket", "tls", "key_file"),
-    ("websocket", "tls", "ca_file"),
-)
-
-
-def _rebased(text: str, file: str, moved: tuple[str, str]) -> str:
-    """Map absolute paths in the primary's directory to the node's directory."""
-    before, after = moved
-    if before == after:
-        return text
-    for path in _PATHS:
-        source = source_at(text, file, path)
-        value = source.strip("\"'") if source is not None else ""
-        if value == before or value.startswith(f"{before}/"):
-            text = set_source(text, file, path, spelled(f"{after}{value.removeprefix(before)}"))
-    return text

@@ -6,7 +6,8 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from symphony_doctor.derivation.nats_config import name_variable
-from symphony_doctor.derivation.nats_model import STORE_DIR, leads_to, settings_of
+from symphony_doctor.derivation.nats_model import leads_to, settings_of
+from symphony_doctor.derivation.own_settings import STORE_DIRS, sources_of, with_sources
 from symphony_doctor.derivation.spelling import is_remnant, misspelt_keys
 from symphony_doctor.formats.nats import jwt
 from symphony_doctor.formats.nats.config import Problem, problems, start_problems
@@ -157,8 +158,7 @@ class _Merger:
                 self.text = remove_key(self.text, NATS, ("cluster", "port"))
                 self.take(("cluster", "listen"))
         if store and not leads_to(_store_dir(own) or "/", store):
-            self.text = remove_key(self.text, NATS, ("store_dir",))
-            self.take(STORE_DIR)
+            self.text = with_sources(self.text, NATS, STORE_DIRS, sources_of(self._model, NATS, STORE_DIRS))
 
     def resolve_problems(self) -> None:
         """Replace or remove each setting that the server refuses. Raises ``EditError`` if one stays."""

@@ -9,29 +9,21 @@ from typing import Final
 
 from msgspec import Struct
 
-from symphony_doctor.derivation.nats_config import NodeNetwork, joining_config, with_host
+from symphony_doctor.derivation.adaptation import ALL_INTERFACES, Destination, Origin, listen_host
+from symphony_doctor.derivation.nats_config import NodeNetwork, joining_config
+from symphony_doctor.derivation.own_settings import STORE_DIRS, with_sources
 from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.formats.nats.config import Array
-from symphony_doctor.formats.nats.edit import remove_key, set_source, source_at, spelled, texts, value_at
+from symphony_doctor.formats.nats.edit import spelled, texts, value_at
 from symphony_doctor.formats.nats.salvage import parsed
 from symphony_doctor.formats.nats.settings import nats_settings
 from symphony_doctor.model.configuration import Listen, NatsConfig
 from symphony_doctor.model.identity import Flaw
-from symphony_doctor.model.listeners import LOOPBACK_HOSTS
-from symphony_doctor.model.names import format_address
+from symphony_doctor.model.names import format_address, is_address
 from symphony_doctor.model.shared_host import documented_port
 from symphony_doctor.model.steps import DeriveConfiguration
 from symphony_doctor.safety.file_damage import NATS
 
-STORE_DIR: Final = ("jetstream", "store_dir")
-_ALL_INTERFACES: Final = "0.0.0.0"  # noqa: S104 - the server's default
-_NAMED_AFTER_NODE: Final = (
-    ("logfile",), ("pid_file",), ("client_advertise",), ("websocket", "advertise"), STORE_DIR, ("resolver", "dir"),
-    ("tls", "cert_file"), ("tls", "key_file"), ("websocket", "tls", "cert_file"), ("websocket", "tls", "key_file"),
-    ("cluster", "tls", "cert_file"), ("cluster", "tls", "key_file"),
-)  # fmt: skip
-"""Settings whose values can contain the name of their node."""
-_ADVERTISED: Final = (("client_advertise",), ("websocket", "advertise"))
 _ROUTE_PREFIX: Final = re.compile(r"[\w-]+://(?:[^@/]*@)?")
 
 
@@ -53,33 +45,24 @@ def model_config(step: DeriveConfiguration, directory: str, peers: Sequence[Peer
     source = peers[0]
     configs = [settings_of(peer.text) for peer in peers]
     own_host, route_port = route_address(step.address) or ("", 0)
+    if step.shares_machine and not is_address(own_host):
+        own_host = ""
     block = configs[0].cluster
+    route_host = (block.listen.host if block and block.listen else None) or ALL_INTERFACES
     taken = _ports_of(configs) | {route_port} if step.shares_machine else set()
     last_client_port, last_websocket_port = step.last_ports
     network = NodeNetwork(
         server_name=step.server_name,
         cluster_name=block.name.value if block and block.name else "",
-        route_listen=format_address(_host(block.listen if block else None, own_host), route_port),
+        route_listen=format_address(listen_host(route_host, own_host), route_port),
         routes=tuple(_route_prefix(source.text) + address for address in step.routes),
         client_port=_free_port(configs[0].client, last_client_port, taken),
         websocket_port=_free_port(configs[0].websocket, last_websocket_port, taken),
     )
-    moved = (source.directory, directory)
-    text = joining_config(source.text, None, network, moved, NATS, shares_machine=step.shares_machine)
-    for path, listen in (((), configs[0].client), (("websocket",), configs[0].websocket)):
-        if listen is not None and listen.host and _host(listen, own_host) != listen.host:
-            text = with_host(text, NATS, path, _host(listen, own_host))
-    return _with_store(_with_own_name(text, configs, step.server_name), step.store)
-
-
-def _host(usual: Listen | None, own_host: str) -> str:
-    """Return the host to listen on. The address of another machine cannot be bound."""
-    if usual is None or usual.host is None:
-        return _ALL_INTERFACES
-    if usual.host in LOOPBACK_HOSTS:
-        return usual.host
-    is_address = ":" in own_host or own_host.replace(".", "").isdecimal()
-    return own_host if is_address else _ALL_INTERFACES
+    peer_hosts = frozenset(address.rpartition(":")[0].strip("[]") for address in step.routes)
+    origin = Origin(source.text, source.directory, [peer.text for peer in peers[1:]], peer_hosts)
+    destination = Destination(step.server_name, directory, own_host, own_host, step.shares_machine)
+    return _with_store(joining_config(origin, destination, network, NATS), step.store)
 
 
 def _ports_of(configs: Sequence[NatsConfig]) -> set[int]:
@@ -109,29 +92,11 @@ def _route_prefix(text: str) -> str:
     return found[0] if found else "nats-route://"
 
 
-def _with_own_name(text: str, configs: Sequence[NatsConfig], name: str) -> str:
-    """Replace the name of the first peer in paths and addresses, unless the other peers have the same value."""
-    peer_name = configs[0].server_name.value if configs[0].server_name else ""
-    word = re.compile(rf"(?<![A-Za-z0-9]){re.escape(peer_name)}(?![A-Za-z0-9])")
-    for path in _NAMED_AFTER_NODE:
-        source = source_at(text, NATS, path)
-        values = {setting.shown for config in configs for setting in config.settings if setting.path == path}
-        if source is None or (len(configs) > 1 and len(values) == 1):
-            continue
-        value = source.strip("\"'")
-        if peer_name and word.search(value):
-            text = set_source(text, NATS, path, spelled(word.sub(lambda _: name, value)))
-        elif path in _ADVERTISED and len(values) > 1:
-            # it would send clients to the peer
-            text = remove_key(text, NATS, path)
-    return text
-
-
 def _with_store(text: str, store: str) -> str:
     block = settings_of(text).jetstream
     if not store or (block is not None and block.store_dir is not None and leads_to(block.store_dir.value, store)):
         return text
-    return set_source(remove_key(text, NATS, ("store_dir",)), NATS, STORE_DIR, spelled(store))
+    return with_sources(text, NATS, STORE_DIRS, {STORE_DIRS[0]: spelled(store)})
 
 
 def leads_to(store_dir: str, store: str) -> bool:

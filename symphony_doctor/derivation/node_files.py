@@ -14,13 +14,9 @@ from urllib.parse import quote
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.derivation.nats_config import (
-    NodeNetwork,
-    clustered_config,
-    joining_config,
-    name_variable,
-    with_host,
-)
+from symphony_doctor.derivation.adaptation import Destination, Origin, listen_host
+from symphony_doctor.derivation.nats_config import NodeNetwork, clustered_config, joining_config, name_variable
+from symphony_doctor.derivation.own_settings import STORE_DIRS, Kind, settings_of_kind, source_of, sources_of
 from symphony_doctor.derivation.route_hosts import route_hosts
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats import json_places
@@ -49,7 +45,6 @@ _LABEL: Final = re.compile(r"(?!symphony)[A-Za-z][A-Za-z0-9-]*")
 """A host or directory name that can serve as a server name. Most directories are called symphony, so that cannot."""
 
 _LOOPBACK: Final = re.compile(r"127\.|localhost$|::1$")
-_IP: Final = re.compile(r"[0-9.]+|[0-9a-fA-F:]*:[0-9a-fA-F:]*")
 _BCRYPT: Final = re.compile(r"\$2[abxy]\$")
 
 
@@ -117,6 +112,8 @@ class PlannedNode(Struct, frozen=True):
     after: NodeFiles
     is_member: bool = False
     """the primary itself, or a server of its cluster: it keeps its identity and its store"""
+    omitted: tuple[str, ...] = ()
+    """the keys that it does not get from the primary, and for which it has no value of its own"""
 
     @property
     def name(self) -> str:
@@ -137,10 +134,12 @@ class PlannedNode(Struct, frozen=True):
         """Return the settings that the join chooses, one line each for display, without identities or passwords."""
         text = self.after.nats or ""
         file = NATS
-        keys = (("server_name",), ("port",), ("websocket", "port"), ("jetstream", "store_dir"), ("resolver", "dir"))
-        found = [(".".join(key), source_at(text, file, key)) for key in keys]
+        keys = (("server_name",), ("port",), ("websocket", "port"), *STORE_DIRS, ("resolver", "dir"))
+        advertised = (key for setting in settings_of_kind(Kind.ADVERTISED) for key in setting)
+        found = [(".".join(key), source_of(text, file, key)) for key in (*keys, *advertised)]
         routes = self.after.config.cluster.routes if self.after.config and self.after.config.cluster else ()
         lines = [f"{key}: {source}" for key, source in found if source is not None]
+        lines += [f"{key}: not set; the first node's value is only for its machine" for key in self.omitted]
         lines += [f"cluster.name: {self.network.cluster_name}", f"cluster.listen: {self.network.route_listen}"]
         return (*lines, *(f"route to {each.address}" for each in routes))
 
@@ -304,28 +303,34 @@ def plan_nodes(
         f"{scheme}://{login}{_bracketed(_route_host(node, each, nodes))}:{each.route_listen.rpartition(':')[2]}"
         for node, each in zip(nodes, networks, strict=True)
     ]
+    others = [node.nats for node, name in zip(nodes[1:], names[1:], strict=True) if node.nats and name in members]
+    hosts = {primary.address, _route_host(primary, networks[0], nodes)} - {""}
+    origin = Origin(primary.nats, primary.shell.directory, others, frozenset(hosts))
     planned = []
     for at, (node, network) in enumerate(zip(nodes, networks, strict=True)):
         routes = tuple(url for other, url in enumerate(urls) if other != at)
         is_member = at == 0 or network.server_name in members
-        planned.append(_planned(node, primary, replace(network, routes=routes), ports, is_member=is_member))
+        planned.append(_planned(node, primary, origin, replace(network, routes=routes), ports, is_member=is_member))
     return tuple(planned)
 
 
 def _planned(
-    node: NodeFiles, primary: NodeFiles, network: NodeNetwork, ports: _Ports, *, is_member: bool
+    node: NodeFiles, primary: NodeFiles, origin: Origin, network: NodeNetwork, ports: _Ports, *, is_member: bool
 ) -> PlannedNode:
     file = f"{node.shell.name}: {node.shell.path(NATS)}"
+    omitted: tuple[str, ...] = ()
     try:
         if is_member and node.nats is not None:
-            block = source_at(node.nats, file, ("cluster",))
-            text = clustered_config(node.nats, block, network, file)
+            text = clustered_config(node.nats, network, file)
         else:
-            moved = (primary.shell.directory, node.shell.directory)
-            text = joining_config(
-                primary.nats or "", node.nats, network, moved, file, shares_machine=ports.are_shared(node)
+            is_elsewhere = node.machine != primary.machine
+            host, address = (node.route_host, node.address) if is_elsewhere else ("", "")
+            shares_machine = ports.are_shared(node)
+            destination = Destination(
+                network.server_name, node.shell.directory, host, address, shares_machine, node.nats or ""
             )
-            text = _with_own_host(text, node, primary, file)
+            text = joining_config(origin, destination, network, file)
+            omitted = tuple(_omitted(origin.text, text, file))
     except (EditError, FormatError) as error:
         raise InputError(f"cannot change {file} safely: {error}. Nothing was changed") from None
     config = read_config(text, file, network.server_name)
@@ -337,22 +342,14 @@ def _planned(
     port = ports.ui(node)
     symphony = node.symphony if is_member and node.symphony else _with_ui_port(primary.symphony or b"", port, file)
     after = replace(node, nats=text, symphony=symphony, config=config, ui_port=port)
-    return PlannedNode(node, network, after, is_member)
+    return PlannedNode(node, network, after, is_member, omitted)
 
 
-def _with_own_host(text: str, node: NodeFiles, primary: NodeFiles, file: str) -> str:
-    """Replace a listen address of the primary's machine, which a server on another machine cannot bind."""
-    config = read_config(text, file)
-    if node.machine == primary.machine or primary.config is None:
-        return text
-    for block, mine, theirs in (
-        ((), config.client, primary.config.client),
-        (("websocket",), config.websocket, primary.config.websocket),
-    ):
-        if mine and theirs and mine.host and mine.host == theirs.host and not _LOOPBACK.match(mine.host):
-            host = node.address if _IP.fullmatch(node.address) else "0.0.0.0"  # noqa: S104 - the server's default
-            text = with_host(text, file, block, host)
-    return text
+def _omitted(primary: str, text: str, file: str) -> Iterator[str]:
+    """Yield the keys of the primary that a new nats.config lacks, because they name the primary's machine."""
+    for setting in settings_of_kind(Kind.ADVERTISED, Kind.DESCRIPTION, Kind.MONITORING):
+        if not sources_of(text, file, setting):
+            yield from map(".".join, sources_of(primary, file, setting))
 
 
 def _is_same(old: NatsConfig, new: NatsConfig) -> bool:
@@ -483,6 +480,10 @@ def _network(node: NodeFiles, name: str, nodes: Sequence[NodeFiles], ports: _Por
     client_listen = (config.client if config else None) or (first.client if first else None)
     own_host = client_listen.host if client_listen else None
     host = (listen.host if listen else (own_host if is_local else None)) or "0.0.0.0"  # noqa: S104 - as nats-server does
+    primary_listen = first.cluster.listen if first and first.cluster else None
+    if primary_listen is not None and host == primary_listen.host and node.machine != primary.machine:
+        # its file is a copy of the primary's
+        host = listen_host(host, node.address)
     blocks = (each.config.cluster if each.config else None for each in nodes)
     cluster_name = next((each.name.value for each in blocks if each and each.name), CLUSTER)
     return NodeNetwork(

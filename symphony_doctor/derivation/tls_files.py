@@ -11,6 +11,7 @@ from typing import Final
 from msgspec import Struct
 
 from symphony_doctor.derivation.nats_model import settings_of
+from symphony_doctor.derivation.own_settings import read_files
 from symphony_doctor.formats.nats.salvage import parsed
 from symphony_doctor.formats.position import FormatError
 from symphony_doctor.formats.tls_files import RawFile, named_files, parse_tls_files
@@ -59,6 +60,10 @@ async def tls_copies(node: ConfiguredNode, peers: Sequence[ConfiguredNode]) -> l
             path = node.shell.data_path(certificate.path)
             if all(copy.path != path for copy in copies) and not await node.shell.exists(path):
                 raise CertificateNeeded(f"Issue a certificate for {node.host}. Install it on {node.name} as {path}")
+        for written, key in read_files(node.config, "nats.config").items():
+            path = node.shell.data_path(written)
+            if all(copy.path != path for copy in copies) and not await node.shell.exists(path):
+                raise CertificateNeeded(f"Install the file for {key} on {node.name} as {path}")
     return copies
 
 

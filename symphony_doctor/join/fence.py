@@ -38,6 +38,6 @@ def _with_password(node: PlannedNode, password: str) -> PlannedNode:
         text = set_value(text, file, (*_AUTHORIZATION, "password"), password)
     routes = tuple(_LOGIN.sub(f"{_USER}:{password}@", url, count=1) for url in node.network.routes)
     network = replace(node.network, routes=routes)
-    text = clustered_config(text, None, network, file)
+    text = clustered_config(text, network, file)
     config = read_config(text, file, network.server_name)
     return replace(node, network=network, after=replace(node.after, nats=text, config=config))

@@ -28,7 +28,7 @@ KeyPath = tuple[str, ...]
 ALTERNATIVES: Final = (
     ({"listen"}, {"host", "port"}),
     ({"http", "https"}, {"http_port", "https_port"}),
-    ({"advertise"}, {"cluster_advertise"}),
+    ({"advertise"}, {"cluster_advertise", "leafnode_advertise"}),
 )
 """Pairs of ways to set the same thing in one block. A file that uses one way does not lack the other."""
 OF_ONE_MACHINE: Final = frozenset({"server_tags", "server_metadata"})

@@ -7,13 +7,14 @@ texts as the server reads them afterwards, with ``is_only_change``.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from msgspec import Struct, field
 
 from symphony_doctor.formats.nats.config import Array, Entry, Map, Scalar, Unknown, Value
 from symphony_doctor.formats.nats.config.lexer import Source
+from symphony_doctor.formats.nats.config.option_kinds import TOP
 from symphony_doctor.formats.nats.settings import canonical_key
 
 Path = tuple[str, ...]
@@ -21,6 +22,7 @@ Path = tuple[str, ...]
 _BLANKS: Final = " \t"
 _BARE: Final = re.compile(r"[A-Za-z_/][A-Za-z0-9_./:+-]*")
 _WORDS: Final = frozenset({"true", "false", "yes", "no", "on", "off"})
+_STRINGS: Final = frozenset({"STRING", "BARE"})
 _CASE_SENSITIVE: Final = "resolver"
 """The one block whose keys are matched as they are written."""
 
@@ -88,7 +90,7 @@ def _item(text: str, file: str, path: Path, matches: Callable[[str], bool]) -> t
     found = _find(text, file, path)
     if found is None or found.kind != "ARRAY_START":
         raise EditError(f"{'.'.join(path)} is not a list in this file")
-    chosen = [item for item in found.items if item.kind in {"STRING", "BARE"} and matches(item.text)]
+    chosen = [item for item in found.items if item.kind in _STRINGS and matches(item.text)]
     if len(chosen) != 1:
         raise EditError(f"{'.'.join(path)} contains it {len(chosen)} times in this file; expected once")
     return found, chosen[0]
@@ -314,10 +316,57 @@ def _name_in(block: Path, child: _Span) -> str:
 def remove_key(text: str, file: str, path: Path) -> str:
     """Remove a key with its value, and its line if that becomes empty."""
     found = _find(text, file, path)
-    if found is None:
-        return text
+    return text if found is None else _remove(text, found)
+
+
+def _remove(text: str, found: _Span) -> str:
     start = found.key_start
     end = _skip(text, found.end)
     if text[end : end + 1] in {",", ";"}:
         end = _skip(text, end + 1)
     return _cut(text, start, end)
+
+
+def strings_in(text: str, file: str) -> list[tuple[Path, str]]:
+    """Return each string of a file with its key path. An item of a list has the path of the list."""
+    return [(path, span.text) for path, span in _leaves(_spans(text, file), ()) if span.kind in _STRINGS]
+
+
+def replace_strings(text: str, file: str, change: Callable[[Path, str], str]) -> str:
+    """Replace each string of ``strings_in`` with what ``change`` returns for its path and its value."""
+    for path, span in reversed(list(_leaves(_spans(text, file), ()))):
+        if span.kind in _STRINGS and (value := change(path, span.text)) != span.text:
+            text = _put(text, span, value)
+    return text
+
+
+def inline_variables(text: str, file: str, is_wanted: Callable[[Path], bool]) -> str:
+    """Replace the variables at some key paths with their definitions at the top of the file.
+
+    A definition that nothing uses afterwards is removed, because the server would refuse it as an unknown option.
+    """
+    while True:
+        root = _spans(text, file)
+        variables = [(path, span) for path, span in _leaves(root, ()) if span.kind == "VARIABLE"]
+        for path, variable in variables:
+            definitions = [child for child in root.children if child.key == variable.text]
+            definitions = [child for child in definitions if child.end <= variable.start]
+            if definitions and is_wanted(path):
+                break
+        else:
+            return text
+        definition = definitions[-1]
+        text = text[: variable.start] + text[definition.start : definition.end] + text[variable.end :]
+        is_last_use = sum(span.text == variable.text for _, span in variables) == 1
+        if is_last_use and variable.text.lower() not in TOP:
+            text = _remove(text, definition)
+
+
+def _leaves(span: _Span, path: Path) -> Iterator[tuple[Path, _Span]]:
+    """Yield the values below a span that are neither a map nor a list, in the order of the text."""
+    for child in span.children:
+        yield from _leaves(child, (*path, _name_in(path, child)))
+    for item in span.items:
+        yield from _leaves(item, path)
+    if span.kind not in {"MAP_START", "ARRAY_START"}:
+        yield path, span

@@ -264,10 +264,10 @@ def _verify_store_directory(
     old: nats_config.Map, new: nats_config.Map, source: nats_config.Map, *, is_same_host: bool
 ) -> None:
     """Raise ``EditError`` if a copy from the ``source`` configuration makes a node share or change its store."""
-    keys = ("jetstream", "store_dir")
-    old_store = nats_edit.value_at(old, keys)
-    new_store = nats_edit.value_at(new, keys)
-    source_store = nats_edit.value_at(source, keys)
+    old_store, new_store, source_store = (
+        nats_edit.value_at(config, ("jetstream", "store_dir")) or nats_edit.value_at(config, ("store_dir",))
+        for config in (old, new, source)
+    )
     is_absolute = new_store is not None and str(scalar(new_store)).startswith("/")
     if is_same_host and is_absolute and nats_edit.is_same(new_store, source_store):
         raise nats_edit.EditError("both nodes would use the same store directory")

@@ -10,7 +10,7 @@ import pytest
 
 from symphony_doctor.changes.lock import locked
 from symphony_doctor.cli import main
-from symphony_doctor.derivation.nats_config import NodeNetwork, joining_config, without_tag
+from symphony_doctor.derivation.nats_config import without_tag
 from symphony_doctor.derivation.node_files import read_config
 from symphony_doctor.join.record import JoinRecord, Kept, Phase, RecordFile
 from symphony_doctor.lab.identity import Identity, create_identity
@@ -118,19 +118,6 @@ def test_routes_of_a_former_cluster_are_forgotten(tmp_path: Path, identity: Iden
     assert not re.search(r"advertise: a\.example", text)
 
 
-def test_a_joining_node_keeps_what_is_its_own() -> None:
-    network = NodeNetwork("node2", "c", "0.0.0.0:6222", ("nats-route://a:6222",))
-    primary = 'server_tags: [ssd]\nport: 4222\nlogfile: "/opt/a/nats.log"\nmax_payload: 2MB\n'
-    own = "listen: 10.0.0.2:4333\nmax_payload: 1MB\nhttp: 8222\n"
-    text = joining_config(primary, own, network, ("/opt/a", "/opt/b"), "nats.config")
-    assert "listen: 10.0.0.2:4333" in text
-    assert "http: 8222" in text
-    assert "max_payload: 2MB" in text
-    assert "/opt/b/nats.log" in text
-    assert "port: 4222" not in text
-    assert "ssd" not in text
-
-
 @pytest.mark.parametrize(
     ("tagged", "text"),
     [
@@ -168,4 +155,16 @@ def test_the_lock_of_another_command_stops_a_join(
     with locked([tmp_path / folder]):
         assert join(tmp_path, *nodes, mode, "--yes") == 2
     assert "another symphony-doctor is running" in capsys.readouterr().err
+    assert contents(tmp_path) == before
+
+
+def test_a_file_that_the_new_node_lacks_stops_the_join(
+    tmp_path: Path, identity: Identity, capsys: pytest.CaptureFixture[str]
+) -> None:
+    remote = 'leafnodes { remotes: [ { url: "nats://127.0.0.1:21009", creds: "hub.creds" } ] }\n'
+    first = write(tmp_path, "node1", 21000, identity, more=remote)
+    (first / "hub.creds").touch()
+    before = contents(tmp_path)
+    assert join(tmp_path, first, tmp_path / "node2", "--config-only", "--yes") == 2
+    assert "Install the file for leafnodes.remotes.creds on node2" in " ".join(capsys.readouterr().err.split())
     assert contents(tmp_path) == before
