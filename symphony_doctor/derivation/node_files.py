@@ -33,6 +33,7 @@ from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.safety.room import is_about_room
 from symphony_doctor.sources.discovery.routes import read_nats_config
 from symphony_doctor.sources.node_hosts import node_hosts
+from symphony_doctor.sources.remote.host import SshHost
 from symphony_doctor.sources.task_group import TaskGroup
 
 NATS = "nats.config"
@@ -255,7 +256,7 @@ async def _hosts(shells: Sequence[NodeShell], addresses: Mapping[str, str]) -> l
     """Return each node's host for routes: the specified one, else an address from the SSH connections."""
     ends: dict[str, list[str]] = {}
     for shell in shells:
-        if shell.place.host is not None and shell.host not in ends:
+        if isinstance(shell.place.host, SshHost) and shell.host not in ends:
             # sudo drops the variable
             plain = replace(shell, place=replace(shell.place, host=replace(shell.place.host, sudo=False)))
             output = await plain.run('printf %s "$SSH_CONNECTION"', what="read its address")
