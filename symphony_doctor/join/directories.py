@@ -10,8 +10,7 @@ from symphony_doctor.derivation.node_files import NodeFiles, PlannedNode
 from symphony_doctor.errors import InputError
 from symphony_doctor.model.command import repair_advice
 from symphony_doctor.model.restore_points import UNFINISHED_COPY
-from symphony_doctor.operations.places import locate
-from symphony_doctor.operations.processes import is_container
+from symphony_doctor.operations.directory_identity import DirectoryIdentity, identify
 from symphony_doctor.steps.file_commands import DEFINE_MOUNT_OF
 
 _STORE: Final = "jetstream.store_dir"
@@ -39,34 +38,22 @@ async def require_usable_directories(nodes: Sequence[PlannedNode]) -> None:
 
 
 async def require_own_directories(nodes: Sequence[PlannedNode]) -> None:
-    """Raise ``InputError`` if a node would use the store of a neighbour, or move one of its directories aside."""
-    neighbours = [pair for pair in permutations(nodes, 2) if _share_file_system(*pair)]
-    distinct = {node.name: node for node, _ in neighbours}
-    before = {name: await _real_paths(node.before) for name, node in distinct.items()}
-    after = {name: await _real_paths(node.after) for name, node in distinct.items()}
+    """Raise ``InputError`` if a node would use the store of another, or move one of its directories aside."""
+    before = {node.name: await _identities(node.before) for node in nodes}
+    after = {node.name: await _identities(node.after) for node in nodes}
     # a new node is named first, because its files are the ones to change
-    for node, other in sorted(neighbours, key=lambda pair: pair[0].is_member):
-        for setting, path in after[other.name].items():
-            is_shared = path in (before[node.name][setting], after[node.name][setting])
+    for node, other in sorted(permutations(nodes, 2), key=lambda pair: pair[0].is_member):
+        for setting, directory in after[other.name].items():
+            is_shared = any(map(directory.is_same, (before[node.name][setting], after[node.name][setting])))
             # the accounts of a member stay where they are
             if is_shared and (setting == _STORE or not node.is_member):
                 raise InputError(
-                    f"{node.name}: {setting} leads to {path}, which {other.name} uses. In the nats.config of "
-                    f"{node.name}, choose another directory"
+                    f"{node.name}: {setting} leads to {directory.real_path}, which {other.name} uses. Give "
+                    f"{node.name} another volume, or choose another directory in its nats.config"
                 )
 
 
-def _share_file_system(node: PlannedNode, other: PlannedNode) -> bool:
-    """Tell whether equal paths of two nodes are one directory. The bind mounts of local containers have host paths."""
-    if node.shell.place.host is None and other.shell.place.host is None:
-        return True
-    if is_container(node.shell) or is_container(other.shell):
-        return False
-    return node.before.machine == other.before.machine
-
-
-async def _real_paths(files: NodeFiles) -> dict[str, str]:
-    """Return the store and the resolver directory of a node without links, by their settings."""
-    store = await locate(files.shell, f"{files.store}/jetstream")
-    accounts = await locate(files.shell, files.accounts)
-    return {_STORE: store.real_path, "resolver.dir": accounts.real_path}
+async def _identities(files: NodeFiles) -> dict[str, DirectoryIdentity]:
+    """Return the store and the resolver directory of a node, by their settings."""
+    store = await identify(files.shell, f"{files.store}/jetstream")
+    return {_STORE: store, "resolver.dir": await identify(files.shell, files.accounts)}

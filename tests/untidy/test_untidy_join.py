@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import re
 import shutil
 import signal
 from collections.abc import Awaitable, Callable
@@ -196,6 +197,14 @@ async def _reaches(one: Site, phase: Phase) -> None:
         await asyncio.sleep(0.005)
 
 
+def _name_own_machine(one: Site) -> None:
+    """Give the instance a full store_dir at the top level, and let it advertise its client address."""
+    config = one.root / "node1/nats.config"
+    text = re.sub(r" *store_dir: .*\n", "", config.read_text())
+    port = re.findall(r"(?m)^port: (\d+)", text)[0]
+    config.write_text(f'store_dir: "{one.root}/node1/storage"\nclient_advertise: "127.0.0.1:{port}"\n{text}')
+
+
 async def _finish(one: Site, disturbed: Callable[[], Awaitable[None]], sequel: str) -> None:
     config = _config(one)
     async with clients.busy(one):
@@ -220,6 +229,7 @@ def test_a_join_that_is_stopped_loses_nothing(
 
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=1, server=server) as one:
+            _name_own_machine(one)
             await _finish(one, partial(stop, one), sequel)
 
     server = server_of(version)

@@ -12,7 +12,12 @@ from typing import Any
 
 import pytest
 
+from symphony_doctor.cli.paths import node_directories
+from symphony_doctor.derivation.node_files import plan_nodes, read_nodes
+from symphony_doctor.errors import InputError
+from symphony_doctor.join.directories import require_own_directories
 from symphony_doctor.lab.cluster import Lab
+from symphony_doctor.operations.shell import shell_of
 from tests.support.containers import CAN_RUN, COMPOSE, WHY, Daemon, daemon, paste
 from tests.support.diagnosing import StartBroken
 from tests.support.how_to import Documented
@@ -204,6 +209,25 @@ def serve(docker: Daemon, origin: Path, folder: Path, mounts: Mapping[str, tuple
             node.rename(root / "opt" / "symphony")
             docker.docker("cp", f"{root}/.", f"{name}:/")
         docker.docker("start", name)
+
+
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_a_join_compares_named_volumes(docker: Daemon, origin: Path, tmp_path: Path, *, is_stopped: bool) -> None:
+    """All containers have the same paths. The third has the volume of the first."""
+    names = [f"{name}-{is_stopped}" for name in NODES]
+    urls = []
+    for node, name, volume in zip(NODES, names, ("first", "second", "first"), strict=True):
+        shutil.copytree(origin / node, tmp_path / node)
+        urls.append(hold(docker, tmp_path / node, name, "--volume", f"{volume}:/opt/symphony/storage"))
+    if is_stopped:
+        docker.docker("kill", *names[1:])
+    places = zip(names, node_directories(tuple(urls)), strict=True)
+    shells = [shell_of(name, place, docker.environment, "") for name, place in places]
+    nodes = plan_nodes(asyncio.run(read_nodes(shells, {})))
+
+    asyncio.run(require_own_directories(nodes[:2]))
+    with pytest.raises(InputError, match=r"node3: jetstream\.store_dir leads to .*, which node1 uses"):
+        asyncio.run(require_own_directories(nodes))
 
 
 def test_an_identity_is_repaired_while_containers_are_stopped(
