@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from nats.aio.subscription import Subscription
 
 from symphony_doctor.atomic_files import write_all, writing
+from symphony_doctor.formats.logs.messages import STORE_REASONS, fatal_reason
 from symphony_doctor.formats.nats.archive_start import unsized_start
 from symphony_doctor.jetstream.client import PATIENCE, JetStream, retry, until
 from symphony_doctor.jetstream.closing import for_restore, is_trial, restoring
@@ -129,6 +130,17 @@ async def upload(
             raise
 
 
+def is_store_failure(error: Exception) -> bool:
+    """Tell whether an upload has failed because a server could not write it. Such an upload must not be repeated.
+
+    A retry can reach a server with room. Its copies would then fill the other disks, which disables JetStream there.
+    """
+    if not isinstance(error, RequestFailed):
+        return False
+    # NATS 2.15 can hide the cause (stream_backup.go)
+    return fatal_reason(error.reason) in STORE_REASONS or "failed to store message" in error.reason
+
+
 async def free_name(client: JetStream, name: str) -> None:
     """Remove what a failed upload has left: a part of the stream, or an assignment without a stream."""
     with suppress(RequestFailed):
@@ -183,6 +195,8 @@ async def restore(client: JetStream, config: Config, path: Path) -> None:
             try:
                 await upload(client, Head(closed, head.state), file, is_unsized=True)
             except RequestFailed as error:
+                if is_store_failure(error):
+                    error.code = None  # so it is not repeated
                 # an interrupted call has left it
                 if error.code in NAME_TAKEN and (left := await client.find_stream(config["name"])):
                     if not restoring(left.config):

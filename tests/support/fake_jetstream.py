@@ -33,8 +33,8 @@ CONFIG = {
 READER = {"durable_name": "reader", "name": "reader", "num_replicas": 0, "of_a_later_version": {"key": 1}}
 
 
-def refusal(code):
-    return {"error": {"code": 400, "err_code": code, "description": "refused"}}
+def refusal(code, description="refused"):
+    return {"error": {"code": 400, "err_code": code, "description": description}}
 
 
 def read_archive(file):
@@ -112,6 +112,7 @@ class FakeServers:
     """A stand-in for the client of nats-py. The requests with the numbers in ``lost`` get no response.
 
     With ``acts``, the server has got them. With ``declares``, the writer creates the stream once it is missing.
+    ``upload_errors`` are the reasons with which the next uploads end.
     """
 
     is_closed = False
@@ -129,6 +130,7 @@ class FakeServers:
         self.acts = False
         self.writes = False
         self.declares = False
+        self.upload_errors = []
         self.requests = []
         self.acknowledged = []
         self.inboxes = {}
@@ -252,6 +254,9 @@ class FakeServers:
         upload.at = now()
         if chunk:
             return b""
+        if self.upload_errors:
+            self.upload = None
+            return refusal(10062, f"restore failed: {self.upload_errors.pop(0)}")
         self.stream = Stream(self.version, upload.config, *read_archive(io.BytesIO(upload.data)))
         self.upload = None
         return self.stream.info()

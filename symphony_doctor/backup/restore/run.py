@@ -39,7 +39,7 @@ from symphony_doctor.jetstream.closing import restoring
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import FAILURES, Code, RequestFailed
 from symphony_doctor.jetstream.ledger import Ledger, Servers, read_full
-from symphony_doctor.jetstream.snapshots import GIVEN_UP, free_name
+from symphony_doctor.jetstream.snapshots import GIVEN_UP, free_name, is_store_failure
 from symphony_doctor.jetstream.trials import trial_name
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import shell_line
@@ -61,9 +61,6 @@ _BATCH_BYTES: Final = 256 * 1024 * 1024
 
 _REFUSALS_OF_REPLICAS: Final = LIMITS_OF_TIER | {Code.INVALID_CONFIG, Code.NO_PEERS, Code.NO_RESOURCES}
 """The errors that can depend on the number of replicas."""
-
-_CANNOT_STORE: Final = ("no space left on device", "failed to store message")
-"""The errors of a server whose disk is full during an upload. NATS 2.15 hides the cause (stream_backup.go)."""
 
 _ATTEMPTS: Final = 3
 LOGIN_LASTS: Final = 7 * 24 * 3600.0
@@ -443,8 +440,7 @@ class Restore(Struct, dict=True):
                 self._fail(label, error)
         except FAILURES as error:
             self._fail(label, error)
-            # a retry can reach a server with room. Its copies would then fill the other disks, which disables JetStream
-            if isinstance(error, RequestFailed) and any(words in error.reason for words in _CANNOT_STORE):
+            if is_store_failure(error):
                 del pending[name]
         return None
 

@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import os
+from contextlib import nullcontext
 from datetime import UTC, datetime
 
 import pytest
@@ -13,7 +14,7 @@ from symphony_doctor.backup.stream_copy import save_stream
 from symphony_doctor.changes.access import RepairAccess, temporary_user
 from symphony_doctor.formats.backup_manifest import MANIFEST, Manifest, SavedAccount
 from symphony_doctor.formats.nats import nkey
-from symphony_doctor.jetstream import login
+from symphony_doctor.jetstream import login, snapshots
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.jetstream.scaling import scale
@@ -45,15 +46,18 @@ class ChangeSession(FakeSession):
     )
 
 
-@pytest.fixture
-def for_every_request(monkeypatch, tmp_path):
-    """Run a scenario once for each request. It calls ``begin`` when its preparations are done."""
-
+@pytest.fixture(autouse=True)
+def _without_threads(monkeypatch):
     async def inline(function, *arguments):
         return function(*arguments)
 
     monkeypatch.setattr(asyncio, "to_thread", inline)
     monkeypatch.setattr(os, "fsync", lambda _: None)
+
+
+@pytest.fixture
+def for_every_request(monkeypatch, tmp_path):
+    """Run a scenario once for each request. It calls ``begin`` when its preparations are done."""
 
     def run(scenario, loss, version="2.15.1"):
         for number in itertools.count():
@@ -177,3 +181,50 @@ def test_a_restore(for_every_request, case, loss):
         assert_whole(servers.stream, SAVED + [each for each in servers.acknowledged if each not in kept], {})
 
     for_every_request(scenario, loss)
+
+
+_BLOCK = "write /data/jetstream/A/streams/ORDERS/msgs/1.blk"
+upload_errors = pytest.mark.parametrize(
+    ("reason", "is_repeated"),
+    [
+        (f"{_BLOCK}: disk quota exceeded", False),
+        (f"{_BLOCK}: no space left on device", False),
+        (f"{_BLOCK}: read-only file system", False),
+        ("failed to store message sequence 7: error", False),
+        ("unexpected EOF", True),
+    ],
+)
+
+
+@pytest.mark.safety
+@upload_errors
+def test_a_restore_repeats_no_upload_that_a_server_could_not_write(monkeypatch, tmp_path, reason, is_repeated):
+    """The second upload would succeed. Without it, the former stream comes back."""
+    servers = FakeServers()
+    monkeypatch.setattr(login, "_Client", lambda: servers)
+
+    async def scenario():
+        backup = await backup_of(servers, tmp_path / "backup")
+        servers.create(["old1", "old2"], num_replicas=3)
+        servers.upload_errors = [reason]
+        return await restore(backup, Selection(confirmed=frozenset([NAME])), ChangeSession(tmp_path / "journal"))
+
+    assert virtual_time.run(scenario()) == (0 if is_repeated else 1)
+    assert_whole(servers.stream, SAVED if is_repeated else ["old1", "old2"], {})
+
+
+@upload_errors
+def test_an_undo_repeats_no_upload_that_a_server_could_not_write(tmp_path, reason, is_repeated):
+    servers = FakeServers()
+    client = JetStream(servers)
+
+    async def scenario():
+        servers.create(SAVED, num_replicas=3)
+        await snapshots.back_up(client, await client.stream(NAME), tmp_path / "backup")
+        servers.stream = None
+        servers.upload_errors = [reason]
+        with nullcontext() if is_repeated else pytest.raises(RequestFailed, match=reason):
+            await snapshots.restore(client, CONFIG, tmp_path / "backup")
+
+    virtual_time.run(scenario())
+    assert (servers.stream is not None) == is_repeated
