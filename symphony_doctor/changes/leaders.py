@@ -28,9 +28,6 @@ from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.replica_sync import ReplicaSync
 
-_ELECTION_SECONDS: Final = timing.ELECTION_ROUND
-"""Seconds within which a group has a new leader, even if the transfer fails."""
-
 _ACCOUNTS_AT_ONCE: Final = 8
 _SUBJECTS: Final = (
     "$JS.API.STREAM.INFO.*",
@@ -245,7 +242,7 @@ async def _move_all(client: JetStream, leads: Sequence[Lead], leader_counts: Cou
         leader_counts[successor] += 1
         try:
             has_moved = await move_leader(
-                client, lead.stream, lead.consumer, to=successor, away_from=lead.server, seconds=_ELECTION_SECONDS
+                client, lead.stream, lead.consumer, to=successor, away_from=lead.server, seconds=timing.ELECTION_ROUND
             )
         except RequestFailed:
             has_moved = False

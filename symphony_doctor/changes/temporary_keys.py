@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Collection
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 from functools import partial
 from typing import Final
 
@@ -27,6 +27,7 @@ from symphony_doctor.jetstream.resolvers import SUBJECTS
 from symphony_doctor.model.action import Access, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.keys import system_account, trusted_signers
+from symphony_doctor.safety.server_files import versions_in
 from symphony_doctor.sources.nats.credentials import Credentials
 
 ACTION: Final = "account.temporary-key"
@@ -153,7 +154,8 @@ class AccountClients(AsyncExitStack):
         access = Access(system_account(self.cluster) or "", subjects)
         return await self.enter_async_context(self.client(access))
 
-    def connect(self, login: Login, node: str = "") -> AbstractAsyncContextManager[JetStream]:
+    @asynccontextmanager
+    async def connect(self, login: Login, node: str = "") -> AsyncIterator[JetStream]:
         """Connect with a login, if possible to the server named ``node``.
 
         If the account's JWT later loses the key that signed the user, the client adds a key again, if that is allowed.
@@ -162,7 +164,8 @@ class AccountClients(AsyncExitStack):
         preferred = [endpoint for endpoint in self._endpoints if endpoint.address == preferred_url]
         fallbacks = [endpoint for endpoint in self._endpoints if endpoint.address != preferred_url]
         renew = partial(self._renew, login) if self._may_renew(login.access.account) else None
-        return connect_renewing(preferred + fallbacks, login.user, self._keys.seconds, renew)
+        async with connect_renewing(preferred + fallbacks, login.user, self._keys.seconds, renew) as client:
+            yield replace(client, server_versions=frozenset(versions_in(self.cluster).values()))
 
     def _client_url_of(self, server_name: str) -> str | None:
         for node in self.cluster.nodes:

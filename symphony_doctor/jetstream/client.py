@@ -103,6 +103,8 @@ class JetStream(Connection, frozen=True):
     before_change: Callable[[], None] = lambda: None
     """called before each change, which it can prevent by raising"""
     first_wait: float = _FIRST_WAIT
+    server_versions: frozenset[str] = frozenset()
+    """the known versions in the cluster; a response has only that of the leader"""
 
     def for_new_streams(self) -> JetStream:
         """Return a client that soon asks again for a stream or a consumer: none responds before its first election."""

@@ -15,17 +15,16 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from symphony_doctor.jetstream import scaling
 from symphony_doctor.jetstream.client import JetStream, until
 from symphony_doctor.jetstream.concurrency import first_election
 from symphony_doctor.jetstream.errors import Code, ignoring
-from symphony_doctor.jetstream.responses import StreamInfo
+from symphony_doctor.jetstream.responses import ConsumerInfo, StreamInfo
 from symphony_doctor.model.action import RepairFailed, RepairRefused
 from symphony_doctor.model.raft import peer_id
-from symphony_doctor.model.scaling_mark import Mark, mark_of, with_mark
-from symphony_doctor.safety.ledger import followed
+from symphony_doctor.model.scaling_mark import mark_of, with_mark
 from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT
 from symphony_doctor.safety.scaling import is_staged, needs_hold, obstacle, stages
 
@@ -43,12 +42,13 @@ async def hold(account: JetStream, stream: str, peer: str) -> None:
     info = await account.stream(stream)
     config = info.config
     version = info.version
-    if peer not in peers_of(info) or mark_of(config) is not None or not needs_hold(config, version):
+    # a stream that is held already has limits retention
+    if peer not in peers_of(info) or not needs_hold(config, version):
         return
     if reason := obstacle(config, asdict(info.state), version):
         raise RepairRefused(f"stream {stream} cannot get a new replica safely: {reason}")
-    mark = Mark(config["num_replicas"], is_held=True, upstreams=len(followed(info.silent)))
-    await account.update_stream(with_mark(config, mark))
+    mark = mark_of(config) or scaling.new_mark(info)
+    await account.update_stream(with_mark(config, replace(mark, is_held=True)))
 
 
 async def move(account: JetStream, system: JetStream, key: str, stream: str, server: str) -> None:
@@ -88,30 +88,43 @@ async def replicate_consumers(account: JetStream, stream: str, names: Collection
     ``dead`` is the id of a peer that is down. Its replicas are not waited for.
     """
     info = await account.stream(stream)
-    replicas = info.replicas
-    version = info.version
     # from 2.15 on, a change of peers waits for all of them, and the removal of a peer leaves these consumers alone
-    if replicas < MIN_FAULT_TOLERANT or (dead and is_staged(version)):
+    if info.replicas < MIN_FAULT_TOLERANT or (dead and is_staged(info.version)):
         return
-    for name in names:
-        # CONSUMER.LIST is incomplete while the server of any consumer is down
-        consumer = await account.find_consumer(stream, name, scaling.SETTLE)
-        if consumer is None:
-            continue
-        configured = consumer.config.get("num_replicas") or consumer.members
-        if min(consumer.members, configured) >= MIN_FAULT_TOLERANT:
-            continue
-        if not consumer.cluster.leader:
-            raise RepairFailed(f"consumer {name} of stream {stream} has no leader")
-        config = consumer.config
-        had = consumer.members
-        between = [] if dead else stages({}, {"last_seq": 1}, version, had, replicas)
-        for number in (*between, replicas):
-            # only a consumer with a durable name follows its stream
-            follows = number == replicas and config.get("durable_name")
-            await account.update_consumer(stream, {**config, "num_replicas": 0 if follows else number})
-            await _settle_consumer(account, stream, name, number, dead)
-        await scaling.correct_consumer_peers(account, info, name)
+    # CONSUMER.LIST is incomplete while the server of any consumer is down
+    to_raise = [name for name in names if await _consumer_to_raise(account, stream, name)]
+    if not to_raise:
+        return
+    async with scaling.raising_consumers(account, info, to_raise):
+        for name in to_raise:
+            await _raise_consumer(account, info, name, dead)
+
+
+async def _consumer_to_raise(account: JetStream, stream: str, name: str) -> ConsumerInfo | None:
+    """Return a consumer if it exists, and has too few replicas to tolerate a failure."""
+    consumer = await account.find_consumer(stream, name, scaling.SETTLE)
+    if consumer is None:
+        return None
+    configured = consumer.config.get("num_replicas") or consumer.members
+    return consumer if min(consumer.members, configured) < MIN_FAULT_TOLERANT else None
+
+
+async def _raise_consumer(account: JetStream, info: StreamInfo, name: str, dead: str) -> None:
+    stream = info.name
+    replicas = info.replicas
+    # read again, because its client can have changed it while the others were raised
+    consumer = await _consumer_to_raise(account, stream, name)
+    if consumer is None:
+        return
+    if not consumer.cluster.leader:
+        raise RepairFailed(f"consumer {name} of stream {stream} has no leader")
+    config = consumer.config
+    between = [] if dead else stages({}, {"last_seq": 1}, info.version, consumer.members, replicas)
+    for number in (*between, replicas):
+        # only a consumer with a durable name follows its stream
+        follows = number == replicas and config.get("durable_name")
+        await account.update_consumer(stream, {**config, "num_replicas": 0 if follows else number})
+        await _settle_consumer(account, stream, name, number, dead)
 
 
 async def _settle_consumer(account: JetStream, stream: str, name: str, replicas: int, dead: str) -> None:

@@ -14,7 +14,7 @@ Some streams need more than one STREAM.UPDATE. They carry a mark in their metada
   only consumers: they are pinned to their one replica and scaled afterwards, and an interest stream is held as above.
   Work queues, and all streams of older servers, get their replicas one at a time.
 - In the versions ``OUTDATED_PEERS``, a third or later replica can lack itself among its peers. Another update adds it:
-  for the stream, that is the one which removes the mark.
+  for the stream, that is the one which removes the mark. Its consumers get theirs before that.
 - A mirror or a stream with sources can stop following its origin. A change of its leader starts it again.
 
 STREAM.UPDATE resets omitted settings, so the whole configuration is read before each change.
@@ -22,7 +22,8 @@ STREAM.UPDATE resets omitted settings, so the whole configuration is read before
 
 from __future__ import annotations
 
-from contextlib import nullcontext, suppress
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager, nullcontext, suppress
 from typing import Final
 
 from msgspec.structs import asdict
@@ -131,7 +132,7 @@ async def _resize(account: JetStream, info: StreamInfo, mark: Mark, lowest: int 
     lowered = [consumer.config for consumer in await account.consumers(stream)] if lowest else []
     has_origins = bool(info.config.get("mirror") or info.config.get("sources"))
     between = stages(info.config, asdict(info.state), info.version, lowest or info.members, replicas)
-    updates_again = needs_second_update(info.version, lowest or info.members, replicas)
+    updates_again = _needs_second_update(account, info, lowest or info.members, replicas)
     is_marked = any((mark_of(info.config), lowest, mark.is_held, has_origins, pins, between, updates_again))
     # set the mark before the pins, because a later run finds them by it
     for number in filter(None, (lowest or (1 if pins else None), *between, replicas)):
@@ -182,18 +183,23 @@ async def _check_single_consumers(account: JetStream, info: StreamInfo) -> None:
 
 
 async def _restart_sources(account: JetStream, info: StreamInfo) -> StreamInfo:
-    """Change the leader of a stream with sources after it was scaled up from one replica, if the version needs it.
-
-    The server of the single replica has lost the index names of its sources. It treats them as new at the next update,
-    and then reads each twice (stream.go, updateWithAdvisory).
-    """
-    stream = info.name
-    members = info.members
-    if not info.config.get("sources") or is_staged(info.version) or members == 1:
+    """Change the leader of a former single replica if its sources need that, and wait for all replicas."""
+    if not await _leave_first_leader(account, info):
         return info
-    if not await move_leader(account, stream, away_from=info.cluster.leader):
-        raise RepairFailed(f"the leader of stream {stream} does not step down")
-    return await settle(account, info, members, is_fresh=False)
+    return await settle(account, info, info.members, is_fresh=False)
+
+
+async def _leave_first_leader(account: JetStream, info: StreamInfo) -> bool:
+    """Change the leader of a replicated stream with sources, if the version needs it. Return true if it does.
+
+    The server of a former single replica has lost the index names of its sources. It treats them as new at the next
+    update, and then reads each twice (stream.go, updateWithAdvisory).
+    """
+    if not info.config.get("sources") or is_staged(info.version) or info.members == 1:
+        return False
+    if not await move_leader(account, info.name, away_from=info.cluster.leader):
+        raise RepairFailed(f"the leader of stream {info.name} does not step down")
+    return True
 
 
 async def check_sources_idle(account: JetStream, info: StreamInfo) -> None:
@@ -215,7 +221,7 @@ async def _consumers_to_pin(account: JetStream, info: StreamInfo, mark: Mark) ->
     if not needs_pins(info.version) or info.config.get("retention") == "workqueue":
         return []
     consumers = await account.consumers(stream) if info.state.consumer_count else []
-    named = [consumer for consumer in consumers if consumer.config.get("durable_name") or consumer.config.get("name")]
+    named = list(filter(_has_name, consumers))
     if mark.is_held and len(named) < len(consumers):
         raise RepairRefused(
             f"stream {stream} cannot be scaled safely while it has a consumer without a name. Stop its client first"
@@ -227,25 +233,58 @@ async def _scale_consumers(account: JetStream, info: StreamInfo, mark: Mark) -> 
     """Scale the pinned consumers up. On a held stream, give every consumer the stream's replica count."""
     stream = info.name
     replicas = info.replicas
-    consumers = await account.consumers(stream)
-    for consumer in consumers:
+    for consumer in await account.consumers(stream):
         config = unpinned(consumer.config)
         if mark.is_held and config.get("num_replicas"):
             config["num_replicas"] = replicas
         if config != consumer.config:
             await account.update_consumer(stream, config)
     await settle_consumers(account, info)
-    # the others were scaled together with the stream
-    for consumer in consumers:
-        if consumer.members > 1:
-            await correct_consumer_peers(account, info, consumer.name)
 
 
-async def correct_consumer_peers(account: JetStream, info: StreamInfo, name: str) -> None:
-    """Update a consumer without a change, if it may have got a third replica on a server that needs that."""
-    consumer = await account.find_consumer(info.name, name)
-    if consumer is not None and needs_second_update(info.version, had=2, wanted=consumer.members):
-        await account.update_consumer(info.name, consumer.config)
+def _needs_second_update(account: JetStream, info: StreamInfo, had: int, wanted: int) -> bool:
+    """Tell whether any server needs it. During an upgrade, the followers that suffer can be newer than the leader."""
+    return any(needs_second_update(version, had, wanted) for version in {info.version, *account.server_versions})
+
+
+async def _correct_consumer_peers(account: JetStream, stream: str, names: Iterable[str]) -> None:
+    """Update consumers without a change, so that all their replicas get the present list of peers."""
+    for name in names:
+        consumer = await account.find_consumer(stream, name)
+        # a consumer without a name in its configuration takes no update
+        if consumer is not None and _has_name(consumer):
+            await account.update_consumer(stream, consumer.config)
+
+
+def _has_name(consumer: ConsumerInfo) -> bool:
+    return bool(consumer.config.get("durable_name") or consumer.config.get("name"))
+
+
+def new_mark(info: StreamInfo) -> Mark:
+    """Return the mark for a change that keeps the replica count of a stream."""
+    return Mark(info.replicas, is_held=False, upstreams=len(followed(info.silent)))
+
+
+@asynccontextmanager
+async def raising_consumers(account: JetStream, info: StreamInfo, names: Iterable[str]) -> AsyncIterator[None]:
+    """Correct the peers of the consumers that get the stream's replica count in this block, if the servers need that.
+
+    The stream has a mark meanwhile, so that ``scale`` corrects them after an interruption.
+    """
+    stream = info.name
+    if not _needs_second_update(account, info, had=2, wanted=info.replicas):
+        yield
+        return
+    was_marked = mark_of(info.config) is not None
+    if not was_marked:
+        # someone may have scaled the stream by hand
+        await _leave_first_leader(account, info)
+        info = await account.stream(stream)
+        await account.update_stream(with_mark(info.config, new_mark(info)))
+    yield
+    await _correct_consumer_peers(account, stream, names)
+    if not was_marked:
+        await account.update_stream(without_mark((await account.stream(stream)).config))
 
 
 async def settle_consumers(account: JetStream, info: StreamInfo) -> None:
@@ -319,6 +358,10 @@ async def _release(account: JetStream, stream: str, *, follows: bool = False) ->
     # later server versions scale all consumers automatically, before the retention takes effect
     if mark is not None and needs_pins(info.version):
         await _scale_consumers(account, info, mark)
+    if mark is not None and _needs_second_update(account, info, had=2, wanted=info.replicas):
+        await settle_consumers(account, info)
+        replicated = [consumer.name for consumer in await account.consumers(stream) if consumer.members > 1]
+        await _correct_consumer_peers(account, stream, replicated)
     if follows:
         await _follow(account, stream, mark.upstreams if mark else 0)
     if mark is not None:

@@ -101,7 +101,7 @@ async def wait_current(lab: LabServers, *names: str, within: float = 60.0, stuck
         return (
             await _meta_complaint(system, count)
             or await _stream_complaint(system, count)
-            or await _health_complaint(system, count)
+            or await health_complaint(system, count)
         )
 
     async with lab.system_client(*names) as system:
@@ -206,7 +206,8 @@ def _behind(where: str, cluster: dict[str, Any], others: int) -> str | None:
     return None
 
 
-async def _health_complaint(system: Client, count: int) -> str | None:
+async def health_complaint(system: Client, count: int) -> str | None:
+    """Return what keeps ``count`` servers from being healthy, or ``None``."""
     answers = await control.ping(system, "HEALTHZ", expect=count)
     ill = {name: answer for name, answer in answers.items() if answer.get("status") != "ok"}
     return f"HEALTHZ: {ill}" if ill or len(answers) < count else None

@@ -6,13 +6,16 @@ import asyncio
 import signal
 from collections import Counter
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-from symphony_doctor.lab import sample_data
+from symphony_doctor.jetstream.client import JetStream, until
+from symphony_doctor.jetstream.leadership import move_leader
+from symphony_doctor.lab import control, sample_data
 from tests.support.program import crashing_service
-from tests.support.servers import LAST_PATCHES, MIDDLE, NEWEST, OLDEST, series_of, server_of
+from tests.support.servers import BETWEEN, LAST_PATCHES, MIDDLE, NEWEST, OLDEST, series_of, server_of
 from tests.untidy import audit, clients, commands, data, reading, site, variants
 from tests.untidy.site import Site
 
@@ -152,6 +155,60 @@ def test_a_dead_node_costs_only_what_was_confirmed(tmp_path: Path, version: str)
                 done = await commands.run(commands.remove_node(one, "node4", "--yes-destructive", "node4"))
             assert (done.status, "backup restore" in done.output) == (0, True)
             variants.expect_replicated_consumers(one)
+            assert await audit.after_change(one) == []
+
+    server = server_of(version)
+    asyncio.run(scenario())
+
+
+_SHARDS = tuple(f"SHARD{number}" for number in range(8))
+_UPDATES = "$JS.API.CONSUMER.CREATE.*.pair"
+
+
+async def _raised_shards(client: JetStream) -> list[str]:
+    """Return the shards whose consumer has three replicas."""
+    return [shard for shard in _SHARDS if (await client.consumers(shard))[0].members == 3]
+
+
+async def _lead_in_turn(one: Site, consumer: str) -> None:
+    """Make each of the remaining nodes the leader of a consumer of all shards. All servers must stay healthy."""
+    async with one.lab.client("alice") as client, one.lab.system_client() as system:
+        for node in commands.NODES:
+            moves = (move_leader(JetStream(client), shard, consumer, to=node) for shard in _SHARDS)
+            assert all(await asyncio.gather(*moves))
+            await control.until(lambda: sample_data.health_complaint(system, len(commands.NODES)), within=30)
+
+
+@pytest.mark.safety_case(version=MIDDLE)
+@pytest.mark.drawn("version")
+@pytest.mark.parametrize("version", [MIDDLE, *BETWEEN[1:], *LAST_PATCHES[1:]])
+def test_consumers_get_their_peers_after_a_kill_right_behind_their_third_replica(tmp_path: Path, version: str) -> None:
+    """Only a rare race gives the third replica outdated peers. So the test also requires the correcting update."""
+    settings = {"num_replicas": 3, "placement": {"tags": ["!node4"]}}
+    shards = tuple(data.Stream("alice", name, settings, {"pair": {"num_replicas": 2}}) for name in _SHARDS)
+    others = tuple(
+        replace(stream, settings={**stream.settings, "num_replicas": 3})
+        for stream in data.STREAMS
+        if stream.name in {"AUDIT", "EVENTS", "JOBS", "HOLES", "RECENT", "KV_prices"}
+    )
+
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=4, server=server, streams=(*shards, *others)) as one:
+            command = commands.remove_node(one, "node4")
+            async with clients.busy(one):
+                assert await commands.kill_at(one, command, "alice", _UPDATES) == -signal.SIGKILL
+                async with one.lab.client("alice", "node1") as client:
+                    raised = await until(partial(_raised_shards, JetStream(client)), audit.WITHIN)
+                    assert raised
+                    updates = await client.subscribe(_UPDATES)
+                    await client.flush()
+                    await _kill_in(one, "node4", _PHASES[1], 0.0)
+                    updated = {(await updates.next_msg()).subject for _ in range(updates.pending_msgs)}
+                assert {_UPDATES.replace("*", shard) for shard in raised} <= updated
+                assert (await commands.run(command)).status == 0
+                await _lead_in_turn(one, "pair")
+            for shard in _SHARDS:
+                one.records["alice", shard].consumers["pair"].config |= {"num_replicas": 0, "name": "pair"}
             assert await audit.after_change(one) == []
 
     server = server_of(version)

@@ -20,7 +20,7 @@ from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.leadership import move_leader
 from symphony_doctor.jetstream.ledger import Ledger, Servers, take_record
 from symphony_doctor.jetstream.scaling import scale
-from symphony_doctor.lab import buckets, control
+from symphony_doctor.lab import buckets, control, sample_data
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.repairs import executor, plan
@@ -181,32 +181,53 @@ def test_scaling_under_load_keeps_every_message_and_setting(version: str, start:
     asyncio.run(run())
 
 
+async def lead_in_turn(lab: Lab, names: list[str]) -> None:
+    """Make each node the leader of some streams and their consumer. All servers must stay healthy."""
+    async with lab.client("alice") as client, lab.system_client() as system:
+        account = JetStream(client)
+        for node in lab.nodes:
+            moves = (move_leader(account, name, reader, to=node.name) for name in names for reader in ("", "reader"))
+            assert all(await asyncio.gather(*moves))
+            await control.until(lambda: sample_data.health_complaint(system, len(lab.nodes)), within=20)
+
+
+async def create_many(lab: Lab, replicas: int) -> list[str]:
+    """Create streams with a message and a consumer: enough for a race to show. Return their names."""
+    names = [f"{retention}{number}" for retention in ("limits", "workqueue") for number in range(10)]
+    async with lab.client("alice") as client:
+        for name in names:
+            await create(client, name, retention=name[:-1], num_replicas=replicas)
+            await consumer(client, name, "reader")
+            await buckets.put(client, f"{name}.first", b"x")
+    return names
+
+
 @pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [MIDDLE, *BETWEEN, *LAST_PATCHES, NEWEST])
 @pytest.mark.parametrize("had", [1, 2])
 def test_every_server_is_healthy_when_a_new_replica_leads(version, had, start):
     lab = start(server=server_of(version))
-    nodes = [node.name for node in lab.nodes]
-
-    async def unhealthy(system):
-        answers = await control.ping(system, "HEALTHZ", expect=len(nodes))
-        return next((answer["error"] for answer in answers.values() if answer.get("error")), None)
 
     async def run():
-        async with lab.client("alice") as client, lab.system_client() as system:
-            account = JetStream(client)
-            names = [f"{retention}{number}" for retention in ("limits", "workqueue") for number in range(10)]
-            for name in names:
-                await create(client, name, retention=name[:-1], num_replicas=had)
-                await consumer(client, name, "reader")
-                await buckets.put(client, f"{name}.first", b"x")
-            await asyncio.gather(*(scale(account, name, 3) for name in names))
-            for node in nodes:
-                moves = (move_leader(account, name, reader, to=node) for name in names for reader in ("", "reader"))
-                assert all(await asyncio.gather(*moves))
-                await control.until(lambda: unhealthy(system), within=20)
+        names = await create_many(lab, had)
+        async with lab.client("alice") as client:
+            await asyncio.gather(*(scale(JetStream(client), name, 3) for name in names))
+        await lead_in_turn(lab, names)
 
     asyncio.run(run())
+
+
+def test_an_upgraded_follower_is_healthy_after_older_leaders_have_scaled(start):
+    """Only the version of node3 suffers from outdated peers, and it leads few of the streams."""
+    lab = start(server=server_of("2.11.11"))
+    lab.node_state("node3").server = str(server_of(MIDDLE))
+    asyncio.run(lab.restart_node("node3"))
+    asyncio.run(lab.wait_healthy())
+    names = asyncio.run(create_many(lab, 2))
+    doctor = Repairer(lab)
+    done = doctor.fix("--yes", "--select", "JS001", *doctor.creds("alice"))
+    assert done.returncode == 0, done.stdout + done.stderr
+    asyncio.run(lead_in_turn(lab, names))
 
 
 class Killed(BaseException):
@@ -305,10 +326,14 @@ def test_the_ledger_finds_replicas_that_dropped_messages_and_copies_them_again(s
     asyncio.run(run())
 
 
+@pytest.mark.drawn("version")
+@pytest.mark.parametrize("version", [OLDEST, MIDDLE, *BETWEEN, *LAST_PATCHES])
 @pytest.mark.parametrize("had", [1, 3], ids=["scaled", "copied again"])
-def test_replicas_that_skipped_all_older_messages_are_copied_again(start: Callable[..., Lab], had: int) -> None:
-    """On 2.10, a message can reach a new replica before the snapshot does. The stream has gaps, as a bucket has."""
-    lab = start(server=server_of(OLDEST))
+def test_replicas_that_skipped_all_older_messages_are_copied_again(
+    start: Callable[..., Lab], had: int, version: str
+) -> None:
+    """A message can reach a new replica before the snapshot does. The stream has gaps, as a bucket has."""
+    lab = start(server=server_of(version))
 
     async def flood(client: Client, stop: asyncio.Event) -> None:
         while not stop.is_set():
@@ -328,7 +353,7 @@ def test_replicas_that_skipped_all_older_messages_are_copied_again(start: Callab
             await guard.record("DATA", 3)
             holder = (await account.stream("DATA")).cluster.leader
             writer = asyncio.create_task(flood(client, stop := asyncio.Event()))
-            for _ in range(20):
+            for _ in range(60):
                 await scale(account, "DATA", 3, only_on=holder)
                 if has_skipped := any(each["first_seq"] > 20 for each in await states(system, key, "DATA")):
                     break
