@@ -176,8 +176,7 @@ def _with_unloaded(
 
 def _with_all_consumers(streams: tuple[Stream, ...], nodes: tuple[Node, ...]) -> tuple[Stream, ...]:
     """Count the consumers on all servers. The state from one server omits those that have no replica there."""
-    names = {(consumer.account, consumer.stream, consumer.name) for consumer in reported_consumers(*nodes)}
-    counts = Counter((account, stream) for account, stream, _ in names)
+    counts = Counter((consumer.account, consumer.stream) for consumer in reported_consumers(*nodes))
 
     def counted(stream: Stream) -> Stream:
         count = counts[stream.account, stream.name]

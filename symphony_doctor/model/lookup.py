@@ -62,8 +62,18 @@ def reported_streams(node: Node) -> tuple[StreamState, ...]:
 
 
 def reported_consumers(*nodes: Node) -> list[Consumer]:
-    """Return the consumers that the servers of some nodes lead."""
-    return [each for node in nodes if isinstance(node.jetstream, Seen) for each in node.jetstream.value.consumers]
+    """Return the consumers that the servers of some nodes report, each once.
+
+    During an election, several report the same one. A leader's report counts, else that with the lowest ack floor.
+    """
+    by_name: dict[tuple[str, str, str], Consumer] = {}
+    for node in nodes:
+        for consumer in node.jetstream.value.consumers if isinstance(node.jetstream, Seen) else ():
+            key = (consumer.account, consumer.stream, consumer.name)
+            known = by_name.setdefault(key, consumer)
+            if (not consumer.leader, consumer.acknowledged) < (not known.leader, known.acknowledged):
+                by_name[key] = consumer
+    return list(by_name.values())
 
 
 def routes_between(one: Node, other: Node) -> list[Route]:

@@ -612,8 +612,7 @@ class _StreamPlanner:
             return ()
         if not plan.changes and not self._has_access(plan.account):
             return ()
-        # during an election, two servers can report the same consumer
-        names = set()
+        names = []
         for consumer in self._consumers.get((plan.account, plan.name), ()):
             if consumer.num_replicas:
                 replicas = consumer.num_replicas
@@ -623,5 +622,5 @@ class _StreamPlanner:
             else:
                 continue  # it inherits the replica count of its stream, and is raised with it
             if 0 < replicas < MIN_FAULT_TOLERANT:
-                names.add(consumer.name)
+                names.append(consumer.name)
         return tuple(sorted(names))

@@ -9,6 +9,7 @@ from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.cluster import Cluster, HeldStream
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Consumer, StreamState
+from symphony_doctor.model.lookup import node_of, reported_consumers
 from symphony_doctor.reports.removal import balancer_advice, plan_text
 from symphony_doctor.safety.removal import Removal, Treatment, Unready, deleted_consumers, is_known, plan_removal
 from symphony_doctor.testing import changed, healthy
@@ -105,6 +106,17 @@ def test_older_servers_delete_a_consumer_without_a_durable_name(version: str, ex
         jetstream=Seen(replace(state.value, consumers=(reader,)), "JSZ"),
     )
     assert deleted_consumers(cluster, _plan(cluster, "node5"), ()) == expected
+
+
+def test_a_consumer_that_several_servers_report_counts_once_and_by_its_leader() -> None:
+    cluster = healthy(5)
+    reader = Consumer(USER, "KV_jobs", "reader", "", 0, 0, 0, 0, True, False, 0.0, is_durable=True, num_replicas=2)  # noqa: FBT003
+    reports = {"node1": reader, "node2": replace(reader, leader="node2", acknowledged=7), "node3": reader}
+    for name, report in reports.items():
+        state = replace(node_of(cluster, name).jetstream.get(), consumers=(report,))
+        cluster = changed(cluster, name, jetstream=Seen(state, "JSZ"))
+    assert reported_consumers(*cluster.nodes) == [reports["node2"]]
+    assert [plan.consumers for plan in _plan(cluster, "node5").streams if plan.consumers] == [("reader",)]
 
 
 def test_a_part_of_a_name_is_not_a_node() -> None:
