@@ -35,6 +35,7 @@ from symphony_doctor.jetstream.leadership import move_leader, step_down
 from symphony_doctor.jetstream.responses import ConsumerInfo, StreamInfo
 from symphony_doctor.model import timing
 from symphony_doctor.model.action import RepairFailed, RepairRefused
+from symphony_doctor.model.retention import is_lasting
 from symphony_doctor.model.scaling_mark import Mark, mark_of, pinned, unpinned, with_mark, without_mark
 from symphony_doctor.polling import poll
 from symphony_doctor.safety.ledger import followed
@@ -175,7 +176,7 @@ async def _check_single_consumers(account: JetStream, info: StreamInfo) -> None:
     stream = info.name
     for consumer in await account.consumers(stream):
         is_away = consumer.members == 1 and consumer.cluster.leader != info.cluster.leader
-        if is_away and consumer.config.get("durable_name") and consumer.num_ack_pending:
+        if is_away and is_lasting(consumer.config) and consumer.num_ack_pending:
             raise RepairRefused(
                 f"only {consumer.cluster.leader} knows which messages consumer {consumer.name} has not acknowledged. "
                 f"Make it the leader of stream {stream} first"

@@ -368,13 +368,16 @@ class Consumer(Struct, frozen=True, gc=False):
     is_in_memory: bool = False
     """it is configured to keep its position in memory; on a stream in memory every consumer does"""
     num_replicas: int = 0
-    """as configured; 0 for as many as its stream has"""
+    """as configured. With 0, it has as many as its stream, or one if it lacks a durable name and the stream's
+    retention is ``limits``"""
     followers: tuple[str, ...] = ()
     """the other servers with a replica, by name or else by peer id"""
     delivery: Delivery | None = None
     """``None`` if unknown, as in older bundles"""
     is_kept: bool = False
     """its inactive threshold is at least an hour"""
+    has_durable_name: bool = True
+    """also true if unknown, as in older bundles"""
 
 
 class Responder(Struct, frozen=True, gc=False):

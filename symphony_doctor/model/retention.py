@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from math import inf
-from typing import Final
+from typing import Any, Final
 
-from symphony_doctor.model.jetstream import Stream, StreamConfig, StreamState
+from symphony_doctor.model.jetstream import Consumer, Stream, StreamConfig, StreamState
 from symphony_doctor.model.timing import NANOSECONDS
 
 SIZE_LIMITS: Final = ("max_msgs", "max_bytes", "max_msgs_per_subject")
 LIMITS: Final = ("max_age", *SIZE_LIMITS)
+
+LASTING_THRESHOLD: Final = 3600 * NANOSECONDS
+"""Smallest inactive threshold at which a client expects its consumer to survive a pause."""
 
 _MAX_DIGITS: Final = 19
 """The digits of the server's largest number. Python refuses to read one with thousands."""
@@ -44,6 +48,36 @@ def max_age(config: StreamConfig) -> float:
 def removes_acknowledged(config: StreamConfig) -> bool:
     """Tell whether a stream is a work queue or has interest retention."""
     return setting(config, "retention") not in {"", "limits"}
+
+
+def inherits_replicas(num_replicas: int, *, has_durable_name: bool, is_queue: bool) -> bool:
+    """Tell whether a consumer has as many replicas as its stream (consumer.go, ConsumerConfig.replicas).
+
+    ``is_queue`` means that the stream ``removes_acknowledged`` messages. Any other consumer without ``num_replicas``
+    is created with one replica.
+    """
+    return not num_replicas and (has_durable_name or is_queue)
+
+
+def consumer_replicas(consumer: Consumer, stream: StreamConfig) -> int:
+    """Return the number of replicas that a consumer is meant to have."""
+    is_queue = removes_acknowledged(stream)
+    if inherits_replicas(consumer.num_replicas, has_durable_name=consumer.has_durable_name, is_queue=is_queue):
+        return stream.num_replicas
+    # a scaling of the stream can give a named consumer more replicas, which its configuration does not show
+    return consumer.num_replicas or 1 + len(consumer.followers)
+
+
+def is_lasting(config: Mapping[str, Any]) -> bool:
+    """Tell whether the consumer with a configuration from the JetStream API ``outlasts_client``."""
+    return outlasts_client(
+        config.get("durable_name", ""), config.get("ack_policy", "none"), config.get("inactive_threshold", 0)
+    )
+
+
+def outlasts_client(durable_name: str, ack_policy: str, inactive_threshold: int) -> bool:
+    """Tell whether a client can expect the position of a consumer to stay. The threshold is in nanoseconds."""
+    return bool(durable_name) or (ack_policy != "none" and inactive_threshold >= LASTING_THRESHOLD)
 
 
 def refuses_when_full(config: StreamConfig) -> bool:

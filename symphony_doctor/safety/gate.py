@@ -344,11 +344,15 @@ def _outages(effects: Stopping) -> Iterator[Objection]:
             advice=_SCALING_ADVICE,
         )
     if effects.stopped_consumers:
+        advice = "Scale them to 2 replicas and then to 3 first: nats consumer edit STREAM CONSUMER --replicas N"
+        if not all(consumer.has_durable_name for consumer in effects.stopped_consumers):
+            # `nats consumer edit` refuses these
+            advice += ". For a consumer without a durable name, set num_replicas in its client"
         yield Objection(
             Ground.SINGLE_COPY,
             f"{plural(len(effects.stopped_consumers), 'consumer')} would deliver nothing",
             items=tuple(map(_describe_consumer, effects.stopped_consumers)),
-            advice="Scale them to 2 replicas and then to 3 first: nats consumer edit STREAM CONSUMER --replicas N",
+            advice=advice,
         )
     if effects.consumers:
         text = f"{plural(len(effects.consumers), 'consumer')} could stop because a replica is already missing"

@@ -18,6 +18,7 @@ from symphony_doctor.model.lookup import hangs, reported_consumers, reported_str
 from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.replica_sync import ReplicaSync
+from symphony_doctor.model.retention import consumer_replicas
 from symphony_doctor.safety.node_store import StreamKey, assignments_in, held_streams, meta_logs
 from symphony_doctor.safety.prediction import Loss, PossibleLoss, Prediction
 
@@ -72,6 +73,7 @@ class PlacedConsumer(Struct, frozen=True, order=True):
     name: str
     peers: frozenset[str]
     is_in_memory: bool
+    has_durable_name: bool = True
 
 
 def lost_with(cluster: Cluster, operation: Operation, names: Iterable[str]) -> tuple[OnlyCopy | PossibleLoss, ...]:
@@ -368,15 +370,14 @@ class Holdings:
                 stream = self._cluster.stream(consumer.account, consumer.stream)
                 if stream is None:
                     continue
-                # use the configured count, because a server that has just started reports no followers. 0 means as many
-                # as the stream has
-                configured_replicas = consumer.num_replicas or stream.config.num_replicas
-                if configured_replicas <= _MAX_REPLICAS_WITHOUT_FAILOVER:
+                # not the count of its followers: a server that has just started reports none
+                if consumer_replicas(consumer, stream.config) <= _MAX_REPLICAS_WITHOUT_FAILOVER:
                     yield PlacedConsumer(
                         stream=StreamKey(consumer.account, consumer.stream),
                         name=consumer.name,
                         peers=frozenset(peer_id(server) for server in (node.peer_name, *consumer.followers)),
                         is_in_memory=consumer.is_in_memory or not stream.config.is_file,
+                        has_durable_name=consumer.has_durable_name,
                     )
 
     @cached_property

@@ -12,7 +12,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Consumer, Stream, StreamState
 from symphony_doctor.model.lookup import by_key, reported_consumers
-from symphony_doctor.model.retention import setting
+from symphony_doctor.model.retention import consumer_replicas, setting
 from symphony_doctor.model.scaling_mark import mark_in
 from symphony_doctor.model.server_versions import UNPROPOSED_REMOVALS
 from symphony_doctor.model.steps import ScaleStream
@@ -130,7 +130,7 @@ class PlainScaling:
         for consumer in consumers:
             if step.is_temporary and consumer.num_replicas > step.replicas:
                 return "a consumer does not get its replicas back"
-            if can_move_consumers and consumer.is_durable and consumer.num_replicas == 1:
+            if can_move_consumers and consumer.is_durable and consumer_replicas(consumer, stream.config) == 1:
                 return "a consumer with one replica can forget its unacknowledged messages"
         return ""
 

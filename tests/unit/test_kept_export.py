@@ -122,3 +122,11 @@ def test_the_snapshots_do_not_fill_the_disk(copies, monkeypatch):
     monkeypatch.setattr(exporting, "usable_space", lambda _: 100)
     with pytest.raises(NotDoneError, match="--journal DIR"):
         copies.export()
+
+
+@pytest.mark.parametrize(("seconds", "saved"), [(86_400, ["named"]), (5, [])])
+def test_a_lasting_consumer_is_restored_without_a_durable_name(copies, seconds, saved):
+    folder = copies.add([1, 2], acknowledged={"named": 1})
+    config = {"Name": "named", "name": "named", "ack_policy": "explicit", "inactive_threshold": seconds * 10**9}
+    (folder / "obs/named/meta.inf").write_text(json.dumps(config))
+    assert [consumer.name for consumer in copies.export().streams[KEY].consumers] == saved

@@ -104,8 +104,15 @@ BILLING = Consumer(
         (replace(BILLING, is_in_memory=True, followers=("node1", "node3")), True, False, False),
         (replace(BILLING, is_in_memory=True), True, False, False),
         (replace(BILLING, num_replicas=1, is_in_memory=True, is_durable=False), True, False, False),
+        (replace(BILLING, has_durable_name=False), False, False, True),
+        (replace(BILLING, has_durable_name=False, is_in_memory=True), False, True, True),
+        (replace(BILLING, has_durable_name=False, followers=("node1", "node3")), True, False, False),
+        (replace(BILLING, has_durable_name=False, num_replicas=3), True, False, False),
     ],
-    ids=["on disk", "in memory", "two replicas", "three replicas", "just started", "a watcher"],
+    ids=[
+        *("on disk", "in memory", "two replicas", "three replicas", "just started", "a watcher"),
+        *("named", "named, in memory", "named, scaled with its stream", "named, with three replicas"),
+    ],
 )
 def test_a_consumer_needs_a_replica_elsewhere(
     consumer: Consumer, *, ok: bool, at_restart: bool, at_replacement: bool

@@ -19,6 +19,7 @@ from symphony_doctor.formats.nats import block_index, highway_hash
 from symphony_doctor.formats.nats.message_block import CHECKSUM, MessageBlock
 from symphony_doctor.formats.nats.s2 import uvarint
 from symphony_doctor.formats.nats.store_encryption import DecryptionError, FileKey
+from symphony_doctor.model.retention import is_lasting
 from symphony_doctor.model.stored_copy import DamageKind
 from symphony_doctor.safety.ledger import is_durable
 
@@ -32,7 +33,7 @@ _CONSUMER_STATE_HEAD: Final = b"\x16\x02"
 
 
 class StreamFiles:
-    """The configuration, the messages and the durable consumers in the directory of a stream."""
+    """The configuration, the messages and the lasting consumers in the directory of a stream."""
 
     def __init__(self, key: Key, files: Files, store_keys: Sequence[str] = ()) -> None:
         """Read all files once. ``store_keys`` decrypt them. Raises ``ValueError`` if they are not usable."""
@@ -47,7 +48,8 @@ class StreamFiles:
         self.consumers: dict[str, SavedConsumer] = {}
         for match in filter(None, map(_CONSUMER.fullmatch, files)):
             consumer = self._read_consumer(match[1])
-            if is_durable(consumer.config):
+            is_named = not consumer.config.get("durable_name") and is_lasting(consumer.config)
+            if is_durable(consumer.config) or is_named:
                 self.consumers[consumer.name] = consumer
 
         self.sequences = array("Q")

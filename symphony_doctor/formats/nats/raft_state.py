@@ -21,6 +21,7 @@ from symphony_doctor.formats.nats import s2
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.jetstream import Assignment, ConsumerAssignment, StreamConfig
+from symphony_doctor.model.retention import outlasts_client
 
 LARGEST_STATE: Final = 256 * 1024 * 1024
 """Bytes of an uncompressed snapshot; one of 50,000 streams has about 60 MB."""
@@ -84,6 +85,8 @@ class _Config(Struct):
 
 class _ConsumerConfig(Struct):
     durable_name: str = ""
+    ack_policy: str = "none"
+    inactive_threshold: int = 0
     mem_storage: bool = False
 
 
@@ -291,11 +294,14 @@ def _assignment(stream: _Stream, read_config: ReadConfig | None) -> Assignment:
 
 
 def _narrow(consumers: Iterable[_Consumer]) -> Iterator[ConsumerAssignment]:
-    """Yield the durable consumers that lose their quorum if one peer fails."""
+    """Yield the lasting consumers that lose their quorum if one peer fails."""
     for each in consumers:
         peers = each.group.peers if each.group else None
-        if each.consumer and each.consumer.durable_name and peers and len(peers) < _REDUNDANT:
-            yield ConsumerAssignment(each.name, peers, each.consumer.mem_storage)
+        config = each.consumer
+        if config is None or not peers or len(peers) >= _REDUNDANT:
+            continue
+        if outlasts_client(config.durable_name, config.ack_policy, config.inactive_threshold):
+            yield ConsumerAssignment(each.name, peers, config.mem_storage)
 
 
 def _apply(known: dict[tuple[str, str], Assignment], data: bytes, read_config: ReadConfig | None) -> None:
@@ -307,7 +313,7 @@ def _apply(known: dict[tuple[str, str], Assignment], data: bytes, read_config: R
             stream = _assignment(msgspec.json.decode(rest, type=_Stream), read_config)
             before = known.pop((stream.account, stream.stream), stream)
             if operation != _Operation.REMOVE_STREAM:
-                newest = stream if stream.consumers else before
+                newest = stream if stream.consumers or stream.narrow_consumers else before
                 known[stream.account, stream.stream] = msgspec.structs.replace(
                     stream, consumers=newest.consumers, narrow_consumers=newest.narrow_consumers
                 )
@@ -323,10 +329,11 @@ def _apply(known: dict[tuple[str, str], Assignment], data: bytes, read_config: R
     stream_known = known.get(key)
     if stream_known is not None:
         others = tuple(each for each in stream_known.consumers if each != consumer.name)
-        is_kept = operation != _Operation.REMOVE_CONSUMER and consumer.consumer and consumer.consumer.durable_name
+        is_assigned = operation != _Operation.REMOVE_CONSUMER
+        is_durable = is_assigned and consumer.consumer and consumer.consumer.durable_name
         narrow = tuple(each for each in stream_known.narrow_consumers if each.name != consumer.name)
         known[key] = msgspec.structs.replace(
             stream_known,
-            consumers=(*others, consumer.name) if is_kept else others,
-            narrow_consumers=(*narrow, *_narrow((consumer,))) if is_kept else narrow,
+            consumers=(*others, consumer.name) if is_durable else others,
+            narrow_consumers=(*narrow, *_narrow((consumer,))) if is_assigned else narrow,
         )

@@ -25,14 +25,13 @@ from symphony_doctor.model.jetstream import (
     StreamState,
     UpstreamState,
 )
+from symphony_doctor.model.retention import LASTING_THRESHOLD, outlasts_client
 from symphony_doctor.sources.nats.monitoring import Failure, Time, Whole, counted
 from symphony_doctor.sources.nats.session import StreamConfigs
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 
 _TENTH = 100_000_000
 """Nanoseconds in a tenth of a second."""
-_LASTING = 3600
-"""Smallest inactive threshold, in seconds, at which a client expects its consumer to survive a pause."""
 _NEEDED_LEVEL = re.compile(rb'"_nats\.req\.level":"(\d{1,4})"')
 
 
@@ -243,7 +242,6 @@ def removed(page: JszConsumers) -> Iterator[tuple[str, int]]:
 
 def _consumer(account: str, stream: _ConsumerStream, each: _ConsumerDetail, group: _StreamCluster) -> Consumer:
     times = (each.created, each.delivered.last_active, each.ack_floor.last_active)
-    is_kept = each.config.inactive_threshold >= _LASTING * timing.NANOSECONDS
     return Consumer(
         account=account,
         stream=stream.name,
@@ -259,8 +257,9 @@ def _consumer(account: str, stream: _ConsumerStream, each: _ConsumerDetail, grou
         has_conditions=each.config.priority_policy not in {"", "none"},
         unheard=tuple(_unheard(each)),
         repeated=_repeated(each.ack_floor, each.delivered) if each.num_ack_pending else 0,
-        is_durable=bool(each.config.durable_name) or (each.config.ack_policy != "none" and is_kept),
-        is_kept=is_kept,
+        is_durable=outlasts_client(each.config.durable_name, each.config.ack_policy, each.config.inactive_threshold),
+        is_kept=each.config.inactive_threshold >= LASTING_THRESHOLD,
+        has_durable_name=bool(each.config.durable_name),
         is_in_memory=each.config.mem_storage,
         num_replicas=counted(each.config.num_replicas),
         followers=tuple(replica.label for replica in _replicas(group.replicas)),

@@ -131,6 +131,14 @@ def test_js011_keeps_the_only_copy_of_a_consumer(consumer_replicas: int, retenti
     assert printed_counts(only("JS011", cluster).remedies[0]) == ([3] if is_safe else [])
 
 
+def test_js011_keeps_the_only_copy_of_a_consumer_without_a_durable_name() -> None:
+    cluster = cluster_with(orders(4, "limits"), "2.12.8", nodes=4)
+    reported = jetstream_of(cluster, "node1")
+    named = replace(reported.consumers[0], has_durable_name=False)
+    cluster = changed(cluster, "node1", jetstream=Seen(replace(reported, consumers=(named,)), "JSZ"))
+    assert printed_counts(only("JS011", cluster).remedies[0]) == []
+
+
 def holder_down(state: StreamState, version: str = "2.15.1") -> Cluster:
     gone = Missing(State.UNREACHABLE, "its server is down")
     stopped = Seen(Running(up=False, how="connection refused"), "INFO")

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import pytest
 
 from symphony_doctor.formats.nats import raft_state
 from symphony_doctor.model.raft import name_of_peer, peer_id
+from tests.unit.checks import meta_groups
 
 SOUND = Path(__file__).parents[2] / "fuzz" / "sound"
 SNAPSHOT = next((SOUND / "raft-snapshot").iterdir()).read_bytes()
@@ -75,3 +77,18 @@ def test_the_name_of_a_peer_follows_from_those_of_the_others(names: list[str], f
 
 def test_the_name_of_a_peer_with_leading_zeros() -> None:
     assert name_of_peer(peer_id("symphony-03.example.com"), ["symphony-01.example.com"]) == "symphony-03.example.com"
+
+
+@pytest.mark.parametrize(("seconds", "narrow"), [(86_400, ["billing"]), (5, [])])
+def test_the_log_has_the_only_replica_of_a_lasting_consumer_without_a_durable_name(
+    seconds: int, narrow: list[str]
+) -> None:
+    stream = meta_groups.assignment("A", "ORDERS", "node1", "node2", "node3")
+    config = {"name": "billing", "ack_policy": "explicit", "inactive_threshold": seconds * 10**9}
+    consumer = {"client": {"acc": "A"}, "name": "billing", "stream": "ORDERS", "consumer": config}
+    consumer["group"] = {"peers": [peer_id("node2")]}
+    assign_stream = b"\0" + json.dumps(stream).encode()
+    assign_consumer = b"\1" + json.dumps(consumer).encode()
+    log = meta_groups.record(1, meta_groups.entry(assign_stream, assign_consumer))
+    (assignment,) = raft_state.assignments(None, (log,))
+    assert [consumer.name for consumer in assignment.narrow_consumers] == narrow
