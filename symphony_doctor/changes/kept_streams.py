@@ -12,17 +12,19 @@ from typing import Final
 from msgspec import Struct
 
 from symphony_doctor.formats.nats import raft_state
+from symphony_doctor.formats.nats.message_block import COMPRESSED, HAS_HEADERS, MessageBlock, plain_checksums
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.lookup import reported_consumers, reported_streams
 from symphony_doctor.model.restore_points import KeptStream, witness_of
-from symphony_doctor.operations.restore_points import StreamFiles, list_streams
+from symphony_doctor.operations.restore_points import StreamFiles, list_streams, read_cut
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.safety.node_store import StreamKey
 from symphony_doctor.sources.node.store import block_names
 
 _ROUNDING_SECONDS: Final = 0.001
 _NANOSECONDS: Final = 10**9
+_USUAL_RECORD_BYTES: Final = 64 * 1024
 _MAX_AGE: Final = re.compile(rb'"max_age":([1-9]\d*)')
 
 
@@ -47,6 +49,7 @@ async def compare_point(
     lost = set()
     for key, files in kept.items():
         files_now = present.get(key, StreamFiles())
+        folder_now = f"{store}/{key.account}/streams/{key.name}"
         deleted_consumers = {
             name for name in files.lasting_consumers if f"obs/{name}/{witness}" not in files_now.witnesses
         }
@@ -56,7 +59,7 @@ async def compare_point(
             is_whole = key in assigned or await copy.is_on_all_replicas(cluster)
         elif key not in assigned:
             is_whole = False
-        elif is_same_directory and await copy.has_only_shrunk(f"{store}/{key.account}/streams/{key.name}", cluster):
+        elif is_same_directory and await copy.has_only_shrunk(folder_now, cluster):
             is_whole = True
         else:
             # a client can purge a stream, and a server can delete its replica in order to copy it again
@@ -64,6 +67,8 @@ async def compare_point(
             can_refill = has_consumers and deleted_consumers <= files.replicated_consumers
             is_explained = is_same_directory or (can_refill and await copy.is_replicated())
             is_whole = is_explained and await copy.is_served(cluster)
+        if is_whole and witness in files_now.witnesses:
+            is_whole = not await copy.was_cut_at_damage(folder_now, files_now)
         if not is_whole:
             lost.add(key)
     if lost:
@@ -99,6 +104,32 @@ class _KeptCopy(Struct, frozen=True):
             return True
         block = await self.shell.read(f"{present_folder}/{self.files.blocks[-1]}") or b""
         return raft_state.is_readable(block) and last in raft_state.records(block)
+
+    async def was_cut_at_damage(self, present_folder: str, files_now: StreamFiles) -> bool:
+        """Tell whether the server has cut an earlier block at a damaged record, with all the messages that follow.
+
+        It does so when it reads all blocks, as after a crash. Blocks also shrink and go when clients remove messages.
+        """
+        for block in self.files.blocks[:-1]:
+            size_now = files_now.files[block].size if block in files_now.files else 0
+            if size_now < self.files.files[block].size and await self._is_damaged_at(block, size_now, present_folder):
+                return True
+        return False
+
+    async def _is_damaged_at(self, block: str, offset: int, present_folder: str) -> bool:
+        """Tell whether the present block is the kept one up to an offset, and a damaged record follows there."""
+        paths = (f"{self.folder}/{block}", f"{present_folder}/{block}")
+        content = await read_cut(self.shell, *paths, offset, _USUAL_RECORD_BYTES)
+        if not content or content.startswith(COMPRESSED):
+            return False
+        if "meta.key" in self.files.files:
+            # no record can be read, but a compaction hardly ever leaves just the start of a block
+            return offset > 0
+        length = int.from_bytes(content[:4], "little") % HAS_HEADERS
+        if length > len(content):
+            content = await read_cut(self.shell, *paths, offset, length)
+        number = int(posixpath.basename(block).removesuffix(".blk"))
+        return bool(MessageBlock(content[: length or None], self.key.name, number, plain_checksums).damage)
 
     async def is_served(self, cluster: Cluster) -> bool:
         """Tell whether a leader serves this same stream, at least up to the last kept message."""

@@ -52,7 +52,6 @@ class AtRisk(Struct, frozen=True):
 
     store: str = ""
     streams: Mapping[StreamKey, StreamFiles] = {}
-    links_blocks: bool = False
     obstacle: str = ""
     is_kept_already: bool = False
     """``streams`` is empty only because an earlier restore point has them all"""
@@ -152,19 +151,19 @@ class StartRisks(Struct, frozen=True):
         if not streams:
             return AtRisk(store, is_kept_already=bool(last_copies))
 
-        shares_disk = await restore_points.shares_disk_with_points(shell, store)
-        links_blocks = shares_disk and risky_start.may_link_blocks(config, last_run.version)
         store_dir = await locate(shell, posixpath.dirname(store))
+        # two mounts of one device share its free space
+        shares_disk = (await locate(shell, store)).device == store_dir.device
         shortage = lack_of_room(
-            sum(stream.copy_bytes(links_blocks=links_blocks) for stream in streams.values()),
+            sum(stream.copy_bytes for stream in streams.values()),
             free_bytes=store_dir.free_bytes,
-            store_bytes=sum(stream.copy_bytes(links_blocks=False) for stream in stored.values()) if shares_disk else 0,
+            store_bytes=sum(stream.copy_bytes for stream in stored.values()) if shares_disk else 0,
             config=config if shares_disk else None,
             version=last_run.version,
             reserved_bytes=reserved_on(node) if shares_disk else 0,
         )
         obstacle = f"Its start can delete {plural(len(streams), 'stream')}, and {shortage}" if shortage else ""
-        return AtRisk(store, streams, links_blocks, obstacle)
+        return AtRisk(store, streams, obstacle)
 
     def _whole_on_others(
         self, cluster: Cluster, node: Node, stored: Mapping[StreamKey, StreamFiles], raft_groups: set[str]
@@ -193,7 +192,7 @@ class SafetyNet(StartRisks, frozen=True):
             mark = f"{time.strftime('%Y%m%d-%H%M%S', time.gmtime())}-{secrets.token_hex(2)}"
             point = f"{posixpath.dirname(at_risk.store)}/{POINT_PREFIX}{mark}"
             self.tell(f"{shell.name}: keep a copy of {plural(len(at_risk.streams), 'stream')} for this start ...")
-            await restore_points.keep(shell, at_risk.store, point, at_risk.streams, links_blocks=at_risk.links_blocks)
+            await restore_points.keep(shell, at_risk.store, point, at_risk.streams)
         if pending := await self._take_over(shell, at_risk.store):
             # after an earlier risky start, a client can have created a stream again
             earlier = [other.assigned for other in self.state.pending.values() if other is not pending]
@@ -311,9 +310,11 @@ async def _stored_peers(shell: NodeShell, raft_folder: str) -> tuple[str, ...]:
 
 
 async def _kept_already(shell: NodeShell, store: str, stored: Mapping[StreamKey, StreamFiles]) -> set[StreamKey]:
-    """Return the streams that have not changed since an interrupted command kept them."""
+    """Return the streams that have not changed since an interrupted command copied them."""
     unchanged: set[StreamKey] = set()
     for point in await restore_points.uncompared_points(shell, store):
         kept = await list_streams(shell, point)
-        unchanged.update(key for key in kept.keys() & stored.keys() if kept[key].files == stored[key].files)
+        for key in kept.keys() & stored.keys():
+            if kept[key].files == stored[key].files and not kept[key].has_hard_links:
+                unchanged.add(key)
     return unchanged

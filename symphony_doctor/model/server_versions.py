@@ -101,9 +101,6 @@ PURGES_AT_FIRST_SEQ: Final = Versions(
 )
 """A server purges a stream with ``first_seq`` whenever it loads it."""
 
-OVERWRITES_BLOCKS: Final = Versions(before=("2.11.12", "2.12.3"), source="b67efb678; filestore.go: compact, eraseMsg")
-"""An erase or a partial purge can overwrite a block in place, and so change a hard link to it."""
-
 UNPROPOSED_REMOVALS: Final = Versions(before=("2.11",), source="stream.go: ackMsg")
 """Each replica of a queue removes acknowledged messages alone. Later versions wait for a leader's proposal."""
 

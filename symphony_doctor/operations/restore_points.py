@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import posixpath
+import re
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final, NamedTuple
 
@@ -16,50 +18,21 @@ from symphony_doctor.model.restore_points import (
     KeptStream,
     witness_of,
 )
+from symphony_doctor.model.retention import inherits_replicas
+from symphony_doctor.model.timing import NANOSECONDS
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.safety.node_store import StreamKey
+from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT
+from symphony_doctor.scripts import script
 from symphony_doctor.sources.node.store import block_names
 
 _SECONDS: Final = 24 * 3600.0
 _DISK_BLOCK_BYTES: Final = 4096
+_MAX_EXPIRY_NANOSECONDS: Final = 1000 * NANOSECONDS
+"""A consumer with a shorter inactive threshold ends with its client, so its position does not matter."""
 
-_LIST: Final = r"""
-[ -e "$1" ] || exit 0; cd -- "$1" || exit
-find -L . -path './*/_js_' -prune -o -path './*/streams/*' -exec stat -L -c '%A %s %Y %n' {} + || [ -n "$2" ] || exit
-consumers() { kind=$1; shift; find -L . -path './*/obs/*/meta.inf' -exec grep "$@" {} + | sed "s/^/$kind 0 0 /"; }
-consumers replicated -lE '"num_replicas":[03-9]'
-consumers expiring -l '"inactive_threshold":[0-9]\{1,12\}[,}]'
-"""
-"""Lists the streams below $1. With $2, a server may remove files meanwhile. 12 digits are less than 17 minutes."""
-
-_KEEP: Final = r"""
-set -e; cd -- "$1"; point=$2; part=$2$4; owner=$(stat -c %u:%g .)
-rm -rf -- "${point%/*}/$3"*"$4"; trap 'rm -rf -- "$part"' EXIT; mkdir -m 700 -- "$part"
-cat > "$part/list"; [ "$(tail -n 1 "$part/list")" = end ]
-paths() { sed -n "s/^$1 //p" "$part/list"; }
-for_all() { kind=$1; shift; paths "$kind" | tr '\n' '\0' | xargs -0 -r "$@"; }
-(cd "$part"; umask 077; for_all directory mkdir -p; for_all directory chown "$owner" || :)
-for_all copy sh -c 'tar -chf - "$@" | tar -C "$0" -xpf -' "$part"
-paths link | while IFS= read -r file; do
-  { [ ! -L "$file" ] && ln "$file" "$part/$file" 2>/dev/null; } ||
-  { cp -p "$file" "$part/$file" && cmp "$file" "$part/$file"; } || exit
-done
-sync -f "$part" 2>/dev/null || sync
-original=$(for_all copy sha256sum); copy=$(cd "$part" && for_all copy sha256sum)
-[ "$original" = "$copy" ] || { echo "the copy differs from the store" >&2; exit 1; }
-for_all witness touch; for_all witness chown -h "$owner" "$part" || :
-rm "$part/list"; mv "$part" "$point"; sync -f "$point" 2>/dev/null || sync
-"""
-"""Makes the restore point $2 of the store $1. Each line of the input has a treatment and a path."""
-
-_DISCARD: Final = r"""
-set -e; [ -e "$1" ] || exit 0; cd -- "$1"; trash=$1$2; rm -rf -- "$trash"; mkdir -- "$trash"; n=0
-while IFS= read -r stream; do n=$((n+1)); [ ! -e "$stream" ] || mv "$stream" "$trash/$n"; done
-rmdir ./*/streams ./* 2>/dev/null || :; cd ..; rmdir -- "$1" 2>/dev/null || :; rm -rf -- "$trash"
-"""
-"""Removes streams from the restore point $1. Each is renamed first, so that no interruption leaves half of it."""
-
-_REMOVE_WITNESSES: Final = 'find -L "$1" -name msgs -prune -o -name "$2" -exec rm -f -- {} + 2>/dev/null || :'
+_ENTRY: Final = re.compile(r"(?P<mode>\S+) (?P<links>\d+) (?P<size>\d+) (?P<changed_at>-?\d+) \./(?P<path>.*)")
+_SETTING: Final = re.compile(r'\./(?P<path>.*)/meta\.inf:"(?P<key>\w+)":"?(?P<value>\w*)"?')
 
 
 class FileStamp(NamedTuple):
@@ -75,10 +48,10 @@ class StreamFiles(Struct):
     files: dict[str, FileStamp] = field(default_factory=dict)
     directories: list[str] = field(default_factory=list)
     witnesses: set[str] = field(default_factory=set)
-    replicated_consumers: set[str] = field(default_factory=set)
-    """those with as many replicas as the stream, or at least three; none in an encrypted store"""
-    expiring_consumers: set[str] = field(default_factory=set)
-    """those that the server deletes soon after their client has left; none in an encrypted store"""
+    settings: dict[str, dict[str, str]] = field(default_factory=dict)
+    """some keys of each meta.inf by its directory, which is empty for the stream's; none in an encrypted store"""
+    has_hard_links: bool = False
+    """restore points of release 0.5.0 share blocks with the store"""
 
     @property
     def blocks(self) -> list[str]:
@@ -101,43 +74,61 @@ class StreamFiles(Struct):
     @property
     def lasting_consumers(self) -> set[str]:
         """Return the names of the consumers whose position may matter."""
-        names = {posixpath.basename(path) for path in self.directories if posixpath.dirname(path) == "obs"}
-        return names - self.expiring_consumers
+        names = set()
+        for path in self.directories:
+            threshold = int(self.settings.get(path, {}).get("inactive_threshold", 0))
+            if posixpath.dirname(path) == "obs" and not 0 < threshold < _MAX_EXPIRY_NANOSECONDS:
+                names.add(posixpath.basename(path))
+        return names
 
-    def copy_bytes(self, *, links_blocks: bool) -> int:
+    @property
+    def replicated_consumers(self) -> set[str]:
+        """Return the names of the consumers known to have as many replicas as the stream, or at least three."""
+        is_queue = self.settings.get("", {}).get("retention", "limits") != "limits"
+        names = set()
+        for path, settings in self.settings.items():
+            replicas = int(settings.get("num_replicas", 1))
+            inherits = inherits_replicas(replicas, has_durable_name="durable_name" in settings, is_queue=is_queue)
+            if posixpath.dirname(path) == "obs" and (inherits or replicas >= MIN_FAULT_TOLERANT):
+                names.add(posixpath.basename(path))
+        return names
+
+    @property
+    def copy_bytes(self) -> int:
         """Return the disk space that the stream needs in a restore point."""
-        linked = set(self.blocks[:-1]) if links_blocks else set()
-        sizes = [stamp.size for path, stamp in self.files.items() if path not in linked]
-        return sum(sizes) + _DISK_BLOCK_BYTES * (len(sizes) + len(self.directories) + 1)
+        entry_count = len(self.files) + len(self.directories) + 1
+        return sum(stamp.size for stamp in self.files.values()) + _DISK_BLOCK_BYTES * entry_count
 
 
 async def list_streams(shell: NodeShell, folder: str, *, is_in_use: bool = False) -> dict[StreamKey, StreamFiles]:
     """Return the streams with files in a store or a restore point. Raises ``NodeFailed``."""
-    output = await shell.run(_LIST, folder, "in use" if is_in_use else "", what=f"list {folder}", seconds=_SECONDS)
-    streams: dict[StreamKey, StreamFiles] = {}
+    mode = "in-use" if is_in_use else ""
+    output = await shell.run(script("list_streams"), folder, mode, what=f"list {folder}", seconds=_SECONDS)
+    streams: dict[StreamKey, StreamFiles] = defaultdict(StreamFiles)
     for line in os.fsdecode(output).split("\n"):
-        head, _, path = line.partition(" ./")
-        match head.split(), path.split("/", 3):
-            # a name with a leading dot is that of a stream which the server is deleting
-            case [kind, size, changed_at], [account, "streams", name, inner] if not name.startswith("."):
-                stream = streams.setdefault(StreamKey(account, name), StreamFiles())
-                _add_entry(stream, kind, inner, FileStamp(int(size), int(changed_at)))
+        parts = _ENTRY.fullmatch(line) or _SETTING.fullmatch(line)
+        if parts is None:
+            continue
+        match parts["path"].split("/", 3):
+            # a name with a leading dot is that of a stream which is being deleted
+            case [account, "streams", name, *inner] if not name.startswith("."):
+                _add_line(streams[StreamKey(account, name)], "".join(inner), parts)
     return {key: stream for key, stream in streams.items() if stream.files}
 
 
-def _add_entry(stream: StreamFiles, kind: str, path: str, stamp: FileStamp) -> None:
-    """Add a line of the listing. ``kind`` is a mode such as ``drwx------``, or a property of a consumer."""
-    folder, name = posixpath.split(path)
-    if kind == "replicated":
-        stream.replicated_consumers.add(posixpath.basename(folder))
-    elif kind == "expiring":
-        stream.expiring_consumers.add(posixpath.basename(folder))
-    elif kind.startswith("d"):
-        stream.directories.append(path)
-    elif name.startswith(witness_of(POINT_PREFIX)):
+def _add_line(stream: StreamFiles, path: str, parts: re.Match[str]) -> None:
+    """Add a line of the listing that concerns a ``path`` in the stream's directory."""
+    if parts.re is _SETTING:
+        # the same key can follow in the metadata, which clients choose
+        stream.settings.setdefault(path, {}).setdefault(parts["key"], parts["value"])
+    elif parts["mode"].startswith("d"):
+        if path:
+            stream.directories.append(path)
+    elif posixpath.basename(path).startswith(witness_of(POINT_PREFIX)):
         stream.witnesses.add(path)
-    elif kind.startswith("-"):
-        stream.files[path] = stamp
+    elif path and parts["mode"].startswith("-"):
+        stream.files[path] = FileStamp(int(parts["size"]), int(parts["changed_at"]))
+        stream.has_hard_links |= int(parts["links"]) > 1
 
 
 async def uncompared_points(shell: NodeShell, store: str) -> list[str]:
@@ -147,18 +138,10 @@ async def uncompared_points(shell: NodeShell, store: str) -> list[str]:
     return [f"{folder}/{name}" for name in names if not name.endswith((PARTIAL_SUFFIX, COMPARED_SUFFIX))]
 
 
-async def shares_disk_with_points(shell: NodeShell, store: str) -> bool:
-    """Tell whether a store is on the file system of its store_dir, which gets the restore points."""
-    devices = await shell.run('stat -L -c %d -- "$1" "${1%/*}/"', store, what=f"examine {store}")
-    return len(set(devices.split())) == 1
-
-
-async def keep(
-    shell: NodeShell, store: str, point: str, streams: Mapping[StreamKey, StreamFiles], *, links_blocks: bool
-) -> None:
+async def keep(shell: NodeShell, store: str, point: str, streams: Mapping[StreamKey, StreamFiles]) -> None:
     """Copy streams of a stopped node to a restore point, which gets its name after a comparison.
 
-    With ``links_blocks``, all message blocks but the last become hard links. Raises ``NodeFailed``.
+    Raises ``NodeFailed``.
     """
     witness = witness_of(point)
     lines = []
@@ -166,33 +149,35 @@ async def keep(
         lines += [f"directory ./{account}", f"directory ./{account}/streams"]
     for key, stream in streams.items():
         folder = f"./{key.account}/streams/{key.name}"
-        linked = set(stream.blocks[:-1]) if links_blocks else set()
         lines += [f"directory {folder}", f"witness {folder}/{witness}"]
         lines += [f"directory {folder}/{path}" for path in stream.directories]
-        lines += [f"copy {folder}/{path}" for path in stream.files if path not in linked]
-        lines += [f"link {folder}/{path}" for path in linked]
+        lines += [f"file {folder}/{path}" for path in stream.files]
         lines += [f"witness {folder}/obs/{name}/{witness}" for name in stream.lasting_consumers]
-    arguments = (store, point, POINT_PREFIX, PARTIAL_SUFFIX)
     # the last line shows that the input did not end early
     data = _as_input([*lines, "end"])
-    await shell.run(_KEEP, *arguments, what=f"keep its streams in {point}", data=data, seconds=_SECONDS)
+    what = f"keep its streams in {point}"
+    await shell.run(script("keep_streams"), store, point, what=what, data=data, seconds=_SECONDS)
+
+
+async def read_cut(shell: NodeShell, kept: str, present: str, size: int, count: int) -> bytes:
+    """Return up to ``count`` bytes that were cut from a file at ``size``; none if it has changed in another way."""
+    return await shell.run(script("read_cut"), kept, present, str(size), str(count), what=f"read {kept}")
 
 
 async def discard(shell: NodeShell, point: str, streams: Iterable[KeptStream]) -> None:
     """Remove streams from a restore point, and the point with its last one. Raises ``NodeFailed``."""
-    data = _as_input(f"./{stream.directory}" for stream in streams)
-    await shell.run(_DISCARD, point, PARTIAL_SUFFIX, what=f"clear {point}", data=data, seconds=_SECONDS)
+    data = _as_input(stream.directory for stream in streams)
+    await shell.run(script("discard_streams"), point, what=f"clear {point}", data=data, seconds=_SECONDS)
 
 
 async def conclude(shell: NodeShell, store: str, point: str, streams: Collection[KeptStream]) -> None:
     """Leave only the lost ``streams`` in a restore point, and name it as compared. Raises ``NodeFailed``."""
+    new_path = ""
     if any(stream.is_lost for stream in streams):
         await discard(shell, point, (stream for stream in streams if not stream.is_lost))
-        await shell.run('mv -- "$1" "$1$2"', point, COMPARED_SUFFIX, what=f"rename {point}")
-    else:
-        script = '[ -e "$1" ] || exit 0; mv -- "$1" "$1$2" && rm -rf -- "$1$2"'
-        await shell.run(script, point, PARTIAL_SUFFIX, what=f"remove {point}", seconds=_SECONDS)
-    await shell.run(_REMOVE_WITNESSES, store, witness_of(point), what=f"tidy {store}", seconds=_SECONDS)
+        new_path = point + COMPARED_SUFFIX
+    arguments = (store, point, witness_of(point), new_path)
+    await shell.run(script("conclude_point"), *arguments, what=f"tidy {point}", seconds=_SECONDS)
 
 
 def _as_input(lines: Iterable[str]) -> bytes:

@@ -7,19 +7,16 @@ evidence that its node starts as it ran before, or that other nodes have it.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import Final
 
 from msgspec import Struct
 
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import SettingChange
-from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.effective import configured_system_account
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.lookup import meta_leader, meta_view, reported_streams
 from symphony_doctor.model.names import is_account_key
 from symphony_doctor.model.raft import peer_id
-from symphony_doctor.model.server_versions import OVERWRITES_BLOCKS
 from symphony_doctor.model.steps import AnyStep, CopyFiles, Edit, Move, MoveAside, MoveTorn
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.node_store import (
@@ -31,9 +28,6 @@ from symphony_doctor.safety.node_store import (
     stream_directories,
 )
 from symphony_doctor.safety.second_copies import last_server_name
-
-_REWRITING_SETTINGS: Final = frozenset({"key", "ek", "encryption_key", "tpm", "sync", "sync_interval"})
-"""With these settings of the jetstream block, a start can encrypt or truncate earlier blocks in place."""
 
 
 class LastRun(Struct, frozen=True):
@@ -153,14 +147,6 @@ def replicated_on(cluster: Cluster, others: Iterable[Node], raft_groups: Collect
         if group in raft_groups and 1 < stream.config.num_replicas < 2 * len(holders):
             streams.add(key)
     return streams
-
-
-def may_link_blocks(config: NatsConfig | None, version: str) -> bool:
-    """Tell whether a hard link keeps the content of a stream's earlier blocks, whatever the server does."""
-    if config is None or config.unknown or version in OVERWRITES_BLOCKS:
-        return False
-    of_jetstream = (setting.path[1:] for setting in config.settings if setting.path[0] == "jetstream")
-    return all(_REWRITING_SETTINGS.isdisjoint(path) for path in of_jetstream)
 
 
 def has_begun_sweep(cluster: Cluster, node: Node) -> bool:

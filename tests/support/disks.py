@@ -12,5 +12,12 @@ def mount_tmpfs(path, mounts):
     mounts.callback(subprocess.check_call, ["/bin/umount", "--lazy", path])
 
 
+def mount_again(path, mounts):
+    """Make a directory a bind mount of itself, with the same device, until the exit stack ``mounts`` ends."""
+    subprocess.check_call(["/bin/mount", "--bind", path, path])
+    # its parent can be unmounted first
+    mounts.callback(subprocess.call, ["/bin/umount", "--lazy", "--quiet", path])
+
+
 def resize_tmpfs(path, size_bytes):
     subprocess.check_call(["/bin/mount", "-o", f"remount,size={size_bytes}", path])

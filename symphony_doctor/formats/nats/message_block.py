@@ -43,7 +43,7 @@ _ATTEMPTS: Final = 16
 _LIKELY_HEAD: Final = lazy_pattern(rb"(?s)(?=...[\x00\x01\x80\x81]......\x00[\x00\x40\x80].......[\x10-\x2f])")
 """A length below 32 MiB, a sequence below 2**48, and a time between 2006 and 2079."""
 
-_COMPRESSED: Final = b"cmp\x01"
+COMPRESSED: Final = b"cmp\x01"
 _S2_STREAM: Final = b"\xff\x06\x00\x00S2sTwO"
 
 
@@ -77,7 +77,7 @@ class MessageBlock:
         self._checksums = checksums
         self.data = content
         try:
-            self.data = _uncompressed(content) if content.startswith(_COMPRESSED) else content
+            self.data = _uncompressed(content) if content.startswith(COMPRESSED) else content
         except s2.S2Error:
             # a plain record of one particular length begins with the same bytes
             if not self._is_record(0):
@@ -219,7 +219,7 @@ def _is_wrong_header_length(size: int, rest: bytes) -> bool:
 def _uncompressed(content: bytes) -> bytes:
     """Return the records of a compressed block, whose last checksum stays uncompressed. Raises ``S2Error``."""
     # the original size comes first; some versions write a wrong one, and none reads it
-    at = content.find(_S2_STREAM, len(_COMPRESSED), 32)
+    at = content.find(_S2_STREAM, len(COMPRESSED), 32)
     end = len(content) - CHECKSUM
     if at < 0:
         raise s2.S2Error("the stream identifier is missing")

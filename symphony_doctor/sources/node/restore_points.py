@@ -48,6 +48,8 @@ def _kept_streams(point: str, store: Path, files: FileSystem) -> tuple[KeptStrea
                 continue
             return None
         for name in names.value:
+            if name.startswith("."):
+                continue  # its removal was interrupted
             witness = f"{store}/{account}/streams/{name}/{witness_of(point)}"
             is_lost = point.endswith(COMPARED_SUFFIX) or _is_absent(witness, files)
             streams.append(KeptStream(account, name, is_lost))

@@ -4,7 +4,6 @@ import asyncio
 import shutil
 import socket
 import struct
-import subprocess
 from contextlib import nullcontext
 from unittest.mock import AsyncMock
 
@@ -16,7 +15,7 @@ from symphony_doctor.changes.session import Change, GateRefused
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.model import timing
 from symphony_doctor.model.command import Operation
-from symphony_doctor.model.configuration import Listen, Setting
+from symphony_doctor.model.configuration import Listen
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.identity import Located
 from symphony_doctor.model.raft import peer_id
@@ -30,6 +29,7 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.testing.parts import USER
 from tests.support.sessions import NO_FINDINGS, FakeSession, without
+from tests.support.shell_tools import TOOLS, install_tools
 from tests.unit import held_streams
 from tests.unit.held_streams import NODES, holding
 from tests.unit.sources import blocks
@@ -38,7 +38,7 @@ FILES = {
     "meta.inf": '{"num_replicas":1}',
     "msgs/9.blk": "earlier messages" * 4,
     "msgs/10.blk": "newest messages" * 4,
-    "obs/billing/meta.inf": '{"num_replicas":0}',
+    "obs/billing/meta.inf": '{"durable_name":"billing","num_replicas":0}',
     "obs/billing/o.dat": "acknowledgements",
     "obs/watcher/meta.inf": '{"inactive_threshold":5000000000,"num_replicas":0}',
 }
@@ -47,7 +47,7 @@ FILES = {
 class Node:
     """node2 of a healthy cluster, with one stream. Its service writes down each action."""
 
-    def __init__(self, root):
+    def __init__(self, root, environment):
         self.root = root
         self.store = root / "storage/jetstream"
         self.stream = self.add_stream(USER, "-it's$HOME")
@@ -61,9 +61,7 @@ class Node:
         block = replace(observed.nats_config.get().cluster, listen=None)
         self.configure(client=None, cluster=block, log_file=Located("nats.log", ""))
         (root / "actions").touch()
-        self.shell = NodeShell(
-            "node2", NodeDirectory(root), {"PATH": "/usr/bin:/bin"}, "echo {action} >> {directory}/actions"
-        )
+        self.shell = NodeShell("node2", NodeDirectory(root), environment, "echo {action} >> {directory}/actions")
         self.session = self.new_session()
 
     def new_session(self):
@@ -108,11 +106,19 @@ class Node:
 
 
 @pytest.fixture
-def node(tmp_path, monkeypatch):
+def tools():
+    return "dash"
+
+
+with_all_tools = pytest.mark.parametrize("tools", TOOLS)
+
+
+@pytest.fixture
+def node(tmp_path, monkeypatch, tools):
     monkeypatch.setattr(timing, "ORPHAN_SWEEP", 0.0)
     monkeypatch.setattr(safety_net, "_SWEEP_SECONDS", 0.0)
     monkeypatch.setattr(services, "ENDING_SECONDS", 0.0)
-    return Node(tmp_path)
+    return Node(tmp_path, install_tools(tools, tmp_path / "programs"))
 
 
 def content_of(folder):
@@ -139,6 +145,7 @@ HARMS = {
 
 @pytest.mark.parametrize("change", [Node.rename, Node.lose_meta_group])
 @pytest.mark.parametrize("harm", HARMS)
+@with_all_tools
 def test_only_the_harmed_stream_stays_in_the_restore_point(node, change, harm):
     node.add_stream(USER, "UNHARMED")
     change(node)
@@ -147,35 +154,104 @@ def test_only_the_harmed_stream_stays_in_the_restore_point(node, change, harm):
     assert [content_of(copy) for copy in node.kept] == [FILES]
 
 
-@pytest.mark.parametrize("tools", ["system", "busybox"])
-def test_the_work_of_clients_is_no_loss_and_nothing_is_left(node, tools):
+@with_all_tools
+def test_the_work_of_clients_is_no_loss_and_nothing_is_left(node):
     def serve():
         assert [content_of(copy) for copy in node.kept] == [FILES]
-        (node.stream / "msgs/9.blk").unlink()
         (node.stream / "msgs/11.blk").write_text("more")
         shutil.rmtree(node.stream / "obs/watcher")
 
-    if tools == "busybox":
-        (node.root / "bin").mkdir()
-        install = [shutil.which("busybox") or pytest.skip("busybox is missing"), "--install", "-s", node.root / "bin"]
-        subprocess.run(install, check=True)
-        node.shell = replace(node.shell, environment={"PATH": str(node.root / "bin")})
     node.rename()
     node.restart(serve)
     assert list(node.root.rglob("*restore-point-*")) == []
 
 
-@pytest.mark.parametrize(
-    ("version", "setting", "linked"),
-    [("2.15.1", "domain", ["9.blk"]), ("2.15.1", "key", []), ("2.10.26", "domain", [])],
-)
-def test_only_a_block_that_no_server_overwrites_is_linked(node, version, setting, linked):
+def test_a_block_that_changes_in_place_stays_whole_in_the_restore_point(node):
+    def overwrite():
+        with (node.stream / "msgs/9.blk").open("r+") as block:
+            block.write("EARLIER")
+        found.extend(map(content_of, node.kept))
+
     found = []
-    node.cluster = changed(node.cluster, "node2", version=Seen(version, ""))
-    node.configure(settings=(Setting(("jetstream", setting), "x", ""),))
     node.rename()
-    node.restart(lambda: found.extend(path for path in FILES if (node.stream / path).stat().st_nlink > 1))
-    assert found == [f"msgs/{name}" for name in linked]
+    node.restart(overwrite)
+    assert found == [FILES]
+
+
+def test_the_linked_restore_point_of_an_earlier_release_does_not_replace_a_copy(node):
+    point = node.store.parent / "restore-point-1"
+    kept = point / node.stream.relative_to(node.store)
+    shutil.copytree(node.stream, kept)
+    (kept / "msgs/9.blk").unlink()
+    (kept / "msgs/9.blk").hardlink_to(node.stream / "msgs/9.blk")
+    node.lose_meta_group()
+    asyncio.run(Change(node.session).keep_streams(node.shell))
+    assert sorted((copy / "msgs/9.blk").stat().st_nlink for copy in node.kept) == [1, 2]
+
+
+@pytest.mark.parametrize(
+    ("damaged", "left", "is_lost"),
+    [
+        (3, [1, 2], True),
+        (1, None, True),
+        (3, [1, 2, 3, 4], False),
+        (None, [1, 2], False),
+        (None, [2, 4], False),
+        (None, None, False),
+    ],
+    ids=["cut", "cut to nothing", "not read", "last ones deleted", "compacted", "consumed"],
+)
+@pytest.mark.parametrize("payload_bytes", [10, 70_000])
+@with_all_tools
+def test_an_earlier_block_that_was_cut_at_a_damaged_record_is_a_loss(node, payload_bytes, damaged, left, is_lost):
+    def write(sequences):
+        block.unlink()
+        if sequences is not None:
+            block.write_bytes(b"".join(records[sequence] for sequence in sequences))
+
+    block = node.stream / "msgs/9.blk"
+    records = {}
+    for message in blocks.messages([1, 2, 3, 4]):
+        record = blocks.block(node.stream.name, 9, [message._replace(body=b"x" * payload_bytes)])
+        records[message.sequence] = record.replace(b"xxx", b"xyx", 1) if message.sequence == damaged else record
+    write([1, 2, 3, 4])
+    node.rename()
+    with pytest.raises(NotDoneError, match="deleted data") if is_lost else nullcontext():
+        node.restart(lambda: write(left))
+    assert len(node.kept) == is_lost
+
+
+@pytest.mark.parametrize(
+    ("left", "is_lost"), [("earlier messages", True), ("other messages", False), ("earlier messages" * 4, False)]
+)
+def test_an_encrypted_block_of_which_only_the_start_is_left_is_a_loss(node, left, is_lost):
+    (node.stream / "meta.key").write_text("key")
+    node.rename()
+    with pytest.raises(NotDoneError, match="deleted data") if is_lost else nullcontext():
+        node.restart(lambda: (node.stream / "msgs/9.blk").write_text(left))
+
+
+@pytest.mark.parametrize(
+    ("retention", "consumer", "is_kept"),
+    [
+        ("limits", '"durable_name":"billing","num_replicas":0', False),
+        ("limits", '"durable_name":"billing","num_replicas":1', True),
+        ("limits", '"name":"billing","num_replicas":0', True),
+        ("limits", '"name":"billing","num_replicas":3', False),
+        ("workqueue", '"name":"billing","num_replicas":0', False),
+    ],
+)
+@with_all_tools
+def test_a_replica_is_kept_if_it_can_have_the_only_copy_of_a_consumer(node, retention, consumer, is_kept):
+    stream = next(stream for stream in node.cluster.streams if stream.config.num_replicas == 3)
+    folder = node.add_stream(stream.account, stream.name)
+    (folder / "meta.inf").write_text(f'{{"retention":"{retention}","num_replicas":3}}')
+    (folder / "obs/billing/meta.inf").write_text(f"{{{consumer}}}")
+    (node.raft / stream.state.raft_group).mkdir()
+    node.rename()
+    kept = []
+    node.restart(lambda: kept.extend(copy.name for copy in node.kept))
+    assert (stream.name in kept) is is_kept
 
 
 @pytest.mark.parametrize("is_same_stream", [True, False])
@@ -274,8 +350,9 @@ def test_the_copy_stays_while_the_sweep_is_still_to_come(node):
     assert (len(node.kept), "not compared yet" in node.session.said[-1]) == (1, True)
 
 
-def test_a_node_without_room_for_the_copy_is_not_stopped(node):
-    with (node.stream / "msgs/10.blk").open("r+") as block:
+@pytest.mark.parametrize("name", ["9.blk", "10.blk"])
+def test_a_node_without_room_for_the_copy_is_not_stopped(node, name):
+    with (node.stream / "msgs" / name).open("r+") as block:
         block.truncate(2 * shutil.disk_usage(node.root).free)
     node.rename()
     with pytest.raises(GateRefused, match="Its start can delete 1 stream, and a copy needs"):
