@@ -97,6 +97,13 @@ from symphony_doctor.safety.store_damage import StoreDamage, StoreDamages
 from symphony_doctor.safety.tls_nodes import with_wrong_name
 from symphony_doctor.safety.unit_faults import UnitFault, unit_faults, unit_obstacle
 from symphony_doctor.safety.vanished_stores import CATCH_UP_SECONDS, VanishedStores
+from symphony_doctor.steps.manual_changes import (
+    change_owner_like,
+    copy_if_absent,
+    remove_byte_order_mark,
+    remove_file,
+    restrict_file,
+)
 from symphony_doctor.steps.nats_versions import has_newer_settings, keeping_settings
 from symphony_doctor.steps.rebuild import rebuild
 from symphony_doctor.steps.rebuild_data import owner_repair, owners_after_stop
@@ -208,9 +215,11 @@ __all__ = [
     "awaits_copy",
     "by_key",
     "can_take_store_of",
+    "change_owner_like",
     "clock_offset",
     "cluster_finding",
     "consumer_count_words",
+    "copy_if_absent",
     "covers",
     "denied_data",
     "doctor_command",
@@ -264,10 +273,13 @@ __all__ = [
     "read_at",
     "rebuild",
     "refused_system_account",
+    "remove_byte_order_mark",
+    "remove_file",
     "reported_at",
     "reported_streams",
     "require",
     "reserved_ui_port",
+    "restrict_file",
     "retention",
     "route_addresses",
     "route_tls_key",

@@ -12,17 +12,16 @@ from symphony_doctor.api import (
     LogEvent,
     LogKind,
     Missing,
-    NodePath,
     Reason,
     Remedy,
     RequestEffect,
-    Run,
     Seen,
     Severity,
     check,
+    on_each,
     plural,
 )
-from symphony_doctor.internal_api import node_finding, node_of, require
+from symphony_doctor.internal_api import change_owner_like, node_finding, node_of, require
 
 from ..common.causes import on_same_node
 from ..common.ongoing_complaints import events_of
@@ -114,5 +113,5 @@ def _give_back(cluster: Cluster, node: str, directory: str) -> Remedy:
     return Remedy(
         f"On {node}, make the user that runs Symphony the owner of the resolver directory. Missing JWTs then arrive "
         "within minutes",
-        (Run(("chown", "-R", "--reference", NodePath(model), NodePath(directory)), as_root=True, node=node),),
+        on_each((node,), change_owner_like(model, directory)),
     )

@@ -28,7 +28,6 @@ from symphony_doctor.api import (
     Remedy,
     RequestEffect,
     Risk,
-    Run,
     Seen,
     SettingChange,
     Severity,
@@ -50,6 +49,7 @@ from symphony_doctor.internal_api import (
     items_of,
     node_finding,
     one_sample,
+    remove_byte_order_mark,
     require,
     with_condition,
 )
@@ -202,11 +202,9 @@ def _recode(node: Node, name: str, path: str, encoding: str | None) -> Remedy:
     file = name if path.endswith(f"/{name}") else path
     if encoding is not None:
         return edit(file, (node.name,), f"convert it from {encoding} to UTF-8 without a byte order mark")
-    # the bytes before the first printable character: a second run removes nothing
-    remove = Run(("env", "LC_ALL=C", "sed", "-i", "--follow-symlinks", "1s/^[^ -~]*//", NodePath(path)))
     return Remedy(
         f"Remove the invisible byte order mark from {file} on {node.name}. Then restart Symphony there",
-        on_each((node.name,), remove, RESTART),
+        on_each((node.name,), remove_byte_order_mark(path), RESTART),
         Risk.DISRUPTIVE,
     )
 

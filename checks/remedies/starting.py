@@ -28,6 +28,7 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import (
     StoreDamages,
     aside_base,
+    change_owner_like,
     denied_data,
     hangs,
     has_lost_store,
@@ -261,16 +262,26 @@ def _permission_preparation(node: Node, fatal: FatalLine) -> _Preparation:
         description += ". If findmnt shows `ro`, make the file system writable instead"
         commands.append(Inspect(("findmnt", "--target", NodePath(path))))
 
-    # chown copies the owner of this path, so the name of the user is not needed
-    owner_reference = NodePath(_path_owned_by_server(node))
+    # the owner of this path is copied, so the name of the user is not needed
+    model = _path_owned_by_server(node)
     if path == store and store.endswith("/jetstream"):
         # the server makes the directory jetstream in store_dir, and both must belong to it
-        commands.append(Inspect(("ls", "-ld", owner_reference, NodePath(store_dir), NodePath(path))))
-        commands.append(Run(("chown", "--reference", owner_reference, NodePath(store_dir)), as_root=True))
+        commands.append(Inspect(("ls", "-ld", NodePath(model), NodePath(store_dir), NodePath(path))))
+        real_store_dir, real_store = _without_links(node, store_dir, store)
+        commands.append(change_owner_like(model, real_store, real_store_dir))
     else:
-        commands.append(Inspect(("ls", "-ld", owner_reference, NodePath(path))))
-    commands.append(Run(("chown", "-R", "--reference", owner_reference, NodePath(path)), as_root=True))
+        commands.append(Inspect(("ls", "-ld", NodePath(model), NodePath(path))))
+        commands.append(change_owner_like(model, path))
     return description, tuple(commands)
+
+
+def _without_links(node: Node, store_dir: str, store: str) -> tuple[str, str]:
+    """Return the real paths of a store_dir and its store, as far as they are known. A change of owners needs them."""
+    if not isinstance(node.store, Seen) or not node.store.value.real_path:
+        return store_dir, store
+    real_store = node.store.value.real_path
+    # behind its link, the store exists, and its parent is not the store_dir
+    return "" if node.store.value.is_link else real_store.removesuffix("/jetstream"), real_store
 
 
 def _store_path(node: Node) -> str:

@@ -29,7 +29,7 @@ from symphony_doctor.api import (
     Wait,
     on_each,
 )
-from symphony_doctor.internal_api import node_of
+from symphony_doctor.internal_api import copy_if_absent, node_of
 
 from ..common.wording import listing, verb
 from .commands import (
@@ -205,7 +205,7 @@ def mount_volume(cluster: Cluster, places: Mapping[str, tuple[str, str]]) -> Rem
         mounting = (
             MoveAside(store, Aside(mount), discards=discard_store(cluster, name)),
             Run(("mount", NodePath(mount)), as_root=True),
-            Run(("sh", "-c", _COPY_STORE_IF_ABSENT, "sh", NodePath(store), Aside(mount)), as_root=True),
+            copy_if_absent(Aside(mount), store),
         )
         if is_minority:
             commands += _change_one_node(f"Mount the disk of {name}", name, *mounting)
@@ -217,13 +217,6 @@ def mount_volume(cluster: Cluster, places: Mapping[str, tuple[str, str]]) -> Rem
         tuple(commands) if is_minority else while_stopped(names, *commands),
         Risk.DISRUPTIVE,
     )
-
-
-_COPY_STORE_IF_ABSENT = (
-    '[ -e "$1" ] || { mkdir -p "${1%/*}" && rm -rf "$1.part" && cp -aL "$2" "$1.part" && sync -f "$1.part" && '
-    'diff -rq "$2" "$1.part" && mv -T "$1.part" "$1"; }'
-)
-"""Copies the store to a disk that has none. Only a compared copy gets the name."""
 
 
 def put_back_single_copies(cluster: Cluster, former_stores: Mapping[str, FormerStore]) -> Remedy:

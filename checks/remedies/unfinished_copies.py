@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from symphony_doctor.api import Cluster, Node, NodePath, Remedy, Risk, Run, held_streams
-from symphony_doctor.internal_api import held_by
+from msgspec.structs import replace
+from symphony_doctor.api import Cluster, Node, Remedy, Risk, held_streams
+from symphony_doctor.internal_api import held_by, remove_file
 
 from ..common.wording import listing
 from .paths import marker_of, move_marker_aside
@@ -29,7 +30,7 @@ def finish_copy(cluster: Cluster, nodes: Sequence[Node], sources: Sequence[str])
         yield Remedy(f"Copy the storage of a stopped node with the data to {listing(names)}. The doctor sees none", ())
     if not sources or any(held_streams(node) for node in nodes):
         # only a person knows this, and `fix` executes no ``Run``
-        removals = tuple(Run(("rm", "-f", NodePath(marker_of(node))), as_root=True, node=node.name) for node in nodes)
+        removals = tuple(replace(remove_file(marker_of(node)), node=node.name) for node in nodes)
         yield Remedy("Only if you have completed the copy by hand: remove the marker", removals, Risk.DESTRUCTIVE)
 
 

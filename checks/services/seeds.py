@@ -20,8 +20,9 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
+    on_each,
 )
-from symphony_doctor.internal_api import node_finding, require
+from symphony_doctor.internal_api import node_finding, require, restrict_file
 
 from ..common.wording import listing
 
@@ -89,7 +90,6 @@ def _restrict(found: dict[str, FileAccess]) -> Remedy:
             heading = f"Make the user that runs Symphony the owner of {access.path}. Then run chmod o= on it"
             steps.append(ByHand(node=node, heading=heading))
             continue
-        if access.server_user not in {0, access.owner}:
-            steps.append(Run(("chown", "--", str(access.server_user), access.path), as_root=True, node=node))
-        steps.append(Run(("chmod", "--", "u+r,o=", access.path), as_root=True, node=node))
+        new_owner = None if access.server_user in {0, access.owner} else access.server_user
+        steps += on_each((node,), restrict_file(access.path, new_owner))
     return Remedy(f"Remove the access of other users to symphony.config on {listing(found)}", tuple(steps))

@@ -44,10 +44,11 @@ def _hold_lock(path: Path) -> Iterator[None]:
     """Hold a lock file during the block: write the holder into it, renew it in a thread, and remove it at the end."""
     handle = _acquire(path)
     try:
-        # on a full disk the holder cannot be written, but the lock still works
+        # The lock also works without the holder: on a full disk, or if it is a second name of another file.
         with contextlib.suppress(OSError):
-            os.ftruncate(handle, 0)
-            os.pwrite(handle, json.dumps(holder()).encode(), 0)
+            if os.fstat(handle).st_nlink == 1:
+                os.ftruncate(handle, 0)
+                os.pwrite(handle, json.dumps(holder()).encode(), 0)
         has_ended = threading.Event()
         renewing = threading.Thread(target=_renew, args=(handle, has_ended), daemon=True)
         renewing.start()
@@ -100,6 +101,8 @@ def _open_lock_file(path: Path) -> int:
         # only its owner can open a lock file, so a fresh one that denies access is held by another user
         if isinstance(error, PermissionError) and _was_renewed_recently(path):
             raise LockedError(locked_message(b"", path)) from None
+        if path.is_symlink():
+            raise UsageError(f"cannot lock {path.parent}: {NAME} is a symbolic link. Remove it") from None
         reason = error.strerror or "unknown error"
         raise UsageError(f"cannot lock {path}: {reason.lower()}") from None
 

@@ -18,32 +18,14 @@ from symphony_doctor.changes.lock import NAME, RENEWAL_SECONDS, holder, locked_m
 from symphony_doctor.errors import LockedError, UsageError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
+from symphony_doctor.scripts import script
 from symphony_doctor.sources.remote.container_host import is_container
 
 _CONNECT_SECONDS: Final = 30.0
 _EXIT_SECONDS: Final = 5.0
 _HELD: Final = b"held"
 _UNWRITABLE: Final = b"unwritable"
-
-_HOLD_SCRIPT: Final = """f=$1; me=$2
-take() { (set -C; printf %s "$me" > "$f") 2>/dev/null; }
-is_old() { [ -n "$(find "$1" -prune -mmin +1 2>/dev/null)" ]; }
-if ! take; then
-  [ -e "$f" ] || { printf unwritable; exit; }
-  is_old "$f" && mv -- "$f" "$f.$$" && if is_old "$f.$$"; then rm -f -- "$f.$$"; else mv -- "$f.$$" "$f"; fi
-  take || { cat -- "$f" || { is_old "$f" && printf unwritable || printf '{}'; }; exit; }
-fi
-trap '[ "$(cat -- "$f" 2>/dev/null)" != "$me" ] || rm -f -- "$f"' EXIT
-trap exit HUP INT TERM
-echo held
-while read -r _; do touch -c -- "$f"; done"""
-"""Creates the lock file $1 with the content $2, or takes over an expired one, and renews it for each line of input.
-
-It prints ``held``, ``unwritable``, or the JSON that describes another holder.
-"""
-
-_RELEASE_SCRIPT: Final = '[ "$(cat -- "$1" 2>/dev/null)" != "$2" ] || rm -f -- "$1"'
-"""Removes the lock file $1 if it still has the content $2."""
+_LINK: Final = b"link"
 
 
 @contextlib.asynccontextmanager
@@ -66,7 +48,7 @@ async def _hold_lock(shell: NodeShell) -> AsyncIterator[None]:
     path = f"{shell.working_directory}/{NAME}"
     # the id distinguishes this lock from a later one, and shows a doctor on that host that its holder is remote
     content = json.dumps({**holder(), "id": secrets.token_hex(8)})
-    async with shell.started(_HOLD_SCRIPT, path, content) as process:
+    async with shell.started(script("hold_lock"), path, content) as process:
         reader = process.stdout
         writer = process.stdin
         if reader is None or writer is None:
@@ -85,7 +67,7 @@ async def _hold_lock(shell: NodeShell) -> AsyncIterator[None]:
             if has_script_died:
                 # its container was stopped, so it could not remove the lock
                 with contextlib.suppress(NodeFailed):
-                    await shell.run(_RELEASE_SCRIPT, path, content, what="remove the lock")
+                    await shell.run(script("release_lock"), path, content, what="remove the lock")
 
 
 async def _wait_until_held(reader: asyncio.StreamReader, shell: NodeShell) -> None:
@@ -106,6 +88,8 @@ async def _wait_until_held(reader: asyncio.StreamReader, shell: NodeShell) -> No
 
     if response == _UNWRITABLE:
         reason = "the directory is not writable"
+    elif response == _LINK:
+        reason = f"{NAME} is a symbolic link. Remove it"
     elif not response and is_container(location):
         reason = "the container does not respond, or its image has no shell. Repairs need sh"
     else:
@@ -133,7 +117,7 @@ async def _remove_orphan(shell: NodeShell) -> None:
         try:
             os.kill(pid, 0)  # signal 0 only tests that the process exists
         except ProcessLookupError:
-            await shell.run(_RELEASE_SCRIPT, path, content, what="remove the lock")
+            await shell.run(script("release_lock"), path, content, what="remove the lock")
 
 
 async def _renew(writer: asyncio.StreamWriter) -> None:

@@ -7,17 +7,16 @@ of the new key then logs in there and pushes the JWT to the others. The seed of 
 from __future__ import annotations
 
 import asyncio
+import os
 import secrets
 import time
 from collections.abc import Iterable
 from functools import partial
-from pathlib import Path
 from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor import atomic_files as files
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.access import RepairAccess, endpoints_of, temporary_user
 from symphony_doctor.changes.journal import Journal, JournalEntry
@@ -42,7 +41,8 @@ from symphony_doctor.model.command import doctor_command, repair_advice
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import operator_keys, system_account, trusted_signers
 from symphony_doctor.model.offers import node_options
-from symphony_doctor.operations import files as node_files
+from symphony_doctor.operations import files
+from symphony_doctor.operations.shell import local_shell
 from symphony_doctor.polling import poll
 from symphony_doctor.sources.nats.credentials import Credentials
 
@@ -130,14 +130,12 @@ class SystemKey(Struct, frozen=True):
         return await accepting(self.endpoints, self._make_user(), self.seconds)
 
     async def write(self) -> None:
-        """Write the JWT to the node's resolver file, without a backup. Raises ``RepairRefused`` or ``NodeFailed``."""
-        content = self.jwt.text.encode()
-        if self.node.name in self.repair_access.remote:
-            await node_files.write(self.repair_access.remote[self.node.name], self.path, content, "")
-        else:
-            path = Path(self.path)
-            current = files.read(path)
-            files.replace(path, current, content, None)
+        """Write the JWT to the node's resolver file, without a backup. Raises ``NodeFailed``."""
+        name = self.node.name
+        shell = self.repair_access.remote.get(name) or local_shell(
+            name, self.repair_access.directories[name], os.environ
+        )
+        await files.write(shell, self.path, self.jwt.text.encode(), kept="")
 
     async def push(self, through: Iterable[Endpoint]) -> int:
         """Push the system account's JWT to all servers, and return how many accept the key. Raises ``RepairFailed``.

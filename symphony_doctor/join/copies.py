@@ -15,6 +15,7 @@ from symphony_doctor.join.record import Phase
 from symphony_doctor.model.restore_points import PARTIAL_SUFFIX
 from symphony_doctor.operations.places import locate, size_of
 from symphony_doctor.safety.copy_room import lack_of_room
+from symphony_doctor.steps.file_commands import remains_of
 
 
 class _Disk(Struct, frozen=True):
@@ -50,7 +51,7 @@ async def require_room_to_continue(context: JoinContext) -> None:
         folder = context.kept_storage(primary.before).rpartition("/")[0]
         partial_bytes = 0
         for attempt in await primary.shell.names(folder):
-            partial_bytes += await size_of(primary.shell, f"{folder}/{attempt}/jetstream{PARTIAL_SUFFIX}")
+            partial_bytes += await size_of(primary.shell, *remains_of(f"{folder}/{attempt}/jetstream{PARTIAL_SUFFIX}"))
         copies.append(_Copy(primary, partial_bytes))
     if record.inherits:
         for node in context.others:

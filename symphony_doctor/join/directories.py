@@ -8,33 +8,42 @@ from typing import Final
 
 from symphony_doctor.derivation.node_files import NodeFiles, PlannedNode
 from symphony_doctor.errors import InputError
+from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.command import repair_advice
 from symphony_doctor.model.restore_points import UNFINISHED_COPY
 from symphony_doctor.operations.directory_identity import DirectoryIdentity, identify
-from symphony_doctor.steps.file_commands import DEFINE_MOUNT_OF
+from symphony_doctor.operations.places import Place, locate
 
 _STORE: Final = "jetstream.store_dir"
 
-_FIRST_MOUNT_POINT: Final = (
-    f'{DEFINE_MOUNT_OF}; for p; do [ ! -L "$p" ] && [ -r "$p/." ] && [ -r "$p/.." ] || continue; '
-    '[ "$(mount_of "$p")" = "$(mount_of "$p/..")" ] || { printf %s "$p"; exit; }; done'
-)
-
 
 async def require_usable_directories(nodes: Sequence[PlannedNode]) -> None:
-    """Raise ``InputError`` if a member's store is an unfinished copy, or a new node's directories cannot be moved."""
+    """Raise ``InputError`` if a member's store is an unfinished copy, or a node's files cannot be replaced."""
     for node in nodes:
+        for path, _ in node.changes():
+            await _locate_safely(node, path)
         if node.is_member:
+            await _locate_safely(node, node.before.store)
             if await node.shell.exists(f"{node.before.store}/{UNFINISHED_COPY}"):
                 raise InputError(f"{node.name}: the copy of its store is not complete. {repair_advice()}")
             continue
         paths = {node.before.accounts, node.after.accounts}
         paths.update(f"{layout.store}/jetstream" for layout in (node.before, node.after))
-        if path := await node.shell.run(_FIRST_MOUNT_POINT, *sorted(paths), what="check its mount points"):
-            raise InputError(
-                f"{node.name}: {path.decode('utf-8', 'replace')} is a mount point, which a join cannot move aside. "
-                "In its nats.config, choose a directory inside that volume"
-            )
+        for path in sorted(paths):
+            place = await _locate_safely(node, path)
+            if place.is_mount_point:
+                raise InputError(
+                    f"{node.name}: {path} is a mount point, which a join cannot move aside. "
+                    "In its nats.config, choose a directory inside that volume"
+                )
+
+
+async def _locate_safely(node: PlannedNode, path: str) -> Place:
+    """Return the place of a path. Raise ``InputError`` if it is behind a link through which the doctor never writes."""
+    place = await locate(node.shell, path)
+    if place.unsafe_link:
+        raise InputError(printable(f"{node.name}: {place.unsafe_link}"))
+    return place
 
 
 async def require_own_directories(nodes: Sequence[PlannedNode]) -> None:

@@ -36,8 +36,8 @@ from symphony_doctor.join.state import (
 )
 from symphony_doctor.join.stops import consent_of_join
 from symphony_doctor.join.stored_streams import require_all_recorded
-from symphony_doctor.model.restore_points import UNFINISHED_COPY
-from symphony_doctor.operations import files
+from symphony_doctor.operations import copy_marker, files
+from symphony_doctor.operations.copy_marker import Marker
 
 _STOP_ATTEMPTS: Final = 3
 """Attempts to stop an encrypted instance before a client changes a stream or a consumer."""
@@ -349,7 +349,7 @@ class Join:
             if not await node.shell.exists(path):  # only a complete copy gets this name
                 self.context.tell(f"Copying the storage of {self.context.primary.name} to {node.name}")
                 await files.copy_for_new_node(self.context.primary.shell, source, node.shell, path, without=omitted)
-            await files.remove(node.shell, _marker_of(node))
+            await copy_marker.remove(node.shell, _marker_of(node))
 
     # --- files -------------------------------------------------------------------------------------------------------
 
@@ -397,26 +397,29 @@ class Join:
 
     async def _renew_marker(self, node_index: int, node: PlannedNode) -> None:
         """Mark a node if it waits for the primary's store. Keep the marker of its former store for an undo."""
-        path = _marker_of(node)
+        marker = _marker_of(node)
+        path = marker.path
         if not self.record.inherits and not await node.shell.exists(path):
             return
         kept = self.context.kept(path)
         await self.context.note(node_index, path, kept)
         # a repeated step finds its own marker, which an undo must not restore
         is_own = Kept(node_index, path, kept, is_new=True) in self.record.kept
+        backup = "" if is_own else kept
         await files.make_directories(node.shell, node.after.store)
-        await files.write(node.shell, path, b"", "" if is_own else kept)
-        if not self.record.inherits:
-            await files.remove(node.shell, path)
+        if self.record.inherits:
+            await copy_marker.write(node.shell, marker, backup)
+        else:
+            await copy_marker.remove(node.shell, marker, backup)
 
     async def _put_aside(self, node: PlannedNode, path: str, kept: str) -> None:
         if result := await files.put_aside(node.shell, path, kept):
             self.context.tell(f"{node.name}: {result}")
 
 
-def _marker_of(node: PlannedNode) -> str:
-    """Return the path of the file that prevents the start of a node until the copy of its store is complete."""
-    return f"{node.after.store}/{UNFINISHED_COPY}"
+def _marker_of(node: PlannedNode) -> Marker:
+    """Return the marker that prevents the start of a node until the copy of its store is complete."""
+    return Marker(node.name, node.after.store, replaced_store="", is_inherited=False)
 
 
 async def _read_jwts(node: PlannedNode) -> dict[str, bytes]:

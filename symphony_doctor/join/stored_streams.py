@@ -16,6 +16,7 @@ from symphony_doctor.join.context import JoinFailed
 from symphony_doctor.model.command import doctor_command, shell_line
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.words import first_few, plural
+from symphony_doctor.operations import files
 
 _MAX_NAMES: Final = 3
 
@@ -43,7 +44,7 @@ async def require_all_served(primary: PlannedNode, streams: Collection[StreamRec
             f"restart loses them. {doctor_command('run')} shows how to keep them"
         )
     if orphaned := await _without_jwt((primary,), stored):
-        raise InputError(_orphan_refusal(primary, orphaned, streams))
+        raise InputError(await _orphan_refusal(primary, orphaned, streams))
     if unserved := stored - {stream.key for stream in streams}:
         raise InputError(
             f"{primary.name} has streams on its disk that its server does not serve: {_describe(unserved)}. "
@@ -80,15 +81,15 @@ async def orphan_warning(members: Collection[PlannedNode]) -> str:
 
 async def _without_jwt(nodes: Iterable[PlannedNode], streams: Iterable[_Key]) -> set[_Key]:
     """Return the streams whose account is in no resolver directory; none if the resolvers keep no files."""
-    files: set[str] = set()
+    jwt_files: set[str] = set()
     for node in nodes:
-        files.update(name for name in await node.shell.names(node.before.accounts) if name.endswith(".jwt"))
-    if not files:
+        jwt_files.update(name for name in await node.shell.names(node.before.accounts) if name.endswith(".jwt"))
+    if not jwt_files:
         return set()
-    return {(account, name) for account, name in streams if f"{account}.jwt" not in files}
+    return {(account, name) for account, name in streams if f"{account}.jwt" not in jwt_files}
 
 
-def _orphan_refusal(primary: PlannedNode, orphaned: Collection[_Key], served: Iterable[StreamRecord]) -> str:
+async def _orphan_refusal(primary: PlannedNode, orphaned: Collection[_Key], served: Iterable[StreamRecord]) -> str:
     """Return the refusal for streams of accounts without a JWT, with the steps to keep them or to set them aside."""
     accounts = {account for account, _ in orphaned}
     # a server keeps the streams of an expired account open until it stops
@@ -105,8 +106,8 @@ def _orphan_refusal(primary: PlannedNode, orphaned: Collection[_Key], served: It
     ]
     folder = f"{primary.before.store}/jetstream"
     for account in sorted(accounts):
-        command = shell_line("mv", f"{folder}/{account}", f"{folder}.{account}")
-        lines.append(f"  {command}")
+        moves = await files.move_commands(primary.shell, f"{folder}/{account}", f"{folder}.{account}", is_aside=True)
+        lines.append("  " + " && ".join(shell_line("sudo", *move.printed) for move in moves))
     return "\n".join(lines)
 
 

@@ -1,1 +1,1 @@
-"""The only code that touches a node: stop, start, write a file, put aside, copy. Each operation checks its effect."""
+"""The only built-in code that changes a node: stop, start, write a file, put aside, copy."""

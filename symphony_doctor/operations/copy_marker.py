@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from msgspec import Struct
 
 from symphony_doctor.model.restore_points import UNFINISHED_COPY
 from symphony_doctor.operations import files
 from symphony_doctor.operations.shell import NodeShell
-
-_CREATE: Final = '[ -d "$1" ] || { umask 022; mkdir -p "$1" && { chown "$(stat -Lc %u:%g "$1/..")" "$1" || :; }; }'
-"""Creates a store_dir for the owner of its parent. That can be root, so the server's user may enter it in any case."""
+from symphony_doctor.scripts import script
 
 
 class Marker(Struct, frozen=True):
@@ -24,22 +20,27 @@ class Marker(Struct, frozen=True):
     is_inherited: bool
     """an earlier copy has left the marker, so it stays after an undo"""
 
+    @property
+    def path(self) -> str:
+        """Return the path of the file."""
+        return f"{self.store_dir}/{UNFINISHED_COPY}"
+
 
 async def prepare(shell: NodeShell, store_dir: str, replaced_store: str) -> Marker:
     """Return the marker for a new copy, without writing it. It keeps a former store that an earlier marker names."""
-    content = await shell.read(f"{store_dir}/{UNFINISHED_COPY}")
-    earlier_store = (content or b"").decode("utf-8", "replace")
+    path = f"{store_dir}/{UNFINISHED_COPY}"
+    output = await shell.run(script("read_marker"), path, what=f"read {path}")
+    earlier_store = output.removeprefix(b"marked:").decode("utf-8", "replace")
     if earlier_store.startswith("/") and await shell.exists(earlier_store):
         replaced_store = earlier_store
-    return Marker(shell.name, store_dir, replaced_store, is_inherited=content is not None)
+    return Marker(shell.name, store_dir, replaced_store, is_inherited=bool(output))
 
 
-async def write(shell: NodeShell, marker: Marker) -> None:
-    """Write a marker, and create its store_dir if that is absent."""
-    await shell.run(_CREATE, marker.store_dir, what=f"create {marker.store_dir}")
-    await files.write(shell, f"{marker.store_dir}/{UNFINISHED_COPY}", marker.replaced_store.encode(), kept="")
+async def write(shell: NodeShell, marker: Marker, kept: str = "") -> None:
+    """Write a marker, and create its store_dir if that is absent. An earlier marker stays as any ``kept``."""
+    await files.write(shell, marker.path, marker.replaced_store.encode(), kept)
 
 
-async def remove(shell: NodeShell, marker: Marker) -> None:
-    """Remove a marker, if it exists."""
-    await files.remove(shell, f"{marker.store_dir}/{UNFINISHED_COPY}")
+async def remove(shell: NodeShell, marker: Marker, kept: str = "") -> None:
+    """Remove a marker, if it exists. It stays as any ``kept``."""
+    await files.remove(shell, marker.path, kept)

@@ -7,20 +7,11 @@ from typing import Final
 from msgspec import Struct
 
 from symphony_doctor.operations.shell import COPY_SECONDS, NodeShell
-from symphony_doctor.steps.fixed_directories import DEFINE_IS_FIXED
+from symphony_doctor.scripts import script
 
 _KIB: Final = 1024
 
-_LOCATE: Final = (
-    f"set -e; {DEFINE_IS_FIXED}; "
-    # d: the path, or its nearest parent that exists. b: a link on the way that leads nowhere
-    'd=$1; b=; while [ ! -e "$d" ]; do [ ! -L "$d" ] || b=$d; d=$(dirname "$d"); done; '
-    # w: the directory whose entries change
-    'w=$d; [ "$d" != "$1" ] || is_fixed "$d" || w=$(dirname "$d"); [ ! -w "$w" ] || w=; '
-    'printf "%s\\0" "$(readlink -f "$d")${1#"$d"}" "$b" "$w" "$(stat -Lc %d "$d")" $(stat -fc "%a %S" "$d")'
-)
-
-_MEASURE: Final = 'for p; do du -skL "$p" 2>/dev/null | head -n 1 | cut -f 1; done'
+_MEASURE: Final = 'for path; do du -skL "$path" 2>/dev/null | head -n 1 | cut -f 1; done'
 """Prints the size of each path that exists. Files of a running server can vanish meanwhile, which is not an error."""
 
 
@@ -32,16 +23,21 @@ class Place(Struct, frozen=True):
     """a symbolic link in the path whose target is absent; else empty"""
     unwritable: str
     """the directory whose permissions or file system prevent a replacement of the path; else empty"""
+    unsafe_link: str
+    """why the doctor would not write through a symbolic link in the path; else empty"""
+    is_mount_point: bool
     device: str
     free_bytes: int
 
 
 async def locate(shell: NodeShell, path: str) -> Place:
     """Return the place of a full path. Raises ``NodeFailed``."""
-    output = await shell.run(_LOCATE, path, what=f"examine {path}")
+    output = await shell.run(script("locate"), path, what=f"examine {path}")
     try:
-        real_path, broken_link, unwritable, device, blocks, block_bytes, _ = output.decode(errors="replace").split("\0")
-        return Place(real_path, broken_link, unwritable, device, int(blocks) * int(block_bytes))
+        fields = output.decode(errors="replace").split("\0")
+        real_path, broken_link, unwritable, unsafe_link, mount_point, device, blocks, block_bytes, _ = fields
+        free_bytes = int(blocks) * int(block_bytes)
+        return Place(real_path, broken_link, unwritable, unsafe_link, bool(mount_point), device, free_bytes)
     except ValueError:
         raise shell.failure(f"cannot find the free space of {path}") from None
 

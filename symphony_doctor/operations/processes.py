@@ -128,7 +128,7 @@ async def unit_state(shell: NodeShell) -> dict[str, str]:
     """Return some properties of a node's systemd unit; none if it has another manager, or systemd does not respond."""
     if shell.service_program != "systemctl":
         return {}
-    command = shell.service_command("show --property=Id,ActiveState,SubState,InvocationID")
+    command = shell.service_command("show --property=Id,ActiveState,SubState,InvocationID,UnitFileState")
     try:
         output = await shell.manager.run(command, what="read the state of its unit")
     except NodeFailed:

@@ -9,16 +9,10 @@ from symphony_doctor.formats.printable import printable
 from symphony_doctor.operations.processes import Footprint, is_container, sign_of_life, unit_state
 from symphony_doctor.operations.shell import CONTROL_SECONDS, NodeFailed, NodeShell
 from symphony_doctor.polling import poll
+from symphony_doctor.scripts import script
 
 ENDING_SECONDS: Final = 15.0
 """Seconds in which a server must end after its stop. An operator's own command may only send a signal."""
-
-_END: Final = """
-is_server() { grep -aqsiE 'symphony|nats-server' "/proc/$1/cmdline"; }
-! is_server "$1" || kill "$1" || exit
-while is_server "$1"; do sleep 1; done
-"""
-"""Shuts down the server with the PID $1, and waits for its end. Another program may have that PID by now."""
 
 
 async def control(shell: NodeShell, action: str) -> None:
@@ -35,7 +29,8 @@ async def stop(shell: NodeShell, footprint: Footprint) -> str:
     """Stop a node. Return why its server has not ended; empty if it has. Raises ``NodeFailed``."""
     await control(shell, "stop")
     if footprint.outside_process is not None:
-        await shell.run(_END, str(footprint.outside_process), what="end its server", seconds=CONTROL_SECONDS)
+        pid = str(footprint.outside_process)
+        await shell.run(script("end_server"), pid, what="end its server", seconds=CONTROL_SECONDS)
     return await wait_for_end(shell, footprint)
 
 
@@ -68,5 +63,10 @@ async def disable(shell: NodeShell) -> str:
     # systemd cannot mask a unit whose file is in /etc/systemd/system
     with suppress(NodeFailed):
         await control(shell, "mask")
-        return "its service is disabled and masked"
-    return "its service is disabled"
+    unit = await unit_state(shell)
+    state = unit.get("UnitFileState", "")
+    if state.startswith("enabled"):
+        raise shell.failure("its service is still enabled")
+    if not state:
+        return "systemctl has disabled its service, but does not report its state"
+    return "its service is disabled and masked" if state.startswith("masked") else "its service is disabled"

@@ -20,6 +20,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor import scripts
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.command import paste_lines
@@ -59,35 +60,20 @@ _SKIP_TO_MARK: Final = f'l=; until [ "$l" = {_OUTPUT_MARK} ]; do IFS= read -r l 
 _SERVICE_MANAGERS: Final = frozenset({"systemctl", "docker"})
 """Programs that restart a service with one command, which completes even if the doctor exits."""
 
-
-_IN_DOCKER: Final = (
-    'c=$1; i=$2; u=$3; shift 3; if [ "$(docker container inspect -f "{{.State.Status}}" "$c")" = running ]; then '
-    'exec docker exec -i "$c" "$@"; fi; p=$1; shift; '
-    'exec docker run --rm -i --network none --volumes-from "$c" --user "$u" --entrypoint "$p" "$i" "$@"'
-)
-"""Runs a program with the volumes of a container: in it, or in another one while it is stopped."""
-
-_IN_POD: Final = (
-    'n=$1; p=$2; c=$3; f=$(kubectl -n "$n" get "pod/$4" --ignore-not-found -o name) || exit; shift 4; '
-    '[ -z "$f" ] || exec kubectl -n "$n" exec -i "$f" -- "$@"; exec kubectl -n "$n" exec -i "$p" -c "$c" -- "$@"'
-)
-"""Runs a program with the volumes of a pod: in its helper pod if that exists, else in the pod itself."""
-
-_MAINTAIN: Final = (
-    'o=$(mktemp) || exit; l=$2; set -- sh -c "$1"; '
-    '! flock -s -o /dev/null true 2>/dev/null || set -- flock -o "$l" "$@"; '
-    '! setsid -w true 2>/dev/null || set -- setsid -w "$@"; '
-    '"$@" </dev/null >"$o" 2>&1; s=$?; tail -n 10 -- "$o"; rm -f -- "$o"; exit $s'
-)
-"""Runs an operator's command. It outlives the doctor, since half an upgrade is worse, and never runs twice at once."""
-
 _MAINTAIN_SECONDS: Final = 3600.0
 
 _NO_VOLUMES: Final = DockerVolumes()
 
 
 class NodeFailed(NotDoneError):  # noqa: N818 - named by what it is
-    """A command on a node failed; the message names the node and what the command printed."""
+    """A command on a node failed; the message names the node and what the command printed.
+
+    ``status`` is the exit status of its script; ``None`` if that has not ended.
+    """
+
+    def __init__(self, message: str, status: int | None = None) -> None:
+        super().__init__(message)
+        self.status = status
 
 
 class NodeShell(Struct, frozen=True):
@@ -171,7 +157,8 @@ class NodeShell(Struct, frozen=True):
         return isinstance(self.place.host, SshHost)
 
     @property
-    def _is_in_container(self) -> bool:
+    def is_in_container(self) -> bool:
+        """Tell whether scripts run in the node's container, or in one with its volumes."""
         return isinstance(self.place.host, ContainerHost)
 
     @property
@@ -180,7 +167,7 @@ class NodeShell(Struct, frozen=True):
         if self.pod is not None:
             # a helper pod must mount the volumes
             return bool(self.pod.files_manifest)
-        if not self._is_in_container:
+        if not self.is_in_container:
             return True
         # another container can reach only the files in volumes
         directory = PurePosixPath(self.directory)
@@ -233,7 +220,7 @@ class NodeShell(Struct, frozen=True):
     @property
     def manager(self) -> NodeShell:
         """Return the shell that starts and stops the node: for a container, that of this machine."""
-        if not self._is_in_container:
+        if not self.is_in_container:
             return self
         local_place = replace(self.place, host=None)
         return replace(self, place=local_place)
@@ -242,9 +229,9 @@ class NodeShell(Struct, frozen=True):
         """Run an operator's command where the service is controlled. Raises ``NodeFailed`` with its last lines."""
         # the script locks this directory, so that the command never runs twice at once; for a container it runs on this
         # machine, where the node's directory does not exist
-        lock_directory = "." if self._is_in_container else self.directory
+        lock_directory = "." if self.is_in_container else self.directory
         status, output, errors = await self.manager._run_unchecked(  # noqa: SLF001 - of the same class
-            _MAINTAIN, self.filled(command), lock_directory, seconds=_MAINTAIN_SECONDS
+            scripts.script("maintain"), self.filled(command), lock_directory, seconds=_MAINTAIN_SECONDS
         )
         if status:
             lines = (output + errors).decode("utf-8", "replace").splitlines()
@@ -343,7 +330,7 @@ class NodeShell(Struct, frozen=True):
         """
         status, output, errors = await self._run_unchecked(script, *arguments, data=data, seconds=seconds)
         if status:
-            raise self.failure(f"cannot {what}", errors or output)
+            raise self.failure(f"cannot {what}", errors or output, status)
         return output
 
     async def _run_unchecked(
@@ -422,11 +409,13 @@ class NodeShell(Struct, frozen=True):
         command = _sh_command(script, *arguments)
         pod = self.pod
         if pod is not None:
-            return _sh_command(_IN_POD, pod.namespace, pod.name, pod.container, pod.files_name, *command)
+            return _sh_command(
+                scripts.script("in_pod"), pod.namespace, pod.name, pod.container, pod.files_name, *command
+            )
         if host.is_pod or not self.works_while_stopped:
             # a plain `kubectl exec` or `docker exec`, which needs a running container
             return (*host.words, *command)
-        return _sh_command(_IN_DOCKER, host.host, self.volumes.image, self.volumes.user, *command)
+        return _sh_command(scripts.script("in_docker"), host.host, self.volumes.image, self.volumes.user, *command)
 
     def _path_outside_container(self, path: str) -> str:
         """Map a path that the container cannot replace to its path on this machine. Other paths stay the same."""
@@ -436,16 +425,17 @@ class NodeShell(Struct, frozen=True):
                 return outside + path.removeprefix(inside)
         return path
 
-    def failure(self, summary: str, output: bytes = b"") -> NodeFailed:
+    def failure(self, summary: str, output: bytes = b"", status: int | None = None) -> NodeFailed:
         """Return the error for a failed command, with one line from its output, or with advice on sudo's password."""
-        detail = harmless_line(output.decode("utf-8", "replace"))
+        # the scripts reach directories through descriptors, which mean nothing to a reader
+        detail = harmless_line(re.sub(r"/proc/self/fd/\d/", "", output.decode("utf-8", "replace")))
         host = self.place.host
         if isinstance(host, SshHost) and host.sudo and requires_password(detail):
             detail = sudo_obstacle(host, detail)
         message = f"{self.name}: {summary}"
         if detail:
             message += f": {detail}"
-        return NodeFailed(printable(message))
+        return NodeFailed(printable(message), status)
 
 
 def _after_mark(output: bytes) -> bytes:
@@ -456,6 +446,11 @@ def _after_mark(output: bytes) -> bytes:
 def _sh_command(script: str, *arguments: str) -> tuple[str, ...]:
     """Return the command that runs a script with the arguments as $1, $2 and so on."""
     return ("sh", "-c", script, "sh", *arguments)
+
+
+def local_shell(name: str, directory: Path, environment: Mapping[str, str]) -> NodeShell:
+    """Return a shell that changes files on this machine, and controls no service."""
+    return NodeShell(name, NodeDirectory(directory), environment, service="")
 
 
 def shell_of(

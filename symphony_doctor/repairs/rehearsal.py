@@ -56,6 +56,8 @@ class Rehearsal:
         # the planner has judged the volumes of a container
         if not is_container(shell):
             file = await locate(shell, path)
+            # the backup is next to a link, and the new content next to its target
+            require_writable(file, shell.name)
             require_writable(await locate(shell, file.real_path), shell.name)
 
     async def start(self, name: str, *, is_changed: bool = False) -> None:

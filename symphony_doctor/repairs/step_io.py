@@ -13,8 +13,7 @@ from pathlib import Path, PurePosixPath
 
 from msgspec.structs import asdict
 
-from symphony_doctor import atomic_files as files
-from symphony_doctor import polling
+from symphony_doctor import atomic_files, polling
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.journal import StepRecord
 from symphony_doctor.changes.session import Change, ChangeSession
@@ -26,9 +25,10 @@ from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.report import Report
 from symphony_doctor.operations import files as node_files
-from symphony_doctor.operations.shell import NodeFailed, NodeShell
+from symphony_doctor.operations.shell import NodeFailed, NodeShell, local_shell
 from symphony_doctor.repairs.action_requests import ActionRequests
 from symphony_doctor.safety.gate import Gate
+from symphony_doctor.scripts import REFUSED_STATUS, UNCHANGED_STATUS
 from symphony_doctor.sources.remote.host import SshHost, is_remote, split_location
 
 Compose = Callable[[Sequence[NodeShell], int], Awaitable[Sequence[Mapping[str, bytes]]]]
@@ -241,7 +241,7 @@ class StepIO(ActionRequests):
         host, remote_path = split_location(path)
         if host:
             return await self._remote_shell(path).read(remote_path)
-        return files.read(self._local_path(path))
+        return atomic_files.read(self._local_path(path))
 
     def keep(self, content: bytes) -> str:
         """Store a backup of ``content`` next to the journal, and return its path."""
@@ -267,58 +267,41 @@ class StepIO(ActionRequests):
         With ``keep``, the old file stays next to it.
         """
         self._must_have_begun()
-        await self._replace(path, expected, content, keep=keep)
+        shell, file = self._reach(path)
+        backup = self.kept_name(file) if keep else ""
+        try:
+            await node_files.replace(shell, file, expected, content, backup)
+        except NodeFailed as error:
+            if error.status == REFUSED_STATUS:
+                raise RepairRefused(str(error)) from None
+            if error.status == UNCHANGED_STATUS:
+                raise RepairFailed(f"{error}; the file was not changed") from None
+            raise RepairUncertain(str(error)) from None
         self.has_replaced_file = True
 
-    async def _replace(self, path: str, expected: bytes | None, content: bytes | None, *, keep: bool) -> None:
-        """Write ``content`` to a local or remote file that still has the ``expected`` content.
-
-        ``None`` stands for no file. With ``keep``, the old file stays as a backup.
-        """
-        host, remote_path = split_location(path)
-        if not host:
-            local_path = self._local_path(path)
-            backup = Path(self.kept_name(path)) if keep else None
-            files.replace(local_path, expected, content, backup)
-            return
-
-        shell = self._remote_shell(path)
-        if await shell.read(remote_path) != expected:
-            raise RepairRefused(f"{path} changed since it was read")
-        _, remote_backup = split_location(self.kept_name(path))
-        try:
-            if content is None:
-                if keep and expected is not None and not await shell.exists(remote_backup):
-                    await node_files.copy(shell, remote_path, shell, remote_backup)
-                await node_files.remove(shell, remote_path)
-            else:
-                await node_files.write(shell, remote_path, content, remote_backup if keep else "")
-        except NodeFailed as error:
-            raise RepairUncertain(str(error)) from None
-
     def kept_name(self, path: str) -> str:
-        """Return the path of a replaced file's backup. For a local symbolic link, it is next to the target."""
-        file = path if is_remote(path) else os.path.realpath(path)
-        return f"{file}.before-{self.mark}"
+        """Return the path of a replaced file's backup. For a symbolic link, it is next to the link."""
+        return f"{path}.before-{self.mark}"
 
     async def discard(self, path: str, kept: str, expected: str) -> bool:
         """Remove the backup ``kept`` of ``path``, and the temporary file of an interrupted write.
 
         The backup stays unless its SHA-256 is ``expected``. Return true if anything was removed.
         """
-        host, backup = split_location(kept)
-        if not host:
-            return files.discard(self._local_path(path), self._local_path(kept), expected)
+        shell, file = self._reach(path)
+        _, backup = self._reach(kept)
+        try:
+            return await node_files.discard_edit(shell, file, backup, expected)
+        except NodeFailed as error:
+            raise RepairFailed(str(error)) from None
 
-        shell = self._remote_shell(kept)
-        _, remote_path = split_location(path)
-        temporary_file = node_files.unfinished(remote_path)
-        leftovers = [file for file in (temporary_file, backup) if await shell.exists(file)]
-        if backup in leftovers and files.digest(await shell.read(backup)) != expected:
-            leftovers.remove(backup)
-        for file in leftovers:
-            await node_files.remove(shell, file)
-        return bool(leftovers)
+    def _reach(self, location: str) -> tuple[NodeShell, str]:
+        """Return the shell that changes a local or remote file, and the file's full path there."""
+        host, path = split_location(location)
+        if host:
+            return self._remote_shell(location), path
+        file = self._local_path(location).absolute()
+        return local_shell("this machine", file.parent, self._change.session.request.environment), str(file)
 
     def _remote_shell(self, location: str) -> NodeShell:
         """Return a shell for a remote file. Raises ``RepairRefused`` outside the directories of nodes and resolvers."""

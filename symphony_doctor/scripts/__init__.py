@@ -15,6 +15,9 @@ from typing import Final
 REFUSED_STATUS: Final = 45
 """The exit status of ``refuse``: the script has not made a change, because that would be unsafe."""
 
+UNCHANGED_STATUS: Final = 46
+"""The exit status of an edit that has failed, and has left the file as it was."""
+
 _SOURCE: Final = r'(?m)^\. "\$\{0%/\*\}/(\w+)\.sh"\n'
 _FUNCTION: Final = r"(?ms)^(\w+)\(\) [{(]\n.*?^[})]\n"
 
@@ -69,7 +72,8 @@ def _library_functions(code: str, *, is_guarded: bool) -> dict[str, str]:
 
 @cache
 def _code(name: str, *, is_guarded: bool) -> str:
-    """Return a file without its comments and empty lines."""
+    """Return a file without its comments and empty lines, and with continued lines joined."""
     text = files(__package__).joinpath(f"{name}.sh").read_text("utf-8")
     code = re.sub(r"(?m)^ *(?:#.*)?\n", "", text)
+    code = re.sub(r"\\\n *", "", code)
     return code if is_guarded else re.sub(r"\bguarded ", "", code)

@@ -19,10 +19,16 @@ is_file() {
     [ -f "$1" ] && [ ! -L "$1" ]
 }
 
-# Fails if $1 is a link. If $1 is inside a backup, this also applies to its parents up to the backup's name.
+# Fails if $1 is a link.
 reject_link() {
     [ ! -L "$1" ] || fail "$1 is a symbolic link"
-    case $1 in *[./]before-*/*) reject_link "${1%/*}" ;; esac
+}
+
+# Fails if the path $1 has a link at or below the name of a backup. Printed scripts need this, since they are not guarded.
+reject_linked_backup() {
+    case $1 in *.before-* | */before-join-*) ;; *) return 0 ;; esac
+    [ ! -L "$1" ] || fail "$1 is a symbolic link"
+    reject_linked_backup "$(dirname "$1")"
 }
 
 # Prints an identity of the mount that has the directory $1. The device is not enough: two bind mounts can share it.
@@ -35,6 +41,7 @@ share_mount() {
     [ "$(mount_of "$1")" = "$(mount_of "$2")" ]
 }
 
+# Tells whether $1 is a mount point. One that this user cannot read does not count.
 is_mount_point() {
     [ ! -L "$1" ] && [ -r "$1/." ] && [ -r "$1/.." ] && ! share_mount "$1" "$1/.."
 }
@@ -43,6 +50,13 @@ is_mount_point() {
 # cannot be renamed.
 is_fixed() {
     [ -d "$1" ] && [ -L "$1" ] || is_mount_point "$1"
+}
+
+# Calls the function $2 for each $entry of the directory $1, except temporary ones and those of the file system.
+each_entry() {
+    for entry in "$1"/* "$1"/.*; do
+        case $entry in */. | */.. | */lost+found | *.part) ;; *) [ ! -e "$entry" ] || "$2" ;; esac
+    done
 }
 
 # Replaces anything at the temporary name $1 with an empty directory, and opens it as $private.
@@ -58,7 +72,7 @@ open_private() {
     exec 9<"$1/."
     private=/proc/self/fd/9
     # another user may have exchanged it since its creation. Only root is sure to own the directories that it makes
-    case $(id -u):$(stat -Lc %u:%A $private):$(readlink $private) in
+    case $(id -u):$(stat -Lc %u:%A "$private"):$(readlink "$private") in
     0:0:drwx--?---:*/"${1##*/}" | [1-9]*/"${1##*/}") ;;
     *) fail "$1 is not private" ;;
     esac
@@ -68,8 +82,8 @@ open_private() {
 copy_privately() {
     guarded rm -rf "$2"
     make_private "$2.part"
-    cp -aL "$1" $private/copy
-    guarded mv -T $private/copy "$2"
+    cp -aL "$1" "$private/copy"
+    guarded mv -T "$private/copy" "$2"
     guarded rmdir "$2.part"
 }
 
@@ -121,7 +135,7 @@ create_directory() (
     done
     make_private "$top.symphony-doctor"
     mkdir -p "$private/new${1#"$top"}"
-    adopt $private/new "$(dirname "$top")"
-    guarded mv -T $private/new "$top"
+    adopt "$private/new" "$(dirname "$top")"
+    guarded mv -T "$private/new" "$top"
     guarded rmdir "$top.symphony-doctor"
 )

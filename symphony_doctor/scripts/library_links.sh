@@ -96,23 +96,24 @@ read_link() {
     ! is_own_name "$1" || refuse "$1 is a symbolic link"
     link_status=$(stat -c "%u %i %z" "$1")
     link_text=$(readlink "$1")
-    link_groups=$(id -G "$(stat -c %U "$1")" 2>/dev/null | tr " " ,)
-    # the owner and the text must be those of the same link
-    [ "$(stat -c "%u %i %z" "$1")" = "$link_status" ] || refuse "$1 was replaced meanwhile"
-    case $link_text in "" | *[[:cntrl:]]*) refuse "$1 is a symbolic link with an unusable target" ;; esac
     case ${link_status%% *} in
     0 | "$(id -u)") ;;
     *)
         foreign_link=$1
+        link_groups=$(id -G "$(stat -c %U "$1")" 2>/dev/null | tr " " ,)
         link_owners="$link_owners ${link_status%% *}:,$link_groups,"
         ;;
     esac
+    # the owner and the text must be those of the same link
+    [ "$(stat -c "%u %i %z" "$1")" = "$link_status" ] || refuse "$1 was replaced meanwhile"
+    case $link_text in "" | *[[:cntrl:]]*) refuse "$1 is a symbolic link with an unusable target" ;; esac
 }
 
 # Tells whether the path $1 has, or is below, a name that the doctor gives to a temporary file, a backup or a marker.
 is_own_name() {
     case $1/ in
-    *.part/* | *.symphony-doctor/* | *[./]before-* | */restore-point-* | */second-copies* | */unfinished-copy/) ;;
+    *.part/* | *.symphony-doctor/* | */unfinished-copy/) ;;
+    *.before-* | */before-join-* | */restore-point-* | */second-copies*) ;;
     *) return 1 ;;
     esac
 }
@@ -126,9 +127,10 @@ forget_permitted_owners() {
     link_owners=$unpermitted
 }
 
+# Refuses if an owner is left in $link_owners.
 require_permitted_owners() {
-    [ -z "$link_owners" ] ||
-        refuse "the owner of the symbolic link $foreign_link may not write ${real:-/}. If you trust the link, give it to root with chown -h"
+    advice="If you trust the link, run chown -h root on it"
+    [ -z "$link_owners" ] || refuse "the owner of the link $foreign_link may not write ${real:-/}. $advice"
 }
 
 # Tells whether the link owner $1 may write the path $2, or create it.

@@ -52,6 +52,7 @@ from symphony_doctor.safety.node_store import fixed_paths
 from symphony_doctor.steps import file_commands, fixed_directories
 from symphony_doctor.steps.containers import Containers, pod_of
 from symphony_doctor.steps.edits import located
+from symphony_doctor.steps.file_commands import FileCommand, script_command
 from symphony_doctor.steps.managers import Program, manager_of
 from symphony_doctor.steps.scaling import FIX_REPLICAS, Scalings
 from symphony_doctor.steps.surroundings import Access, Surroundings, completed
@@ -185,11 +186,11 @@ class _Pass:
             case MoveTorn():
                 store = self._path(step.node, step.store)
                 target = self._path(step.node, step.target)
-                words = file_commands.move_existing(store, target, step.parts)
-                return self._change(step.node, words, store, target)
+                return self._change(step.node, [file_commands.move_existing(store, target, step.parts)], store, target)
             case ChangeOwner():
                 path = self._path(step.node, step.path)
-                return self._change(step.node, ("chown", "-hR" if step.is_tree else "-h", str(step.user), path), path)
+                command = script_command("change_owner", *file_commands.owner_arguments(path, step))
+                return self._change(step.node, [command], path)
             case MakeDirectory():
                 path = self._path(step.node, step.path)
                 self._last_directory = (step.node, path)
@@ -247,8 +248,8 @@ class _Pass:
         action = "start" if isinstance(step, Start) else step.operation.value
         process = outside_process(self._renderer.cluster.node(step.node or ""))
         if process is not None and manager.program is Program.SYSTEMD and not isinstance(step, Start):
-            wait = Command(("tail", f"--pid={process}", "-f", "/dev/null"))
-            return Command(("sudo", "kill", str(process))), wait, manager.control(action)
+            end_server = script_command("end_server", str(process))
+            return Command(("sudo", *end_server.printed)), manager.control(action)
         of_pod = self._containers.control(step.node, action)
         return of_pod if of_pod is not None and manager.program is Program.KUBERNETES else (manager.control(action),)
 
@@ -258,10 +259,10 @@ class _Pass:
         if step.doubt:
             yield Command((), comment=step.doubt)
 
-    def _change(self, node: str | None, words: tuple[str, ...], *paths: str) -> tuple[Command, ...]:
-        """Return the commands that run ``words`` as root to change ``paths`` on a node."""
+    def _change(self, node: str | None, commands: Iterable[FileCommand], *paths: str) -> tuple[Command, ...]:
+        """Return the commands that run ``commands`` as root to change ``paths`` on a node."""
         before = self._containers.before_change(node, paths)
-        return *before, Command(self._as_root(node, words))
+        return *before, *(Command(self._as_root(node, command.printed)) for command in commands)
 
     def _as_root(self, node: str | None, words: tuple[str, ...], *, has_input: bool = False) -> tuple[str, ...]:
         """Return a command with sudo, or inside the container of a node."""
@@ -277,9 +278,9 @@ class _Pass:
         parent = posixpath.dirname(target)
         has_parent = self._last_directory == (step.node, parent)
         self._last_directory = (step.node, parent)
-        for words in file_commands.move(path, target, is_on_one_disk=isinstance(step.target, Aside)):
-            if not (has_parent and words == file_commands.make_directory(parent)):
-                yield from self._change(step.node, words, path, target)
+        done = file_commands.make_directory(parent) if has_parent else ()
+        commands = file_commands.move(path, target, is_on_one_disk=isinstance(step.target, Aside))
+        yield from self._change(step.node, [command for command in commands if command not in done], path, target)
 
     def _copy(self, step: CopyFiles) -> Iterator[Command]:
         """Yield the commands of a copy, all for the host of its source."""
@@ -304,11 +305,11 @@ class _Pass:
         yield from self._containers.before_change(step.node, (path, target) if is_local else (path,))
         for call in (*copy.stage, *copy.place):
             if is_by_ssh:
-                on_target = ("ssh", step.to, "sudo", *for_login_shell(call.words))
+                on_target = ("ssh", step.to, "sudo", *for_login_shell(call.command.printed))
             else:
-                on_target = self._as_root(step.to, call.words, has_input=bool(call.feed))
-            if call.feed:
-                on_source = self._as_root(step.node, call.feed)
+                on_target = self._as_root(step.to, call.command.printed, has_input=call.feed is not None)
+            if call.feed is not None:
+                on_source = self._as_root(step.node, call.feed.printed)
                 yield Command(on_source, pipe=on_target, checks_pipe=not call.notices_short_input)
             else:
                 yield Command(on_target)
@@ -332,8 +333,8 @@ class _Pass:
         commands = [fetch for fetch in fetches if fetch.withheld][:1]
         if not commands:
             paths = [self._path(step.node, file) for file in CONFIGURATION]
-            install = file_commands.install_files(paths, self._renderer.mark)
-            commands = [*fetches, Command(self._as_root(step.node, install))]
+            install = script_command("install_received", Aside("").marked(self._renderer.mark), *paths)
+            commands = [*fetches, Command(self._as_root(step.node, install.printed))]
         yield from (replace(command, configuration_of=step.source) for command in commands)
         yield from self._edit(Edit(CONFIGURATION, node=step.node))
 
@@ -341,18 +342,20 @@ class _Pass:
         """Return the command that copies a configuration file of the source to a temporary name on the node."""
         original = self._renderer.path(step.source, file)
         target = self._path(step.node, file)
-        partial = target + PARTIAL_SUFFIX
+        read = ("cat", path_argument(original))
         pods = self._renderer.pods
         if step.node in pods and step.source in pods:
             self._containers.require_changeable(step.node, (target,))
-            receive = self._as_root(step.node, file_commands.receive_file(partial), has_input=True)
-            return Command(self._as_root(step.source, ("cat", path_argument(original))), pipe=receive, checks_pipe=True)
-        if self._share_machine(step.source, step.node or ""):
-            return Command(("sudo", "cp", "-p", path_argument(original), partial))
-        if step.node in pods or _remote_flaw(step.source, original):
+            on_source = self._as_root(step.source, read)
+        elif self._share_machine(step.source, step.node or ""):
+            on_source = ("sudo", *read)
+        elif step.node in pods or _remote_flaw(step.source, original):
             why = "keep the old symphony.config and nats.config, and copy those of this node by hand"
             return Command(("scp", step.source), withheld=why)
-        return Command(("scp", f"{step.source}:{original}", partial))
+        else:
+            on_source = ("ssh", step.source, "sudo", *read)
+        receive = script_command("receive_file", target + PARTIAL_SUFFIX)
+        return Command(on_source, pipe=self._as_root(step.node, receive.printed, has_input=True), checks_pipe=True)
 
     def _derive_configuration(self, step: DeriveConfiguration) -> Iterator[Command]:
         """Yield the way by hand: copy both files if neither has an identity, else edit the damaged ones."""

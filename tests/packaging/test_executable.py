@@ -7,6 +7,7 @@ import re
 import shutil
 import subprocess
 import sys
+import zipfile
 from pathlib import Path
 
 import pytest
@@ -125,6 +126,14 @@ def test_it_needs_glibc_alone_and_writes_nothing(tmp_path: Path) -> None:
     assert "127.0.0.1:1" in done.stdout, done
     assert [each.stderr.splitlines()[-1:] for each in late if each.returncode] == []
     assert files() == before
+
+
+def test_it_has_the_shell_scripts() -> None:
+    scripts = (Path(__file__).parents[2] / "symphony_doctor" / "scripts").glob("*.sh")
+    with zipfile.ZipFile(PROGRAM) as archive:
+        packed = {name for name in archive.namelist() if name.endswith(".sh")}
+
+    assert packed >= {f"symphony_doctor/scripts/{script.name}" for script in scripts}
 
 
 def test_why_has_its_table_of_errors(tmp_path: Path) -> None:

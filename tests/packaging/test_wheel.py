@@ -66,6 +66,7 @@ def in_tree(pattern: str) -> set[str]:
 def test_every_module_of_the_tree_is_in_the_wheel_and_nothing_else(wheel: Path) -> None:
     data = {
         "symphony_doctor/py.typed",
+        "symphony_doctor/scripts/library.sh",
         "symphony_doctor/reports/report-v1.schema.json",
         "symphony_doctor/reports/html/page.html.j2",
         "symphony_doctor/reports/html/page.css",

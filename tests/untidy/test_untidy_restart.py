@@ -206,6 +206,11 @@ def test_a_fix_that_is_killed_in_its_restart_continues(tmp_path: Path, version: 
             await audit.expect_losses_in_memory(one)
             name = "node2"
             await one.lab.break_("config-drift", name)
+            outside = tmp_path / "outside"
+            outside.write_text("not of the cluster")
+            configs = [one.root / name / file for file in ("nats.config", "symphony.config")]
+            for config in configs:
+                config.with_name(f"{config.name}.symphony-doctor").symlink_to(outside)
             service = lab_service(one.root)
             command = [*commands.fix(one), "--restart", "--service", service]
             before = one.lab.node(name).pid
@@ -218,6 +223,8 @@ def test_a_fix_that_is_killed_in_its_restart_continues(tmp_path: Path, version: 
             assert abandoned_work(one.root / "journal") == []
             # its status can be 1: some streams have no room for replicas
             assert "CF008" not in done.output
+            assert outside.read_text() == "not of the cluster"
+            assert not any(config.is_symlink() for config in configs)
             assert one.lab.node(name).pid not in {None, before}
             assert await audit.after_change(one) == []
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
+from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.action import ActionIO, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
@@ -14,6 +15,7 @@ from symphony_doctor.operations.places import Place, locate, size_of
 from symphony_doctor.repairs.actions._procedure_steps import Executable, marked_path, shell_of_node
 from symphony_doctor.safety.copy_room import lack_of_room, reserved_on
 from symphony_doctor.safety.server_files import versions_in
+from symphony_doctor.steps.file_commands import remains_of
 from symphony_doctor.steps.fixed_directories import INCOMING
 
 
@@ -37,6 +39,8 @@ async def require_reachable(names: Sequence[str], action_io: ActionIO) -> None:
 
 def require_writable(place: Place, name: str) -> None:
     """Raise ``RepairRefused`` if a path on the node ``name`` cannot be replaced."""
+    if place.unsafe_link:
+        raise RepairRefused(printable(f"{name}: {place.unsafe_link}"))
     if place.unwritable:
         raise RepairRefused(
             f"{place.unwritable} on {name} is not writable. Use its owner or sudo, or make its file system writable"
@@ -82,7 +86,7 @@ class _Preflight:
         size = await self._size(source, target if is_return else step.path, step.members)
         if not step.members:
             # the copy first removes the remains of an interrupted one
-            remains = (target + PARTIAL_SUFFIX, f"{target}/{INCOMING}{PARTIAL_SUFFIX}")
+            remains = (*remains_of(target + PARTIAL_SUFFIX), *remains_of(f"{target}/{INCOMING}{PARTIAL_SUFFIX}"))
             freed = await size_of(shell_of_node(self._action_io, step.to), *remains)
             self._bytes_on_disk[self._host(step.to), destination.device] -= freed
         is_whole_store = not step.members and marked_path(step.path).endswith("/jetstream")

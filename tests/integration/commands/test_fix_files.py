@@ -127,7 +127,7 @@ def test_a_disk_that_is_full_in_the_middle_leaves_the_old_file(tmp_path: Path, s
     filled(small_disk)
     done = fix(folders, tmp_path / "journal")
     assert path.read_bytes() == old
-    assert "no space left on device" in done.stdout + done.stderr
+    assert "no space left on device; the file was not changed" in " ".join(done.stdout.lower().split())
     assert done.returncode in {1, 2}
     assert sorted(each.name for each in folders[1].iterdir() if "doctor" in each.name or "before" in each.name) == []
 
@@ -186,18 +186,21 @@ def test_a_repair_that_fails_says_so_by_its_status_and_leaves_nothing(
     assert "no step that can be undone" in undo(tmp_path / "journal").stderr
 
 
-def test_what_a_killed_repair_left_is_named_and_removed(tmp_path: Path) -> None:
+def test_what_a_killed_repair_left_is_named_and_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     folders = written(tmp_path)
-    # what comes first makes the journal and looks at the nodes
-    left = ""
-    at = 14
-    journal = tmp_path
-    with Killer(*arguments(folders)) as killer:
-        while not left:
-            journal = tmp_path / f"journal{at}"
-            assert killer.kill(at, "--journal", journal) == -9, "it never left its copy beside the old file"
-            left = next((each.name for each in folders[1].glob("symphony.config.before-*")), "")
-            at += 1
+    journal = tmp_path / "journal"
+    # before the last rename, this kills the doctor, which is the parent of the script's process group, and that group
+    mv = tmp_path / "programs" / "mv"
+    mv.parent.mkdir()
+    mv.write_text(
+        '#!/bin/sh\nfield() { cut -d " " -f "$1" "/proc/$2/stat"; }\n'
+        'case "$*" in */symphony.config) kill -9 "$(field 4 "$(field 5 $$)")" 0;; esac; exec /bin/mv "$@"\n'
+    )
+    mv.chmod(0o755)
+    with monkeypatch.context() as patch:
+        patch.setenv("PATH", str(mv.parent), prepend=os.pathsep)
+        assert fix(folders, journal).returncode == -9
+    (left,) = (path.name for path in folders[1].glob("symphony.config.before-*"))
     assert f"removes {folders[1] / left}" in journal_text(journal)
     done = undo(journal)
     assert "was not changed; removed the copy next to it" in done.stdout

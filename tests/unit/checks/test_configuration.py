@@ -159,7 +159,7 @@ def test_cf006_fault_names_the_node_to_copy_from(tmp_path: Path) -> None:
     (tree.directory("node1") / "nats.config").unlink()
     (finding,) = found("CF006", tree.cluster())
     assert finding.nodes == ("node1",)
-    assert f"node2:{tmp_path}/node2/symphony.config" in finding.remedies[0].lines[0]
+    assert f"ssh node2 sudo cat {tmp_path}/node2/symphony.config" in finding.remedies[0].lines[0]
 
 
 def test_cf001_fault_tells_how_to_look_at_the_file(tmp_path: Path) -> None:
@@ -204,7 +204,7 @@ def test_cf006_fault_after_a_node_that_was_not_read(tmp_path: Path) -> None:
     finding = next(each for each in found("CF006", cluster) if "node2" in each.title)
     assert finding.subject.kind == "node"
     assert finding.evidence[0].where == str(tree.directory("node2") / "symphony.config")
-    assert finding.remedies[0].lines[0].startswith("scp node")
+    assert finding.remedies[0].lines[0].startswith("bash -o pipefail -c 'ssh node")
     assert "scp node2:" not in finding.remedies[0].lines[0]
 
 
@@ -255,7 +255,7 @@ def test_cf001_fault_a_new_machine_gets_the_files_of_another_node(tmp_path: Path
     assert finding.title == "node2 has neither symphony.config nor nats.config"
     remedy = finding.remedies[0]
     assert remedy.title.startswith("If the machine of node2 is new: Copy symphony.config and nats.config from node1")
-    assert f"node1:{tmp_path}/node1/nats.config" in remedy.lines[1]
+    assert f"ssh node1 sudo cat {tmp_path}/node1/nats.config" in remedy.lines[1]
 
 
 def test_cf006_fault_copies_from_a_node_that_has_an_identity(tmp_path: Path) -> None:
@@ -265,7 +265,7 @@ def test_cf006_fault_copies_from_a_node_that_has_an_identity(tmp_path: Path) -> 
         tree.write(name, "symphony.config", '{"network": {"uiport": 8282}}')
         tree.write(name, "nats.config", "port: 4222\n")
     commands = [finding.remedies[0].lines[0] for finding in found("CF006", tree.cluster())]
-    assert [command.split(":")[0] for command in commands] == ["scp node3", "scp node3"]
+    assert ["ssh node3 sudo cat " in command for command in commands] == [True, True]
 
 
 @pytest.mark.parametrize(("code", "key"), [("RT004", "server_name"), ("RT001", "  name"), ("ID002", "system_account")])

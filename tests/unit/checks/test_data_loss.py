@@ -629,7 +629,7 @@ def test_js013_fault_single_copies_on_most_nodes(tree: Tree) -> None:
     for name in NODES[:2]:
         write_stream(tree.directory(name) / "former" / "jetstream", USER, f"OF-{name}", replicas=1, last=10)
     (remedy,) = only("JS013", tree.cluster()).remedies
-    copies = [each for each in remedy.commands if isinstance(each, Command) and "cp" in each.arguments]
+    copies = [each for each in remedy.commands if isinstance(each, Command) and "diff" in each.arguments]
     assert [each.node for each in copies] == ["node1", "node2"]
     for each in copies:
         assert f"{tree.directory(each.node)}/former/jetstream/{USER}/streams/OF-{each.node}" in each.arguments
@@ -708,7 +708,7 @@ def test_dl005_fault_what_a_node_alone_has_is_put_back_from_its_own_store(tree: 
     write_stream(store(tree, "node2"), USER, "SINGLE", last=50, replicas=1)
     cluster = tree.cluster()
     lines = [line for line in only("DL005", cluster).remedies[0].lines if "storage.before" in line and "node2" in line]
-    _, moved, put_back, _ = lines
+    _, moved, put_back, _ = (line for line in lines if "reject_linked_backup" not in line)
     former = moved.split()[-1].removesuffix("/jetstream")
     assert moved.startswith("sudo mv -T ")
     assert former != str(store(tree, "node2").parent) + ".before"

@@ -30,7 +30,7 @@ def logged(*messages: str) -> Cluster:
 def test_ac010_by_the_log(message: str, reason: str) -> None:
     finding = only("AC010", logged(message.format(NEW, reason)))
     assert (finding.nodes, finding.title.rpartition(": ")[2]) == (("node2",), reason)
-    assert "chown -R" in finding.remedies[0].lines[-1]
+    assert "chown -h" in finding.remedies[0].lines[-1]
 
 
 @pytest.mark.parametrize(

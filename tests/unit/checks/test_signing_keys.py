@@ -110,4 +110,4 @@ def test_ac003_fault_accounts_of_another_cluster() -> None:
     finding = only("AC003", rebuilt(cluster, cluster.nodes))
     assert finding.title == "node1, node2 and node3 have 3 accounts of another operator"
     assert finding.remedies[0].title.startswith("If another cluster uses the same directory: Edit nats.config")
-    assert len(finding.remedies[1].commands) == (1 + 3) * len(cluster.nodes)  # a directory, and three files
+    assert len(finding.remedies[1].commands) == (2 + 3) * len(cluster.nodes)  # a checked directory, and three files

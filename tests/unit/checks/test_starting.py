@@ -32,7 +32,7 @@ JETSTREAM = "Can't start JetStream: "
 
 # what nats-server 2.15.1 wrote where it could not start
 REASONS = {
-    JETSTREAM + "storage directory is not a directory": (FatalReason.PERMISSION, "chown -R"),
+    JETSTREAM + "storage directory is not a directory": (FatalReason.PERMISSION, "chown -h"),
     JETSTREAM + f"mkdir {STORE}/$SYS: permission denied": (FatalReason.PERMISSION, f"{STORE}"),
     JETSTREAM + f"could not create storage directory - mkdir {STORE}: read-only file system": (
         FatalReason.READ_ONLY,

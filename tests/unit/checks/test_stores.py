@@ -44,7 +44,7 @@ def complaining(kind: LogKind, about: str, *, ago: float) -> Cluster:
     ("problem", "title", "command"),
     [
         ("too many open files", "too many open files", "sudo systemctl edit symphony"),
-        ("permission denied", "permission denied", "sudo chown -R --reference "),
+        ("permission denied", "permission denied", " sh /node2/accounts /node2/storage 0 /node2/storage/jetstream 64"),
         ("read-only file system", "the file system is read-only", "findmnt --target /node2/storage/jetstream"),
         ("input/output error", "the disk has input/output errors", "sudo dmesg --level=err"),
         ("stale NFS file handle", "its NFS mount is stale", "findmnt --target /node2/storage/jetstream"),
@@ -249,7 +249,7 @@ def test_js020_fault_one_disk_is_not_mounted() -> None:
     lines = finding.remedies[0].lines
     at = lines.index("sudo mount /data")
     assert re.fullmatch(r"sudo mv -T /data/nats/jetstream /data\.before-\d{8}-\d{6}", lines[at - 1])
-    assert lines[at + 1].startswith('sudo sh -c \'[ -e "$1" ] || ')
+    assert re.search(r" sh /data\.before-\d{8}-\d{6} /data/nats/jetstream$", lines[at + 1])
 
 
 def test_js020_fault_after_a_power_failure() -> None:

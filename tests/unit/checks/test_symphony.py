@@ -142,10 +142,11 @@ def test_sy003_absent() -> None:
     assert silent("SY003", healthy())
 
 
-@pytest.mark.parametrize(("user", "programs"), [(7, ["chmod"]), (0, ["chmod"]), (990, ["chown", "chmod"]), (None, [])])
-def test_sy003_the_server_keeps_its_access(user: int | None, programs: list[str]) -> None:
+@pytest.mark.parametrize(("user", "new_owners"), [(7, [()]), (0, [()]), (990, [("990",)]), (None, [])])
+def test_sy003_the_server_keeps_its_access(user: int | None, new_owners: list[tuple[str, ...]]) -> None:
     steps = only("SY003", public(user)).remedies[0].procedure
-    assert [each.arguments[0] for each in steps if hasattr(each, "arguments")] == programs
+    # sh -c SCRIPT sh FILE [OWNER]
+    assert [step.arguments[5:] for step in steps if hasattr(step, "arguments")] == new_owners
 
 
 def test_sy003_near_miss_a_copy_or_no_seed() -> None:

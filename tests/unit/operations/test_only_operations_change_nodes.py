@@ -1,9 +1,10 @@
-"""No code outside ``operations`` runs a script that changes a node."""
+"""Only ``operations`` changes a node, and only ``scripts`` has shell code that changes a file."""
 
 from __future__ import annotations
 
 import ast
 import re
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -12,47 +13,68 @@ import symphony_doctor
 
 PACKAGE = Path(symphony_doctor.__file__).parent
 
-EXCEPTIONS = {
+CHECKS = Path(__file__).parents[3] / "checks"
+
+MAY_RUN = {
     "changes/remote_lock.py": "its lock file is not a file of the node",
     "repairs/step_io.py": "it passes the commands of a third party's action on",
 }
 
 CHANGE = re.compile(
     r"(?:^|[;&|({]|\b(?:then|else|do|exec|xargs(?: -\w+)*))\s*"
-    r"(?:(?:mv|cp|rm|rmdir|mkdir|ln|touch|chown|chmod|tee|dd|truncate|kill|sed -i) +[-\"$/]|tar [^|;]*-x)"
-    r"| -delete\b|>\s*\"?\$",
+    r"(?:(?:mv|cp|rm|rmdir|mkdir|ln|touch|chown|chmod|truncate|sed -i) +[-\"$/]|tar [^|;]*-x)"
+    r"| -delete\b|(?<!\w)>\s*\"\$\w",
     re.MULTILINE,
 )
 
+CHANGING_PROGRAMS = {"mv", "cp", "scp", "rm", "ln", "chown", "chgrp", "chmod", "sed", "kill"}
 
-def changes_a_node(source: str) -> bool:
-    """Tell whether a module runs any program on a node, or runs scripts there and has one that changes something."""
-    nodes = list(ast.walk(ast.parse(source)))
-    runs_scripts = False
-    for call in nodes:
-        if isinstance(call, ast.Call) and isinstance(call.func, ast.Attribute):
-            method = call.func.attr
-            is_of_node = re.search(r"shell|node|_io\b", ast.unparse(call.func.value))
-            if is_of_node and method in {"execute", "send", "started"}:
+
+def modules() -> Iterator[tuple[str, str]]:
+    """Yield the name and the source of each module, except those for throwaway servers."""
+    for top, folder in ((PACKAGE, PACKAGE), (CHECKS.parent, CHECKS)):
+        for path in folder.rglob("*.py"):
+            name = str(path.relative_to(top))
+            if not name.startswith("lab/"):
+                yield name, path.read_text()
+
+
+def runs_programs(source: str) -> bool:
+    """Tell whether a module runs one of the scripts on a node, or any other program."""
+    return bool(re.search(r"(?:shell|node|_io)\b[^ ]*\.(?:execute|send|started)\(|\.run\(\s*script\(", source))
+
+
+def has_own_change(source: str) -> bool:
+    """Tell whether a module has shell code that changes a file, or a ``Run`` step with a program that does."""
+    if not re.search(r"\$|Run\(", source):
+        return False
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.Constant) and isinstance(node.value, str) and CHANGE.search(node.value):
+            return True
+        if isinstance(node, ast.Call) and ast.unparse(node.func) == "Run":
+            words = {word.value for word in ast.walk(node) if isinstance(word, ast.Constant)}
+            if words & CHANGING_PROGRAMS:
                 return True
-            runs_scripts |= method in {"run", "read_archives"} and any(word.arg == "what" for word in call.keywords)
-    texts = [node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)]
-    return runs_scripts and any(map(CHANGE.search, texts))
+    return False
 
 
 def test_only_operations_change_a_node() -> None:
-    changing = set()
-    for path in PACKAGE.rglob("*.py"):
-        module = path.relative_to(PACKAGE)
-        source = path.read_text()
-        is_candidate = module.parts[0] not in {"operations", "lab"} and re.search(
-            r"what=|\.(execute|send|started)\(", source
-        )
-        if is_candidate and changes_a_node(source):
-            changing.add(str(module))
-    assert changing == EXCEPTIONS.keys()
+    running = {name for name, source in modules() if runs_programs(source) and not name.startswith("operations/")}
+    assert running == MAY_RUN.keys()
 
 
-@pytest.mark.parametrize("script", ['umask 077; mkdir -p -- "$1"', 'cat > "$1"', 'cd "$1" && tar -xf -'])
-def test_a_changing_script_is_noticed(script: str) -> None:
-    assert changes_a_node(f"SCRIPT = {script!r}\nshell.run(SCRIPT, path, what='')")
+def test_no_module_has_its_own_commands_that_change_files() -> None:
+    assert {name for name, source in modules() if has_own_change(source)} == set()
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        """SCRIPT = 'umask 077; mkdir -p -- "$1"' """,
+        """SCRIPT = 'cat > "$1"' """,
+        """SCRIPT = 'cd "$1" && tar -xf -' """,
+        """Run(("rm", "-f", NodePath(path)))""",
+    ],
+)
+def test_a_change_is_noticed(source: str) -> None:
+    assert has_own_change(source)

@@ -39,7 +39,7 @@ def apply(remedy: Remedy, cluster: Cluster) -> None:
     assert not isinstance(steps, Refusal), steps
     action_io = Mock(
         read=AsyncMock(side_effect=lambda path: atomic_files.read(Path(path))),
-        replace=AsyncMock(side_effect=lambda path, old, new: atomic_files.replace(Path(path), old, new, None)),
+        replace=AsyncMock(side_effect=lambda path, _old, new: Path(path).write_bytes(new)),
     )
     for step in steps:
         asyncio.run(set_key.apply(step, action_io))

@@ -64,7 +64,7 @@ def test_a_link_is_followed_only_if_its_owner_may_write_the_target(
     result = make_directory(link(node / "storage", "../target", link_owner) / "a" / "b", environment)
     assert result.returncode == (0 if is_followed else REFUSED_STATUS), result.stderr
     assert [path.name for path in target.rglob("*")] == (["a", "b"] if is_followed else [])
-    assert is_followed or f"symbolic link {node}/storage may not write {target}" in result.stderr
+    assert is_followed or f"link {node}/storage may not write {target}" in result.stderr
 
 
 def test_a_group_of_the_owner_counts(node: Path, environment: dict[str, str]) -> None:

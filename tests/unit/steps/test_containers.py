@@ -42,15 +42,17 @@ def test_a_move_out_of_a_volume_withholds_the_whole_remedy(namespace: str, paths
 
 
 def test_a_copy_between_containers_needs_no_ssh() -> None:
-    stop, _, making, copying, *_, start = lines(
+    stop, making, copying, *_, start = lines(
         containers(""), STOP, CopyFiles("/data", "node2", "/data", node="node1"), START
     )
-    assert making == "docker exec node2 mkdir -p /data/incoming.part"
+    assert making == "docker exec node2 mkdir -p /data"
     assert (stop, start) == ("docker stop node1", "docker start node1")
-    assert copying.split("'")[1].split(" | ") == [
-        "docker run --rm --network=none --volumes-from=node1 --entrypoint=tar i:1 -C /data -chf - .",
-        "docker exec -i node2 tar -C /data/incoming.part -xpf -",
-    ]
+    sending, _, receiving = copying.partition(" | ")
+    assert sending.endswith(
+        "docker run --rm --network=none --volumes-from=node1 --entrypoint=tar i:1 -C /data -chf - ."
+    )
+    assert receiving.startswith("docker exec -i node2 sh -c ")
+    assert receiving.endswith(" sh /data/incoming.part'")
 
 
 @pytest.mark.parametrize("workload", ["", "ReplicaSet symphony-5d8"])

@@ -263,10 +263,9 @@ def on_hosts() -> Cluster:
 
 def test_a_configuration_is_copied_by_its_full_paths() -> None:
     *fetches, install, edit = printed((CopyConfiguration("node1", node="node2"),), on_hosts())
-    assert fetches == [
-        "scp node1:/opt/symphony/symphony.config /opt/symphony/symphony.config.part",
-        "scp node1:/opt/symphony/nats.config /opt/symphony/nats.config.part",
-    ]
+    for fetch, file in zip(fetches, ("/opt/symphony/symphony.config", "/opt/symphony/nats.config"), strict=True):
+        assert fetch.startswith(f"bash -o pipefail -c 'ssh node1 sudo cat {file} | sudo sh -c ")
+        assert fetch.endswith(f" sh {file}.part'")
     assert install.endswith(" /opt/symphony/symphony.config /opt/symphony/nats.config")
     assert edit == "# Edit /opt/symphony/symphony.config and /opt/symphony/nats.config"
 
@@ -286,10 +285,10 @@ def test_each_report_moves_a_directory_to_a_new_name() -> None:
 
 
 def test_a_copy_to_another_host_fails_if_its_first_half_does() -> None:
-    assert printed((CopyFiles("storage", "node2", "storage", node="node1"),), on_hosts())[1:3] == (
-        "ssh node2 sudo mkdir -p /opt/symphony/storage.part",
-        f"bash -o pipefail -c 'sudo tar -C {STORE} -chf - . | ssh node2 sudo tar -C {STORE}.part -xpf -'",
-    )
+    making, copying, *_ = printed((CopyFiles("storage", "node2", "storage", node="node1"),), on_hosts())
+    assert making == "ssh node2 sudo mkdir -p /opt/symphony"
+    assert copying.startswith(f"bash -o pipefail -c 'sudo tar -C {STORE} -chf - . | ssh node2 sudo sh -c ")
+    assert copying.endswith(f" sh {STORE}.part'")
 
 
 @pytest.mark.parametrize(
