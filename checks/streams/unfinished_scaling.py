@@ -25,9 +25,9 @@ from ..common.streams import subject_of
 def scaling_unfinished(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The doctor began to change the replicas of a stream, and did not finish.
 
-    What it means: `symphony-doctor fix`, `join` or `remove-node` was interrupted. An interest stream still has limits
-    retention and keeps acknowledged messages. A mirror may not follow its origin. Consumers may have one replica only,
-    or an outdated list of peers.
+    What it means: the doctor was interrupted while it scaled a stream, or started an empty node. An interest stream
+    still has limits retention and keeps acknowledged messages. A mirror may not follow its origin. Consumers may have
+    one replica only, or an outdated list of peers.
 
     How it is seen: the metadata of the stream contains the key symphony-doctor.scaling, which the doctor sets with its
     first request and removes with its last.

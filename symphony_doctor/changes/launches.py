@@ -40,6 +40,10 @@ class Launches:
                 del self.starting[place]
                 raise NodeFailed(f"{launch.shell.name} did not return: its process exited{await self.quote(launch)}")
 
+    async def has_any_exited(self) -> bool:
+        """Tell whether a started process has exited. ``require_running`` still reports it."""
+        return any([await launch.has_exited() for launch in tuple(self.starting.values())])
+
     async def quote(self, launch: Launch) -> str:
         """Return the masked last lines of a process as the end of a message; empty if there are none."""
         # a secret is masked before a line is cut

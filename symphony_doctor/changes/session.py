@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.dialogue import APPLY, Dialogue
 from symphony_doctor.changes.footprints import footprint_in, node_at
+from symphony_doctor.changes.interest_hold import InterestHold, may_start_empty
 from symphony_doctor.changes.journal import default_directory, open_journal
 from symphony_doctor.changes.launches import Launches
 from symphony_doctor.changes.locks import Locks
@@ -409,7 +410,17 @@ class Change:
                 return
             await self.session.observe()
             await self.keep_streams(node, is_changed=is_changed)
-        await self._launch(node, footprint)
+        empty_servers = [observed.peer_name] if observed and may_start_empty(observed) else []
+        async with self.holding_interest(empty_servers):
+            await self._launch(node, footprint)
+
+    def holding_interest(self, servers: Collection[str]) -> AbstractAsyncContextManager[None]:
+        """Return the context for a block after which the replicas of some ``servers`` begin again empty."""
+        if not servers:
+            return nullcontext()
+        session = self.session
+        hold = InterestHold(session.cluster, servers, session.keys, session.dialogue, session.launches.has_any_exited)
+        return hold.around()
 
     async def start_saved(self, node: NodeShell, footprint: Footprint) -> None:
         """Start a node during a planned outage, for a command that has saved its store and compares it itself."""

@@ -24,9 +24,9 @@ from symphony_doctor.jetstream.errors import Code, ignoring
 from symphony_doctor.jetstream.responses import ConsumerInfo, StreamInfo
 from symphony_doctor.model.action import RepairFailed, RepairRefused
 from symphony_doctor.model.raft import peer_id
-from symphony_doctor.model.scaling_mark import mark_of, with_mark
+from symphony_doctor.model.scaling_mark import mark_of, unpinned, with_mark, without_mark
 from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT
-from symphony_doctor.safety.scaling import is_staged, needs_hold, obstacle, stages
+from symphony_doctor.safety.scaling import hold_obstacle, is_staged, needs_hold, obstacle, stages
 
 MOVE: Final = "$JS.API.ACCOUNT.STREAM.MOVE"
 
@@ -40,15 +40,38 @@ def peers_of(info: StreamInfo) -> frozenset[str]:
 async def hold(account: JetStream, stream: str, peer: str) -> None:
     """Give an interest stream limits retention, if it has a replica on ``peer`` and its server needs that."""
     info = await account.stream(stream)
-    config = info.config
-    version = info.version
     # a stream that is held already has limits retention
-    if peer not in peers_of(info) or not needs_hold(config, version):
+    if peer not in peers_of(info) or not needs_hold(info.config, info.version):
         return
-    if reason := obstacle(config, asdict(info.state), version):
+    if reason := obstacle(info.config, asdict(info.state), info.version):
         raise RepairRefused(f"stream {stream} cannot get a new replica safely: {reason}")
-    mark = mark_of(config) or scaling.new_mark(info)
-    await account.update_stream(with_mark(config, replace(mark, is_held=True)))
+    await hold_stream(account, stream)
+
+
+async def hold_stream(account: JetStream, stream: str) -> None:
+    """Give an interest stream limits retention. Raises ``RepairRefused`` if it could then discard messages."""
+    info = await account.stream(stream)
+    if info.config.get("retention") != "interest":
+        return
+    if reason := hold_obstacle(info.config, asdict(info.state)):
+        raise RepairRefused(reason)
+    mark = mark_of(info.config) or scaling.new_mark(info)
+    await account.update_stream(with_mark(info.config, replace(mark, is_held=True)))
+
+
+async def release_stream(account: JetStream, stream: str) -> None:
+    """Undo ``hold_stream``, also that of an interrupted command. All replicas must have the consumers.
+
+    Raises ``RepairRefused`` for a stream whose scaling was interrupted, because that has more to finish.
+    """
+    info = await account.stream(stream)
+    mark = mark_of(info.config)
+    if mark is None:
+        return
+    has_pins = any(unpinned(consumer.config) != consumer.config for consumer in await account.consumers(stream))
+    if has_pins or mark.replicas != info.replicas:
+        raise RepairRefused(f"the scaling of stream {stream} is not finished")
+    await account.update_stream(without_mark((await account.stream(stream)).config))
 
 
 async def move(account: JetStream, system: JetStream, key: str, stream: str, server: str) -> None:

@@ -38,6 +38,12 @@ async def move_leader(
     return bool(await until(has_moved, seconds))
 
 
+async def renew_meta_leader(system: JetStream) -> bool:
+    """Let any other server lead the meta group, and return true on success."""
+    leader = await _leader(system, "", "")
+    return bool(leader) and await move_leader(system, "", away_from=leader)
+
+
 async def step_down(client: JetStream, stream: str, consumer: str = "", preferred: str = "") -> None:
     """Ask a leader once to step down. The caller must check the effect."""
     kind, name = ("CONSUMER", f"{stream}.{consumer}") if consumer else ("STREAM", stream)

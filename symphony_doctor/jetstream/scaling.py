@@ -240,7 +240,6 @@ async def _scale_consumers(account: JetStream, info: StreamInfo, mark: Mark) -> 
             config["num_replicas"] = replicas
         if config != consumer.config:
             await account.update_consumer(stream, config)
-    await settle_consumers(account, info)
 
 
 def _needs_second_update(account: JetStream, info: StreamInfo, had: int, wanted: int) -> bool:
@@ -352,17 +351,26 @@ async def _follow(account: JetStream, stream: str, expected: int) -> None:
     )
 
 
+async def _finish_consumers(account: JetStream, info: StreamInfo, mark: Mark) -> None:
+    """Give the consumers of a marked stream their replicas and their peers, as far as the servers need that."""
+    has_pins = needs_pins(info.version)
+    updates_again = _needs_second_update(account, info, had=2, wanted=info.replicas)
+    if has_pins:
+        await _scale_consumers(account, info, mark)
+    # with interest retention, a replica that lacks a consumer would drop messages
+    if has_pins or updates_again or mark.is_held:
+        await settle_consumers(account, info)
+    if updates_again:
+        replicated = [consumer.name for consumer in await account.consumers(info.name) if consumer.members > 1]
+        await _correct_consumer_peers(account, info.name, replicated)
+
+
 async def _release(account: JetStream, stream: str, *, follows: bool = False) -> None:
     """Remove the mark and restore the retention. With ``follows``, first wait for contact with the origins."""
     info = await account.stream(stream)
     mark = mark_of(info.config)
-    # later server versions scale all consumers automatically, before the retention takes effect
-    if mark is not None and needs_pins(info.version):
-        await _scale_consumers(account, info, mark)
-    if mark is not None and _needs_second_update(account, info, had=2, wanted=info.replicas):
-        await settle_consumers(account, info)
-        replicated = [consumer.name for consumer in await account.consumers(stream) if consumer.members > 1]
-        await _correct_consumer_peers(account, stream, replicated)
+    if mark is not None:
+        await _finish_consumers(account, info, mark)
     if follows:
         await _follow(account, stream, mark.upstreams if mark else 0)
     if mark is not None:

@@ -280,6 +280,14 @@ class JoinContext:
                 raise JoinFailed(f"no access to the system account. Check the log of {node.name}")
         session.request = replace(request, credentials=await system_user(session.access, session.cluster))
 
+    @asynccontextmanager
+    async def holding_interest(self) -> AsyncIterator[None]:
+        """Protect the interest streams in a block that gives the replicas of the replaced nodes to empty servers."""
+        if self.record.replaced:
+            await self.session.observe()
+        async with self._change.holding_interest(self.record.replaced):
+            yield
+
     def restarter(self) -> Restarter:
         """Return the restarter for the members of a cluster that keeps serving."""
         return Restarter(self._change, Consent(pauses=True))

@@ -299,12 +299,13 @@ class Join:
         async with context.system() as system:
             if self.record.replaced:
                 context.require_confirmed(outvoted_streams(await context.streams(system, self.record.members)))
-            for node in new:
-                await context.start((node,))
-                await context.members(system, {node.name})
-            for name in self.record.replaced:
-                if all(node.name != name for node in context.nodes):
-                    await context.remove(system, name)
+            async with context.holding_interest():
+                for node in new:
+                    await context.start((node,))
+                    await context.members(system, {node.name})
+                for name in self.record.replaced:
+                    if all(node.name != name for node in context.nodes):
+                        await context.remove(system, name)
         context.complete(Phase.STARTED)
 
     async def _get_system_account(self) -> None:

@@ -94,15 +94,23 @@ def obstacle(config: Mapping[str, Any], state: Mapping[str, Any], version: str) 
             "before nats-server 2.15, a new leader finds its position in a source by the messages that it still has, "
             "so this stream would receive messages twice. Upgrade the servers first"
         )
-    # an interest stream is scaled with limits retention, so it grows and can discard old messages at a limit
-    if needs_hold(config, version) and config.get("discard") != "new":
-        for limit, usage_key in (("max_msgs", "messages"), ("max_bytes", "bytes")):
-            threshold = config.get(limit, -1) * _NEARLY_FULL_FRACTION
-            if 0 < threshold < state[usage_key]:
-                return (
-                    f"the stream keeps acknowledged messages while it is scaled, and is so close to {limit} that they "
-                    f"would displace others. Raise {limit}, or let the consumers catch up"
-                )
+    return hold_obstacle(config, state) if needs_hold(config, version) else ""
+
+
+def hold_obstacle(config: Mapping[str, Any], state: Mapping[str, Any]) -> str:
+    """Return why an interest stream must not have limits retention for a while; empty if it may.
+
+    It then grows, and can discard old messages at a limit. ``config`` and ``state`` have the keys of STREAM.INFO.
+    """
+    if config.get("discard") == "new":
+        return ""
+    for limit, usage_key in (("max_msgs", "messages"), ("max_bytes", "bytes")):
+        threshold = config.get(limit, -1) * _NEARLY_FULL_FRACTION
+        if 0 < threshold < state[usage_key]:
+            return (
+                f"the stream keeps acknowledged messages while it is scaled, and is so close to {limit} that they "
+                f"would displace others. Raise {limit}, or let the consumers catch up"
+            )
     return ""
 
 

@@ -11,8 +11,8 @@ import pytest
 
 from symphony_doctor.lab import sample_data
 from tests.support.program import lab_service
-from tests.support.servers import NEWEST, server_of
-from tests.untidy import audit, clients, commands, repairing, site, variants
+from tests.support.servers import LAST_PATCHES, MIDDLE, NEWEST, server_of
+from tests.untidy import audit, clients, commands, data, repairing, site, variants
 from tests.untidy.site import Site
 
 pytestmark = pytest.mark.cluster
@@ -60,6 +60,56 @@ def test_a_rebuild_loses_nothing(tmp_path: Path, version: str, *, encrypted: boo
             assert done.status == 0, done.output
             assert await audit.after_change(one) == []
             assert await audit.replica_counts(one) == before
+
+    server = server_of(version)
+    asyncio.run(scenario())
+
+
+_FEEDS = tuple(
+    data.Stream("alice", f"FEED{number}", {"retention": "interest"}, {"slow": {}, "other": {}}, pause=0.05)
+    for number in range(10)
+)
+"""So many that a server which starts empty is almost sure to drop messages of one."""
+
+
+async def _kill_before_start(one: Site) -> list[str]:
+    command = repairing.fix_with_one_kill(one, "CF001,QU", "start", "node3")
+    await repairing.run_until_killed(command)
+    return command
+
+
+async def _kill_after_start(one: Site) -> list[str]:
+    service = lab_service(one.root)
+
+    async def has_started() -> None:
+        while one.lab.nodes[2].pid is None:  # noqa: ASYNC110 - a file
+            await asyncio.sleep(0.01)
+
+    command = commands.fix(one, "--select", "CF001,QU,JS022", "--restart", "--service", service)
+    assert (await commands.run(command, stop_when=has_started)).status == -signal.SIGKILL
+    return command
+
+
+@pytest.mark.safety_case(version=NEWEST, kill=_kill_before_start)
+@pytest.mark.drawn("version")
+@pytest.mark.parametrize("version", [NEWEST, MIDDLE, *LAST_PATCHES])
+@pytest.mark.parametrize("kill", [_kill_before_start, _kill_after_start], ids=["before", "after"])
+def test_a_blank_node_drops_no_message_of_interest_streams(tmp_path: Path, version: str, kill) -> None:
+    """No refill is selected, so the new replicas must be whole from their start."""
+
+    async def scenario() -> None:
+        streams = (*data.STREAMS, *_FEEDS)
+        async with site.running(
+            tmp_path / "lab", nodes=3, single=site.AS_JOINED, server=server, streams=streams
+        ) as one:
+            async with clients.busy(one):
+                await clients.until_acknowledged(one)
+                await one.lab.stop_node("node3")
+                _damage(one.root / "node3", keeps_data=False)
+                await sample_data.wait_settled(one.lab, ["node1", "node2"])
+                done = await commands.run(await kill(one))
+            assert done.status == 0, done.output
+            assert await audit.after_change(one) == []
 
     server = server_of(version)
     asyncio.run(scenario())

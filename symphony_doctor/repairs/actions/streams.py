@@ -16,6 +16,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.jetstream import Replica, Stream
+from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.retention import setting
 from symphony_doctor.model.scaling_mark import mark_in, mark_of
 from symphony_doctor.repairs.actions._shared import DIAGNOSE_AGAIN, SETTLE_SECONDS, client_of, running_nodes
@@ -144,6 +145,8 @@ def _plan_finish(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
     mark = mark_in(stream.config)
     if mark is None:
         return Refusal(f"no scaling of stream {stream.name} is unfinished. {DIAGNOSE_AGAIN}")
+    if refusal := _refusal_while_down(stream, cluster):
+        return refusal
     step = stream_step("stream.finish-scaling", stream, cluster, f"Finish the scaling of stream {stream.name}")
     # ``is_held``: the scaling has switched an interest stream to limits retention for its duration
     restored = "retention: limits -> interest; " if mark.is_held else ""
@@ -171,9 +174,8 @@ def _plan_resubmit(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Ste
     stream = find_stream(parameters, cluster)
     if isinstance(stream, Refusal):
         return stream
-    down = [node.name for node in cluster.nodes if node.is_down and _has_replica_on(stream, node.name)]
-    if down:
-        return Refusal(f"{', '.join(down)} is down. Start it first")
+    if refusal := _refusal_while_down(stream, cluster):
+        return refusal
     step = stream_step(
         "stream.resubmit", stream, cluster, f"Reapply the unchanged configuration of stream {stream.name}"
     )
@@ -258,11 +260,20 @@ async def _apply_refill(step: Step, action_io: ActionIO) -> str:
     return await _scale(action_io, info, int(step["replicas"]), only_on=step["leader"])
 
 
+def _refusal_while_down(stream: Stream, cluster: Cluster) -> Refusal | None:
+    """Return a refusal if a node with a replica of a stream is down."""
+    down = [node.name for node in cluster.nodes if node.is_down and _has_replica_on(stream, node.peer_name)]
+    return Refusal(f"{', '.join(down)} is down. Start it first") if down else None
+
+
 def _has_replica_on(stream: Stream, server: str) -> bool:
     """Tell whether a server is known to be the leader or a follower of a stream."""
     if stream.state is None:
         return False
-    return server == stream.state.leader or any(replica.name == server for replica in stream.state.replicas)
+    followers = stream.state.replicas
+    # a leader that has had no contact with a replica knows only its id
+    is_follower = any(replica.name == server or replica.peer == peer_id(server) for replica in followers)
+    return server == stream.state.leader or is_follower
 
 
 async def _apply_resubmit(step: Step, action_io: ActionIO) -> str:
