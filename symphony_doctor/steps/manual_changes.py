@@ -22,7 +22,7 @@ def copy_if_absent(backup: Aside, store: str) -> Run:
 
 def remove_byte_order_mark(path: str) -> Run:
     """Return the step that removes the byte order mark from a file, and keeps the old file."""
-    return Run((*script_command("remove_byte_order_mark").printed, NodePath(path), Aside(path)))
+    return _run("remove_byte_order_mark", NodePath(path), Aside(path))
 
 
 def remove_file(path: str) -> Run:

@@ -78,7 +78,7 @@ def test_ac010_fault_directory_of_root() -> None:
         # replicas of the server that was started again may still catch up
         assert {each["code"] for each in findings} - {"JS003"} == {"JS037", "AC010", "AC001"}
 
-        (line,) = (each for each in roots[0]["remedies"][0]["commands"] if each.startswith("sudo chown"))
+        (line,) = (each for each in roots[0]["remedies"][0]["commands"] if "chown" in each)
         subprocess.run(shlex.split(line)[1:], check=True)
         asyncio.run(push(lab, jwt))
         _, report = Doctor(lab).run("both")
@@ -114,7 +114,7 @@ def test_a_store_that_belongs_to_root_since_somebody_started_the_server_as_root(
             assert "The log of node2 ends with: Can't start JetStream: storage directory" in first["detail"]
         commands = first["remedies"][0]["commands"]
         for line in commands[: commands.index("sudo systemctl start symphony")]:
-            if line.startswith("sudo chown"):
+            if "chown" in line:
                 subprocess.run(shlex.split(line)[1:], cwd=lab.node("node2").directory, check=True)
         server = start_as_nobody(lab, "node2")
         asyncio.run(lab.wait_healthy())

@@ -131,7 +131,9 @@ def test_modes_are_read_over_ssh(exposed: Path, tmp_path: Path) -> None:
     with sshd.host(tmp_path / "host") as host:
         arguments = ("--node", host.url(exposed.parent), "--offline", "--select", "SY003", "--format", "json")
         (finding,) = doctor("run", *arguments, environment=host.environment).findings("SY003")
-    assert f"chmod -- u+r,o= {exposed.resolve()}" in "\n".join(finding["remedies"][0]["commands"])
+    (command,) = finding["remedies"][0]["commands"]
+    assert "chmod u+r,o= " in command
+    assert command.endswith(f" sh {exposed.resolve()}")
 
 
 def report_as(lab: Lab, *, version: str | None = None, advertised: str | None = None) -> None:

@@ -29,7 +29,7 @@ from symphony_doctor.lab.state import NodeState
 EDITS = "# Edit "
 """What an instruction for the person at the editor begins with."""
 
-STUBS = ("sudo", "systemctl", "journalctl", "docker", "scp", "ssh", "timedatectl", "chronyc", "nc")
+STUBS = ("sudo", "systemctl", "journalctl", "docker", "ssh", "timedatectl", "chronyc", "nc")
 WITHIN = 90.0
 """Seconds in which a command must end, beside those that it is told to wait."""
 

@@ -1,6 +1,6 @@
 """The programs of an emulated host. Each is this file under another name, first on ``PATH``.
 
-``scp``, ``ssh`` and ``sudo`` work on the directories of the nodes. What concerns a service or needs somebody who reads,
+``ssh`` and ``sudo`` work on the directories of the nodes. What concerns a service or needs somebody who reads,
 the editor, is asked of the process that runs the commands, at the socket ``HOSTS_SOCKET``.
 """
 
@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import shutil
 import socket
 import sys
 from pathlib import Path
@@ -24,8 +23,6 @@ def main(program: str, arguments: list[str]) -> int:
             # -u and -g have a value
             del arguments[: 2 if arguments[0] in {"-u", "-g"} else 1]
         os.execvp(arguments[0], arguments)  # noqa: S606 - the next program of the same host
-    if program == "scp":
-        return _copy([each for each in arguments if not each.startswith("-")])
     if program == "ssh":
         while arguments[0].startswith("-"):
             del arguments[: 2 if arguments[0] in {"-o", "-p"} else 1]
@@ -39,21 +36,6 @@ def main(program: str, arguments: list[str]) -> int:
     if program in _READ_ONLY:
         return 0
     return _ask(program, arguments)
-
-
-def _copy(arguments: list[str]) -> int:
-    *sources, target = map(_path, arguments)
-    for source in sources:
-        if source.is_dir():
-            shutil.copytree(source, target / source.name if target.is_dir() else target, dirs_exist_ok=True)
-        else:
-            shutil.copy(source, target)
-    return 0
-
-
-def _path(argument: str) -> Path:
-    host, colon, path = argument.partition(":")
-    return _folder(host) / path if colon and "/" not in host else Path(argument)
 
 
 def _folder(host: str) -> Path:

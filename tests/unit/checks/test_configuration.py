@@ -205,7 +205,7 @@ def test_cf006_fault_after_a_node_that_was_not_read(tmp_path: Path) -> None:
     assert finding.subject.kind == "node"
     assert finding.evidence[0].where == str(tree.directory("node2") / "symphony.config")
     assert finding.remedies[0].lines[0].startswith("bash -o pipefail -c 'ssh node")
-    assert "scp node2:" not in finding.remedies[0].lines[0]
+    assert "ssh node2 " not in finding.remedies[0].lines[0]
 
 
 def test_cf001_fault_in_what_the_file_says() -> None:

@@ -104,7 +104,7 @@ def test_the_remedy_removes_a_byte_order_mark(tree: Tree, first: str) -> None:
     finding = only("CF001", tree.cluster())
     assert "byte order mark" in finding.detail
     for _ in range(2):
-        subprocess.run(["/bin/sh", "-c", finding.remedies[0].lines[0]], check=True)
+        subprocess.run(["/bin/sh", "-c", finding.remedies[0].lines[0].removeprefix("sudo ")], check=True)
 
     assert tree.read("node2", "nats.config") == before
     assert silent("CF001", tree.cluster())
