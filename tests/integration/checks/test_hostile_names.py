@@ -21,7 +21,7 @@ from tests.support.broken_clusters import Broken, broken_clusters
 
 PROGRAMS = (
     "awk", "chronyc", "curl", "df", "docker", "du", "find", "grep", "kubectl", "ls", "nats", "nc",
-    "nsc", "openssl", "ping", "scp", "ssh", "sudo", "symphony-doctor", "tee", "timedatectl", "tr",
+    "nsc", "openssl", "ping", "ssh", "sudo", "symphony-doctor", "tee", "timedatectl", "tr",
 )  # fmt: skip
 """All that remedies may start."""
 
@@ -218,7 +218,7 @@ def is_option(run: list[str], at: int) -> bool:
     program = run[0]
     if "--" in run[:at] or run[at - 1] in TAKES_ANY_VALUE:
         return False
-    if any('"$s/$p"' in script for script in run[:at]):
+    if any('"$directory/$part"' in script for script in run[:at]):
         # this script uses its arguments only behind a directory
         return False
     return word.startswith(("-", {"nats": "@"}.get(program, "-")))
