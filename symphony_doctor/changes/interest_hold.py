@@ -63,7 +63,7 @@ class InterestHold(Struct, frozen=True):
     keys: TemporaryKeys
     dialogue: Dialogue
     has_failed: Callable[[], Awaitable[bool]]
-    """tells whether a started process has exited"""
+    """returns true once a started process has exited"""
 
     @asynccontextmanager
     async def around(self) -> AsyncIterator[None]:
