@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from symphony_doctor.api import (
     AnyStep,
-    ByHand,
     Cluster,
     EvidenceEntry,
     Finding,
@@ -30,7 +29,6 @@ from symphony_doctor.api import (
     known,
 )
 from symphony_doctor.internal_api import (
-    doctor_command,
     gaps_in,
     gaps_of,
     items_of,
@@ -100,9 +98,7 @@ def pod_restarting(
         if pod.namespace and pod.is_stopped:
             title = f"Pod {pod.name} is stopped for a repair"
             remedy = Remedy(
-                f"Complete the repair, or undo it with {doctor_command('fix undo')}. Only then start the pod",
-                (ByHand(heading="Complete the repair, or undo it"), Start(node=node, is_prepared=True)),
-                Risk.DISRUPTIVE,
+                "Start the pod, unless a repair is still at work on it", (Start(node=node),), Risk.DISRUPTIVE
             )
         elif killed:
             limit = f" of {pod.memory_limit}" if pod.memory_limit else ""

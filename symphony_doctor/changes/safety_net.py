@@ -9,7 +9,7 @@ import asyncio
 import posixpath
 import secrets
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping
 from contextlib import asynccontextmanager
 from typing import Final
 
@@ -119,10 +119,13 @@ class StartRisks(Struct, frozen=True):
                 return ""  # this container has a shell only while it runs
         return store
 
-    async def examine(self, shell: NodeShell, cluster: Cluster, *, is_changed: bool = False) -> AtRisk:
+    async def examine(
+        self, shell: NodeShell, cluster: Cluster, *, is_changed: bool = False, changed_with: Collection[str] = ()
+    ) -> AtRisk:
         """Return the streams to keep before the next start of a node. Raises ``NodeFailed``.
 
         With ``is_changed``, the command itself changes the node's store or name, whether or not that shows yet.
+        ``changed_with`` are the nodes that it changes in the same step. Their replicas will not count at the start.
         """
         node = node_at(cluster, shell)
         store = await self.find_store(shell, cluster)
@@ -144,7 +147,8 @@ class StartRisks(Struct, frozen=True):
 
         stored = await list_streams(shell, store, is_in_use=not node.is_down)
         endangered = stored.keys() if is_changed else stored.keys() & unassigned
-        safe = self._whole_on_others(cluster, node, stored, set(await shell.names(raft_folder)))
+        others = [other for other in cluster.nodes if other is not node and other.name not in changed_with]
+        safe = self._whole_on(others, cluster, stored, set(await shell.names(raft_folder)))
         last_copies = endangered - safe
         kept = await _kept_already(shell, store, stored)
         streams = {key: stored[key] for key in last_copies - kept}
@@ -165,11 +169,11 @@ class StartRisks(Struct, frozen=True):
         obstacle = f"Its start can delete {plural(len(streams), 'stream')}, and {shortage}" if shortage else ""
         return AtRisk(store, streams, obstacle)
 
-    def _whole_on_others(
-        self, cluster: Cluster, node: Node, stored: Mapping[StreamKey, StreamFiles], raft_groups: set[str]
+    def _whole_on(
+        self, nodes: Iterable[Node], cluster: Cluster, stored: Mapping[StreamKey, StreamFiles], raft_groups: set[str]
     ) -> set[StreamKey]:
-        """Return the streams that other nodes have with all consumers. Nodes that await their sweep do not count."""
-        others = [other for other in cluster.nodes if other is not node and other.directory not in self.state.pending]
+        """Return the streams that some nodes have with all consumers. Nodes that await their sweep do not count."""
+        others = [node for node in nodes if node.directory not in self.state.pending]
         served = {(consumer.account, consumer.stream, consumer.name) for consumer in reported_consumers(*others)}
         whole = set()
         for key in stored.keys() & risky_start.replicated_on(cluster, others, raft_groups):

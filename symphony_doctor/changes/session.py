@@ -427,9 +427,11 @@ class Change:
         await self._require_whole_store(node, footprint.store)
         await self._launch(node, footprint)
 
-    async def examine(self, node: NodeShell, operation: Operation, *, is_changed: bool = False) -> AtRisk:
+    async def examine(
+        self, node: NodeShell, operation: Operation, *, is_changed: bool = False, changed_with: Collection[str] = ()
+    ) -> AtRisk:
         """Return the streams that a node's next start endangers. Raises ``GateRefused`` if they cannot be kept."""
-        at_risk = await self.net.examine(node, self.session.cluster, is_changed=is_changed)
+        at_risk = await self.net.examine(node, self.session.cluster, is_changed=is_changed, changed_with=changed_with)
         if at_risk.obstacle:
             raise GateRefused((node.name,), operation, Objection(Ground.NEXT_START, at_risk.obstacle))
         return at_risk

@@ -1,4 +1,4 @@
-"""Reads the directories of streams that no server writes: in a restore point, or in the store of a stopped node."""
+"""Reads the directories of streams, in a restore point or in the store of a node."""
 
 from __future__ import annotations
 
@@ -12,10 +12,17 @@ from symphony_doctor.operations.shell import NodeShell
 _PACK: Final = 'cd -- "$1" && shift && exec tar -chf - "$@"'
 _CHUNK_BYTES: Final = 1024 * 1024
 _MAX_IDLE_SECONDS: Final = 120.0
+_FILES_CHANGED: Final = 1
+"""The exit status of tar if a file has changed or vanished while it was read."""
 
 
-async def download(shell: NodeShell, folder: str, streams: Iterable[KeptStream], file: IO[bytes]) -> None:
-    """Write some streams in a folder to a tar file on this machine. Raises ``NodeFailed`` and ``OSError``."""
+async def download(
+    shell: NodeShell, folder: str, streams: Iterable[KeptStream], file: IO[bytes], *, is_in_use: bool = False
+) -> None:
+    """Write some streams in a folder to a tar file on this machine. Raises ``NodeFailed`` and ``OSError``.
+
+    If the folder ``is_in_use``, files can change meanwhile, so the copy is only good for an estimate.
+    """
     failure = shell.failure(f"cannot read the streams in {folder}")
     paths = [f"./{stream.directory}" for stream in streams]
     async with shell.started(_PACK, folder, *paths) as process:
@@ -28,5 +35,6 @@ async def download(shell: NodeShell, folder: str, streams: Iterable[KeptStream],
                 file.write(chunk)
         except TimeoutError:
             raise failure from None
-        if await process.wait():
+        status = await process.wait()
+        if status and not (is_in_use and status == _FILES_CHANGED):
             raise failure

@@ -42,8 +42,9 @@ class Rehearsal:
             for path in files:
                 await self._require_replaceable(typed_step.node or "", path)
         await require_feasible(steps, self._action_io, self._cluster)
-        for name in sorted(changed_in_place(steps)):
-            await self.start(name, is_changed=True)
+        changed = changed_in_place(steps)
+        for name in sorted(changed):
+            await self.start(name, is_changed=True, changed_with=changed)
 
     async def edit(self, step: Step) -> None:
         """Compute the edit of a configuration file, and check that the file can be replaced."""
@@ -60,9 +61,10 @@ class Rehearsal:
             require_writable(file, shell.name)
             require_writable(await locate(shell, file.real_path), shell.name)
 
-    async def start(self, name: str, *, is_changed: bool = False) -> None:
+    async def start(self, name: str, *, is_changed: bool = False, changed_with: Collection[str] = ()) -> None:
         """Check the room for a copy of the streams that the next start of a node endangers."""
-        at_risk = await self._risks.examine(self._nodes.node(name), self._cluster, is_changed=is_changed)
+        shell = self._nodes.node(name)
+        at_risk = await self._risks.examine(shell, self._cluster, is_changed=is_changed, changed_with=changed_with)
         if at_risk.obstacle:
             raise RepairRefused(f"first make room on {name}. {at_risk.obstacle}")
 

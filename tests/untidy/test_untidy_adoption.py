@@ -2,6 +2,7 @@
 
 import asyncio
 import copy
+import re
 import shutil
 import signal
 
@@ -112,3 +113,34 @@ def test_kept_streams_come_back_over_ssh(tmp_path):
 
     with site.on_hosts(tmp_path, single=site.AS_JOINED) as one:
         asyncio.run(scenario())
+
+
+@pytest.mark.safety
+def test_no_node_is_stopped_for_streams_that_could_not_be_restored(tmp_path):
+    """node1 runs without a meta leader, so it has kept its streams. The others have no room for them at first."""
+
+    def set_limit(one, old, new):
+        for name in NODES[1:]:
+            common.edit_nats_config(one.lab, name, f"max_file: {old}", f"max_file: {new}")
+
+    async def scenario():
+        async with site.running(tmp_path / "lab", nodes=3, single=site.AS_JOINED) as one:
+            await lose_meta_group(one)
+            await one.lab.start_node("node1")
+            server = one.lab.node("node1").pid
+            limit = re.search(r"max_file: (\S+)", (one.root / "node2" / "nats.config").read_text())[1]
+            repair = commands.fix(one, "--select", "DL001,DL009", "--restart", "--service", lab_service(one.root))
+
+            set_limit(one, limit, "1KB")
+            refused = await commands.run(repair)
+            assert (refused.status, one.lab.node("node1").pid) == (1, server)
+            assert "No node was stopped" in " ".join(refused.output.split())
+            assert "symphony-doctor fix" not in refused.output
+
+            set_limit(one, "1KB", limit)
+            async with clients.busy(one):
+                assert (await repairing.confirmed(repair)).status == 0
+                await clients.until_acknowledged(one)
+            assert await audit.after_change(one) == []
+
+    asyncio.run(scenario())

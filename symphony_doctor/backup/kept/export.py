@@ -45,11 +45,12 @@ _NO_KEY: Final = (
 
 
 class Place(Struct, frozen=True, eq=False):
-    """Some streams in a restore point, or in the store of a stopped node."""
+    """Some streams in a restore point or in a store. Those of a store that ``is_in_use`` only serve a rehearsal."""
 
     shell: NodeShell
     path: str
     streams: frozenset[Key]
+    is_in_use: bool = False
 
 
 class Export(Struct):
@@ -102,7 +103,7 @@ async def _download_batch(
     files_by_stream: dict[Key, dict[Place, Files]] = defaultdict(dict)
     for place, streams in streams_by_place.items():
         file = stack.enter_context(TemporaryFile(dir=folder))  # noqa: SIM115 - the stack closes it
-        await download(place.shell, place.path, streams, file)
+        await download(place.shell, place.path, streams, file, is_in_use=place.is_in_use)
         files_by_directory = _files_in(file)
         for stream in streams:
             files_by_stream[stream.account, stream.name][place] = files_by_directory.get(stream.directory, {})

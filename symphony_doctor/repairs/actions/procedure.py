@@ -75,6 +75,7 @@ from symphony_doctor.repairs.actions._procedure_steps import (
 )
 from symphony_doctor.repairs.actions._shared import split_names
 from symphony_doctor.repairs.step_io import StepIO
+from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
 from symphony_doctor.safety.prediction import Danger, Loss, Prediction
 from symphony_doctor.safety.refusal import danger_words
@@ -515,6 +516,28 @@ async def _record_owners(step: ChangeOwner, action_io: ActionIO) -> FormerOwners
     return FormerOwners(name, path, kept=action_io.keep(listing))
 
 
+def left_stopped_by_undo(step: Step, before: Mapping[str, Any]) -> list[str]:
+    """Return the nodes that are stopped after the undo of a procedure, by its journal record ``before``."""
+    if not before["replaced"]:
+        # nodes that were down with their former owners cannot run with them
+        return list(before["nodes"]) if before.get("owners") and not before["running"] else []
+    stopping = _without_undisturbed(before["nodes"], step)
+    if _moves_torn_parts(_decode_steps(step["steps"])):
+        return stopping
+    return [name for name in stopping if name not in before["running"] or name in _endangered(step)]
+
+
+def _require_quorum_afterwards(left_stopped: Sequence[str], cluster: Cluster) -> None:
+    """Raise ``RepairRefused`` if the cluster has a quorum, and an undo would end it."""
+    running = {node.name for node in cluster.nodes if node.is_up}
+    stopping = sorted(running.intersection(left_stopped))
+    if stopping and len(running) - len(stopping) < cluster.majority and Gate(cluster).has_quorum:
+        raise RepairRefused(
+            f"{join_names(stopping)} could not run with the former files, so the cluster would lose its quorum. "
+            f"Nothing was changed. If a fault is left, {doctor_command('run')} shows its repair"
+        )
+
+
 async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:
     """Restore the paths and the file owners that a procedure has changed, from its journal record ``before``.
 
@@ -523,30 +546,29 @@ async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> s
     """
     replaced = msgspec.convert(before["replaced"], type=tuple[Replaced, ...])
     owners = msgspec.convert(before.get("owners", ()), type=tuple[FormerOwners, ...])
-    # a repeatable procedure is the rebuild of one node; any other that moves torn parts is irreversible
-    had_torn_store = is_repeatable(step["steps"]) and _moves_torn_parts(_decode_steps(step["steps"]))
+    had_torn_store = _moves_torn_parts(_decode_steps(step["steps"]))
     if is_irreversible(step["steps"]):
         raise RepairRefused("an undo would start these nodes with empty stores, which can outvote the data")
     if not (replaced or owners or had_torn_store):
         raise RepairRefused("nothing to undo: no file was replaced")
 
     nodes = before["nodes"]
+    left_stopped = left_stopped_by_undo(step, before)
+    _require_quorum_afterwards(left_stopped, cast("StepIO", action_io).cluster)
     await require_reachable(nodes, action_io)
     action_io.began(before)
     markers = msgspec.convert(before.get("markers", ()), type=tuple[Marker, ...])
-    running_before = before["running"]
     results = []
     if replaced:
         stopping = _without_undisturbed(nodes, step)
         endangered = [name for name in _endangered(step) if name in stopping]
-        startable = [name for name in running_before if name in stopping and name not in endangered]
-        await _restore(replaced, markers, action_io, stop=stopping, start=() if had_torn_store else startable)
+        starting = [name for name in stopping if name not in left_stopped]
+        await _restore(replaced, markers, action_io, stop=stopping, start=starting)
         results.append(f"restored {plural(len(replaced), 'path')} on {', '.join(nodes)}")
         if endangered and not had_torn_store:
             results.append(_explain_endangered(endangered))
-    elif owners and not running_before:
-        # the nodes were down with their former owners, so they only need to stop again
-        await restore_paths((), action_io, stop=nodes, start=())
+    else:
+        await restore_paths((), action_io, stop=left_stopped, start=())
     for directory in reversed(owners):
         node = action_io.node(directory.node)
         listing = await action_io.read(directory.kept)

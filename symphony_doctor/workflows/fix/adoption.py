@@ -17,11 +17,12 @@ from symphony_doctor.changes.system_access import KeyPlan, adding_key, lacks_sys
 from symphony_doctor.errors import DoctorError, NotDoneError
 from symphony_doctor.formats.nats.jwt import untimely
 from symphony_doctor.model.action import ActionIO, Refusal, RepairFailed, RepairRefused
-from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation, repair_advice
 from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.file_times import last_start
 from symphony_doctor.model.keys import newest_token, system_account
-from symphony_doctor.model.lookup import account_name
+from symphony_doctor.model.lookup import account_name, meta_leader, node_of
 from symphony_doctor.model.restore_points import KeptStream
 from symphony_doctor.model.steps import Goal
 from symphony_doctor.model.words import join_names
@@ -33,6 +34,8 @@ from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.workflows.backup.kept_streams import restore_kept, snapshot_folder
 
 _START_SECONDS: Final = 300.0
+_DELETES_WITHIN: Final = 60.0
+"""Seconds after its start. A server looks for unassigned streams after 30, and a little later if it is busy."""
 
 _Unassigned = Mapping[str, Collection[StreamKey]]
 """The streams that the meta group does not know, by the name of their node."""
@@ -47,6 +50,8 @@ async def restore_for_fix(change: Change, action_io: ActionIO, names: Sequence[s
     unassigned = Prediction(session.cluster).unassigned
     key = _plan_system_key(session, names)
     _require_logins(session, {stream.account for stream in chain.from_iterable(unassigned.values())})
+    if names:
+        await _rehearse(change, unassigned)
     try:
         if names:
             await _keep_and_start(change, action_io, names, unassigned, key)
@@ -84,6 +89,28 @@ def _require_logins(session: ChangeSession, accounts: Collection[str]) -> None:
             raise RepairRefused(f"account {name} has no valid JWT, so its streams cannot be restored. Reissue it first")
         if not access.can_log_in(account, cluster):
             raise RepairRefused(missing_credentials(account, cluster))
+
+
+async def _rehearse(change: Change, unassigned: _Unassigned) -> None:
+    """Raise ``RepairRefused`` unless the streams could be kept and restored as they are now.
+
+    A node that was stopped for them cannot start again without a restore, so this precedes the first stop.
+    """
+    session = change.session
+    holders = [node_of(session.cluster, name) for name in unassigned]
+    if all(node.is_down for node in holders) or any(_deletes_soon(session.cluster, node) for node in holders):
+        return
+    try:
+        for name in unassigned:
+            await change.examine(session.shells[name], Operation.RESTART)
+        await _require_restorable(session, unassigned)
+    except DoctorError as error:
+        raise RepairRefused(f"{error}. No node was stopped") from None
+
+
+def _deletes_soon(cluster: Cluster, node: Node) -> bool:
+    """Tell whether a server has just started with a meta leader, so that only a stop at once saves its streams."""
+    return node.is_up and bool(meta_leader(node)) and cluster.observed_at - last_start(node) < _DELETES_WITHIN
 
 
 async def _keep_and_start(
@@ -159,7 +186,7 @@ def _in_stores(session: ChangeSession, unassigned: _Unassigned) -> list[Place]:
         if not isinstance(node.store, Seen):
             raise NotDoneError(f"cannot read the store of {node.name}")
         keys = frozenset((stream.account, stream.name) for stream in unassigned[node.name])
-        places.append(Place(shells[node.name], node.store.value.path, keys))
+        places.append(Place(shells[node.name], node.store.value.path, keys, is_in_use=not node.is_down))
     return places
 
 

@@ -16,10 +16,12 @@ from symphony_doctor.changes.dialogue import Dialogue
 from symphony_doctor.changes.journal import JournalEntry
 from symphony_doctor.changes.session import ChangeSession
 from symphony_doctor.errors import NotDoneError, UsageError
-from symphony_doctor.model.action import Action, RepairFailed, RepairRefused, RepairUncertain
+from symphony_doctor.model.action import PROCEDURE, Action, RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.command import doctor_command
+from symphony_doctor.model.words import join_names
 from symphony_doctor.operations.shell import NodeFailed, shell_of
-from symphony_doctor.repairs.executor import Undone
+from symphony_doctor.repairs.actions.procedure import left_stopped_by_undo
+from symphony_doctor.repairs.executor import Undone, step_of
 from symphony_doctor.repairs.history import (
     PastStep,
     choose_steps_to_undo,
@@ -104,10 +106,18 @@ def _confirm(dialogue: Dialogue, steps: Sequence[PastStep]) -> None:
         description = f"{len(steps)} steps of plan {plan_of(newest.step)}"
         for past in steps:
             dialogue.warn(f"{past.last.step} {past.last.title}")
+    if stopped := sorted(set(chain.from_iterable(map(_left_stopped, steps)))):
+        dialogue.warn(f"Afterwards, {join_names(stopped)} will be stopped. The former files do not allow a safe start.")
     if not dialogue.can_ask:
         raise NotDoneError(f"not a terminal; use --yes to undo {description}")
     if not dialogue.agrees(f"Undo {description}?"):
         raise click.Abort
+
+
+def _left_stopped(past: PastStep) -> list[str]:
+    if past.last.action != PROCEDURE or past.before is None:
+        return []
+    return left_stopped_by_undo(step_of(past.last), past.before.before)
 
 
 def _group_key(past: PastStep, actions: Mapping[str, Action]) -> object:

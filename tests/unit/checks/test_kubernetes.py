@@ -233,3 +233,10 @@ def test_k8009_near_miss_the_protocol_fits() -> None:
 def test_a_crashed_docker_container_is_started_unless_docker_does_that(state, advice):
     finding = only("K8001", pods(namespace="", waiting=state, last_exit=ContainerExit("Error", 2, NOW - 60)))
     assert finding.remedies[0].title.startswith(advice)
+
+
+def test_k8001_a_stopped_pod_is_started_and_needs_no_undo() -> None:
+    """An undo leaves pods stopped, too."""
+    (remedy,) = only("K8001", pods(waiting="InvalidImageName", is_stopped=True)).remedies
+    assert "undo" not in remedy.title
+    assert [(step.operation, step.is_prepared) for step in remedy.procedure] == [("start", False)]

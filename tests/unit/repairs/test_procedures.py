@@ -231,6 +231,17 @@ def test_a_node_whose_store_dir_was_edited_does_not_start_with_its_restored_file
     assert "node2 stays stopped, because a start with the restored files can lose data" in message
 
 
+def test_an_undo_that_would_end_the_quorum_stops_no_node(tmp_path: Path) -> None:
+    """Both nodes were down before the repair, so the undo would not start them."""
+    nodes = Nodes(tmp_path, f"echo {{action}} {{node}} >> {tmp_path / 'services'}")
+    step = planned(stop("node1"), *MOVE_STORE, start("node1"))
+    run(procedure.apply(step, nodes.step_io))
+    repaired = (nodes.files(), (tmp_path / "services").read_text())
+    with pytest.raises(RepairRefused, match="node1 and node2 could not run with the former files"):
+        run(procedure.undo(step, {**nodes.before, "running": []}, nodes.step_io))
+    assert (nodes.files(), (tmp_path / "services").read_text()) == repaired
+
+
 def test_a_procedure_that_fails_before_a_start_leaves_all_as_it_was(tmp_path: Path) -> None:
     nodes = Nodes(tmp_path, "true")
     before = nodes.files()
