@@ -113,7 +113,16 @@ from symphony_doctor.model.load_balancer import (
     TimeoutSetting,
     Wrapper,
 )
-from symphony_doctor.model.log import NEW_META_GROUP, FatalLine, FatalReason, Log, LogEvent, LogKind, RepeatedLine
+from symphony_doctor.model.log import (
+    NEW_META_GROUP,
+    FatalLine,
+    FatalReason,
+    Log,
+    LogEvent,
+    LogKind,
+    RepeatedLine,
+    StartSettings,
+)
 from symphony_doctor.model.names import is_account_key, is_address
 from symphony_doctor.model.oidc import Oidc
 from symphony_doctor.model.policy import SYSTEM_BUCKETS, replicas_wanted
@@ -181,7 +190,7 @@ from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.safety.preflight import Need, Shortage, Verdict, preflight_scaling, preflight_unmeasured
 from symphony_doctor.steps.containers import pod_of, start_pod
 
-VERSION = 16
+VERSION = 17
 """The API version. Each addition raises it, and nothing is removed. See docs/writing-a-check.md."""
 
 Hands = ActionIO
@@ -454,6 +463,7 @@ __all__ = [
     "Signer",
     "Stage",
     "Start",
+    "StartSettings",
     "State",
     "Step",
     "Stop",

@@ -19,7 +19,7 @@ from symphony_doctor.model.ages import is_new, read_at, reported_at
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.command import doctor_command, shell_line
 from symphony_doctor.model.copy_samples import CopySamples
-from symphony_doctor.model.edits import action_of_edits
+from symphony_doctor.model.edits import RESTORE_IDENTITY, RESTORE_SAVED_IDENTITY, action_of_edits
 from symphony_doctor.model.file_times import (
     clock_offset,
     is_written_since_start,
@@ -59,6 +59,8 @@ from symphony_doctor.model.subjects import covers, overlap, own_subjects, select
 from symphony_doctor.model.units import unit_of, unit_start
 from symphony_doctor.model.unloaded import missed_streams, unloaded_reservations, unloaded_streams
 from symphony_doctor.model.version_defaults import has_consumer_limit, upgrade_risks
+from symphony_doctor.safety.data_identity import DataIdentity, identity_in
+from symphony_doctor.safety.dropped_settings import DroppedSetting, dropped_settings, lost_at_last_start
 from symphony_doctor.safety.file_damage import (
     is_empty,
     is_unusable,
@@ -77,12 +79,13 @@ from symphony_doctor.safety.lost_machines import (
     stored_peers,
     voters,
 )
-from symphony_doctor.safety.next_start import refused_system_account, route_tls_key, store_in_use
+from symphony_doctor.safety.next_start import lacks_jetstream, refused_system_account, route_tls_key, store_in_use
 from symphony_doctor.safety.node_identity import meta_peers
 from symphony_doctor.safety.node_store import (
     aside_base,
     assignments_in,
     awaits_copy,
+    changes_system_account,
     denied_data,
     has_vanished_store,
     held_by,
@@ -187,6 +190,8 @@ __all__ = [
     "NEW_CREDENTIALS",
     "OWN_NAME",
     "QUOTA",
+    "RESTORE_IDENTITY",
+    "RESTORE_SAVED_IDENTITY",
     "ROUTE_ENDED",
     "SECOND_COPIES",
     "SLOW_CLIENT",
@@ -194,6 +199,8 @@ __all__ = [
     "ChangeOwner",
     "ClientLoad",
     "CopySamples",
+    "DataIdentity",
+    "DroppedSetting",
     "EntryKind",
     "Holdings",
     "KnownError",
@@ -216,6 +223,7 @@ __all__ = [
     "by_key",
     "can_take_store_of",
     "change_owner_like",
+    "changes_system_account",
     "clock_offset",
     "cluster_finding",
     "consumer_count_words",
@@ -223,6 +231,7 @@ __all__ = [
     "covers",
     "denied_data",
     "doctor_command",
+    "dropped_settings",
     "edit_stream",
     "effective",
     "exact_error",
@@ -238,6 +247,7 @@ __all__ = [
     "has_vanished_store",
     "held_by",
     "host_port",
+    "identity_in",
     "is_absent",
     "is_empty",
     "is_host_unreachable",
@@ -250,10 +260,12 @@ __all__ = [
     "is_written_since_start",
     "items_of",
     "keeping_settings",
+    "lacks_jetstream",
     "last_ports",
     "last_start",
     "logged_errors",
     "login_fault",
+    "lost_at_last_start",
     "lost_with",
     "meta_leader",
     "meta_logs",

@@ -17,6 +17,7 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
+    former_system_account,
     replicas_wanted,
 )
 from symphony_doctor.internal_api import node_finding, refused_system_account, require
@@ -52,7 +53,7 @@ def account_no_jetstream(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     claims = yield from require(cluster, lambda node: node.account_claims)
     systems = yield from require(cluster, lambda node: node.system_account)
-    exempt = {seen.value for seen in systems.values()}
+    exempt = {seen.value for seen in systems.values()} | set(map(former_system_account, cluster.nodes))
     if not systems:
         return
     yield from _system_account_with_jetstream(cluster)

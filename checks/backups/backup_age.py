@@ -23,6 +23,7 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import cluster_finding
 
+from ..common.causes import REPLACED_IDENTITY
 from ..common.wording import minute_words, time_words
 
 _HOUR = 3600
@@ -41,6 +42,7 @@ _READ_LOG = Remedy(
     name="backup-too-old",
     severity=Severity.WARNING,
     needs=(Kind.BACKUPS,),
+    explained_by=REPLACED_IDENTITY,
     affects_requests=RequestEffect.NONE,
 )
 def backup_too_old(cluster: Cluster, *, most_hours: float = 36.0) -> Iterator[Finding | Gap]:

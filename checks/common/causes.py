@@ -19,10 +19,13 @@ of_same_subject = partial(_causes, Same.SUBJECT)
 of_account_on_node = partial(_causes, Same.NODES | Same.ACCOUNT)
 of_subject_on_node = partial(_causes, Same.NODES | Same.SUBJECT)
 
-IDENTITY = on_same_node("ID004", "ID001", "ID002")
+REPLACED_IDENTITY = anywhere("ID008", "ID009")
+"""Files or servers have another identity than the data on their nodes."""
+
+IDENTITY = on_same_node("ID008", "ID009", "ID004", "ID001", "ID002")
 """A node with another identity takes no part in the cluster: whatever else it lacks follows from that."""
 
-DIVIDED = anywhere("ID004", "ID001", "ID002")
+DIVIDED = (*REPLACED_IDENTITY, *anywhere("ID004", "ID001", "ID002"))
 """Among nodes of several identities no account and no stream can be compared until that is repaired."""
 
 REJECTED = Because("ID007", Same.CLUSTER)

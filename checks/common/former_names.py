@@ -30,7 +30,7 @@ def former_name(cluster: Cluster, name: str) -> str | None:
 def renamed_nodes(cluster: Cluster, shared_name: str, nodes: Sequence[str]) -> list[str]:
     """Return those ``nodes`` with one name that the stores, the logs or the routes show to have had another.
 
-    The evidence decides only if the result is a single node.
+    The evidence decides only if the result has all nodes but one.
     """
     former_names = {node: former_name(cluster, node) for node in nodes}
     candidates = {node: former for node, former in former_names.items() if former and former != shared_name}

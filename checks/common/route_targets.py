@@ -15,10 +15,12 @@ from symphony_doctor.api import (
     Reason,
     Seen,
     is_address,
+    pod_of,
 )
 from symphony_doctor.internal_api import (
     ALL_INTERFACES,
     format_address,
+    is_written_since_start,
     items_of,
     node_of,
     route_addresses,
@@ -138,15 +140,26 @@ def is_open(cluster: Cluster, name: str, route: ConfiguredRoute) -> bool:
 def is_misspelt(cluster: Cluster, name: str, route: ConfiguredRoute) -> bool:
     """Return whether a name does not resolve while its node answers at another address that nodes have for it.
 
-    Where the server itself made the route as it is configured, the name is known there.
+    Where the server itself made the route as it is configured, the name is known there. That does not hold for a file
+    on the doctor's own host that was edited since, because all nodes can have the same typing error.
     """
     if not isinstance(route.probe, Missing) or route.probe.reason is not Reason.UNRESOLVED or not route.targets:
         return False
+    if _is_edited_on_this_host(cluster, node_of(cluster, name)):
+        return True
     every = (each for node in cluster.nodes for each in items_of(node.configured_routes))
     answering = {target for each in every if isinstance(each.probe, Seen) for target in each.targets}
     return answering.issuperset(route.targets) and not any(
         is_dialled(node, other) for node, other in _ends(cluster, name, route)
     )
+
+
+def _is_edited_on_this_host(cluster: Cluster, node: Node) -> bool:
+    """Tell whether a node resolves names as the doctor does, and has not started with its present nats.config."""
+    is_local = "://" not in (node.directory or "://") and isinstance(node.instance, Seen)
+    if not is_local or node.instance.get().has_own_network or pod_of(node) is not None:
+        return False
+    return bool(is_written_since_start(cluster, node, "nats.config"))
 
 
 def _ends(cluster: Cluster, name: str, route: ConfiguredRoute) -> Iterator[tuple[Node, Node]]:

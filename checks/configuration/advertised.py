@@ -39,7 +39,7 @@ _Address = tuple[str, int | None]
     name="advertise-address",
     severity=Severity.WARNING,
     needs=(Kind.NATS_CONFIG,),
-    explained_by=on_same_node("ID004", "RT004"),
+    explained_by=on_same_node("ID008", "ID009", "ID004", "RT004"),
 )
 def advertise_address(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A node advertises the client or route address of another node.

@@ -46,6 +46,7 @@ from symphony_doctor.internal_api import (
     effective,
     gaps_in,
     is_absent,
+    is_written_since_start,
     items_of,
     node_finding,
     one_sample,
@@ -244,6 +245,9 @@ def jetstream_disabled(cluster: Cluster) -> Iterator[Finding | Gap]:
         if block is None and effective.option_for(node, "jetstream.enabled") and effective.was_reloaded(node):
             yield _off_after_reload(node, seen.where)
             continue
+        if configured and node.is_up and is_written_since_start(cluster, node, "nats.config"):
+            yield _off_before_edit(node, seen.where)
+            continue
         by_itself = configured and node.is_up
         still_on = not configured and isinstance(node.jetstream, Seen) and node.jetstream.value.enabled
         yield node_finding(
@@ -287,11 +291,22 @@ def _off_after_reload(node: Node, where: str) -> Finding:
     return replace(finding, explains=("AC006",))
 
 
+def _off_before_edit(node: Node, where: str) -> Finding:
+    """Report a server without JetStream whose nats.config enables it, and was written after the start."""
+    return node_finding(
+        title=f"JetStream is off on {node.name}",
+        detail="nats.config enables JetStream, but was written after the server started.",
+        evidence=EvidenceEntry(node.name, where, "JetStream on", "JetStream off"),
+        remedies=restart((node.name,), "the server has not loaded its nats.config"),
+    )
+
+
 def _enable(node: Node, model: str | None) -> Remedy:
     key = "jetstream.enabled"
     if setting_of(node, key) is not None:
         return set_key((node.name,), key, "true")
-    return copy_key((node.name,), "add the jetstream block of the other nodes", key="jetstream", model=model)
+    change = "add the jetstream block of the other nodes" if model else "add a jetstream block with its store_dir"
+    return copy_key((node.name,), change, key="jetstream", model=model)
 
 
 def _with_jetstream(cluster: Cluster, enabled: Mapping[str, Seen[bool]]) -> str | None:
@@ -367,7 +382,7 @@ def _copy(source: str, node: str) -> Remedy:
 
 
 _FILE_CHECKS = (
-    "CF001", "CF002", "CF003", "CF004", "CF005", "CF006", "CF007", "CF008", "CF009", "CF010", "CF014",
+    "CF001", "CF002", "CF003", "CF004", "CF005", "CF006", "CF007", "CF008", "CF009", "CF010", "CF014", "CF019",
     "DL001", "DL003", "DL004", "ID003", "ID005", "JS013", "RT001", "RT002", "RT003", "RT004", "RT005", "RT007",
 )  # fmt: skip
 """Checks of settings in nats.config: their findings are more specific than a file that is not loaded."""

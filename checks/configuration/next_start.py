@@ -117,12 +117,13 @@ def _restore(cluster: Cluster, node: Node, changed: SeparatingSetting) -> Remedy
 
 
 def _restore_store_dir(cluster: Cluster, node: Node, used: str) -> Remedy:
-    """Copy store_dir from a node that has the very value in use. Any other value would hide the data."""
+    """Set store_dir to the very value in use, as another node spells it. Any other value would hide the data."""
     key = "jetstream.store_dir"
     settings = {other.name: setting_of(other, key) for other in cluster.nodes}
     paths = {name: _components(setting.shown.strip('"')) for name, setting in settings.items() if setting}
     models = [name for name, path in paths.items() if path == _components(used)]
-    return restore_in_file(node, key, used, SettingChange(key, "copy", models[0]) if models else None)
+    change = SettingChange(key, "copy", models[0]) if models else SettingChange(key, "set", used)
+    return restore_in_file(node, key, used, change)
 
 
 def _components(path: str) -> tuple[bool, list[str]]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from itertools import combinations
 
 from msgspec import Struct
+from msgspec.structs import replace
 from symphony_doctor.api import (
     LOOPBACK_HOSTS,
     Cluster,
@@ -155,7 +156,7 @@ def _clash(cluster: Cluster, number: int, ports: dict[str, _Port], used: set[int
     loser = max(nodes, key=lambda node: (former[node] > 0, not node_of(cluster, node).is_up, node))
     free = former[loser] or _free(number, used)
     moved = ports[loser]
-    return node_finding(
+    finding = node_finding(
         title=f"{listing(nodes)} use the same port {number} on one host ({listing(kinds)})",
         detail="Only one of them can listen on this port. The node that starts later fails.",
         subject=Subject("setting", f"port {number}"),
@@ -167,6 +168,8 @@ def _clash(cluster: Cluster, number: int, ports: dict[str, _Port], used: set[int
             loser, moved, f"set a {moved.what} port that no other node on this host uses, such as {free}", free
         ),
     )
+    # the route ports tell which address is which node, so the routes and the number of nodes cannot be judged
+    return replace(finding, explains=("RT002", "QU003")) if kinds == ["route"] else finding
 
 
 def _nats_ports(config: NatsConfig) -> Iterator[_Port]:

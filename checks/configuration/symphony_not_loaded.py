@@ -96,7 +96,7 @@ def _times(node: Node) -> EvidenceEntry:
 def _announces_former_value(node: Node, outdated: EvidenceEntry) -> Finding:
     return node_finding(
         title=f"Symphony on {node.name} does not use the present symphony.config yet",
-        detail="The file has changed since Symphony started. The change has no effect until Symphony restarts.",
+        detail="oidc.issuer has changed since Symphony started. The change has no effect until Symphony restarts.",
         subject=Subject("file", f"{node.name}/{_FILE}"),
         evidence=(outdated, _times(node)),
         remedies=restart((node.name,), "it then loads symphony.config"),

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from symphony_doctor.api import (
     Cluster,
     DamagedFiles,
@@ -66,43 +68,50 @@ def setting_unusable(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from gaps_of(cluster, Kind.NATS_CONFIG, Kind.SYMPHONY_CONFIG)
     for node in cluster.nodes:
         models = [config for _, config in nats_models(cluster, node)]
-        if models and isinstance(node.nats_config, Seen):
+        if isinstance(node.nats_config, Seen):
             yield from _findings(node, node.nats_config.value, models)
         if (port := reserved_ui_port(cluster, node)) is not None:
             yield _cannot_listen(node, "symphony.config", port)
 
 
 def _findings(node: Node, own: NatsConfig, models: list[NatsConfig]) -> Iterator[Finding]:
-    if own.websocket is None and own.lacking("websocket") is None and all(model.websocket for model in models):
-        yield _lacking(node, own, "websocket.port", "Browsers cannot use this node once it runs with this file.")
-    if own.cluster is None and own.lacking("cluster") is None:
-        yield _lacking(node, own, "cluster", "With this file, the node runs alone and does not replicate.")
-    elif own.cluster is not None and own.cluster.listen is None and own.lacking("cluster") is None:
-        yield _lacking(node, own, "cluster.listen", "With this file, the node has no port for routes.")
+    lacking = partial(_lacking, node, own, has_model=bool(models))
+    do_peers_have_websocket = bool(models) and all(model.websocket for model in models)
+    if do_peers_have_websocket and own.websocket is None and own.lacking("websocket") is None:
+        yield lacking("websocket.port", "Browsers cannot use this node once it runs with this file.")
+    if models and own.cluster is None and own.lacking("cluster") is None:
+        yield lacking("cluster", "With this file, the node runs alone and does not replicate.")
+    elif _lacks_route_port(own) and (models or node.is_down):
+        yield lacking("cluster.listen", "With this file, the node has no port for routes.")
     unusable = unusable_listeners(node, own, models)
     for setting in own.settings:
         if setting.where in unusable:
-            yield _cannot_listen(node, "nats.config", setting)
+            yield _cannot_listen(node, "nats.config", setting, has_model=bool(models))
         elif is_empty(setting) and setting.key in _IF_EMPTY:
-            yield _lacking(node, own, setting.key, _IF_EMPTY[setting.key])
+            yield lacking(setting.key, _IF_EMPTY[setting.key])
 
 
-def _cannot_listen(node: Node, file: str, setting: Setting) -> Finding:
+def _lacks_route_port(config: NatsConfig) -> bool:
+    return config.cluster is not None and config.cluster.listen is None and config.lacking("cluster") is None
+
+
+def _cannot_listen(node: Node, file: str, setting: Setting, *, has_model: bool = True) -> Finding:
+    change = f"set {setting.key} as on the other nodes" if has_model else f"correct {setting.key}"
     return node_finding(
         title=f"{node.name} cannot listen on {setting.key} {setting.shown}",
         detail=f"The node does not start with this value in {file}.",
         subject=Subject("setting", f"{node.name}/{setting.key}"),
         evidence=EvidenceEntry(node.name, setting.where, "a valid host, and a port from 1024", setting.shown),
-        remedies=edit(file, (node.name,), f"set {setting.key} as on the other nodes"),
+        remedies=edit(file, (node.name,), change),
     )
 
 
-def _lacking(node: Node, own: NatsConfig, key: str, consequence: str) -> Finding:
+def _lacking(node: Node, own: NatsConfig, key: str, consequence: str, *, has_model: bool) -> Finding:
     what = "the cluster block" if key == "cluster" else key
     return node_finding(
         title=f"nats.config of {node.name} lacks {what}",
-        detail=f"The other nodes have it. {consequence}",
+        detail=f"The other nodes have it. {consequence}" if has_model else consequence,
         subject=Subject("setting", f"{node.name}/{key}"),
         evidence=EvidenceEntry(node.name, own.path, key, "not set"),
-        remedies=edit("nats.config", (node.name,), f"add {what} as on the other nodes"),
+        remedies=edit("nats.config", (node.name,), f"add {what} as on the other nodes" if has_model else f"add {what}"),
     )

@@ -27,9 +27,9 @@ from symphony_doctor.api import (
     groups,
     plural,
 )
-from symphony_doctor.internal_api import doctor_command, items_of, node_finding, require
+from symphony_doctor.internal_api import DataIdentity, doctor_command, items_of, node_finding, require
 
-from ..common.causes import anywhere, on_same_node
+from ..common.causes import REPLACED_IDENTITY, anywhere, on_same_node
 from ..common.unread import find_out, if_outvoted, unread
 from ..common.wording import differing, listing, related_nodes, short_key, side_by_side, token_words, usual, verb
 from ..remedies.identities import (
@@ -56,7 +56,7 @@ _REJECTIONS: dict[Reason | None, str] = {
     name="operator-mismatch",
     severity=Severity.CRITICAL,
     needs=(Kind.OPERATOR,),
-    explained_by=(_UNSAVED, _WIZARD),
+    explained_by=(*REPLACED_IDENTITY, _UNSAVED, _WIZARD),
     compares=True,
     affects_requests=RequestEffect.LIKELY,
     from_damaged_files=DamagedFiles.SETTINGS,
@@ -103,7 +103,7 @@ def _operator_words(operator: OperatorIdentity) -> str:
     name="system-account-mismatch",
     severity=Severity.CRITICAL,
     needs=(Kind.SYSTEM_ACCOUNT,),
-    explained_by=(_UNSAVED, _WIZARD, *on_same_node("ID001")),
+    explained_by=(*REPLACED_IDENTITY, _UNSAVED, _WIZARD, *on_same_node("ID001")),
     compares=True,
     affects_requests=RequestEffect.LIKELY,
     from_damaged_files=DamagedFiles.SETTINGS,
@@ -158,7 +158,7 @@ def wizard_per_node(cluster: Cluster) -> Iterator[Finding | Gap]:
     set up this way cannot replicate or authenticate each other's accounts (specification, Setting Up a Cluster).
 
     How it is seen: a node shares neither its operator, nor its system account, nor a preloaded account
-    with any other node.
+    with any other node. A node whose own data has another identity is left to ID008 and ID009.
 
     What else it could be: a directory of another cluster was given to --node.
 
@@ -172,10 +172,13 @@ def wizard_per_node(cluster: Cluster) -> Iterator[Finding | Gap]:
     operators = yield from require(cluster, lambda node: node.operator)
     systems = yield from require(cluster, lambda node: node.system_account)
     preloaded = {node.name: [entry.account for entry in items_of(node.preload)] for node in cluster.nodes}
+    # a node whose own data has another identity did not get the present one from its wizard
+    data_identity = DataIdentity(cluster)
+    replaced = {*data_identity.foreign_files, *data_identity.foreign_servers}
     identities = {
         name: frozenset({*seen.value.keys, systems[name].value, *preloaded[name]})
         for name, seen in operators.items()
-        if name in systems
+        if name in systems and name not in replaced
     }
     grouped = related_nodes(identities)
     if len(grouped) < 2:  # noqa: PLR2004 - one group is one identity
@@ -210,6 +213,7 @@ def wizard_per_node(cluster: Cluster) -> Iterator[Finding | Gap]:
     severity=Severity.CRITICAL,
     needs=(Kind.SERVER,),
     explained_by=(
+        *REPLACED_IDENTITY,
         _UNSAVED,
         *anywhere("ID004", "ID001", "ID002", "ID003", "ID005", "ID006", "CF008"),
         *on_same_node("AC001", "AC002", "AC003", "AC009", "CF004", "CF006"),

@@ -43,7 +43,7 @@ from ..remedies.commands import WAIT_UP, edit, option, push_commands, restart, r
     severity=Severity.ERROR,
     needs=(Kind.NATS_CONFIG, Kind.SYMPHONY_CONFIG),
     # a file that is cut off ends within a JWT most often
-    explained_by=on_same_node("ID004", "CF001", "AC009"),
+    explained_by=on_same_node("ID008", "ID009", "ID004", "CF001", "AC009"),
     repairs_start=True,
     from_damaged_files=DamagedFiles.SETTINGS,
 )
@@ -124,7 +124,7 @@ def _config_flaws(config: NatsConfig) -> Iterator[tuple[str, str, str]]:
     name="jwt-expiry",
     severity=Severity.ERROR,
     needs=(Kind.OPERATOR, Kind.ACCOUNT_CLAIMS, Kind.CREDENTIALS),
-    explained_by=on_same_node("ID004"),
+    explained_by=on_same_node("ID008", "ID009", "ID004"),
     affects_requests=RequestEffect.ONLY_ERRORS,
 )
 def jwt_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | Gap]:

@@ -2,9 +2,29 @@
 
 from __future__ import annotations
 
-from symphony_doctor.api import Doctor, Remedy, Risk, StreamKey, plural
+from symphony_doctor.api import Cluster, Doctor, Edit, Remedy, Risk, StreamKey, cannot_start, plural
+from symphony_doctor.internal_api import lacks_jetstream, node_of
 
 from ..common.wording import listing, verb
+from .paths import storage_of
+
+
+def prepare_start(cluster: Cluster, names: tuple[str, ...]) -> Remedy | None:
+    """Return the edit without which the nodes ``names`` could not start and take their streams back; else ``None``."""
+    nodes = [node_of(cluster, name) for name in names]
+    if unfit := [node.name for node in nodes if cannot_start(node)]:
+        title = f"First correct nats.config on {listing(unfit)}, because no server starts with it"
+        edits = tuple(Edit(("nats.config",), node=name) for name in unfit)
+    elif without_jetstream := [node for node in nodes if lacks_jetstream(node)]:
+        unfit = [node.name for node in without_jetstream]
+        title = f"JetStream is not enabled in nats.config on {listing(unfit)}. First add a jetstream block there"
+        edits = tuple(
+            Edit(("nats.config",), node=node.name, heading=f"Enable JetStream with store_dir {storage_of(node)}")
+            for node in without_jetstream
+        )
+    else:
+        return None
+    return Remedy(f"{title}. Do not restart or reload. Then `fix` can save and restore the streams", edits)
 
 
 def adopt(names: tuple[str, ...], streams: tuple[StreamKey, ...]) -> Remedy:

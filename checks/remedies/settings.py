@@ -6,18 +6,12 @@ from symphony_doctor.api import (
     AnyStep,
     ByHand,
     Cluster,
-    Iterator,
     Mapping,
-    Move,
-    MoveAside,
     Node,
     Remedy,
     Risk,
     Seen,
     SettingChange,
-    configured_system_account,
-    former_system_account,
-    is_account_key,
     on_each,
 )
 from symphony_doctor.internal_api import node_of
@@ -29,8 +23,8 @@ from .commands import (
     edit_file,
     with_action,
 )
-from .paths import part_aside, storage_of, store_of
-from .procedures import name_or_count, step, while_stopped
+from .paths import storage_of
+from .procedures import step, while_stopped
 
 
 def restore_named_storage(cluster: Cluster, former_names: Mapping[str, str]) -> Remedy:
@@ -52,60 +46,11 @@ def restore_named_storage(cluster: Cluster, former_names: Mapping[str, str]) -> 
     )
 
 
-def keep_system_account(cluster: Cluster, names: tuple[str, ...]) -> tuple[Remedy, ...]:
-    """Return the remedies for nodes whose system_account was changed; nothing unless they had the same one before.
-
-    The state of the meta group is in a directory that is named after the system account. So the first remedy renames
-    that directory, and the second one restores the previous nats.config. The rename is offered only if all changed
-    nodes have the same new account, and both accounts are valid public keys.
-    """
-    old_account_by_node: dict[str, str] = {}
-    for name in names:
-        account = former_system_account(node_of(cluster, name))
-        if account is not None:
-            old_account_by_node[name] = account
-    if len(set(old_account_by_node.values())) != 1:
-        return ()
-    changed = tuple(old_account_by_node)
-    old_account = old_account_by_node[changed[0]]
-    revert = Remedy(
-        f"Or restore the former nats.config of {listing(changed)} before the next start, with system_account "
-        f"{old_account} and its operator and resolver_preload",
-        (),
-    )
-
-    new_accounts = {configured_system_account(node_of(cluster, name).nats_config.get()) for name in changed}
-    if len(new_accounts) > 1:
-        return (revert,)
-    (new_account,) = new_accounts
-    if new_account is None or not is_account_key(new_account) or not is_account_key(old_account):
-        return (revert,)
-    commands: list[AnyStep] = []
-    for name in changed:
-        moves = _rename_account_directory(node_of(cluster, name), old_account, new_account)
-        commands += step("2. Rename the directory of the system account", *moves, node=name)
-    login_hint = ", with credentials of the new system account"
-    rename = Remedy(
-        f"Stop {name_or_count(changed)}, and rename the directory of the former system_account before the next "
-        "start. It contains the state of the meta group",
-        while_stopped(changed, *commands, stop="these nodes", start="all nodes", wait=login_hint),
-        Risk.DISRUPTIVE,
-    )
-    return rename, revert
-
-
-def _rename_account_directory(node: Node, old_account: str, new_account: str) -> Iterator[AnyStep]:
-    """Yield the steps that rename an account's directory in a store. A directory of the new name is moved aside."""
-    store = store_of(node)
-    if isinstance(node.store, Seen) and new_account in node.store.value.accounts:
-        yield MoveAside(f"{store}/{new_account}", part_aside(node, new_account))
-    yield Move(f"{store}/{old_account}", f"{store}/{new_account}")
-
-
 def keep_name(cluster: Cluster, name: str) -> Remedy:
     """Return the remedy that restores server_name: to that of the running server, else to the node's former one."""
     node = node_of(cluster, name)
-    former = node.server.value.server_name if isinstance(node.server, Seen) else former_name(cluster, name)
+    server = node.server if isinstance(node.server, Seen) else node.greeting
+    former = server.value.server_name if isinstance(server, Seen) else former_name(cluster, name)
     return restore_setting(node, "server_name", former)
 
 

@@ -39,7 +39,7 @@ _SECRETS = frozenset({"user", "username", "password", "pass", "token"})
     name="route-authorization",
     severity=Severity.ERROR,
     needs=(Kind.NATS_CONFIG,),
-    explained_by=on_same_node("ID004", "CF001"),
+    explained_by=on_same_node("ID008", "ID009", "ID004", "CF001"),
     compares=True,
 )
 def route_authorization(cluster: Cluster) -> Iterator[Finding | Gap]:

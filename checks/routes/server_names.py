@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
     DamagedFiles,
@@ -25,6 +26,8 @@ from ..common.former_names import former_name, renamed_nodes
 from ..common.unread import read_first
 from ..common.wording import listing
 from ..remedies.names import name_server
+
+_PAIR = 2
 
 
 @check(
@@ -70,7 +73,7 @@ def server_name(cluster: Cluster) -> Iterator[Finding | Gap]:
             )
     for name, nodes in sorted(by_name.items()):
         if len(nodes) > 1:
-            yield _duplicate(cluster, name, tuple(nodes), values)
+            yield from _duplicates(cluster, name, tuple(nodes), values)
 
 
 def _is_id(node: Node, name: str) -> bool:
@@ -79,14 +82,27 @@ def _is_id(node: Node, name: str) -> bool:
     )
 
 
-def _duplicate(cluster: Cluster, name: str, nodes: tuple[str, ...], values: dict[str, Seen[str]]) -> Finding:
+def _duplicates(cluster: Cluster, name: str, nodes: tuple[str, ...], values: dict[str, Seen[str]]) -> Iterator[Finding]:
+    """Yield one finding, or one for each renamed node if there are several and each has a former name of its own."""
+    renamed = renamed_nodes(cluster, name, nodes)
+    former_names = {former_name(cluster, node) for node in renamed}
+    if len(nodes) == _PAIR or not len(former_names) == len(renamed) == len(nodes) - 1:
+        yield _duplicate(name, nodes, values, _apart(cluster, name, nodes))
+        return
+    (owner,) = set(nodes).difference(renamed)
+    for node in renamed:
+        finding = _duplicate(name, tuple(sorted((owner, node))), values, name_server(cluster, node))
+        yield replace(finding, subject=Subject("node", f"{name} on {node}"))
+
+
+def _duplicate(name: str, nodes: tuple[str, ...], values: dict[str, Seen[str]], remedy: Remedy) -> Finding:
     return node_finding(
         title=f"{listing(nodes)} have the same server_name, {name}",
         detail="They refuse each other's routes and count as one peer in every Raft group.",
         subject=Subject("node", name),
         from_settings=("server_name",),
         evidence=(EvidenceEntry(node, values[node].where, "a unique name", name) for node in nodes),
-        remedies=_apart(cluster, name, nodes),
+        remedies=remedy,
     )
 
 

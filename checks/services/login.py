@@ -97,6 +97,14 @@ _NO_VERIFICATION = _Doubt(
     "nobody can log in",
     "false",
 )
+_NO_FLAG = _Doubt(
+    "oidc.tls_skip_verify",
+    "is neither true nor false",
+    "Symphony may refuse the file at its next start.",
+    "false",
+    "set oidc.tls_skip_verify to false, without quotes",
+    "false",
+)
 _SCHEME = _Doubt(
     "oidc.issuer",
     "begins with a scheme",
@@ -178,6 +186,8 @@ def _doubts(config: SymphonyConfig) -> Iterator[_Doubt]:
         return
     if oidc.tls_skip_verify is not None and oidc.tls_skip_verify.value:
         yield _NO_VERIFICATION
+    elif oidc.tls_skip_verify is None and config.setting(_NO_FLAG.key) and not _is_empty(config, _NO_FLAG.key):
+        yield _NO_FLAG
     if _is_empty(config, "oidc.issuer") or (oidc.issuer is not None and oidc.issuer_url is None):
         yield _NO_ISSUER
     elif oidc.issuer is not None and "://" in oidc.issuer.value:

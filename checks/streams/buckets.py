@@ -39,7 +39,7 @@ from ..remedies.restoring import is_saved, restore_from_backup
     explained_by=(
         # empty buckets must not take the place of those that can still be saved
         *anywhere(*(each.code for each in AT_RISK)),
-        *anywhere("DL006", "DL007", "QU001", "ID004", "JS006", "CF002"),
+        *anywhere("DL006", "DL007", "QU001", "ID008", "ID009", "ID004", "JS006", "CF002"),
         # Symphony's own account
         *of_same_account("AC008", "AC005", "AC001", "AC003", "AC012"),
         *anywhere("AC009"),

@@ -27,11 +27,14 @@ from symphony_doctor.api import (
     StreamKey,
     Subject,
     check,
+    former_system_account,
     on_each,
     plural,
     will_be_clustered,
 )
 from symphony_doctor.internal_api import (
+    DataIdentity,
+    changes_system_account,
     gaps_of,
     held_by,
     meta_leader,
@@ -45,12 +48,13 @@ from ..common.ongoing_complaints import logged_lines
 from ..common.streams import logged_stream
 from ..common.unread import find_out, unread
 from ..common.wording import listing, verb
-from ..remedies.adoption import adopt
+from ..remedies.adoption import adopt, prepare_start
 from ..remedies.backups import back_up_and_restore
 from ..remedies.identities import choice_of_data, join_arguments, keep_one, kept_and_foreign, share_identity, source_of
 from ..remedies.procedures import stored_replicated_streams
+from ..remedies.replaced_identity import move_meta_group, restore_identity
 from ..remedies.restoring import is_saved, restore_from_backup
-from ..remedies.settings import keep_system_account, rejoin
+from ..remedies.settings import rejoin, restore_in_file
 from .data_loss_kept import lost_streams
 from .data_loss_wording import MAX_EVIDENCE, distinct_streams, stream_evidence, stream_names
 
@@ -63,6 +67,7 @@ _MAX_ACCOUNTS = 5
     name="standalone-streams",
     severity=Severity.CRITICAL,
     needs=(Kind.STORE, Kind.STREAM_DIRECTORIES),
+    explained_by=on_same_node("ID008", "ID009"),
     protects_data=True,
     affects_requests=RequestEffect.LIKELY,
 )
@@ -130,7 +135,9 @@ def standalone_streams(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 def _deletion_warning(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ...]) -> str:
     """Describe when some nodes will delete their unassigned streams, and how the operator prevents that."""
-    with_meta_leader = [name for name in names if meta_leader(node_of(cluster, name))]
+    # a server whose nats.config has a new system account still runs with the meta group that knows the streams
+    nodes = [node_of(cluster, name) for name in names]
+    with_meta_leader = [node.name for node in nodes if meta_leader(node) and not changes_system_account(node)]
     if with_meta_leader:
         when = "within 30 s after the start, or at the next restart"
         advice = (
@@ -181,15 +188,15 @@ def _saving_remedies(
     The cluster keeps the NATS operator of the ``kept`` nodes. The ``foreign`` nodes have another one, so their accounts
     will not exist in the cluster. Both are empty if all nodes agree. The first case that applies decides:
 
-    1. system_account was changed: keep the meta group of the previous one.
+    1. system_account was changed: restore it. If the files are right, give them the meta group of the previous one.
     2. Only foreign nodes have the streams: give them the identity of the kept nodes.
     3. Foreign nodes and one kept node have streams, and `join` can be used: keep the data of that node.
-    4. A stream is replicated: `fix` keeps its files, and restores them.
-    5. Otherwise: the same, or `join` for a single instance. The printed steps back up the streams and restore them.
+    4. A node would not start with JetStream: correct its nats.config first.
+    5. A stream is replicated: `fix` keeps its files, and restores them.
+    6. Otherwise: the same, or `join` for a single instance. The printed steps back up the streams and restore them.
     """
-    system_account_remedies = keep_system_account(cluster, names)
-    if system_account_remedies:
-        return system_account_remedies
+    if remedies := _system_account_remedies(cluster, names):
+        return remedies
     is_new_cluster = not Prediction(cluster).assignments
     kept_holders = tuple(name for name in names if name not in foreign)
     foreign_holders = tuple(name for name in names if name in foreign)
@@ -208,6 +215,8 @@ def _saving_remedies(
             kept_streams = held_by(cluster, *kept_holders)
             names = kept_holders
             streams = tuple(key for key in streams if key in kept_streams)
+    if preparation := prepare_start(cluster, names):
+        return (preparation,)
     if _is_any_replicated(cluster, streams):
         # a server that runs alone does not load replicated streams, so it cannot back them up
         return (adopt(names, streams),)
@@ -216,6 +225,18 @@ def _saving_remedies(
     if backup.action or foreign:
         return (backup,)
     return (adopt(names, streams), replace(backup, title=f"Or by hand: {backup.title}"))
+
+
+def _system_account_remedies(cluster: Cluster, names: tuple[str, ...]) -> tuple[Remedy, ...]:
+    """Return the remedies for nodes whose system_account was changed; nothing if it was not."""
+    identity = DataIdentity(cluster)
+    if not identity.foreign_files.keys().isdisjoint(names):
+        return restore_identity(cluster, identity)
+    changed = [node for node in cluster.nodes if node.name in names and former_system_account(node)]
+    if not changed:
+        return ()
+    move = move_meta_group(cluster, identity, tuple(node.name for node in changed))
+    return (move or restore_in_file(changed[0], "system_account", former_system_account(changed[0]) or ""),)
 
 
 def _backup_remedy(

@@ -90,7 +90,8 @@ def assemble(observations: Iterable[Observation], observed_at: float, scope: Sco
     shown = {each.address: each.certificate for each in probed}
     ports = sorted((each for each in every if isinstance(each, PortProbe)), key=repr)
     pack = _best([each.tokens for each in every if isinstance(each, ResolverPack)])
-    foreign = foreign_answers(files, answers)
+    listings = _listings(each for each in every if isinstance(each, StreamListing))
+    foreign = foreign_answers(files, answers, listings)
     answers = [each for each in answers if each.server_id not in foreign]
     foreign_names = {each.server_name for each in foreign.values()}
     files = [each for each in files if not (each.is_presumed and (each.server_name or "") in foreign_names)]
@@ -112,7 +113,6 @@ def assemble(observations: Iterable[Observation], observed_at: float, scope: Sco
         members, _ = with_unread_hosts(members, routes, (each for each in unread if each not in left))
     members = with_ui(members, (each for each in every if isinstance(each, UiAnswers)))
     given = sorted((each for each in every if isinstance(each, GivenLog)), key=lambda each: each.path)
-    listings = _listings(each for each in every if isinstance(each, StreamListing))
     joined = with_logs(merge_nodes(members, routes, probes, shown, pack, unreachable, scope, listings), given)
     nodes = [without_foreign_routes(node, foreign) for node in joined]
     balancers = list(dict.fromkeys(each.balancer for each in every if isinstance(each, LoadBalancerFile)))

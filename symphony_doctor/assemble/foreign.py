@@ -1,8 +1,8 @@
 """Servers of another cluster: nodes may have routes to them, and they are no members.
 
 A server is foreign where it rejects a user that other servers accept, and the meta group is complete without it.
-Else it is a node with another identity, as is one whose directory or address was given. Without any user, several
-servers beside a complete meta group are foreign: nodes would have joined it.
+Else it is a node with another identity, as is one whose directory or address was given, or that has a replica of a
+stream. Without any user, several servers beside a complete meta group are foreign: nodes would have joined it.
 """
 
 from __future__ import annotations
@@ -15,19 +15,23 @@ from symphony_doctor.assemble.addresses import RouteMap
 from symphony_doctor.assemble.node_draft import NodeDraft
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Evidence, Missing, Seen
+from symphony_doctor.model.jetstream import StreamListing
+from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.server import ForeignServer, RouteGreeting
 from symphony_doctor.sources.observation import NodeFiles, ServerAnswers
 
 
-def foreign_answers(files: Iterable[NodeFiles], answers: Iterable[ServerAnswers]) -> dict[str, ServerAnswers]:
+def foreign_answers(
+    files: Iterable[NodeFiles], answers: Iterable[ServerAnswers], listings: Iterable[StreamListing]
+) -> dict[str, ServerAnswers]:
     """Return what foreign servers answered, by their ids."""
     every = tuple(answers)
     nodes = tuple(files)
     # a node without routes has joined no other cluster
     presumed = {each.directory for each in nodes if each.is_presumed and not _has_no_routes(each)}
     own = [each for each in nodes if not each.is_presumed]
-    named = {each.server_name for each in own}
+    named = {each.server_name for each in own} | _replica_holders(listings)
     accepting = {each.server_id for each in every if isinstance(each.server, Seen) or isinstance(each.ping, Seen)}
     given = {each.server_id for each in every if each.address and not each.is_found and each.directory not in presumed}
     size, peers = _peers(own, every)
@@ -46,6 +50,12 @@ def foreign_answers(files: Iterable[NodeFiles], answers: Iterable[ServerAnswers]
         return {key: each for key, each in outside.items() if each.refusal is not None}
     is_complete = size > 1 and peers <= {peer_id(each.server_name or "") for each in every}
     return outside if is_complete and len(outside) > 1 else {}
+
+
+def _replica_holders(listings: Iterable[StreamListing]) -> set[str]:
+    """Return the names of the servers that the leaders of streams list as their replicas."""
+    streams = (stream for listing in listings for stream in items_of(listing.streams))
+    return {replica.name for stream in streams for replica in stream.replicas}
 
 
 def _has_no_routes(node: NodeFiles) -> bool:

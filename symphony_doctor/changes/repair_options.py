@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from msgspec import Struct, field
 
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.sources.nats.credentials import Credentials
+
+if TYPE_CHECKING:
+    from symphony_doctor.formats.backup_manifest import SavedIdentity
 
 
 class RepairOptions(Struct, frozen=True):
@@ -36,6 +40,8 @@ class RepairOptions(Struct, frozen=True):
     """the keys that ``temporary_keys`` allows are not removed"""
     value_of: str = ""
     """the node whose values the other nodes get, where the operator must choose"""
+    backup_secret: Callable[[SavedIdentity], str] | None = None
+    """returns the passphrase or the private key that opens the configuration files in a backup"""
 
     @property
     def parameters(self) -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""The options for the passphrase and the private key of a backup's identity."""
+"""The options for a directory of backups, and for the passphrase and the private key of their identity."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from symphony_doctor.backup.identity import Encryption
     from symphony_doctor.formats.backup_manifest import SavedIdentity
 
+BACKUP: Final = Option("--backup", metavar="DIR", type=UserPath())
 PASSPHRASE_FILE: Final = Option("--passphrase-file", metavar="FILE", type=UserPath())
 KEY_FILE: Final = Option(
     "--key", metavar="FILE", type=UserPath(), help="Private key of age or SSH that decrypts the identity."

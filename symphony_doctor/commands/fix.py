@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+from functools import partial
 from pathlib import Path
 
 import click
 from msgspec.structs import replace
 
 from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.cli.backup_secrets import BACKUP, KEY_FILE, PASSPHRASE_FILE, secret_for
 from symphony_doctor.cli.completion import complete_nodes
 from symphony_doctor.cli.option_groups import GroupedGroup, hide_options
 from symphony_doctor.cli.options import Option
@@ -53,6 +55,9 @@ from symphony_doctor.workflows.diagnose import new_secrets
     help="Verify the messages of this stream in place of Symphony's small buckets. Can be repeated.",
 )
 @RATE
+@BACKUP.but(help="Backups from which a replaced identity is restored.")
+@KEY_FILE.but(help="Private key of that backup.")
+@PASSPHRASE_FILE.but(help="File with the passphrase of that backup.  [default: ask]")
 def command(
     target: Target,
     reporting: ReportOptions,
@@ -60,6 +65,9 @@ def command(
     options: RepairOptions,
     streams: tuple[str, ...],
     rate: str | None,
+    backup: Path | None,
+    key: Path | None,
+    passphrase_file: Path | None,
 ) -> int | None:
     """Repair the findings of a new diagnosis or a saved report. Shows the plan, asks, and verifies the result.
 
@@ -79,6 +87,9 @@ def command(
         raise UsageError("--rate works only with --verify")
     verification = verification_of(streams, rate) if streams else None
     request = replace(request_of(target, is_for_change=True), verification=verification)
+    if backup is not None:
+        request = replace(request, backups=backup)
+    options = replace(options, backup_secret=partial(secret_for, key_file=key, passphrase_file=passphrase_file))
     return diagnose(request, reporting, watching, options, fix=True, say_on_stdout=reporting.format_ == "terminal")
 
 

@@ -9,6 +9,7 @@ import click
 from msgspec.structs import replace
 
 from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.cli.backup_secrets import BACKUP
 from symphony_doctor.cli.completion import complete_directory
 from symphony_doctor.cli.discovery import located, with_peers
 from symphony_doctor.cli.inventory import LoadedInventory, load_inventory, login_options_from, named_node, print_notices
@@ -28,7 +29,6 @@ from symphony_doctor.cli.repair_options import (
 )
 from symphony_doctor.cli.request import Target, cluster_options
 from symphony_doctor.cli.target_options import ACCESS
-from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.invocation import carry
 from symphony_doctor.errors import UsageError
@@ -55,7 +55,7 @@ if TYPE_CHECKING:
     help="Host name or address of a node for the other nodes, if it is not detected.",
 )
 @click.option("--replace", "replaced", multiple=True, metavar="NAME", help="Replace this node, whose machine is lost.")
-@click.option("--backup", type=UserPath(), metavar="DIR", help="Backups of the streams that only a replaced node had.")
+@BACKUP.but(help="Backups of the streams that only a replaced node had.")
 @change_options(
     DRY_RUN,
     YES,

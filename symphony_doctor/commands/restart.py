@@ -73,7 +73,7 @@ def command(
     import msgspec
 
     from symphony_doctor.changes.restarter import RECOVERY_SECONDS
-    from symphony_doctor.safety.gate import Consent
+    from symphony_doctor.safety.gate import Consent, Ground
     from symphony_doctor.workflows.check_selection import load_checks
     from symphony_doctor.workflows.restart import RestartOptions, RollingRestart
     from symphony_doctor.workflows.sessions import open_session
@@ -81,7 +81,8 @@ def command(
     if while_down is not None and not while_down.strip():
         raise UsageError("--run: the command is empty")
     request = request_of(target, is_for_change=True)
-    consent = Consent(allow_pause, allow_unknown, options.confirmed)
+    # an operator restarts nodes to put edits into effect; the plan names those that take something away
+    consent = Consent(allow_pause, allow_unknown, options.confirmed, planned=frozenset({Ground.EDIT}))
     session = open_session(request, options, load_checks(None, request.judging).checks, is_json=is_json)
     wanted = RestartOptions(
         names, while_down or "", consent, RECOVERY_SECONDS if wait is None else wait, resumes=not no_resume

@@ -31,6 +31,7 @@ from symphony_doctor.model.steps import (
     on_each,
 )
 from symphony_doctor.model.words import join_names
+from symphony_doctor.safety.dropped_settings import dropped_settings
 from symphony_doctor.safety.gate import Gate, Ground, Objection
 from symphony_doctor.safety.next_start import cannot_start
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
@@ -42,7 +43,8 @@ from symphony_doctor.safety.stopping import shared_stores
 COMING_BACK: Final = frozenset({Ground.CONFIGURATION, Ground.CERTIFICATE})
 
 _STOPS: Final = frozenset({Operation.STOP, Operation.RESTART})
-_FORBID: Final = COMING_BACK | {Ground.QUORUM, Ground.MEMORY, Ground.VOLUME, Ground.LOADING}
+_FORBID_OUTAGE: Final = COMING_BACK | {Ground.EDIT}
+_FORBID: Final = _FORBID_OUTAGE | {Ground.QUORUM, Ground.MEMORY, Ground.VOLUME, Ground.LOADING}
 _MAX_LISTED: Final = 3
 
 
@@ -126,6 +128,8 @@ class Gating:
         starts = (self._cluster.node(each.node or "") for each in steps[:at] if each.operation is Operation.START)
         if any(node is not None and node.is_down for node in starts):
             yield Ground.QUORUM
+        if self._corrects_edits(steps, step.node or ""):
+            yield Ground.EDIT
         if step.operation is Operation.STOP:
             # the title names the loss, and ``fix`` wants it confirmed; a stopped pod keeps its volumes
             yield from (Ground.MEMORY, Ground.VOLUME, *(() if self._gate.has_quorum else (Ground.QUORUM,)))
@@ -139,6 +143,22 @@ class Gating:
                 # what remains of this objection is the owner
                 yield Ground.CONFIGURATION
 
+    def _corrects_edits(self, steps: Iterable[AnyStep], name: str) -> bool:
+        """Tell whether some steps can put back all that was dropped from the nats.config of a node."""
+        node = self._cluster.node(name)
+        dropped = dropped_settings(self._cluster, node) if node is not None else ()
+        top_keys = {_top_key(setting.key) for setting in dropped}
+        for step in steps:
+            if step.node != name:
+                continue
+            if isinstance(step, CopyConfiguration | DeriveConfiguration):
+                return True
+            if isinstance(step, Edit):
+                if step.change is None or not step.change.key:
+                    return True  # a person edits the file, as the title describes
+                top_keys.discard(_top_key(step.change.key))
+        return not top_keys
+
     def _has_valid_files(self, name: str) -> bool:
         node = self._cluster.node(name)
         return node is None or not cannot_start(node)
@@ -149,7 +169,7 @@ class Gating:
         objections = self._gate.objections(names, step.operation or Operation.STOP)
         # under the name of another node it adds nothing to the quorum, until this remedy gives it its own
         is_renamed = waived >= COMING_BACK and self._shares_name(names[-1])
-        forbidding = (COMING_BACK if is_outage else _FORBID) - waived - ({Ground.QUORUM} if is_renamed else set())
+        forbidding = (_FORBID_OUTAGE if is_outage else _FORBID) - waived - ({Ground.QUORUM} if is_renamed else set())
         found = self._gate.stopping(names)
         if found.shared_stores and step.operation is Operation.RESTART:
             # a remedy that repairs another obstacle to the start, such as a certificate, leaves this one
@@ -189,6 +209,10 @@ class Gating:
             return remedy
         title = f"{remedy.title.rstrip('.')}. {words[0].upper()}{words[1:]}"
         return replace(remedy, title=title, risk=Risk.DESTRUCTIVE if lost else remedy.risk)
+
+
+def _top_key(key: str) -> str:
+    return key.partition(".")[0]
 
 
 def _first_refusal(steps: Iterable[AnyStep]) -> str:

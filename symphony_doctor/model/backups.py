@@ -20,6 +20,10 @@ class BackupSummary(Struct, frozen=True):
     system_account: str = ""
     damage: Missing | None = None
     """why its manifest cannot be used"""
+    has_identity: bool = False
+    """it has the configuration files of nodes, encrypted; false if that is unknown"""
+    needs_key: bool = False
+    """a private key opens these files, and not a passphrase"""
 
 
 class StreamBackup(Struct, frozen=True, gc=False):

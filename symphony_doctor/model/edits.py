@@ -13,6 +13,8 @@ from symphony_doctor.model.steps import Edit
 
 SET: Final = "config.set"
 COPY_IDENTITY: Final = "config.copy-identity"
+RESTORE_IDENTITY: Final = "config.restore-identity"
+RESTORE_SAVED_IDENTITY: Final = "config.restore-saved-identity"
 IDENTITY: Final = frozenset({"operator", "system_account", "resolver_preload"})
 
 

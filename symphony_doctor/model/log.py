@@ -9,6 +9,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.model.configuration import Listen
 from symphony_doctor.model.log_history import History
 
 
@@ -213,6 +214,17 @@ class RepeatedLine(Struct, frozen=True):
         return flaw if "Invalid JetStream request" in self.pattern else ""
 
 
+class StartSettings(Struct, frozen=True):
+    """The settings that a server has logged at its last start. A port is ``None`` if it was not opened."""
+
+    client: Listen | None = None
+    websocket: Listen | None = None
+    route: Listen | None = None
+    resolver_directory: str = ""
+    former_resolver_directory: str = ""
+    """the last other directory of account JWTs, from an earlier start"""
+
+
 class Log(Struct, frozen=True):
     """The digest of a log. Times are Unix seconds, ``None`` if the log does not contain them.
 
@@ -262,6 +274,8 @@ class Log(Struct, frozen=True):
     """the ports that the server has opened last"""
     last_errors: tuple[RepeatedLine, ...] = ()
     """the latest warnings and errors since the start that are too rare for ``repeated``, except routine ones"""
+    started_with: StartSettings | None = None
+    """``None`` if the log does not go back to the last start"""
 
     def since(self, at: float) -> Log:
         """Return the digest without the events that last occurred before ``at``, in Unix seconds."""

@@ -54,11 +54,11 @@ def _can_share_batch(step: Step, action: Action) -> bool:
     """Tell whether the verification of a step can wait until similar steps are applied too.
 
     It must be safe. It must also work through a NATS login (``access``), or take effect only at a later restart
-    (``waits``), or belong to an action that permits batches.
+    (``waits``), or belong to an action that permits batches. So may edits: a finding can need one on each node.
     """
     if step.risk is not Risk.SAFE:
         return False
-    return step.access is not None or step.waits or action.is_batchable
+    return step.access is not None or step.waits or action.is_batchable or action.edits_configuration
 
 
 def scaled_at_once(batch: Iterable[PlannedStep], cluster: Cluster) -> int:

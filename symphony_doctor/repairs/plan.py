@@ -81,12 +81,13 @@ def _plan_findings(
     declined: list[DeclinedStep] = []
     repaired_at_once: set[str] = set()
     steps_of_root: dict[str, tuple[Step, ...]] = {}
+    prediction = Prediction(cluster)
     for reported in report.findings:
         root_id = root_ids[reported.id]
         is_root = root_id == reported.id
         if not is_root and root_id not in repaired_at_once:
             continue
-        steps = repair_of(reported, cluster, actions, repair_access, extra)
+        steps = repair_of(reported, cluster, actions, repair_access, extra, prediction)
         if isinstance(steps, DeclinedStep):
             if is_root:
                 declined.append(steps)
@@ -300,11 +301,12 @@ def repair_of(
     actions: Mapping[str, Action],
     repair_access: RepairAccess,
     extra: Mapping[str, str],
+    prediction: Prediction | None = None,
 ) -> tuple[Step, ...] | DeclinedStep:
     """Return the steps of the first remedy that is accepted; no steps if the finding has no remedy to try.
 
     If none is accepted, return the first refusal of a remedy that names an action, else the first refusal at all.
-    ``extra`` are parameters from the user for all actions.
+    ``extra`` are parameters from the user for all actions. All findings of a plan share one ``prediction``.
     """
     refusals: list[DeclinedStep] = []
     for remedy in proposals(reported, extra.get("value_of", "")):
@@ -312,7 +314,7 @@ def repair_of(
             # the check has found that the action would destroy data, as its title explains; no other remedy is tried
             refusals.append(decline(reported, remedy.title, remedy.refused_action))
             break
-        steps = steps_of(remedy, cluster, actions, repair_access, extra)
+        steps = steps_of(remedy, cluster, actions, repair_access, extra, prediction)
         if not isinstance(steps, Refusal):
             return steps
         refusals.append(decline(reported, steps.reason, remedy.action or PROCEDURE))
@@ -329,6 +331,7 @@ def steps_of(
     actions: Mapping[str, Action],
     repair_access: RepairAccess,
     extra: Mapping[str, str],
+    prediction: Prediction | None = None,
 ) -> tuple[Step, ...] | Refusal:
     """Return the steps for a remedy, with their side effects described, or the reason why it is refused.
 
@@ -339,7 +342,7 @@ def steps_of(
     action = actions.get(remedy.action or PROCEDURE)
     if action is None:
         return Refusal(f"unknown action {remedy.action}")
-    prediction = Prediction(cluster)
+    prediction = prediction or Prediction(cluster)
     obstacle = prediction.obstacle(needs_quorum=action.needs_quorum, repairs_identity=action.repairs_identity)
     if not obstacle and not remedy.action:
         obstacle = _container_obstacle(remedy, cluster)

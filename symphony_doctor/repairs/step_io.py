@@ -42,6 +42,9 @@ Join = Callable[[Change, Sequence[NodeShell]], Awaitable[str]]
 Restore = Callable[[Change, ActionIO, Sequence[str]], Awaitable[str]]
 """A function that starts the named nodes, restores the streams in all restore points, and returns the result."""
 
+SavedFiles = Callable[[str, str, str], Awaitable[Mapping[str, bytes]]]
+"""A function that returns the saved configuration files by name. See ``StepIO.saved_identity`` for its arguments."""
+
 
 def shells_with_points(session: ChangeSession) -> list[NodeShell]:
     """Return the nodes that have a restore point, and whose files the doctor can change."""
@@ -99,6 +102,7 @@ class StepIO(ActionRequests):
         join: Join | None = None,
         compose: Compose | None = None,
         restore: Restore | None = None,
+        saved_files: SavedFiles | None = None,
     ) -> None:
         """Prepare one step, which may change only the files and stop only the nodes of ``access``.
 
@@ -116,6 +120,7 @@ class StepIO(ActionRequests):
         self._record = record
         self._join = join
         self._restore = restore
+        self._saved_files = saved_files
         self._compose = compose
         local_resolvers = [Path(location) for location in access.resolvers if not is_remote(location)]
         folders = (*access.directories.values(), record.journal.directory, *local_resolvers)
@@ -167,7 +172,7 @@ class StepIO(ActionRequests):
         """
         self._changed_nodes.update(names)
         for name in sorted(names):
-            await self._change.examine(self.node(name), Operation.STOP, is_changed=True)
+            await self._change.examine(self.node(name), Operation.STOP, is_changed=True, changed_with=names)
 
     async def _stop(self, name: str) -> None:
         """Stop a node. If it is one of the nodes that an undo needs down at once, stop all of them.
@@ -212,6 +217,12 @@ class StepIO(ActionRequests):
         if self._restore is None:
             raise RepairRefused("streams cannot be restored here")
         return await self._restore(self._change, self, nodes)
+
+    async def saved_identity(self, backups: str, system_account: str, node: str) -> Mapping[str, bytes]:
+        """Return the configuration files for a node, by name, from a directory of backups of a system account."""
+        if self._saved_files is None:
+            raise RepairRefused("backups cannot be opened here")
+        return await self._saved_files(backups, system_account, node)
 
     async def until_healthy(self, codes: Sequence[str], seconds: float, node: str = "") -> None:
         """Wait until the checks with these codes find nothing, or nothing on one ``node``.

@@ -14,6 +14,8 @@ from symphony_doctor.model.lookup import is_healthy, items_of, meta_leader, meta
 from symphony_doctor.model.names import is_account_key
 from symphony_doctor.model.quorum import quorum_of
 from symphony_doctor.model.raft import name_of_peer, peer_id
+from symphony_doctor.safety.data_identity import DataIdentity
+from symphony_doctor.safety.next_start import has_unusable_system_account
 from symphony_doctor.safety.node_store import (
     StreamKey,
     assignments_in,
@@ -30,6 +32,7 @@ class Assignments:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
+        self.identity = DataIdentity(cluster)
 
     @cached_property
     def assignments(self) -> Mapping[StreamKey, Assignment] | None:
@@ -84,7 +87,9 @@ class Assignments:
         for node in self._cluster.nodes:
             # a key without a name stands for the streams of an account that were not read in time
             keys = [key for key in self._unassigned_on(node) if key.name]
-            streams_by_node[node.name] = tuple(sorted(keys, key=astuple))
+            # a server neither loads nor deletes the streams of an account that it does not trust
+            ignored = frozenset(self.identity.refused_streams(node) if keys else ())
+            streams_by_node[node.name] = tuple(sorted((key for key in keys if key not in ignored), key=astuple))
         return {name: streams for name, streams in streams_by_node.items() if streams}
 
     @cached_property
@@ -176,7 +181,7 @@ class Assignments:
         loaded, or runs without a Raft group. On any other node, they are those that its own meta log lacks. A candidate
         counts if the cluster has no assignment for it. If the assignments are unknown, none counts.
         """
-        if not will_be_clustered(node, self._cluster):
+        if not will_be_clustered(node, self._cluster) or has_unusable_system_account(node):
             return []
         if node.name in self._nodes_with_new_meta_group:
             # a new meta group knows no stream at all

@@ -53,7 +53,7 @@ def consent_to_restart(cluster: Cluster, node: Node, *, pauses: bool) -> Consent
     is. Unknown risks of a running node are always accepted, because only the system account could see them.
     """
     if cluster.size == 1:
-        return Consent(planned=frozenset(Ground) - {Ground.QUORUM, Ground.VOLUME, Ground.NEXT_START})
+        return Consent(planned=frozenset(Ground) - {Ground.QUORUM, Ground.VOLUME, Ground.NEXT_START, Ground.EDIT})
     if pauses:
         return Consent(planned=frozenset({Ground.QUORUM, Ground.REPLICAS, Ground.SINGLE_COPY, Ground.UNKNOWN}))
     # a stream or a consumer with one replica is away for seconds, and cannot be scaled without credentials

@@ -19,6 +19,7 @@ from symphony_doctor.model.listeners import FIRST_FREE_PORT
 from symphony_doctor.model.shared_host import taken_ports
 from symphony_doctor.model.steps import DamagedFile
 from symphony_doctor.model.tls_files import Condition
+from symphony_doctor.safety.dropped_settings import dropped_from_nats_config
 from symphony_doctor.safety.next_start import cannot_start, first_problem
 
 NATS: Final = "nats.config"
@@ -85,13 +86,16 @@ def _written_at(peer_and_config: tuple[str, NatsConfig | SymphonyConfig]) -> flo
 def nats_models(cluster: Cluster, node: Node) -> list[tuple[str, NatsConfig]]:
     """Return the name and the nats.config of each other node whose file is intact, and so can serve as a model.
 
-    The oldest file is first, since it was edited least. A file with weaker TLS than another peer's is not a model.
+    The oldest file is first, since it was edited least. A file with weaker TLS than another peer's is not a model,
+    nor is one that has lost a setting which its server uses.
     """
     peers = [peer for peer in cluster.nodes if peer is not node and isinstance(peer.nats_config, Seen)]
     protections = [tls_protections(peer.nats_config.get()) for peer in peers]
     models = []
     for peer, own in zip(peers, protections, strict=True):
-        if _is_intact(peer, peer.nats_config.get()) and not any(own < other for other in protections):
+        has_weaker_tls = any(own < other for other in protections)
+        has_lost_settings = bool(dropped_from_nats_config(cluster, peer))
+        if _is_intact(peer, peer.nats_config.get()) and not has_weaker_tls and not has_lost_settings:
             models.append((peer.name, peer.nats_config.get()))
     return sorted(models, key=_written_at)
 
@@ -104,7 +108,9 @@ def tls_protections(config: NatsConfig) -> set[str]:
 
 def _is_intact(node: Node, config: NatsConfig) -> bool:
     """Tell whether a nats.config has the main blocks and a valid identity, can start, and includes no other file."""
-    if config.cluster is None or config.jetstream is None or config.resolver is None:
+    if config.cluster is None or config.cluster.listen is None or config.jetstream is None or config.resolver is None:
+        return False
+    if any(listen.host and _is_malformed(listen.host) for listen in _listeners(config).values()):
         return False
     if not config.operators or not _are_jwts_valid(config):
         return False
@@ -276,7 +282,7 @@ def unusable_listeners(
             continue
         peer_listeners = [_listeners(model).get(block) for model in models]
         peers_use_free_ports = all(peer is not None and peer.port >= FIRST_FREE_PORT for peer in peer_listeners)
-        if peers_use_free_ports and not _has_started_with(node, config):
+        if models and peers_use_free_ports and not _has_started_with(node, config):
             places.append(place_by_key.get("listen") or place_by_key.get("port", ""))
     return [place for place in places if place]
 

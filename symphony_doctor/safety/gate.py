@@ -16,7 +16,8 @@ from symphony_doctor.model.command import Operation, repair_advice
 from symphony_doctor.model.lookup import is_last_peer
 from symphony_doctor.model.quorum import absent_members, quorum_of
 from symphony_doctor.model.shared_host import have_same_store_path, store_sharers
-from symphony_doctor.model.words import cut_middle, first_few, plural
+from symphony_doctor.model.words import cut_middle, first_few, join_names, plural
+from symphony_doctor.safety.dropped_settings import dropped_settings
 from symphony_doctor.safety.lost_machines import separated_holders
 from symphony_doctor.safety.only_copies import PlacedConsumer
 from symphony_doctor.safety.prediction import Danger, Loss, Prediction
@@ -33,6 +34,8 @@ _DANGER_TEXTS: Final = {
     Danger.STORE_GONE: "The store of {node} has vanished, and a plain restart can lose messages",
     Danger.SEPARATION: "{node} would leave the cluster at its next start, because its nats.config was changed",
     Danger.UNFINISHED_COPY: "The copy of a store to {node} is not complete",
+    Danger.OTHER_IDENTITY: "The files of {node} have another identity than its data, which it would no longer serve",
+    Danger.LOCKOUT: "The operator JWT in nats.config of {node} does not trust the owners of {streams}",
     Danger.SECOND_COPY: "{node} runs under another node's name. Its next start deletes its second copy of {streams}",
 }
 _DEFAULT_DANGER_TEXT: Final = "The next start of {node} would delete {streams}"
@@ -52,6 +55,8 @@ class Ground(Enum):
     NEXT_START = auto()
     """the next start deletes data, or separates the node; see ``prediction``"""
     CONFIGURATION = auto()
+    EDIT = auto()
+    """the next start loads an edit that takes something away, which only an operator can intend"""
     CERTIFICATE = auto()
     LOADING = auto()
     """the node is loading its streams, or must not load one before other nodes have"""
@@ -187,14 +192,23 @@ class Gate:
         if operation is Operation.START:
             return tuple(self._objections_to_start(nodes))
         effects = self.stopping(nodes)
+        edits = tuple(self._objections_to_edits(nodes))
         if self.serves(nodes):
-            return tuple(objections(effects))
+            return (*objections(effects), *edits)
         # the other nodes work without these already, or there are no others, so only lasting harm counts
         lasting_grounds = {Ground.MEMORY, Ground.VOLUME, Ground.NEXT_START, Ground.CONFIGURATION, Ground.LOADING}
         risks = Prediction(self.cluster).forecast(Operation.RESTART, nodes).risks
         harms = [objection for objection in objections(effects) if objection.ground in lasting_grounds]
         doubts = [Objection(Ground.UNKNOWN, danger_words(risk)) for risk in risks if not isinstance(risk, Loss)]
-        return (*self._objections_to_last_peer(nodes), *harms, *doubts)
+        return (*self._objections_to_last_peer(nodes), *harms, *doubts, *edits)
+
+    def _objections_to_edits(self, nodes: tuple[str, ...]) -> Iterator[Objection]:
+        """Object to each edit that a restart would put into effect. ``ok-to-stop`` leaves these to its caller."""
+        for node in self.cluster.nodes:
+            if node.name in nodes and (dropped := dropped_settings(self.cluster, node)):
+                keys = join_names(setting.key for setting in dropped)
+                text = f"The files of {node.name} were edited, and it could start without its present {keys}"
+                yield Objection(Ground.EDIT, text, advice=repair_advice())
 
     def _objections_to_last_peer(self, nodes: tuple[str, ...]) -> Iterator[Objection]:
         """Object to the stop of the last peer: after a start, a clustered server waits for a route."""

@@ -15,12 +15,15 @@ from symphony_doctor.model.effective import (
     MEMBERSHIP,
     ROUTE_TLS,
     SERVER_NAME,
+    SYSTEM_ACCOUNT,
     FileState,
     effective_settings,
     file_state,
+    option_for,
     written_values,
 )
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
+from symphony_doctor.model.file_times import is_written_since_start
 from symphony_doctor.model.identity import Located
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.server import Greeting, Server
@@ -56,6 +59,20 @@ def cannot_start(node: Node) -> bool:
         return True
     needs_server_name = config.cluster is not None and config.jetstream is not None
     return needs_server_name and config.server_name is None
+
+
+def lacks_jetstream(node: Node) -> bool:
+    """Tell whether the nats.config of a node is known not to enable JetStream."""
+    if not isinstance(node.nats_config, Seen):
+        return False
+    config = node.nats_config.value
+    return config.lacking("jetstream") is None and (config.jetstream is None or not config.jetstream.enabled)
+
+
+def has_unusable_system_account(node: Node) -> bool:
+    """Tell whether a server refuses to start with the system_account in its nats.config."""
+    problems = node.nats_config.value.problems if isinstance(node.nats_config, Seen) else ()
+    return any(problem.key == SYSTEM_ACCOUNT for problem in problems)
 
 
 def missing_certificates(node: Node) -> tuple[str, ...]:
@@ -105,9 +122,10 @@ def store_in_use(node: Node) -> str:
 
 
 def _dropped_store_dir(cluster: Cluster, node: Node) -> Iterator[SeparatingSetting]:
-    """Yield store_dir if the server runs with one, another node sets one, and the node's nats.config does not.
+    """Yield store_dir if the server runs with one, and the node's nats.config no longer has it.
 
-    The next start would then use the default store in the temporary directory, without the node's data.
+    The next start would then use the default store in the temporary directory, without the node's data. That the file
+    had it shows in the files of other nodes, or in an edit since the start.
     """
     config = node.configured(STORE_DIR, "store_dir")
     jetstream_block = config.value.jetstream if isinstance(config, Seen) else None
@@ -117,7 +135,8 @@ def _dropped_store_dir(cluster: Cluster, node: Node) -> Iterator[SeparatingSetti
     if not store or store.endswith(_DEFAULT_STORE):
         return
     configs = [other.nats_config.value for other in cluster.nodes if isinstance(other.nats_config, Seen)]
-    if any(other.jetstream and other.jetstream.store_dir for other in configs):
+    is_edited = option_for(node, STORE_DIR) is None and is_written_since_start(cluster, node, "nats.config")
+    if is_edited or any(other.jetstream and other.jetstream.store_dir for other in configs):
         yield SeparatingSetting(
             STORE_DIR, running=store.removesuffix("/jetstream"), written="not set", where=jetstream_block.where
         )
@@ -153,10 +172,7 @@ def _changed_settings(cluster: Cluster, node: Node) -> tuple[SeparatingSetting, 
         return ()
     config = node.nats_config.value
     if not isinstance(node.server, Seen):
-        # only the server name can be compared, which every client sees in the greeting
-        if not isinstance(node.greeting, Seen) or _needs_new_name(cluster, node, node.greeting.value):
-            return ()
-        return tuple(_separating(config, running={SERVER_NAME: node.peer_name}, other_files=[]))
+        return tuple(_separating(config, running=_names_to_keep(cluster, node), other_files=[]))
     server = node.server.value
     if file_state(node) not in {FileState.CHANGED, FileState.NEWER}:
         return ()
@@ -167,6 +183,20 @@ def _changed_settings(cluster: Cluster, node: Node) -> tuple[SeparatingSetting, 
         if other is not node and isinstance(other.nats_config, Seen)
     ]
     return tuple(_separating(config, running_values, other_files))
+
+
+def _names_to_keep(cluster: Cluster, node: Node) -> dict[str, str]:
+    """Return by key the names of a server that must not change. Every client sees them in the greeting."""
+    if not isinstance(node.greeting, Seen):
+        return {}
+    greeting = node.greeting.value
+    names = {} if _needs_new_name(cluster, node, greeting) else {SERVER_NAME: node.peer_name}
+    # if the servers already differ, the change in the file may be the repair
+    cluster_names = {other.greeting.value.cluster for other in cluster.nodes if isinstance(other.greeting, Seen)}
+    is_edited = is_written_since_start(cluster, node, "nats.config")
+    if len(cluster_names) == 1 and is_edited and option_for(node, CLUSTER_NAME) is None:
+        names[CLUSTER_NAME] = greeting.cluster
+    return names
 
 
 def _settings_to_keep(cluster: Cluster, node: Node, server: Server) -> dict[str, str]:

@@ -26,6 +26,7 @@ from symphony_doctor.model.jetstream import Position, UnusedStore, unlisted_acco
 from symphony_doctor.model.lookup import items_of, leader_views
 from symphony_doctor.model.quorum import absent_members, quorum_of
 from symphony_doctor.model.raft import peer_id
+from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.next_start import separating_settings
 from symphony_doctor.safety.node_store import (
     NEW_STREAM_SECONDS,
@@ -73,6 +74,10 @@ class Danger(StrEnum):
     """the server has accepted writes under the name of another, and deletes them when it starts under its own"""
     UNFINISHED_COPY = "unfinished copy"
     """the node waits for its copy of a store; with an empty or older one, it can outvote the data or drop messages"""
+    OTHER_IDENTITY = "other identity"
+    """the files have another identity than the data, so that the node would no longer serve that data"""
+    LOCKOUT = "untrusted accounts"
+    """the operator JWT in nats.config lacks a key with which the running server accepts accounts"""
 
 
 class Loss(Struct, frozen=True):
@@ -178,6 +183,9 @@ class Prediction(WholeCopies):
         Differing operators, system accounts or preloads block any change but one that ``repairs_identity``. Set
         ``needs_quorum`` for a change of streams or peers: it needs all nodes, or more than a bare majority.
         """
+        if not repairs_identity and self.identity.foreign_files:
+            nodes = join_names(self.identity.foreign_files)
+            return f"the files of {nodes} have another identity than the data. Restore these files first"
         if not repairs_identity and self._differing_identity:
             return f"{self._differing_identity} differ between the nodes. Repair the identity first"
         if not needs_quorum:
@@ -234,8 +242,8 @@ class Prediction(WholeCopies):
         A loss that concerns the whole node lists no streams. A vanished store takes the place of missing stream files.
         """
         node = self._cluster.node(name)
-        if node is not None and awaits_copy(node):
-            yield Loss(name, Danger.UNFINISHED_COPY, ())
+        if node is not None:
+            yield from self._unfit_files(node)
         if name in self.unassigned:
             yield Loss(name, Danger.UNASSIGNED, self.unassigned[name])
         if name in self.store_changes:
@@ -254,6 +262,15 @@ class Prediction(WholeCopies):
             yield Loss(name, Danger.OTHER_HISTORY, contested)
         if name in self.separated:
             yield Loss(name, Danger.SEPARATION, ())
+
+    def _unfit_files(self, node: Node) -> Iterator[Loss]:
+        """Yield a loss if a node would start with half a store, or would refuse the owners of its streams."""
+        if awaits_copy(node):
+            yield Loss(node.name, Danger.UNFINISHED_COPY, ())
+        if node.name in self.identity.foreign_files:
+            yield Loss(node.name, Danger.OTHER_IDENTITY, ())
+        elif streams := self.identity.locked_out(node):
+            yield Loss(node.name, Danger.LOCKOUT, streams)
 
     def _contested_streams(self, name: str) -> tuple[StreamKey, ...]:
         """Return the streams with differing copies that a node leads, or of which it has the only copy to keep.

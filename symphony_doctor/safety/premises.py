@@ -29,6 +29,8 @@ from symphony_doctor.model.steps import (
     Start,
     Verbatim,
 )
+from symphony_doctor.safety.data_identity import DataIdentity, identity_in
+from symphony_doctor.safety.file_damage import NATS
 from symphony_doctor.safety.node_store import has_vanished_store
 from symphony_doctor.safety.unit_faults import unit_obstacle
 
@@ -50,12 +52,14 @@ def check_premises(cluster: Cluster, steps: Iterable[AnyStep]) -> Premises:
     """
     needed_steps: list[AnyStep] = []
     changed_nodes: set[str | None] = set()
+    identity = DataIdentity(cluster)
     for step in steps:
         input_node_name = step.source if isinstance(step, CopyConfiguration) else step.node
         node = None if input_node_name in changed_nodes else cluster.node(input_node_name or "")
         if isinstance(step, MoveAside) and node is not None and _is_absent(node, step.path):
             continue
         false_premise = _false_leader(cluster, step, changed_nodes) or _wrong_unit(cluster, step)
+        false_premise = false_premise or _wrong_identity(cluster, identity, step, needed_steps)
         if not false_premise and node is not None:
             false_premise = _false_premise(node, step)
         if false_premise:
@@ -72,6 +76,28 @@ def _wrong_unit(cluster: Cluster, step: AnyStep) -> str:
     """Return why a step cannot rely on the unit of its node; else an empty string."""
     node = cluster.node(step.node or "") if isinstance(step, Start | Restart | ChangeOwner) else None
     return unit_obstacle(cluster, node) if node is not None else ""
+
+
+def _wrong_identity(cluster: Cluster, identity: DataIdentity, step: AnyStep, earlier: Iterable[AnyStep]) -> str:
+    """Return why a prepared start would lock clients out; else an empty string. A prediction judges other starts."""
+    node = cluster.node(step.node or "") if isinstance(step, Start) and step.is_prepared else None
+    if node is None or any(_settles_identity(node, earlier_step) for earlier_step in earlier):
+        return ""
+    if node.name in identity.foreign_files:
+        return f"the files of {node.name} have another identity than its data"
+    if identity.locked_out(node):
+        return f"the operator JWT in nats.config of {node.name} does not trust all accounts with streams"
+    return ""
+
+
+def _settles_identity(node: Node, step: AnyStep) -> bool:
+    """Tell whether a step gives a node other files, or gives its meta group to the system account in its files."""
+    if step.node != node.name:
+        return False
+    written = identity_in(node, NATS)
+    if isinstance(step, Move) and isinstance(step.target, str) and written is not None:
+        return posixpath.basename(step.target) == written.system_account
+    return isinstance(step, CopyConfiguration)
 
 
 def _can_create_files(step: AnyStep) -> bool:

@@ -75,6 +75,8 @@ def danger_words(loss: Loss | PossibleLoss) -> str:
         Danger.SECOND_COPY: f"the server would delete its second copy of {streams}, made under another node's name. "
         "While it is stopped, move that copy out of its store",
         Danger.UNFINISHED_COPY: "the copy of a store to it is not complete",
+        Danger.OTHER_IDENTITY: "its files have another identity than its data",
+        Danger.LOCKOUT: f"the operator JWT in its nats.config does not trust the owners of {streams}",
     }[loss.danger]
 
 

@@ -8,6 +8,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from msgspec.structs import replace
+
 from symphony_doctor.formats.backup_manifest import MANIFEST, SavedStream
 from symphony_doctor.model.backups import Backups, BackupSummary, StreamBackup
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
@@ -52,7 +54,10 @@ def _read(directory: Path, deadline: Deadline) -> Evidence[Backups]:
         manifest = listed.backup.manifest
         time = manifest.started_at.timestamp()
         uses = Counter(each.name for each in manifest.accounts)
-        (complete if manifest.is_whole else unusable).append(BackupSummary(str(folder), time, manifest.system_account))
+        summary = BackupSummary(str(folder), time, manifest.system_account)
+        if manifest.identity is not None:
+            summary = replace(summary, has_identity=True, needs_key=bool(manifest.identity.recipients))
+        (complete if manifest.is_whole else unusable).append(summary)
         names = {each.id: each.name for each in manifest.accounts if uses[each.name] == 1}
         for each in manifest.streams:
             if each.key not in best or (not (newer := best[each.key][0]).messages and is_fuller(each, newer)):

@@ -308,7 +308,7 @@ class RollingRestart:
         cluster = self._session.cluster
         adds_access_option = "--allow-unknown" in added_options or "--system-key" in added_options
         covers_unseen_streams = self._consent.unknown or self._session.options.system_key or adds_access_option
-        consent = Consent(pauses=True, unknown=covers_unseen_streams, losses=frozenset(names))
+        consent = replace(self._consent, pauses=True, unknown=covers_unseen_streams, losses=frozenset(names))
         # while a node is down or cut off, only its own restart can be judged
         absent = _down_or_cut_off(cluster)
         judged = [name for name in names if name in absent]

@@ -28,7 +28,8 @@ def start(tmp_path: Path) -> Iterator[Callable[..., Lab]]:
 
     yield begin
     for lab in labs:
-        asyncio.run(lab.stop())
+        # other processes can have started the nodes of a detached lab
+        asyncio.run((Lab.open(lab.root) if lab.state.detached else lab).stop())
 
 
 @pytest.fixture

@@ -33,6 +33,8 @@ BY_HAND = (
     "a name in the certificate", "a directory of this cluster alone", "different tags", "that expires later",
     "with a later expiry", "add a route to node", "the address of each other node", "address that users open",
     "an address at which clients reach", "as in a backup", "the key that encrypted", "Restore the cluster block",
+    # no node has the former content
+    "from an earlier version", "add a jetstream block",
     # a part of the identity is never copied alone
     "from a node with a valid copy",
     # the rebuild of the node, which is the next remedy, derives the value

@@ -29,7 +29,17 @@ from symphony_doctor.formats.logs.messages import (
 )
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model import timing
-from symphony_doctor.model.log import NEW_META_GROUP, FatalLine, FatalReason, Log, LogEvent, LogKind, RepeatedLine
+from symphony_doctor.model.configuration import Listen
+from symphony_doctor.model.log import (
+    NEW_META_GROUP,
+    FatalLine,
+    FatalReason,
+    Log,
+    LogEvent,
+    LogKind,
+    RepeatedLine,
+    StartSettings,
+)
 from symphony_doctor.model.log_history import EntryKind
 
 SILENCE: Final = 300.0
@@ -93,6 +103,7 @@ class _Service(Struct):
     former_names: dict[str, None] = field(default_factory=dict)
     client_port: int | None = None
     websocket_port: int | None = None
+    started_with: StartSettings | None = None
     host: str = ""
     started_at: float | None = None
     quorum_at: float | None = None
@@ -434,6 +445,7 @@ class LogDigest:
             store_directories=tuple(service.stores),
             client_port=service.client_port,
             websocket_port=service.websocket_port,
+            started_with=service.started_with,
             fatal=service.fatal,
             crashes=service.crashes,
             starts=service.starts,
@@ -498,6 +510,8 @@ def _begin_run(service: _Service, at: float | None) -> None:
     }
     service.ran_alone = service.runs_alone or (service.ran_alone and not _has_cleaned_up(service))
     service.runs_alone = False
+    earlier = service.started_with or StartSettings()
+    service.started_with = replace(earlier, client=None, websocket=None, route=None)
     service.routes.clear()
     service.tallies.by_concern.clear()
     # copies of a log repeat the same start
@@ -536,13 +550,34 @@ def _name(service: _Service, name: str) -> None:
     service.server_name = name
 
 
+def _note_listener(service: _Service, name: str, address: str) -> int:
+    """Record the ``host:port`` of a listener under its name in ``StartSettings``, and return the port."""
+    host, _, port = address.rpartition(":")
+    if service.started_with is not None:
+        listen = Listen(host.strip("[]"), int(port), "the log")
+        service.started_with = replace(service.started_with, **{name: listen})
+    return int(port)
+
+
+def _note_resolver(service: _Service, directory: str) -> None:
+    started = service.started_with
+    if started is not None and started.resolver_directory != directory:
+        service.started_with = replace(
+            started, resolver_directory=directory, former_resolver_directory=started.resolver_directory
+        )
+
+
 def _mark_setup(service: _Service, statement: Statement) -> None:
     """Record the ports and the store of a starting server, and whether the server is in a meta group."""
     match statement.kind:
         case LineKind.CLIENT_PORT:
-            service.client_port = int(statement.about)
+            service.client_port = _note_listener(service, "client", statement.about)
         case LineKind.WEBSOCKET_PORT:
-            service.websocket_port = int(statement.about)
+            service.websocket_port = _note_listener(service, "websocket", statement.about)
+        case LineKind.ROUTE_PORT:
+            _note_listener(service, "route", statement.about)
+        case LineKind.RESOLVER:
+            _note_resolver(service, statement.about)
         case LineKind.STORE:
             service.runs_alone = True
             service.stores.pop(statement.about, None)

@@ -46,6 +46,8 @@ class LineKind(StrEnum):
     STORE = "store directory"
     CLIENT_PORT = "client port"
     WEBSOCKET_PORT = "WebSocket port"
+    ROUTE_PORT = "route port"
+    RESOLVER = "resolver directory"
     RELOADED = "configuration reloaded"
     FATAL = "fatal"
     READY = "ready for clients"
@@ -70,6 +72,9 @@ class Fact(Struct, frozen=True, gc=False):
     peer: str = ""
     stream: int = 0
     text: str = ""
+
+
+_LISTENING: Final = r' on (?:wss?://)?([^\s"/]{0,300}:\d{1,5})'
 
 
 class Message(Struct, frozen=True):
@@ -471,8 +476,10 @@ MESSAGES: Final = (
     Message(LogKind.REQUESTS, ("queue limit reached",), r"JetStream API (?:info )?queue limit reached"),
     Message(_cluster_ready, ("Cluster ready", "Symphony ready")),
     Message(LineKind.STORE, ("Store Directory: ",), r'Store Directory: +\\?"([^"\\]{1,4096})\\?"'),
-    Message(LineKind.CLIENT_PORT, ("Listening for client connections on ",), r' on [^\s"]{1,300}:(\d{1,5})'),
-    Message(LineKind.WEBSOCKET_PORT, ("Listening for websocket clients on ",), r' on [^\s"]{1,300}:(\d{1,5})'),
+    Message(LineKind.CLIENT_PORT, ("Listening for client connections on ",), _LISTENING),
+    Message(LineKind.WEBSOCKET_PORT, ("Listening for websocket clients on ",), _LISTENING),
+    Message(LineKind.ROUTE_PORT, ("Listening for route connections on ",), _LISTENING),
+    Message(LineKind.RESOLVER, ("Managing all jwt in exclusive directory ",), r' directory ([^"\\]{1,4096})'),
     Message(LineKind.NAMED, ("Name:   ",), r"(?:^|\s)Name: {3,}(\S{1,255})"),
     Message(LogKind.UNSUPPORTED, ("Detected unsupported stream",), f"Detected unsupported stream {_STREAM}"),
     Message(_failed_store, ("ermission denied", "ead-only file system", "nput/output error", "operation not permitted",

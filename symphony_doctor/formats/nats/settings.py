@@ -93,7 +93,7 @@ def nats_settings(
         jetstream=_jetstream(config),
         resolver=_resolver(config),
         operators=tuple(_operators(config, read_token, read_operator_file)),
-        system_account=_located(config, str, "system_account", "system"),
+        system_account=_system_account(config),
         preload=tuple(_preload(config, read_token)),
         has_client_tls=_is_known(config.get("tls")),
         log_file=_located(config, str, "log_file", "logfile"),
@@ -177,6 +177,12 @@ def _located(config: Map, kind: type[T], *names: str) -> Located[T] | None:
     if isinstance(value, Scalar) and isinstance(value.value, kind):
         return Located(value.value, str(value.position))
     return None
+
+
+def _system_account(config: Map) -> Located[str] | None:
+    """Return system_account, unless it is empty: the server then takes it from the operator JWT."""
+    account = _located(config, str, "system_account", "system")
+    return account if account is not None and account.value else None
 
 
 def _listen(config: Map, default_port: int | None) -> Listen | None:

@@ -17,6 +17,7 @@ from symphony_doctor.formats.nats.config.option_kinds import RESOLVER, TOP, bloc
 from symphony_doctor.formats.position import FormatError
 from symphony_doctor.model.action import ActionIO, RepairRefused, Step
 from symphony_doctor.model.command import SettingChange
+from symphony_doctor.model.edits import IDENTITY
 from symphony_doctor.sources.remote.host import split_location
 
 NATS_CONFIG: Final = "nats.config"
@@ -28,6 +29,11 @@ ROUTES: Final = "cluster.routes"
 LIST_OPERATIONS: Final = frozenset({"add", "remove", "replace"})
 
 COPY_OPERATIONS: Final = frozenset({"copy", "log-in"})
+
+TAKE_IDENTITY: Final = "take-identity"
+"""The operation that gives a file the whole identity of another one."""
+
+UI_PORT: Final = ("network", "uiport")
 
 UNQUOTED_VALUE: Final = re.compile(r"[0-9]{1,18}(?:[KMGT]B)?|true|false|\{ [\w :,]+ \}")
 """A value that is written without quotation marks, if its option accepts that."""
@@ -55,12 +61,13 @@ class _FileCache(dict[str, bytes | None]):
         raise _UnreadFileError(location)
 
 
-async def read_and_edit(step: Step, action_io: ActionIO) -> tuple[bytes, bytes]:
+async def read_and_edit(step: Step, action_io: ActionIO, source: bytes | None = None) -> tuple[bytes, bytes]:
     """Return the content of the step's file before and after the edit. Nothing is written.
 
+    ``source`` is the content of the file that the step copies from, if that is not on a node.
     The parser cannot await, so the edit is repeated until every file that it needs has been read.
     """
-    files = _FileCache()
+    files = _FileCache() if source is None else _FileCache({step["from"]: source})
     while True:
         try:
             return _edit_cached(step, files)
@@ -75,6 +82,8 @@ def _edit_cached(step: Step, files: _FileCache) -> tuple[bytes, bytes]:
     if content is None:
         raise RepairRefused(f"{path} no longer exists")
     try:
+        if step["operation"] == TAKE_IDENTITY:
+            return content, _take_identity(step, content, files)
         if step["file"] == NATS_CONFIG:
             return content, _edit_nats_config(step, content, files)
         return content, _edit_symphony_config(step, content, files)
@@ -125,6 +134,22 @@ def typed_value(key: str, value: str) -> nats_config.Value | None:
     return None
 
 
+def _take_identity(step: Step, content: bytes, files: _FileCache) -> bytes:
+    """Return a file with the identity of the step's source. Of a symphony.config, only the UI port stays."""
+    source = files[step["from"]]
+    if source is None:
+        raise RepairRefused(f"{step['from']} no longer exists")
+    if step["file"] == NATS_CONFIG:
+        for key in sorted(IDENTITY):
+            content = _copy_setting(step, key, content, files)
+        return content
+    try:
+        ui_port = json_edit.written_value(content, step["path"], UI_PORT)
+    except json_edit.JsonEditError:
+        ui_port = None
+    return json_edit.replace_value(source, step["from"], UI_PORT, ui_port, adds=True)
+
+
 def _edit_symphony_config(step: Step, content: bytes, files: _FileCache) -> bytes:
     """Return a symphony.config in which the key of a step is set, copied from another file, or removed."""
     keys = tuple(json.loads(step["key"]))
@@ -142,7 +167,7 @@ def _edit_symphony_config(step: Step, content: bytes, files: _FileCache) -> byte
 def _edit_nats_config(step: Step, content: bytes, files: _FileCache) -> bytes:
     """Return a nats.config with the edit of a step, whose value comes from another node or from the step itself."""
     if step["operation"] in COPY_OPERATIONS:
-        return _copy_setting(step, content, files)
+        return _copy_setting(step, step["key"], content, files)
     change = SettingChange(step["key"], step["operation"], step["value"], old=step["old"])
     return _change_setting(content, step["path"], change, lambda text: _parse(text, step["path"], files))
 
@@ -225,12 +250,12 @@ def _verify_edit(old: nats_config.Map, new: nats_config.Map, keys: tuple[str, ..
             raise nats_edit.EditError(f"the server would refuse the result: {problem.message}")
 
 
-def _copy_setting(step: Step, content: bytes, files: _FileCache) -> bytes:
+def _copy_setting(step: Step, key: str, content: bytes, files: _FileCache) -> bytes:
     """Copy a key from another node's nats.config, or remove it if that lacks it. Return the verified result.
 
     The operation ``log-in`` copies only the user and password in the route URLs.
     """
-    keys = tuple(step["key"].split("."))
+    keys = tuple(key.split("."))
     location = step["path"]
     source_location = step["from"]
     host, path = split_location(location)
@@ -244,7 +269,7 @@ def _copy_setting(step: Step, content: bytes, files: _FileCache) -> bytes:
     source_config = _parse(source_text.encode(), source_location, files)
     value = nats_edit.value_at(source_config, keys)
     if value is not None and nats_config.has_unknown(value):
-        raise nats_edit.EditError(f"{step['key']} of the other node uses a variable or an included file")
+        raise nats_edit.EditError(f"{key} of the other node uses a variable or an included file")
     if step["operation"] == "log-in":
         return _copy_route_login(text, location, old_config, nats_edit.texts(value), files)
 

@@ -31,20 +31,19 @@ from symphony_doctor.repairs.actions._config_edits import (
     NATS_CONFIG,
     ROUTES,
     SYMPHONY_CONFIG,
+    UI_PORT,
     UNQUOTED_VALUE,
     read_and_edit,
     typed_value,
 )
 from symphony_doctor.repairs.actions._shared import location_of, meta_views, missing_parameters, split_names
-from symphony_doctor.safety.next_start import separating_settings
+from symphony_doctor.safety.dropped_settings import dropped_settings
+from symphony_doctor.safety.next_start import STORE_DIR, separating_settings
 
 _NODE_SPECIFIC_KEYS: Final = frozenset(
     {"server_name", "host", "net", "port", "listen", "client_advertise", "cluster", "cluster.routes", "cluster.listen"}
 )
 """Keys that are never copied from another node."""
-
-
-_UI_PORT_PATH: Final = ("network", "uiport")
 
 
 def _plan(action: str, parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
@@ -123,7 +122,7 @@ def _nats_step(change: SettingChange, cluster: Cluster, node: Node) -> Step | Re
         if isinstance(source_file, Refusal):
             return source_file
         source_parameters.append(("from", source_file))
-    elif not _is_permitted_edit(key, operation, value):
+    elif not _is_permitted_edit(key, operation, value) and not _restores_store_in_use(change, cluster, node):
         return Refusal(f"the doctor does not change {key} in nats.config (operation: {operation})")
 
     if not isinstance(node.nats_config, Seen):
@@ -141,9 +140,11 @@ def _nats_step(change: SettingChange, cluster: Cluster, node: Node) -> Step | Re
     if not old_value and operation == "set":
         old_value = _shown_values(_settings_under(config.settings, key))
     verb, difference = _describe_nats_edit(key, operation, old_value, value)
-    # Separating settings are harmful changes of the file that the running server has not loaded. The step reverts such
-    # a change to the value that the server still uses, so it needs no restart.
-    needs_restart = all(setting.key != key for setting in separating_settings(cluster, node))
+    # Separating and dropped settings are harmful changes of the file that the running server has not loaded. The step
+    # reverts such a change to the value that the server still uses, so it needs no restart.
+    is_separating = any(setting.key == key for setting in separating_settings(cluster, node))
+    is_dropped = any((setting.key, setting.in_use) == (key, value) for setting in dropped_settings(cluster, node))
+    needs_restart = not (is_separating or is_dropped)
     return Step(
         action=SET,
         parameters=(
@@ -218,8 +219,9 @@ def _refuse_unreachable_key(config: NatsConfig, key: str, node: str) -> Refusal 
     """
     settings = _settings_under(config.settings, key)
     block, _, name = key.rpartition(".")
-    has_default_port = key == "port" and not _settings_under(config.settings, "listen")
-    if name == "port" and not settings and not has_default_port:
+    has_listen = bool(_settings_under(config.settings, f"{block}.listen".lstrip(".")))
+    has_block = not block or bool(_settings_under(config.settings, block))
+    if name == "port" and not settings and (has_listen or not has_block):
         return Refusal(f"nats.config of {node} does not set the port with {key}")
     if block == "cluster" and config.cluster is None:
         return Refusal(f"nats.config of {node} has no cluster block. Add it by hand")
@@ -252,6 +254,12 @@ def _is_permitted_edit(key: str, operation: str, value: str) -> bool:
     if operation == "set":
         return typed_value(key, value) is not None
     return operation in LIST_OPERATIONS
+
+
+def _restores_store_in_use(change: SettingChange, cluster: Cluster, node: Node) -> bool:
+    """Tell whether a change puts back the store_dir with which a server runs, and which its nats.config has lost."""
+    in_use = {setting.key: setting.running for setting in separating_settings(cluster, node)}
+    return change.key == STORE_DIR and change.operation == "set" and in_use.get(STORE_DIR) == change.value
 
 
 def _refuse_unsafe_rename(cluster: Cluster, node: Node, new_name: str) -> Refusal | None:
@@ -326,7 +334,7 @@ def _symphony_step(change: SettingChange, cluster: Cluster, node: Node) -> Step 
     has_duplicates = len({setting.path for setting in old_settings}) < len(old_settings)
     if key_path is None or has_duplicates:
         return Refusal(f"{key} is not exactly once in symphony.config")
-    if operation == "copy" and any(setting.path == _UI_PORT_PATH for setting in source_settings):
+    if operation == "copy" and any(setting.path == UI_PORT for setting in source_settings):
         return Refusal("network.uiport is different on each node")
     if _contains_identity(old_settings, node) or _contains_identity(source_settings, source):
         return Refusal("the value is part of the identity. Copy the whole identity by hand, after a backup of storage/")
@@ -393,10 +401,13 @@ def _contains_identity(settings: Sequence[Setting], node: Node) -> bool:
     return False
 
 
-async def _apply(step: Step, action_io: ActionIO) -> str:
-    """Compute the edited file, write both digests to the journal, and replace the file. The old one is kept."""
+async def apply_edit(step: Step, action_io: ActionIO, source: bytes | None = None) -> str:
+    """Compute the edited file, write both digests to the journal, and replace the file. The old one is kept.
+
+    ``source`` is the content of the file that the step copies from, if that is not on a node.
+    """
     path = step["path"]
-    old_content, new_content = await read_and_edit(step, action_io)
+    old_content, new_content = await read_and_edit(step, action_io, source)
     if new_content == old_content:
         raise RepairRefused(f"the edit would not change {path}")
     before = {
@@ -414,7 +425,7 @@ def _digest(content: bytes) -> str:
     return hashlib.sha256(content).hexdigest()
 
 
-async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:
+async def undo_edit(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:
     """Restore a file from its backup and remove the backup, unless either was changed after the repair.
 
     If the file already has its old content, as after an interrupted step, only the backup is removed.
@@ -441,8 +452,8 @@ set_key = Action(
     name=SET,
     title="Change one key of a configuration file",
     plan=partial(_plan, SET),
-    apply=_apply,
-    undo=_undo,
+    apply=apply_edit,
+    undo=undo_edit,
     needs_quorum=False,
     edits_configuration=True,
 )

@@ -11,10 +11,12 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
+from symphony_doctor.model.lookup import node_of
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.words import join_names
 from symphony_doctor.repairs.step_io import StepIO
 from symphony_doctor.safety.gate import Gate
+from symphony_doctor.safety.next_start import cannot_start, lacks_jetstream
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
 from symphony_doctor.safety.prediction import Danger, Loss, Prediction
 from symphony_doctor.safety.refusal import danger_words, refusal
@@ -67,7 +69,9 @@ def _plan_adoption(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
     holders = sorted(prediction.unassigned)
     running = {node.name for node in cluster.nodes if node.is_up}
     others = [node for node in cluster.nodes if node.name not in holders]
-    names = [*holders, *(node.name for node in others if node.is_down and isinstance(node.nats_config, Seen))]
+    if unfit := [name for name in holders if not _can_serve_streams(node_of(cluster, name))]:
+        return Refusal(f"with the present nats.config, JetStream would not start on {join_names(unfit)}")
+    names = [*holders, *(node.name for node in others if node.is_down and _can_serve_streams(node))]
     if len(running.union(names)) < cluster.majority:
         return Refusal(f"too few nodes can be started from here for a quorum. Use {node_options()}")
     if reason := untested(versions_in(cluster)) or _other_danger(prediction, names):
@@ -78,7 +82,7 @@ def _plan_adoption(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
     outage = "" if has_quorum_meanwhile else "; the cluster has no quorum meanwhile"
     is_destructive = any(isinstance(loss, OnlyCopy) for loss in losses)
     changes = (
-        f"stop {join_names(holders)}, and check that the streams can be restored{outage}",
+        f"check that the streams can be restored, and stop {join_names(holders)}{outage}",
         "copy the streams to a restore point in store_dir; those that differ between the nodes leave the store",
         f"start {join_names(names)}; the streams are unavailable for about a minute, and the servers delete them",
         *_RESTORE_CHANGES,
@@ -96,6 +100,10 @@ def _plan_adoption(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
             confirm=holders[0] if is_destructive else "",
         ),
     )
+
+
+def _can_serve_streams(node: Node) -> bool:
+    return isinstance(node.nats_config, Seen) and not cannot_start(node) and not lacks_jetstream(node)
 
 
 def _other_danger(prediction: Prediction, names: list[str]) -> str:

@@ -45,8 +45,9 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import operators_of, system_account
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.sizes import size_words
-from symphony_doctor.model.words import first_few, plural
+from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.reports.stream_progress import Progress
+from symphony_doctor.safety.data_identity import DataIdentity
 from symphony_doctor.safety.room import Room
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.backups import Backup, reason_of
@@ -231,6 +232,13 @@ async def _prepare(request: SaveRequest, session: ChangeSession) -> _Prepared:
     node_files = await asyncio.gather(*(read_node_files(node, shells.get(node.name)) for node in cluster.nodes))
     plan = await _plan(request, session, earlier_copies, latest)
     plan = replace(plan, warnings=(*plan.warnings, *_identity_warnings(node_files, request.encryption)))
+    if foreign := DataIdentity(cluster).foreign_files:
+        # the earlier backups may have the last copies of the right files
+        warning = (
+            f"the files of {join_names(foreign)} have another identity than the data, so no old backup is removed. "
+            f"Run {doctor_command('run')} for the repair"
+        )
+        plan = replace(plan, warnings=(*plan.warnings, warning))
     return _Prepared(
         cluster=cluster,
         access=access,
@@ -238,7 +246,7 @@ async def _prepare(request: SaveRequest, session: ChangeSession) -> _Prepared:
         nodes=node_files,
         interrupted=interrupted_folder,
         earlier=earlier_copies,
-        removal=_plan_retention(request, cluster, plan, node_files),
+        removal=Removal() if foreign else _plan_retention(request, cluster, plan, node_files),
     )
 
 

@@ -24,6 +24,7 @@ from symphony_doctor.workflows.fix.adoption import restore_for_fix
 from symphony_doctor.workflows.fix.partial_edits import roll_back_partial_edits
 from symphony_doctor.workflows.fix.planner import with_permits
 from symphony_doctor.workflows.fix.restarts import renamed_nodes
+from symphony_doctor.workflows.fix.saved_identity import SavedIdentities
 from symphony_doctor.workflows.join.run import join_for_fix
 
 
@@ -46,6 +47,7 @@ def executor_of(change: Change, access: RepairAccess, actions: Mapping[str, Acti
         join=join_for_fix,
         compose=compose_files,
         restore=restore_for_fix,
+        saved_files=SavedIdentities(change.session.options.backup_secret).files,
     )
 
 

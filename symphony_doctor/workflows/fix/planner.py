@@ -397,7 +397,7 @@ class Planner:
             waived: set[Ground] = set()
             if name in edited_nodes:
                 # these objections concern the files that the steps replace
-                waived.update({*COMING_BACK, Ground.NEXT_START})
+                waived.update({*COMING_BACK, Ground.NEXT_START, Ground.EDIT})
             if follows_other_node:
                 # the gate decides again right before each stop, when the earlier nodes are back
                 waived.update({Ground.QUORUM, Ground.REPLICAS})

@@ -22,6 +22,7 @@ from symphony_doctor.reports.plan import (
     next_text,
 )
 from symphony_doctor.reports.timeouts import timeout_words
+from symphony_doctor.safety.dropped_settings import dropped_settings
 from symphony_doctor.workflows.diagnose import for_this_reader, with_feasible_commands
 from symphony_doctor.workflows.fix.planner import with_permits
 from symphony_doctor.workflows.fix.progress import Progress
@@ -127,6 +128,9 @@ async def _with_next_commands(
 
 def _restart_command(session: ChangeSession, nodes: Sequence[str], actions: Mapping[str, Action]) -> tuple[str, ...]:
     """Return the command that restarts some nodes, with the options that the gate demands; empty without nodes."""
+    cluster = session.cluster
+    # `restart` would put an edit into effect that the gate has kept `fix` from applying
+    nodes = [node.name for node in cluster.nodes if node.name in nodes and not dropped_settings(cluster, node)]
     if not nodes:
         return ()
     planner = planner_for(session, actions)

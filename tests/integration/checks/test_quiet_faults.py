@@ -100,13 +100,13 @@ def test_ac001_fault_after_a_reload(start_broken: StartBroken) -> None:
 
 
 def test_cf011_fault_refused_reload(start: Callable[..., Lab]) -> None:
-    """The WebSocket port was changed in the file. No server changes it by a reload, and its log says so."""
+    """websocket.advertise was set in the file. No server changes it by a reload, and its log says so."""
     lab = start(nodes=3)
     file = lab.node("node2").directory / "nats.config"
     old = file.read_text()
-    port = str(lab.node("node2").websocket_port)
-    assert port in old
-    file.write_text(old.replace(port, "39222"))
+    assert "websocket {" in old
+    address = f"127.0.0.1:{lab.node('node2').websocket_port}"
+    file.write_text(old.replace("websocket {", f'websocket {{\n  advertise: "{address}"'))
     later = time.time() + 60  # files are dated in whole seconds, and the server has only just started
     os.utime(file, (later, later))
     (pending,) = Doctor(lab).run("both")[1]["findings"]

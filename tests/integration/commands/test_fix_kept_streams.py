@@ -1,15 +1,21 @@
 """``fix`` restores the streams of a restore point into a running cluster."""
 
 import asyncio
+import re
 import shutil
+import signal
 
 import pytest
 
 from symphony_doctor.lab import buckets
+from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
 from symphony_doctor.model.restore_points import COMPARED_SUFFIX, witness_of
 from tests.measure.remedies import contents
 from tests.support.fixing import Repairer
+from tests.support.identities import write_later
+from tests.support.kubernetes import wait
+from tests.support.program import lab_service
 from tests.support.servers import NEWEST, OLDEST, server_of
 
 pytestmark = pytest.mark.cluster
@@ -126,3 +132,29 @@ def test_the_restore_point_of_a_killed_command_is_removed_if_nothing_is_lost(sta
     done = Repairer(lab).fix("--yes")
     assert "fixed: Compare the restore points" in done.stdout, done.stdout + done.stderr
     assert list(lab.root.glob("*/storage/**/*restore-point-*")) == []
+
+
+def test_dl001_fault_a_reload_has_switched_jetstream_off(start):
+    """The reload erases the meta group. No node is stopped until nats.config lets it take the streams back."""
+    lab = start(server=server_of(OLDEST), detached=True)
+    doctor = Repairer(lab)
+    repair = ("--restart", "--service", lab_service(lab.root), "--temporary-keys", "--yes")
+    asyncio.run(fill(lab, {"KEPT": 3}))
+    recorded = asyncio.run(contents.record(lab))
+    servers = [node.pid for node in lab.nodes]
+    files = [node.directory / "nats.config" for node in lab.nodes]
+    former = write_later({file: re.sub(r"jetstream \{[^}]*\}", "", file.read_text()) for file in files})
+    for name in NODES:
+        lab.node_state(name).process.send(signal.SIGHUP)
+    wait(lambda: not list(lab.root.glob("*/storage/jetstream/*/_js_/_meta_")), "the end of the meta group")
+
+    (finding,) = (finding for finding in doctor.run("both")[1]["findings"] if finding["code"] == "DL001")
+    assert "First add a jetstream block" in finding["remedies"][0]["title"]
+    assert (doctor.fix(*repair).returncode, [node.pid for node in lab.nodes]) == (1, servers)
+
+    write_later(former)
+    done = doctor.fix(*repair)
+    assert done.returncode == 0, done.stdout + done.stderr
+    lab = Lab.open(lab.root)
+    asyncio.run(restart_all(lab, lambda: None))
+    assert [loss for loss in contents.lost(recorded, asyncio.run(contents.record(lab))) if "KEPT" in loss] == []

@@ -25,10 +25,9 @@ from symphony_doctor.lab.identity import (
     create_user_account,
     credentials,
     mirror_imports,
-    sign_operator,
-    sign_system,
 )
 from symphony_doctor.model.restore_points import UNFINISHED_COPY
+from tests.support import identities
 from tests.support.lab_ui import stop_ui
 
 from . import contents
@@ -199,12 +198,7 @@ async def foreign_jwt(lab: Lab) -> None:
 
 async def system_account_changed(lab: Lab) -> None:
     """Name a new system account in the files of all nodes; the servers still run with the old one."""
-    own = lab.keys.identity
-    changed = replace(own, system=replace(own.system, seed=create_seed(Kind.ACCOUNT)))
-    changed = replace(changed, system=replace(changed.system, jwt=sign_system(changed)))
-    changed = replace(changed, operator_jwt=sign_operator(changed))
-    for node in common.names(lab):
-        faults_identity._give_identity(lab, node, changed)
+    identities.deploy(lab, common.names(lab), identities.with_new_system_account(lab.keys.identity))
 
 
 async def with_own_consumers(lab: Lab) -> None:

@@ -37,7 +37,6 @@ PROOFS: Mapping[str, str] = {
     "CF010 edit": "config-pitfall",
     "CF012 edit": "advertise-copied",
     "DL001 back_up_and_restore": "instance-becomes-a-cluster",
-    "DL001 keep_system_account": "system-account-changed",
     "DL002 copy_storage": "two-machines-replaced",
     "DL002 finish_copy": "copy-completed-by-hand",
     "DL002 release": "started-with-marker",
@@ -54,6 +53,7 @@ PROOFS: Mapping[str, str] = {
     "ID003 edit": "preload-differs",
     "ID004 share_identity": "wizard-per-node",
     "ID006 _renewal": "account-expiring",
+    "ID008 move_meta_group": "system-account-changed",
     "JS001 _to_replicas": "r1-bucket",
     "JS002 _from_whole_copy#1": "directory-missing-on-the-leader",
     "JS002 _save_open_files": "only-copy-without-files",
@@ -117,6 +117,8 @@ SAME: Mapping[str, str] = {
     "SV019 edit": "CF010 edit",
     "CF011 restart": "AC006 restart",
     "SV003 restart": "AC006 restart",
+    "DL001 move_meta_group": "ID008 move_meta_group",
+    "DL001 restore_in_file": "DL003 restore_in_file",
     "DL001 share_identity": "ID004 share_identity",
     "SV004 restart": "AC006 restart",
     "JS015 move_store": "DL004 move_store",
@@ -146,6 +148,16 @@ SAME: Mapping[str, str] = {
 
 ELSEWHERE: Mapping[str, str] = {
     "K8001 pod_restarting#1": "tests/integration/sources/test_kubernetes.py",
+    **{
+        f"{code} _restore_files#{number}": "tests/integration/checks/test_replaced_identity.py"
+        for code in ("ID008", "DL001")
+        for number in (1, 2, 3)
+    },
+    "ID009 restart_with_own_identity": "tests/untidy/test_untidy_identity.py",
+    "DL001 prepare_start": "tests/integration/commands/test_fix_kept_streams.py",
+    **dict.fromkeys(
+        ("CF019 _put_back#1", "CF019 _put_back#2", "CF019 edit"), "tests/integration/checks/test_dropped_settings.py"
+    ),
     "DL004 keep_used_store": "tests/hosts/test_units.py",
     "JS039 restart": "tests/hosts/test_stalled_replica.py",
     "K8008 _deadlocks": "tests/integration/sources/test_kubernetes.py",

@@ -211,7 +211,7 @@ _FURTHER = (
     Scenario("stray-file", (step(faults.stray_file, "node2"),), info=True),
     Scenario("jwt-lost-on-all", (step(faults.jwt_lost, "bob"),)),
     Scenario("jwt-of-another-operator", (faults.foreign_jwt,)),
-    Scenario("system-account-changed", (faults.system_account_changed,)),
+    Scenario("system-account-changed", (faults.system_account_changed,), remedies={"ID008": "If you have changed"}),
     Scenario("meta-group-lost", (faults.meta_group_lost,), gone=_MIRRORS),
     Scenario(
         "meta-group-lost-with-a-node-behind",

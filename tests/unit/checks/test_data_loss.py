@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from symphony_doctor.api import Cluster, Command, Gap, Missing, Operation, Prediction, Reason, Seen, State, StreamKey
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.lasting import unconfirmed
+from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.cluster import ONE_SAMPLE
 from symphony_doctor.model.identity import Located
 from symphony_doctor.model.jetstream import (
@@ -26,6 +27,7 @@ from symphony_doctor.model.jetstream import (
 )
 from symphony_doctor.model.log import NEW_META_GROUP, LogEvent, LogKind
 from symphony_doctor.model.server import Health, Running
+from symphony_doctor.repairs.actions.kept_streams import adopt
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.testing import (
     NOW,
@@ -162,11 +164,25 @@ def test_dl001_fault_another_system_account_before_the_start(tree: Tree) -> None
     former = tree.identity.system.key
     for name in NODES:
         (store(tree, name) / former).rename(store(tree, name) / other)
-    rename, restore = only("DL001", tree.cluster()).remedies
-    moves = [line for line in rename.lines if " mv " in line]
-    assert len(moves) == len(NODES)
-    assert all(line.endswith(f"/{former}") and f"/{other} " in line for line in moves)
+    (restore,) = only("DL001", tree.cluster()).remedies
     assert f"system_account {other}" in restore.title
+    assert not any(" mv " in line for line in restore.lines)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "words"),
+    [
+        ("jetstream {", "jetstream {\n  enabled: false", "add a jetstream block"),
+        ("port:", "prt:", "correct nats.config"),
+    ],
+)
+def test_dl001_a_node_that_could_not_take_its_streams_back_is_not_stopped(tree, old, new, words) -> None:
+    lose_meta_group(tree, *NODES)
+    tree.write("node2", "nats.config", tree.read("node2", "nats.config").replace(old, new, 1))
+    cluster = tree.cluster()
+    (remedy,) = only("DL001", cluster).remedies
+    assert (remedy.action, words in remedy.title, "on node2" in remedy.title) == (None, True, True)
+    assert adopt.plan({}, cluster) == Refusal("with the present nats.config, JetStream would not start on node2")
 
 
 def test_dl001_fault_another_system_account_while_the_servers_run() -> None:

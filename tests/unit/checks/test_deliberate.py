@@ -44,9 +44,9 @@ def running(tree: Tree, *, edited_ago: float = 600, started_ago: float = 300) ->
     cluster = tree.cluster()
     instance = Seen(Instance("symphony", is_running=True, started_at=NOW - started_ago), "host")
     for live in healthy(len(tree.names)).nodes:
-        cluster = changed(
-            cluster, live.name, running=live.running, greeting=live.greeting, ui=live.ui, instance=instance
-        )
+        cluster_name = cluster.node("node3").nats_config.value.cluster.name.value
+        greeting = Seen(replace(live.greeting.value, cluster=cluster_name), live.greeting.where)
+        cluster = changed(cluster, live.name, running=live.running, greeting=greeting, ui=live.ui, instance=instance)
     return cluster
 
 

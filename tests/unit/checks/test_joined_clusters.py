@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.jetstream import StreamListing
 from symphony_doctor.model.server import Greeting, Route, RouteGreeting
 from symphony_doctor.sources.observation import Observation, RouteProbe, ServerAnswers
 from symphony_doctor.testing import healthy
@@ -90,6 +91,14 @@ def test_rt009_near_miss_a_node_that_does_not_answer(reason: Reason) -> None:
     found = three(refusal("other1", reason))
     assert found.size == 4
     assert skipped("RT009", found)
+
+
+def test_rt009_near_miss_a_server_that_has_replicas() -> None:
+    """It rejects the login, but a leader lists it as a replica: it is a node that has started with other files."""
+    state = healthy().streams[0].state
+    state = replace(state, replicas=(replace(state.replicas[0], name="other1"),))
+    found = three(refusal("other1"), StreamListing(state.account, Seen((state,), "STREAM.LIST")))
+    assert (found.size, found.foreign_servers) == (4, ())
 
 
 def test_rt009_near_miss_a_directory_that_was_given() -> None:

@@ -115,8 +115,8 @@ def test_cf014_fault_store_dir_was_dropped() -> None:
     (root,) = diagnose(installed_checks(), cluster).roots
     (remedy,) = root.finding.remedies
     assert remedy.title.startswith("Set jetstream.store_dir back to /data/storage ")
-    # the other nodes have another value
-    assert remedy.action is None
+    # the other nodes have another value, so the action must take the one in use
+    assert (remedy.action, dict(remedy.parameters)["value"]) == ("config.set", "/data/storage")
     assert Gate(cluster).objections(("node2",), Operation.RESTART)
 
 

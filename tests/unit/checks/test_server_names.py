@@ -21,7 +21,7 @@ from symphony_doctor.steps import rebuild
 from symphony_doctor.testing import changed, healthy, replace, without
 from symphony_doctor.testing.parts import log
 
-from .judging import only, silent, skipped
+from .judging import found, only, silent, skipped
 from .links import node_of
 from .trees import Tree
 
@@ -302,3 +302,11 @@ def test_no_rebuild_renames_a_server_that_may_have_a_second_copy(monkeypatch, re
     monkeypatch.setattr(rebuild, "file_repair", lambda *_: Part(("nats.config",), (rename,)))
 
     assert (rebuild.rebuild(cluster, node_of(cluster, "a")) is not None) is is_offered
+
+
+def test_rt004_each_node_gets_its_own_name_back_if_all_have_that_of_one() -> None:
+    cluster = healthy()
+    for name in ("node2", "node3"):
+        cluster = changed(cluster, name, server_name=Seen("node1", "VARZ"))
+    names = {finding.nodes: dict(finding.remedies[0].parameters)["value"] for finding in found("RT004", cluster)}
+    assert names == {("node1", "node2"): "node2", ("node1", "node3"): "node3"}

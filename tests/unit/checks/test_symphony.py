@@ -101,13 +101,14 @@ def test_sy002_absent() -> None:
     ("key", "value", "state"),
     [
         ("oidc.tls_skip_verify", True, "turns off TLS verification"),
+        ("oidc.tls_skip_verify", "fase", "is neither true nor false"),
         ("oidc.issuer", "https://login.example.com", "begins with a scheme"),
         ("oidc.issuer", "", "is not the address"),
         ("oidc.issuer", "login.example.com:port", "is not the address"),
         ("oidc.clientid", "", "is empty"),
         ("oidc.uiclientid", REMOVED, "is empty"),
     ],
-    ids=range(6),
+    ids=range(7),
 )
 def test_sy002_each_setting(key: str, value: object, state: str) -> None:
     assert only("SY002", with_settings({key: value})).title.startswith(f"{key} on node1, node2 and node3 {state}")

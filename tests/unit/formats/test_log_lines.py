@@ -211,8 +211,8 @@ def test_a_line_is_cut() -> None:
         ("10.0.0.9:4222 - cid:9 - authentication error", None),
         ("[1] 2026/11/25 22:23:14 [TRC] <<- MSG_PAYLOAD: context deadline exceeded", None),
         ("time=2026-11-25T22:23:14Z level=DEBUG msg='context deadline exceeded'", None),
-        ("Listening for client connections on 127.0.0.1:4222", Statement(LineKind.CLIENT_PORT, "4222")),
-        ("Listening for websocket clients on ws://[::1]:9333", Statement(LineKind.WEBSOCKET_PORT, "9333")),
+        ("Listening for client connections on 127.0.0.1:4222", Statement(LineKind.CLIENT_PORT, "127.0.0.1:4222")),
+        ("Listening for websocket clients on ws://[::1]:9333", Statement(LineKind.WEBSOCKET_PORT, "[::1]:9333")),
     ],
 )  # fmt: skip
 def test_messages(message: str, statement: Statement | None) -> None:

@@ -35,6 +35,7 @@ REMEDY = Remedy("Repair it", (), action=NAME)
 STEP = Step(NAME, (("account", USER),), "Repair it", "", (), Risk.SAFE)
 PLANNED = PlannedStep("p-1", "fault", "XX001", "", STEP)
 PLAN = Plan("p", (PLANNED,), ())
+RESTORE_IDENTITY = ("config.restore-identity", "config.restore-saved-identity")
 
 with_and_without = pytest.mark.parametrize("is_set", [True, False])
 
@@ -74,11 +75,14 @@ def executor_with(folder, cluster, report_after=NO_FINDINGS, **properties):
     ("field", "names"),
     [
         ("replaces_replicas", {"stream.refill"}),
-        ("is_batchable", {"account.copy"}),
+        ("is_batchable", {"account.copy", *RESTORE_IDENTITY}),
         ("pushes_jwt", {"account.push", "account.reissue", "account.remove-keys"}),
-        ("edits_configuration", {"config.set", "config.copy-identity"}),
+        ("edits_configuration", {"config.set", "config.copy-identity", "config.restore-identity"}),
         ("uses_all_accounts", {"cluster.join", "stream.restore-kept", "stream.adopt"}),
-        ("reveals_faults", {"meta.rescue", "nodes.procedure", "stream.restore-kept", "stream.adopt"}),
+        (
+            "reveals_faults",
+            {"meta.rescue", "nodes.procedure", "stream.restore-kept", "stream.adopt", *RESTORE_IDENTITY},
+        ),
         ("stops_are_gated", {"nodes.procedure", "stream.adopt"}),
         ("undo_stops_all_nodes", {"nodes.procedure"}),
     ],

@@ -285,7 +285,10 @@ def _accounts(setup: _Setup) -> Iterator[Problem]:
     if name is None or not isinstance(text, str) or not text:
         return
     if text not in {*setup.account_names, _GLOBAL}:
-        yield Problem(name.position, "system_account: accounts has no account of this name")
+        reason = "system_account: accounts has no account of this name"
+        if is_public(text, Kind.ACCOUNT):
+            reason = "operator: it is not set, but system_account is the public key of an operator's account"
+        yield Problem(name.position, reason)
     account = setup.accounts.get(text, fold_case=False) if isinstance(setup.accounts, Map) else None
     jetstream = account.get("jetstream") if isinstance(account, Map) else None
     if jetstream is not None and setup.has_jetstream and scalar(jetstream) not in {False, "disabled", "disable"}:

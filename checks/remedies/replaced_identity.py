@@ -1,0 +1,167 @@
+"""Remedies for files and servers that have another identity than the data on their nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import chain
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    AnyStep,
+    Aside,
+    BackupSummary,
+    Cluster,
+    Edit,
+    Kind,
+    Move,
+    MoveAside,
+    Node,
+    Remedy,
+    Risk,
+    Seen,
+    configured_system_account,
+    former_system_account,
+    is_account_key,
+)
+from symphony_doctor.internal_api import RESTORE_IDENTITY, RESTORE_SAVED_IDENTITY, DataIdentity, node_of
+
+from ..common.unread import read_first
+from ..common.wording import listing, verb
+from .paths import account_keys, accounts_of, part_aside, store_of
+from .procedures import name_or_count, step, while_stopped
+
+_IDENTITY_PARTS = {
+    "symphony.config": "all of symphony.config",
+    "nats.config": "operator, system_account and resolver_preload in nats.config",
+}
+
+
+def restore_identity(cluster: Cluster, identity: DataIdentity) -> tuple[Remedy, ...]:
+    """Return the remedy that restores the foreign files, from the best source. It restarts nothing.
+
+    If only the system account is new on all nodes, a second remedy lets the operator keep it.
+    """
+    restore = _restore_files(cluster, identity)
+    reading = read_first(cluster, Kind.NATS_CONFIG, "whether they have the right identity")
+    if restore.action is None and reading:
+        return (*reading, restore)
+    names = tuple(identity.foreign_files)
+    move = move_meta_group(cluster, identity, names) if len(names) == cluster.size else None
+    if move is None:
+        return (restore,)
+    title = f"If you have changed system_account on purpose: {move.title}"
+    return restore, replace(move, title=title, is_choice=True, is_alternative=True, values_of=names)
+
+
+def _restore_files(cluster: Cluster, identity: DataIdentity) -> Remedy:
+    """Return the remedy that takes the identity from another node, else from a backup, else from the operator."""
+    files_by_node = identity.foreign_files
+    files = sorted(set(chain.from_iterable(files_by_node.values())), reverse=True)
+    goal = f"Restore the identity in {listing(files)} on {listing(files_by_node)}"
+    heading = "Restore " + ", and ".join(_IDENTITY_PARTS[file] for file in files)
+    edits = tuple(Edit(node_files, node=name, heading=heading) for name, node_files in files_by_node.items())
+    # a server that runs with the other identity can be repaired only afterwards
+    follow_ups = ("ID009",) if identity.foreign_servers else ()
+    if identity.intact_nodes:
+        source = identity.intact_nodes[0]
+        title = f"{goal} from {source}"
+        return Remedy(title, edits, action=RESTORE_IDENTITY, parameters=(("from", source),), brings=follow_ups)
+
+    system_account = identity.system_account
+    backups = _backups_with_identity(cluster, system_account)
+    if not backups or system_account is None:
+        sentences = [f"{goal} from an earlier version of your deployment"]
+        if system_account:
+            sentences += [f"The right files have system_account {system_account}", _about_backups(cluster)]
+        return Remedy(". ".join(sentences), edits)
+    directory = cluster.backups.get().directory
+    secret = "`fix` needs --key FILE for it" if backups[0].needs_key else "`fix` asks for its passphrase"
+    return Remedy(
+        f"{goal} from a backup in {directory}. {secret}",
+        edits,
+        action=RESTORE_SAVED_IDENTITY,
+        parameters=(("backups", directory),),
+        brings=follow_ups,
+    )
+
+
+def _about_backups(cluster: Cluster) -> str:
+    if isinstance(cluster.backups, Seen):
+        return f"No backup in {cluster.backups.value.directory} has them"
+    return "`fix --backup DIR` takes them from a backup of the doctor"
+
+
+def _backups_with_identity(cluster: Cluster, system_account: str | None) -> list[BackupSummary]:
+    """Return the backups of the cluster that have configuration files, the newest first."""
+    if not isinstance(cluster.backups, Seen):
+        return []
+    backups = (*cluster.backups.value.complete, *cluster.backups.value.unusable)
+    usable = [backup for backup in backups if backup.has_identity and backup.system_account == system_account]
+    return sorted(usable, key=lambda backup: -backup.started_at)
+
+
+def move_meta_group(cluster: Cluster, identity: DataIdentity, names: tuple[str, ...]) -> Remedy | None:
+    """Return the remedy that gives the state of the meta group to the system account that nats.config now names.
+
+    That state is in a directory with the name of the system account. ``None`` unless all these nodes have changed from
+    one account to one other, and all accounts with data can still log in afterwards.
+    """
+    nodes = [node_of(cluster, name) for name in names]
+    old_accounts = {former_system_account(node) for node in nodes}
+    if None in old_accounts or not all(map(identity.accepts_all_data, nodes)):
+        return None
+    new_accounts = {configured_system_account(node.nats_config.get()) for node in nodes}
+    if len(old_accounts) != 1 or len(new_accounts) != 1:
+        return None
+    old_account = old_accounts.pop() or ""
+    new_account = new_accounts.pop() or ""
+    if not is_account_key(old_account) or not is_account_key(new_account):
+        return None
+
+    moves: list[AnyStep] = []
+    for node in nodes:
+        renaming = _rename_account_directory(node, old_account, new_account)
+        moves += step("2. Rename the directory of the system account", *renaming, node=node.name)
+    login_hint = ", with credentials of the new system account"
+    return Remedy(
+        f"Stop {name_or_count(names)}, and rename the directory of the former system_account before the next "
+        "start. It contains the state of the meta group",
+        while_stopped(names, *moves, stop="these nodes", start="all nodes", wait=login_hint),
+        Risk.DISRUPTIVE,
+    )
+
+
+def _rename_account_directory(node: Node, old_account: str, new_account: str) -> Iterator[AnyStep]:
+    """Yield the steps that rename an account's directory in a store. A directory of the new name is moved aside."""
+    store = store_of(node)
+    if isinstance(node.store, Seen) and new_account in node.store.value.accounts:
+        yield MoveAside(f"{store}/{new_account}", part_aside(node, new_account))
+    yield Move(f"{store}/{old_account}", f"{store}/{new_account}")
+
+
+def restart_with_own_identity(cluster: Cluster, identity: DataIdentity) -> Remedy:
+    """Return the remedy that restarts the servers that have another identity, without what they have stored for it."""
+    names = identity.foreign_servers
+    if not identity.foreign_files.keys().isdisjoint(names):
+        return Remedy(f"Restore the files first (ID008). Then `fix` restarts {listing(names)}", ())
+    moves: list[AnyStep] = []
+    for name in names:
+        if node_moves := tuple(_move_foreign_accounts(node_of(cluster, name), identity)):
+            moves += step("2. Move the accounts of the other identity aside", *node_moves, node=name)
+    return Remedy(
+        f"Stop {listing(names)}, move the accounts of the other identity aside, and start "
+        f"{verb(len(names), 'it', 'them')} again",
+        while_stopped(names, *moves),
+        Risk.DISRUPTIVE,
+    )
+
+
+def _move_foreign_accounts(node: Node, identity: DataIdentity) -> Iterator[MoveAside]:
+    """Yield the steps that move aside the directories and the JWTs of another identity. The JWTs would spread."""
+    stored_accounts = node.store.value.accounts if isinstance(node.store, Seen) else ()
+    for account in filter(is_account_key, identity.foreign_accounts(node)):
+        if account in stored_accounts:
+            yield MoveAside(f"{store_of(node)}/{account}", part_aside(node, account))
+        if account in account_keys(node):
+            jwt_file = f"{accounts_of(node)}/{account}.jwt"
+            yield MoveAside(jwt_file, Aside(jwt_file))

@@ -1,0 +1,299 @@
+"""Compares the identity in the files and in the server of each node with the identity of the cluster's data.
+
+The data decides which identity is right. A server loads the streams of an account, and lets its users log in, only if
+its operator has signed the account's JWT. It finds the meta group only in the directory of its system account.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from functools import cached_property
+from itertools import chain
+from typing import Final
+
+from msgspec import Struct
+
+from symphony_doctor.model.access import account_signers
+from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.effective import configured_system_account
+from symphony_doctor.model.evidence import Missing, Reason, Seen
+from symphony_doctor.model.file_times import is_written_since_start
+from symphony_doctor.model.identity import Token
+from symphony_doctor.model.lookup import items_of
+from symphony_doctor.model.names import is_account_key
+from symphony_doctor.model.policy import SYSTEM_BUCKETS
+from symphony_doctor.safety.file_damage import NATS, SYMPHONY
+from symphony_doctor.safety.next_start import has_unusable_system_account
+from symphony_doctor.safety.node_store import StreamKey, former_system_account, held_streams, will_be_clustered
+
+_REJECTIONS: Final = frozenset({Reason.IDENTITY_REFUSED, Reason.CREDENTIALS_REFUSED, Reason.NOT_SYSTEM_ACCOUNT})
+
+
+class Identity(Struct, frozen=True):
+    """The identity in one file, or that of a running server. All values are public keys."""
+
+    signers: frozenset[str]
+    """the operator keys whose account JWTs it trusts"""
+    system_account: str | None
+    accounts: frozenset[str] = frozenset()
+    """the accounts whose JWTs or seeds the file contains"""
+
+
+def identity_in(node: Node, file: str) -> Identity | None:
+    """Return the identity in nats.config or symphony.config of a node; ``None`` if it is unread, absent or damaged."""
+    return _nats_identity(node) if file == NATS else _symphony_identity(node)
+
+
+def _nats_identity(node: Node) -> Identity | None:
+    if not isinstance(node.nats_config, Seen) or has_unusable_system_account(node):
+        return None
+    config = node.nats_config.value
+    operators = _valid_operators(located.value for located in config.operators)
+    if not operators or len(operators) < len(config.operators):
+        return None
+    preloaded = frozenset(entry.account for entry in config.preload)
+    return Identity(account_signers(operators), configured_system_account(config), preloaded)
+
+
+def _symphony_identity(node: Node) -> Identity | None:
+    if not isinstance(node.symphony_config, Seen):
+        return None
+    config = node.symphony_config.value
+    tokens = [located.value for located in config.tokens]
+    operators = _valid_operators(tokens)
+    seed_keys = {seed.public_key for seed in config.seeds if seed.kind in {"operator", "account"}}
+    signers = account_signers(operators).union(key for key in seed_keys if not is_account_key(key))
+    if not signers:
+        return None
+    system_account = next((token.system_account for token in operators if token.system_account), None)
+    keys = seed_keys.union(token.subject for token in tokens)
+    return Identity(signers, system_account, frozenset(filter(is_account_key, keys)))
+
+
+def _running_identity(node: Node) -> Identity | None:
+    """Return the identity that a server reports; ``None`` without the JWTs of its operators."""
+    if not isinstance(node.server, Seen) or not node.server.value.operators:
+        return None
+    server = node.server.value
+    return Identity(account_signers(server.operators), server.system_account)
+
+
+def _valid_operators(values: Iterable[object]) -> list[Token]:
+    tokens = [value for value in values if isinstance(value, Token)]
+    return [token for token in tokens if token.kind == "operator" and token.signature_valid]
+
+
+def _stored_accounts(node: Node) -> tuple[str, ...]:
+    return node.store.value.accounts if isinstance(node.store, Seen) else ()
+
+
+def _has_used(node: Node, system_account: str) -> bool:
+    """Tell whether a node has a meta group of a system account: in its store, or in its running server."""
+    runs_with_it = isinstance(node.server, Seen) and node.server.value.system_account == system_account
+    return runs_with_it or system_account in _stored_accounts(node)
+
+
+def _rejects_login(node: Node) -> bool:
+    """Tell whether a server has rejected the doctor's user, or has not taken it for one of the system account."""
+    return any(isinstance(login, Missing) and login.reason in _REJECTIONS for login in (node.server, node.ping))
+
+
+class DataIdentity:
+    """The comparison for one snapshot. Each value is computed on first use."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._refused_by_signers: dict[frozenset[str], frozenset[str]] = {}
+
+    @cached_property
+    def foreign_files(self) -> Mapping[str, tuple[str, ...]]:
+        """By node name, the configuration files that have another identity than the data on that node."""
+        files_by_node = {}
+        for node in self._cluster.nodes:
+            if files := tuple(file for file in (NATS, SYMPHONY) if self._is_foreign_file(node, file)):
+                files_by_node[node.name] = files
+        return files_by_node
+
+    @cached_property
+    def foreign_servers(self) -> tuple[str, ...]:
+        """The names of the nodes whose servers have started with another identity than that of the data on them."""
+        return tuple(node.name for node in self._cluster.nodes if node.is_up and self._runs_with_foreign(node))
+
+    @cached_property
+    def system_account(self) -> str | None:
+        """The system account under which the data was stored; ``None`` if the evidence does not decide it."""
+        if self._replaced_system_account:
+            return self._replaced_system_account
+        for name in self.intact_nodes:
+            return self._configured_system_accounts[name]
+        # every node has started with other files, so that each store has two meta groups
+        configured = set(self._configured_system_accounts.values())
+        former = set(chain.from_iterable(map(self._system_accounts_on, self._cluster.nodes))) - configured
+        if not former and len(configured) == 1:
+            return configured.pop()
+        return former.pop() if len(former) == 1 else None
+
+    @cached_property
+    def intact_nodes(self) -> tuple[str, ...]:
+        """The names of the nodes whose nats.config and symphony.config both have the identity of the data."""
+        names = []
+        for node in self._cluster.nodes:
+            identities = (identity_in(node, NATS), identity_in(node, SYMPHONY))
+            has_own_identity = all(identity and self._fits(identity) for identity in identities)
+            if has_own_identity and node.name not in self.foreign_files:
+                names.append(node.name)
+        return tuple(names)
+
+    def refused_streams(self, node: Node) -> tuple[StreamKey, ...]:
+        """Return the streams on a node whose accounts the operator in its nats.config does not trust."""
+        identity = identity_in(node, NATS)
+        refused = self._refused_by(identity) if identity else frozenset()
+        return tuple(sorted(key for key in held_streams(node) if key.account in refused)) if refused else ()
+
+    def locked_out(self, node: Node) -> tuple[StreamKey, ...]:
+        """Return the streams of the accounts that a running server may accept now, and refuses after its next start."""
+        refused = self.refused_streams(node)
+        if not refused or not node.is_up:
+            return ()
+        if running := _running_identity(node):
+            return tuple(key for key in refused if key.account not in self._refused_by(running))
+        return refused if is_written_since_start(self._cluster, node, NATS) else ()
+
+    def foreign_accounts(self, node: Node) -> tuple[str, ...]:
+        """Return the accounts that a node has only because its server ran with another identity.
+
+        These are the other system accounts in its store, and the accounts that its files do not trust. One with streams
+        of users is omitted.
+        """
+        identity = identity_in(node, NATS)
+        if identity is None:
+            return ()
+        other_system_accounts = self._system_accounts_on(node) - {identity.system_account}
+        on_node = {account.key for account in items_of(node.account_claims)}
+        accounts = other_system_accounts | (on_node & self._refused_by(identity))
+        return tuple(sorted(account for account in accounts if not self._has_user_streams((account,))))
+
+    def accepts_all_data(self, node: Node) -> bool:
+        """Tell whether it is known that every account with streams can log in with the files of a node."""
+        if identity_in(node, NATS) is None or not self._accounts_with_data:
+            return False
+        identities = filter(None, (identity_in(node, NATS), identity_in(node, SYMPHONY)))
+        return all(self._accounts_with_data.isdisjoint(self._refused_by(identity)) for identity in identities)
+
+    def _is_foreign_file(self, node: Node, file: str) -> bool:
+        identity = identity_in(node, file)
+        if identity is None:
+            return False
+        replaced = self._replaced_system_account
+        if replaced and identity.system_account not in {None, replaced} and _has_used(node, replaced):
+            return True
+        return self._refuses_data_on(node, identity)
+
+    def _runs_with_foreign(self, node: Node) -> bool:
+        """Tell whether a server has another identity than the data, by its report or else by its traces on the disk."""
+        running = _running_identity(node)
+        if running is not None and self._refuses_data_on(node, running):
+            return True
+        # a server that has started with another system account has begun a second meta group
+        stored = self._system_accounts_on(node)
+        if len(stored) < 2 or self.system_account not in stored:  # noqa: PLR2004 - its own one, and a second one
+            return False
+        if running is not None:
+            return running.system_account != self.system_account and self._has_own_streams(node)
+        is_written_later = is_written_since_start(self._cluster, node, NATS)
+        if NATS in self.foreign_files.get(node.name, ()):
+            return is_written_later is False
+        return bool(is_written_later) and _rejects_login(node) and self._has_own_streams(node)
+
+    def _has_own_streams(self, node: Node) -> bool:
+        """Tell whether a node was a member: it has streams, and no user has written under another identity there."""
+        identity = identity_in(node, NATS)
+        refused = self._refused_by(identity) if identity else frozenset()
+        on_node = {key.account for key in held_streams(node)}
+        return bool(on_node - refused) and not self._has_user_streams(on_node & refused)
+
+    def _refuses_data_on(self, node: Node, identity: Identity) -> bool:
+        """Tell whether an identity is that of another cluster than the one whose data a node has.
+
+        That excludes an operator that has only lost a signing key. It also excludes an identity under which users have
+        streams, because a person may have chosen between two installations.
+        """
+        refused = self._refused_by(identity)
+        if not refused:
+            return False
+        refused_here = [key for key in held_streams(node) if key.account in refused]
+        if not refused_here or self._fits(identity):
+            return False
+        if refused.intersection(self._system_accounts_on(node)) - {identity.system_account}:
+            return True
+        # without the meta group of another system account, only another Symphony account shows another cluster
+        names_symphony_account = bool(identity.accounts - {identity.system_account})
+        return names_symphony_account and any(key.name in SYSTEM_BUCKETS for key in refused_here)
+
+    def _fits(self, identity: Identity) -> bool:
+        """Tell whether an identity has the data of users; if no identity has any, whether it has any streams."""
+        refused = self._accounts_with_data & self._refused_by(identity)
+        accepted = self._accounts_with_data - refused
+        if self._has_user_streams(accepted):
+            return True
+        return bool(accepted) and not self._has_user_streams(refused)
+
+    def _has_user_streams(self, accounts: Collection[str]) -> bool:
+        names = chain.from_iterable(self._streams_by_account.get(account, ()) for account in accounts)
+        return any(name not in SYSTEM_BUCKETS for name in names)
+
+    def _refused_by(self, identity: Identity) -> frozenset[str]:
+        """Return the accounts whose JWTs no key of an identity has signed. One that it contains has its own JWT."""
+        if identity.signers not in self._refused_by_signers:
+            accounts = self._cluster.accounts
+            refused = (account.key for account in accounts if account.token.issuer not in identity.signers)
+            self._refused_by_signers[identity.signers] = frozenset(refused)
+        return self._refused_by_signers[identity.signers] - identity.accounts
+
+    @cached_property
+    def _replaced_system_account(self) -> str | None:
+        """The system account of the data, if files name another one that fewer nodes have used; else ``None``."""
+        for node in self._cluster.nodes:
+            former = former_system_account(node)
+            identity = identity_in(node, NATS)
+            if former is None or identity is None or identity.system_account is None:
+                continue
+            if not held_streams(node) or not will_be_clustered(node, self._cluster):
+                continue  # nothing depends on a meta group there
+            # the files were corrected if they have the data, and the former system account was of another operator
+            is_corrected = former in self._refused_by(identity) and self._fits(identity)
+            if not is_corrected and self._count_users(former) > self._count_users(identity.system_account):
+                return former
+        return None
+
+    def _count_users(self, system_account: str) -> int:
+        return sum(_has_used(node, system_account) for node in self._cluster.nodes)
+
+    def _system_accounts_on(self, node: Node) -> set[str]:
+        """Return the accounts that have a meta group on a node. Only these have a directory without JetStream."""
+        accounts = map(self._cluster.account, _stored_accounts(node))
+        without_jetstream = {account.key for account in accounts if account and not account.token.grants_jetstream}
+        if not without_jetstream:
+            return set()
+        return without_jetstream - {directory.account for directory in items_of(node.stream_directories)}
+
+    @cached_property
+    def _configured_system_accounts(self) -> dict[str, str | None]:
+        identities = {node.name: identity_in(node, NATS) for node in self._cluster.nodes}
+        return {name: identity.system_account for name, identity in identities.items() if identity is not None}
+
+    @cached_property
+    def _accounts_with_data(self) -> frozenset[str]:
+        """The accounts that have streams, and whose JWT is known."""
+        return frozenset(account for account in self._streams_by_account if self._cluster.account(account))
+
+    @cached_property
+    def _streams_by_account(self) -> Mapping[str, set[str]]:
+        """The names of the streams on any disk or server."""
+        names: dict[str, set[str]] = {}
+        for stream in self._cluster.streams:
+            names.setdefault(stream.account, set()).add(stream.name)
+        for node in self._cluster.nodes:
+            for key in held_streams(node):
+                names.setdefault(key.account, set()).add(key.name)
+        return names
