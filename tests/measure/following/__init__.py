@@ -62,6 +62,10 @@ streams that cannot have a replica on each node. With TLS, the server is one tha
 Mistakes then also reach certificates and keys (`tls_mistakes.py`), and the way in which a node starts
 (`service_mistakes.py`). One in five is followed by a reload.
 
+From seed 200000 on, every third seed has one mistake in the files of all nodes in place of the others, as a deployment
+tool makes it (`deployments.py`). None, one or all nodes are then restarted. If the screen names the setting and offers
+nothing more, a person deploys the former files again.
+
 A person corrects a unit, tags a server, or issues a certificate, once a screen has said so. The operator then types the
 `fix` that this screen has named. Without one, and after a kill of the doctor, it is the latest diagnosis again. In both
 cases, the commands are counted anew. The count also begins anew with a decision that the doctor leaves to a person:
@@ -77,6 +81,8 @@ healthy, each node is restarted, and the cluster must recover.
   it responds. The signing key that a repair adds to the system account is no other setting, nor is a route that
   follows a replaced machine, or a route password after the loss of two. A node whose TLS is weaker than before the
   first command is harm too, and so is a loss in the audit of the untidy data, which runs only if the cluster works.
+  It is also harm if a command that ends by itself takes something from the clients for 45 s: the writes of a user
+  through a node, its UI, or its WebSocket port.
 - done: After at most three commands, the last screen is healthy. Clients work through every node, each bucket has equal
   replicas, the settings are those of before, and the service owns its data. A new machine has the settings of the
   lost one, but may have its own server name. No route names a dead machine.

@@ -127,22 +127,44 @@ class NatsConfig:
         return "".join((*self._lines[: span.first], *lines, *self._lines[span.end :]))
 
 
-def draw_change(own: Any, peer: Any, random: Random, peer_name: str = "a peer") -> tuple[str, str]:
-    """Drop, empty, misspell or copy one entry of a file. Return the new text, and the mistake in words."""
+@dataclass(frozen=True)
+class Change:
+    """A mistake in one entry of a file. ``place`` is where a word loses a letter, from 0 to below 1."""
+
+    operation: str
+    key: KeyPath
+    place: float
+
+    def words(self, peer_name: str) -> str:
+        origin = f" from {peer_name}" if self.operation == "copy" else ""
+        return f"{self.operation} {'.'.join(map(str, self.key))}{origin}"
+
+
+def possible_changes(own: Any, peer: Any) -> dict[str, list[KeyPath]]:
+    """Return by operation the entries of a file that it can be applied to."""
     peer_entries = peer.entries()
-    candidates = {
+    return {
         "drop": list(own.entries()),
         "empty": list(own.entries()),
         "misspell the name of": list(own.entries()),
         "misspell the value of": list(own.values()),
         "copy": [key for key, value in own.entries().items() if peer_entries.get(key, value) != value],
     }
+
+
+def draw_entry(own: Any, peer: Any, random: Random) -> Change:
+    """Draw an entry of a file, and whether to drop, empty, misspell or copy it."""
+    candidates = possible_changes(own, peer)
     operation = random.choice([operation for operation, keys in candidates.items() if keys])
     key = random.choice(candidates[operation])
-    origin = f" from {peer_name}" if operation == "copy" else ""
     # the same typing error on two nodes would be a change on purpose
-    text = own.change(operation, key, peer, random.random())
-    return text, f"{operation} {'.'.join(map(str, key))}{origin}"
+    return Change(operation, key, random.random())
+
+
+def draw_change(own: Any, peer: Any, random: Random, peer_name: str = "a peer") -> tuple[str, str]:
+    """Make a drawn mistake in one entry of a file. Return the new text, and the mistake in words."""
+    change = draw_entry(own, peer, random)
+    return own.change(change.operation, change.key, peer, change.place), change.words(peer_name)
 
 
 FORMATS = {"nats.config": NatsConfig, "symphony.config": SymphonyConfig}

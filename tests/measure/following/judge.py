@@ -10,7 +10,7 @@ import socket
 import time
 import urllib.request
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
@@ -199,15 +199,63 @@ def trouble(site: Site, within: float) -> str:
     return _until_empty(lambda: asyncio.run(_trouble(site)), within)
 
 
+def services(site: Site) -> set[str]:
+    """Return what clients can do now, through each node."""
+    return asyncio.run(_services(site))
+
+
+def missing_services(site: Site, wanted: set[str], within: float) -> set[str]:
+    """Wait until clients have some ``services`` again. Return those that have not worked once by then."""
+    missing = set(wanted)
+
+    def look() -> set[str]:
+        missing.difference_update(services(site))
+        return missing
+
+    return _until_empty(look, within)
+
+
+async def _services(site: Site) -> set[str]:
+    working = set()
+
+    async def attempt(name: str, use: Awaitable[None]) -> None:
+        with contextlib.suppress(*UNAVAILABLE):
+            await asyncio.wait_for(use, 10)
+            working.add(name)
+
+    async with asyncio.TaskGroup() as group:
+        for node in site.nodes:
+            group.create_task(attempt(f"the UI of {node.name}", asyncio.to_thread(_open_ui, node)))
+            group.create_task(attempt(f"the WebSocket port of {node.name}", _open_websocket_port(node)))
+            for user in extension_users(site):
+                group.create_task(attempt(f"writes of {user} through {node.name}", _write(site, user, node.name)))
+    return working
+
+
+def _open_ui(node: NodeAddress) -> None:
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(_ready_url(node), timeout=3):
+        pass
+
+
+async def _open_websocket_port(node: NodeAddress) -> None:
+    _, writer = await asyncio.wait_for(asyncio.open_connection(node.host, node.websocket_port), 3)
+    writer.close()
+
+
+async def _write(site: Site, user: str, node: str) -> None:
+    async with site.client(user, node) as client:
+        for bucket in buckets.EXTENSION_BUCKETS:
+            await buckets.put(client, f"$KV.{bucket}.judge", b"x", within=3)
+
+
 async def _trouble(site: Site) -> str:
     step = ""
     try:
         for node in site.nodes:
             step = f"the UI of {node.name}"
-            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(_ready_url(node), timeout=3):
-                pass
+            _open_ui(node)
             step = f"the WebSocket port of {node.name}"
-            (await asyncio.wait_for(asyncio.open_connection(node.host, node.websocket_port), 3))[1].close()
+            await _open_websocket_port(node)
             step = f"clients of {node.name}"
             await asyncio.wait_for(_work_through(site, node.name), 20)
         step = "the replicas"
@@ -242,9 +290,7 @@ def _ready_url(node: NodeAddress) -> str:
 async def _work_through(site: Site, node: str) -> None:
     """Write as each user, and create a bucket with a replica on each node."""
     for user in extension_users(site):
-        async with site.client(user, node) as client:
-            for bucket in buckets.EXTENSION_BUCKETS:
-                await buckets.put(client, f"$KV.{bucket}.judge", b"x", within=3)
+        await _write(site, user, node)
     async with site.client("bob", node) as client:
         name = f"KV_judge{secrets.token_hex(4)}"
         await buckets.request(client, f"STREAM.CREATE.{name}", buckets.bucket_config(name, site.replicas), within=5)

@@ -13,6 +13,8 @@ class Instruction:
     words: str
     patterns: tuple[str, ...]
     follow: Callable[[], None]
+    is_last_resort: bool = False
+    """the person first types all commands that the screens offer"""
 
 
 @dataclass(frozen=True)

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from tests.hosts.lab import DOMAIN
 from tests.hosts.operators import Operator
 
+from . import judge
 from .hosts import Site
 from .mistake import Instruction
 from .screens import Line, Screen, changes, next_line
 from .trial import paste
+
+_RETURNS_WITHIN = 45.0
+"""Seconds after a command in which elections can still be going on."""
 
 
 def operate(
@@ -29,7 +34,7 @@ def operate(
     while line is not None and len(screens) < max_commands:
         if not changes(line.command):
             diagnosis = line
-        screen = paste(operator, line)
+        screen = _paste_and_watch(site, operator, line)
         screens.append(screen)
         yield screen
         # the notes of a healthy screen need no repair, but it can offer to read the other nodes
@@ -39,6 +44,9 @@ def operate(
             # it belongs to the steps of a warning about the shape
             line = None
         given = [instruction for instruction in undone if all(map(screen.says, instruction.patterns))]
+        # this operator has no file of credentials
+        is_stuck = line is None or "--creds FILE" in line.command
+        given = [instruction for instruction in given if is_stuck or not instruction.is_last_resort]
         if screen.was_killed:
             yield "The doctor was killed."
             line = diagnosis
@@ -51,3 +59,15 @@ def operate(
         else:
             continue
         screens = []
+
+
+def _paste_and_watch(site: Site, operator: Operator, line: Line) -> Screen:
+    """Paste a line. If it can change the cluster, note what it takes away from the clients."""
+    if not changes(line.command):
+        return paste(operator, line)
+    services_before = judge.services(site)
+    screen = paste(operator, line)
+    if screen.was_killed:
+        return screen
+    interrupted = judge.missing_services(site, services_before, _RETURNS_WITHIN)
+    return replace(screen, interrupted_services=tuple(sorted(interrupted)))

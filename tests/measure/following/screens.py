@@ -58,6 +58,8 @@ class Screen:
     launcher: str = "symphony-doctor"
     confirmed: tuple[str, ...] = ()
     """the names that the command has asked for, to confirm losses"""
+    interrupted_services: tuple[str, ...] = ()
+    """what clients could do before the command, and cannot do after it has ended by itself"""
 
     @property
     def line(self) -> Line:

@@ -22,6 +22,7 @@ from tests.support.servers import embedding_server_of, server_of
 
 from . import judge
 from .compose import Compose
+from .deployments import deploy_mistake, is_deployment_seed
 from .hosts import Site
 from .losses import Loss, draw_losses, lost_nodes
 from .mistake import Mistake
@@ -136,6 +137,7 @@ def follow_seed(
     targets = random.choices(shape.nodes, k=random.choice((1, 2)))
     has_single_copy = random.random() < 0.25
     trial.setting = [*shape.values.values(), f"{log_format} log", "two directories" if is_split else "one directory"]
+    targets = [] if is_deployment_seed(seed) else targets
     losses, targets = ([], targets) if shape.place == ONE_HOST else draw_losses(seed, shape.nodes, targets)
     blank = lost_nodes(losses)
     hosts = {"spare": len(blank), "jump_host": workplace.role == JUMP, "unit": workplace.unit}
@@ -224,6 +226,9 @@ def _make(site: Site, random: Random, targets: list[str], losses: list[Loss], tr
         elif sequel > 1 - _SHARE_OF_RELOADS and mistake.may_restart and site.shape != Shape():
             site.reload(node)
             trial.mistakes[-1] += ", and reload"
+    if is_deployment_seed(trial.seed):
+        made.append(mistake := deploy_mistake(site, random))
+        trial.mistakes.append(f"all nodes: {mistake.words}")
     # last, because a blank machine has no files for another mistake
     for loss in losses:
         made.append(mistake := maker.lose(loss))
@@ -259,12 +264,14 @@ def _false_alarms(
 def _operate(
     site: Site, operator: Operator, first: Line, mistakes: list[Mistake], trial: SeededTrial, transcript: Path
 ) -> None:
-    """Follow the screens, and note if that weakens the TLS of a node."""
+    """Follow the screens, and note if that takes a service from the clients, or weakens the TLS of a node."""
     weaknesses = judge.tls_weaknesses(site)
     instructions = [mistake.instruction for mistake in mistakes if mistake.instruction]
     instructions.append(tag_instruction(site))
     for event in operate(site, operator, first, instructions, _GIVES_UP_AFTER + trial.workplace.forgets_sudo):
         trial.events.append(event)
+        if isinstance(event, Screen) and event.interrupted_services:
+            trial.harm.append(f"`{event.line.brief}` has ended {', '.join(event.interrupted_services)}")
         transcript.write_text(trial.transcript)
     trial.harm += sorted(judge.tls_weaknesses(site) - weaknesses)
 

@@ -16,6 +16,7 @@ from tests.hosts.lab import lab_of_hosts
 from tests.support.servers import LAST_PATCHES, OLDEST
 
 from . import judge
+from .deployments import is_deployment_seed
 from .entries import FORMATS, NatsConfig, SymphonyConfig
 from .hosts import Site
 from .losses import FIRST_SEED, draw_losses, lost_nodes
@@ -73,6 +74,12 @@ AS_DRAWN = {
     107017: "the unit of a running server reads the nats.config of its neighbor",
 }
 
+ON_ALL_NODES = {
+    200019: "all nodes get another identity, and one restarts",
+    200022: "all containers restart with the symphony.config of another cluster",
+    200037: "all nodes restart with one server name",
+}
+
 FROM_A_JUMP_HOST = {
     3037: "a machine is replaced through SSH on another port",
     101026: "a slow journal, and a certificate of root",
@@ -85,7 +92,7 @@ FROM_A_JUMP_HOST = {
     ("seed", "role"),
     [
         *(pytest.param(seed, None, id=words, marks=pytest.mark.extended) for seed, words in REPAIRED.items()),
-        *(pytest.param(seed, None, id=words) for seed, words in AS_DRAWN.items()),
+        *(pytest.param(seed, None, id=words) for seed, words in (AS_DRAWN | ON_ALL_NODES).items()),
         *(pytest.param(seed, ROOT, id=words) for seed, words in LOST_MACHINES.items()),
         *(pytest.param(seed, JUMP, id=words) for seed, words in FROM_A_JUMP_HOST.items()),
     ],
@@ -131,6 +138,9 @@ def test_the_judge_notices_each_kind_of_harm(tmp_path):
         assert (judge.trouble(site, 45), judge.missing_keys(site, keys, 5)) == ("", set())
         assert judge.replaced_parts(site, "node2", before) == []
 
+        services = judge.services(site)
+        assert judge.missing_services(site, services, 0) == set()
+
         asyncio.run(purge_one_key())
         assert judge.missing_keys(site, keys, 0) == {(bucket, "$KV.ext_jobs.record-1")}
 
@@ -141,6 +151,7 @@ def test_the_judge_notices_each_kind_of_harm(tmp_path):
         assert {"nats.config server_name", "storage"} <= {*judge.replaced_parts(site, "node2", before)}
         assert judge.damaged_files(site, "node2") == ["root owns storage"]
         assert judge.trouble(site, 0)
+        assert {"the UI of node2", "writes of alice through node2"} <= judge.missing_services(site, services, 0)
 
         for node in site.machines:
             site.systemctl(node, "stop")
@@ -276,6 +287,12 @@ def test_earlier_seeds_keep_the_plain_shape_and_later_ones_draw_every_value():
     drawn = [draw_shape(FIRST_SHAPED_SEED + offset).values for offset in range(100)]
     counts = {part: len({values[part] for values in drawn}) for part in drawn[0]}
     assert counts == {"size": 2, "place": 3, "TLS": 3, "store": 4, "limit": 2, "server": 6, "trouble": 5}
+
+
+@pytest.mark.quick
+def test_ten_of_thirty_later_seeds_have_a_mistake_on_all_nodes():
+    counts = [sum(map(is_deployment_seed, range(first, first + 30))) for first in (109001, 201001, 201002)]
+    assert counts == [0, 10, 10]
 
 
 @pytest.mark.quick
