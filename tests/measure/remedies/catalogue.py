@@ -15,6 +15,7 @@ from pathlib import Path
 
 CHECKS = Path(__file__).parents[3] / "checks"
 _CHANGING = {"Stop", "Start", "Restart", "Move", "MoveAside", "CopyFiles", "CopyConfiguration", "Edit", "Run"}
+_CHANGING |= {"remove_file", "restrict_file", "change_owner_like", "remove_byte_order_mark", "copy_if_absent"}
 _REQUESTS = {"Nats", "ScaleStream", "edit_stream"}
 """The calls that make a step with a request to NATS."""
 
