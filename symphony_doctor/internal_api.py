@@ -18,6 +18,7 @@ from symphony_doctor.model.access import RefusedLogin
 from symphony_doctor.model.ages import is_new, read_at, reported_at
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.command import doctor_command, shell_line
+from symphony_doctor.model.container_files import object_with_config
 from symphony_doctor.model.copy_samples import CopySamples
 from symphony_doctor.model.edits import RESTORE_IDENTITY, RESTORE_SAVED_IDENTITY, action_of_edits
 from symphony_doctor.model.file_times import (
@@ -276,6 +277,7 @@ __all__ = [
     "nats_models",
     "node_finding",
     "node_of",
+    "object_with_config",
     "one_sample",
     "overlap",
     "own_subjects",

@@ -23,7 +23,13 @@ from symphony_doctor.api import (
     former_system_account,
     is_account_key,
 )
-from symphony_doctor.internal_api import RESTORE_IDENTITY, RESTORE_SAVED_IDENTITY, DataIdentity, node_of
+from symphony_doctor.internal_api import (
+    RESTORE_IDENTITY,
+    RESTORE_SAVED_IDENTITY,
+    DataIdentity,
+    node_of,
+    object_with_config,
+)
 
 from ..common.unread import read_first
 from ..common.wording import listing, verb
@@ -57,9 +63,14 @@ def _restore_files(cluster: Cluster, identity: DataIdentity) -> Remedy:
     """Return the remedy that takes the identity from another node, else from a backup, else from the operator."""
     files_by_node = identity.foreign_files
     files = sorted(set(chain.from_iterable(files_by_node.values())), reverse=True)
-    goal = f"Restore the identity in {listing(files)} on {listing(files_by_node)}"
+    # pods that share a Secret need only one edit
+    objects = {name: object_with_config(node_of(cluster, name)) for name in files_by_node}
+    node_by_place = {objects[name] or name: name for name in reversed(list(files_by_node))}
+    is_mounted = all(objects.values())
+    place = f"of {listing(sorted(node_by_place))}" if is_mounted else f"on {listing(files_by_node)}"
+    goal = f"Restore the identity in {listing(files)} {place}"
     heading = "Restore " + ", and ".join(_IDENTITY_PARTS[file] for file in files)
-    edits = tuple(Edit(node_files, node=name, heading=heading) for name, node_files in files_by_node.items())
+    edits = tuple(Edit(files_by_node[name], node=name, heading=heading) for name in sorted(node_by_place.values()))
     # a server that runs with the other identity can be repaired only afterwards
     follow_ups = ("ID009",) if identity.foreign_servers else ()
     if identity.intact_nodes:
@@ -69,10 +80,13 @@ def _restore_files(cluster: Cluster, identity: DataIdentity) -> Remedy:
 
     system_account = identity.system_account
     backups = _backups_with_identity(cluster, system_account)
-    if not backups or system_account is None:
+    if not backups or system_account is None or is_mounted:
         sentences = [f"{goal} from an earlier version of your deployment"]
         if system_account:
-            sentences += [f"The right files have system_account {system_account}", _about_backups(cluster)]
+            sentences += [
+                f"The right files have system_account {system_account}",
+                _about_backups(cluster, is_mounted=is_mounted),
+            ]
         return Remedy(". ".join(sentences), edits)
     directory = cluster.backups.get().directory
     secret = "`fix` needs --key FILE for it" if backups[0].needs_key else "`fix` asks for its passphrase"
@@ -85,7 +99,10 @@ def _restore_files(cluster: Cluster, identity: DataIdentity) -> Remedy:
     )
 
 
-def _about_backups(cluster: Cluster) -> str:
+def _about_backups(cluster: Cluster, *, is_mounted: bool) -> str:
+    if is_mounted:
+        # `fix` changes no object of Kubernetes
+        return "`backup restore-node` writes those of a backup to an empty directory"
     if isinstance(cluster.backups, Seen):
         return f"No backup in {cluster.backups.value.directory} has them"
     return "`fix --backup DIR` takes them from a backup of the doctor"

@@ -47,6 +47,14 @@ def edit_command(pod: Pod, path: str) -> tuple[str, ...]:
     return (*kubectl, "exec", "-it", pod.name, "-c", pod.container, "--", "vi", path)
 
 
+def object_with_config(node: Node) -> str:
+    """Return the Secret or ConfigMap from which a pod has its nats.config, such as ``Secret symphony``; else empty."""
+    if not isinstance(node.pod, Seen) or not isinstance(node.nats_config, Seen):
+        return ""
+    mount = node.pod.value.mount(node.nats_config.value.path)
+    return f"{_OBJECTS[mount.kind]} {mount.name}" if mount is not None and mount.kind in _OBJECTS else ""
+
+
 def why_unchangeable(pod: Pod, path: str) -> str:
     """Return why a change of a file is impossible or would not last; empty if it would last."""
     if not pod.namespace:

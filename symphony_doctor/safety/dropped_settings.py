@@ -20,6 +20,7 @@ from symphony_doctor.model.configuration import Listen, NatsConfig
 from symphony_doctor.model.effective import FileState, file_state, option_for
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.model.file_times import is_written_since_start
+from symphony_doctor.model.identity import Token
 from symphony_doctor.model.listeners import ALL_INTERFACES, DEFAULT_UI_PORT
 from symphony_doctor.model.log import StartSettings
 from symphony_doctor.model.lookup import items_of
@@ -125,7 +126,10 @@ def _lacking_seeds(cluster: Cluster, node: Node) -> list[str]:
         return []
     seeds = {seed.public_key for seed in node.symphony_config.value.seeds}
     lacking = []
-    if isinstance(node.operator, Seen) and seeds.isdisjoint(node.operator.value.keys):
+    # the operators of the next start; a running server can have others
+    written = node.nats_config.value.operators if isinstance(node.nats_config, Seen) else ()
+    operators = [located.value for located in written if isinstance(located.value, Token)]
+    if operators and all(seeds.isdisjoint((operator.subject, *operator.signing_keys)) for operator in operators):
         lacking.append("the operator")
     if cluster.symphony_account is not None and cluster.symphony_account not in seeds:
         lacking.append("the Symphony account")

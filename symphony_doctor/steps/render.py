@@ -383,7 +383,8 @@ class _Pass:
         yield from self._containers.open_volumes(step.node, files)
         yield Command((EDITOR, *files), change=change)
         # the block must end with the editor
-        yield from (Command(editor, only_reads=True) for editor in self._containers.editors(step.node, files))
+        editors = dict.fromkeys(self._containers.editors(step.node, files))  # one Secret can have both files
+        yield from (Command(editor, only_reads=True) for editor in editors)
 
     def _run(self, step: Run) -> Iterator[Command]:
         words = self._words(step.node, step.arguments)

@@ -214,6 +214,18 @@ class StatefulSet(Installation):
     def restart(self, node: str) -> None:
         self._kubectl("delete", "pod", node)
 
+    def share(self, files: dict[str, str]) -> None:
+        """Replace the files in the Secret, and wait until each pod has them."""
+        self.kubernetes.apply(_object("Secret", {"name": "symphony", "namespace": self.name}, stringData=files))
+
+        def have_files() -> bool:
+            # the kubelet refreshes the Secret of a pod that has changed, and otherwise after a minute or so
+            self._kubectl("annotate", "--overwrite", "pods", "--all", f"attempt={next(_NUMBERS)}")
+            mounted = (self._kubectl("exec", pod, "--", "cat", "/etc/symphony/nats.config") for pod in PODS)
+            return all(text == files["nats.config"] for text in mounted)
+
+        wait(have_files, "the new Secret")
+
     def _kubectl(self, *arguments: str) -> str:
         return self.kubernetes.kubectl("--namespace", self.name, *arguments)
 
@@ -247,12 +259,13 @@ class StatefulSet(Installation):
         budget = {"maxUnavailable": 1, "selector": {"matchLabels": labels}}
         self.kubernetes.apply(
             _object("Namespace", {"name": self.name}),
-            _object("Secret", metadata, stringData=self._shared_files()),
+            _object("Secret", metadata, stringData=self.shared_files()),
             _object("StatefulSet", metadata, "apps/v1", spec=workload),
             _object("PodDisruptionBudget", metadata, "policy/v1", spec=budget),
         )
 
-    def _shared_files(self) -> dict[str, str]:
+    def shared_files(self) -> dict[str, str]:
+        """Return the content of the Secret, from the files of the first node."""
         files = {name: (self.folder / "files" / PODS[0] / name).read_text() for name in FILES}
         text = re.sub(r"server_name: .*", "server_name: $POD", files["nats.config"])
         return files | {"nats.config": text.replace("routes: [", f"routes: [\nnats-route://{PODS[0]}:6222")}
