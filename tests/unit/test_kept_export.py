@@ -70,6 +70,13 @@ def test_the_longest_copy_gets_the_most_advanced_consumers_of_all(copies):
         assert f"obs/{long_name}/o.dat" in archive.getnames()
 
 
+def test_two_equal_copies_outvote_one_with_a_damaged_record(copies):
+    copies.add([1, 2], content=b"mess@ge")
+    copies.add([1, 2])
+    copies.add([1, 2])
+    assert second_copies(copies.export()) == ["node1"]
+
+
 def test_a_shorter_copy_with_other_messages_stays_with_its_consumers(copies):
     copies.add([1, 2], content=b"other", acknowledged={"reader": 2})
     copies.add([1, 2, 3])

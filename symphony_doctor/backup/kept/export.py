@@ -145,11 +145,18 @@ def _export_stream(
     if not copies:
         export.unreadable[key] = damage
         return
-    best = max(copies.values(), key=lambda copy: (copy.last_sequence, len(copy.sequences)))
+    best = _best_copy(list(copies.values()))
     covered = {place: copy for place, copy in copies.items() if copy is best or best.covers(copy)}
     export.second_copies += [(place, key) for place in files if place not in covered]
     export.complete_copies[key] = sum(copy.sequences == best.sequences for copy in covered.values())
     export.streams[key] = _write_snapshot(best, _consumer_sources(covered.values()), folder, str(len(export.streams)))
+
+
+def _best_copy(copies: Sequence[StreamFiles]) -> StreamFiles:
+    """Return the most complete copy. Among equally complete ones, the majority outvotes a damaged record."""
+    return max(
+        copies, key=lambda copy: (copy.last_sequence, len(copy.sequences), sum(map(copy.has_records_of, copies)))
+    )
 
 
 def _consumer_sources(copies: Iterable[StreamFiles]) -> dict[str, StreamFiles]:

@@ -69,6 +69,10 @@ class StreamFiles:
         """Return the sequence of the first message; without one, that of the next."""
         return self.sequences[0] if self.sequences else self.last_sequence + 1
 
+    def has_records_of(self, other: StreamFiles) -> bool:
+        """Tell whether two copies have the same messages with the same content."""
+        return self._record_digests == other._record_digests
+
     def covers(self, other: StreamFiles) -> bool:
         """Tell whether this copy has each message of another one, or is a later replica that has removed it."""
         are_replicas = min(self.config.get("num_replicas", 1), other.config.get("num_replicas", 1)) > 1
