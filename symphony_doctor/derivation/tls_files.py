@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import PurePosixPath
 from typing import Final
@@ -31,6 +31,7 @@ _REAL_PATHS: Final = (
     'p=$(readlink -f -- "$p"); printf "%s\\n" "${p%/}$r"; done'
 )
 """Prints each path without links, also if its end does not exist."""
+_NATS: Final = "nats.config"
 
 
 class CertificateNeeded(RepairRefused):
@@ -65,6 +66,31 @@ async def tls_copies(node: ConfiguredNode, peers: Sequence[ConfiguredNode]) -> l
             if all(copy.path != path for copy in copies) and not await node.shell.exists(path):
                 raise CertificateNeeded(f"Install the file for {key} on {node.name} as {path}")
     return copies
+
+
+async def copies_like(source: NodeShell, node: NodeShell, new_files: Mapping[str, bytes]) -> list[FileCopy]:
+    """Return the ``tls_copies`` for a node that gets ``new_files``, by path, with the settings of ``source``."""
+    path = node.path(_NATS)
+    config = (new_files.get(path) or await node.read(path) or b"").decode(errors="replace")
+    source_config = (await source.read(source.path(_NATS)) or b"").decode(errors="replace")
+    return await tls_copies(
+        ConfiguredNode(node.name, node, config, _host_of(config, source_config)),
+        [ConfiguredNode(source.name, source, source_config, _host_of(source_config, config))],
+    )
+
+
+def _host_of(config: str, peer_config: str) -> str:
+    """Return the host of a node: its peer has a route to it, and the node itself has none. Empty if unknown."""
+    hosts = _route_hosts(peer_config) - _route_hosts(config)
+    return hosts.pop() if len(hosts) == 1 else ""
+
+
+def _route_hosts(config: str) -> set[str]:
+    try:
+        block = settings_of(config).cluster
+    except FormatError:
+        return set()
+    return {route.host for route in block.routes} if block else set()
 
 
 async def _client_port_copies(node: ConfiguredNode, peers: Sequence[ConfiguredNode]) -> list[FileCopy]:

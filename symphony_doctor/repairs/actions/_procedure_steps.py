@@ -10,6 +10,7 @@ from typing import TypeAlias, assert_never, cast
 from msgspec import Struct
 
 from symphony_doctor.derivation.rebuilding import derive_files
+from symphony_doctor.derivation.tls_files import copies_like
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.model.action import (
     ActionIO,
@@ -80,7 +81,10 @@ async def compose_contents(steps: Sequence[Executable], action_io: ActionIO) -> 
     for step in steps:
         files: Contents = {}
         if isinstance(step, CopyConfiguration):
-            files = await action_io.configuration(step.node or "", step.source, nodes_with_new_identity)
+            configuration = await action_io.configuration(step.node or "", step.source, nodes_with_new_identity)
+            shell = shell_of_node(action_io, step.node)
+            copies = await copies_like(shell_of_node(action_io, step.source), shell, configuration)
+            files = {**configuration, **{copy.path: copy for copy in copies}}
         elif isinstance(step, DeriveConfiguration):
             files = {file.path: file.content for file in await derive_files(step, action_io.node)}
         elif isinstance(step, Edit) and step.change is not None:

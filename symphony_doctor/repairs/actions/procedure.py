@@ -339,6 +339,7 @@ def _describe_step(step: Executable) -> Iterator[str]:  # noqa: C901 - one case 
         yield f"copy {members}{marked_path(step.path)} to {marked_path(step.target)} on {step.to}"
     elif isinstance(step, CopyConfiguration):
         yield f"copy symphony.config and nats.config from {step.source}, but keep its own name and addresses"
+        yield "if nats.config names shared TLS files that are missing, copy these too"
     elif isinstance(step, DeriveConfiguration):
         if not step.files:
             yield "repair the TLS files, and keep the old ones beside them"

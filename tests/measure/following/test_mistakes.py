@@ -72,6 +72,8 @@ AS_DRAWN = {
     105016: "a node has the cluster block of its neighbor, during an upgrade",
     106008: "a server was started by hand, because its unit has no ExecStart",
     107017: "the unit of a running server reads the nats.config of its neighbor",
+    200087: "two containers are wiped, and need new certificates before the third is stopped",
+    300379: "two containers are wiped, and get the shared certificate with the store",
 }
 
 ON_ALL_NODES = {
