@@ -311,13 +311,12 @@ class JetStream(Connection, frozen=True):
 
     async def create_consumer(self, stream: str, config: Config) -> ConsumerInfo:
         """Create a durable consumer, or replace its whole configuration."""
-        # the newer subject adds ``name`` to the configuration
-        return await self._put_consumer("CREATE" if config.get("name") else "DURABLE.CREATE", stream, config)
+        return await self._put_consumer(stream, config)
 
     async def update_consumer(self, stream: str, config: Config) -> None:
         """Replace the whole configuration of a consumer, unless its client has deleted it."""
         with ignoring(Code.NO_CONSUMER, Code.NO_CONSUMER_TO_UPDATE):
-            await self._put_consumer("CREATE", stream, config, action="update")
+            await self._put_consumer(stream, config, action="update")
 
     async def delete_consumer(self, stream: str, name: str) -> None:
         """Delete a consumer, if it exists."""
@@ -338,7 +337,9 @@ class JetStream(Connection, frozen=True):
         with ignoring(Code.NO_CONSUMER):
             await self.change(f"$JS.API.CONSUMER.PAUSE.{stream}.{name}", object, {"pause_until": end}, outcome=outcome)
 
-    async def _put_consumer(self, verb: str, stream: str, config: Config, **more: str) -> ConsumerInfo:
+    async def _put_consumer(self, stream: str, config: Config, **more: str) -> ConsumerInfo:
+        # the newer subject adds ``name`` to the configuration
+        verb = "CREATE" if config.get("name") else "DURABLE.CREATE"
         name = config.get("durable_name") or config["name"]
         body = {"stream_name": stream, "config": config, **more}
 

@@ -64,7 +64,7 @@ def subjects(stream: str) -> tuple[str, ...]:
     """Return the subjects that the scaling of a stream publishes to."""
     verbs = ("STREAM.INFO", "STREAM.UPDATE", "STREAM.LEADER.STEPDOWN", "CONSUMER.LIST")
     return tuple(f"$JS.API.{verb}.{stream}" for verb in verbs) + tuple(
-        f"$JS.API.CONSUMER.{verb}.{stream}.*" for verb in ("INFO", "CREATE")
+        f"$JS.API.CONSUMER.{verb}.{stream}.*" for verb in ("INFO", "CREATE", "DURABLE.CREATE")
     )
 
 

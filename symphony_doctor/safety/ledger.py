@@ -488,7 +488,7 @@ def _changed_consumer_settings(
         is_dictated = replicas > stream_replicas or without_mark(stream.config).get("retention") != "limits"
         if is_dictated:
             expected = {**expected, "num_replicas": current.config.get("num_replicas")}
-    # at an update, nats-server 2.10 adds the durable name as the name
+    # at an update by a client, an older server can add the durable name as the name
     return settings_changed({"name": recorded.name, **expected}, {"name": recorded.name, **current.config})
 
 

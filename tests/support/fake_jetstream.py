@@ -235,7 +235,7 @@ class FakeServers:
         if not name:
             found = [each if verb == "CONSUMER.NAMES" else stream.consumer(each) for each in stream.consumers]
             return {"total": len(found), "limit": 256, "consumers": found}
-        if verb == "CONSUMER.CREATE":
+        if verb in {"CONSUMER.CREATE", "CONSUMER.DURABLE.CREATE"}:
             stream.consumers[name] = [body["config"], stream.consumers[name][1]]
         else:
             assert verb == "CONSUMER.INFO"

@@ -184,8 +184,8 @@ async def _lead_in_turn(one: Site, consumer: str) -> None:
 @pytest.mark.parametrize("version", [MIDDLE, *BETWEEN[1:], *LAST_PATCHES[1:]])
 def test_consumers_get_their_peers_after_a_kill_right_behind_their_third_replica(tmp_path: Path, version: str) -> None:
     """Only a rare race gives the third replica outdated peers. So the test also requires the correcting update."""
-    settings = {"num_replicas": 3, "placement": {"tags": ["!node4"]}}
-    shards = tuple(data.Stream("alice", name, settings, {"pair": {"num_replicas": 2}}) for name in _SHARDS)
+    consumers = {"pair": {"name": "pair", "num_replicas": 2}}
+    shards = tuple(data.Stream("alice", name, {"num_replicas": 3}, consumers) for name in _SHARDS)
     others = tuple(
         replace(stream, settings={**stream.settings, "num_replicas": 3})
         for stream in data.STREAMS
@@ -208,7 +208,7 @@ def test_consumers_get_their_peers_after_a_kill_right_behind_their_third_replica
                 assert (await commands.run(command)).status == 0
                 await _lead_in_turn(one, "pair")
             for shard in _SHARDS:
-                one.records["alice", shard].consumers["pair"].config |= {"num_replicas": 0, "name": "pair"}
+                one.records["alice", shard].consumers["pair"].config["num_replicas"] = 0
             assert await audit.after_change(one) == []
 
     server = server_of(version)

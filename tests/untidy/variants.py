@@ -36,4 +36,4 @@ def unnamed(names: set[data.Name], output: str) -> list[str]:
 def expect_replicated_consumers(one: Site) -> None:
     """Change the record as ``remove-node`` changes the consumers with one replica."""
     for name in ("single", "volatile"):
-        one.records["alice", "ORDERS"].consumers[name].config |= {"num_replicas": 0, "name": name}
+        one.records["alice", "ORDERS"].consumers[name].config["num_replicas"] = 0
