@@ -60,7 +60,7 @@ async def restore(client, backup):
     saved = backup.manifest.streams[0]
     found = client.nats.connected_server_version
     await client.delete_stream(saved.name)
-    loaded = await Loader(client, backup, (found.major, found.minor)).load(saved, 1, None)
+    loaded = await Loader(client, backup, f"{found.major}.{found.minor}.{found.patch}").load(saved, 1, None)
     assert not settings_changed(saved.config, (await client.update_stream(loaded.config)).config)
     return loaded
 
