@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable
+import re
+from collections.abc import Generator, Iterable, Sequence
 
 from symphony_doctor.api import (
     AnyStep,
@@ -18,6 +19,7 @@ from symphony_doctor.api import (
     NodePath,
     Remedy,
     Same,
+    Seen,
     Severity,
     Subject,
     check,
@@ -30,7 +32,7 @@ from ..common.causes import DIVIDED, LESS_REDUNDANT, REJECTED, SLOW_SERVER, anyw
 from ..common.handshakes import TLS, handshake_cause
 from ..common.ongoing_complaints import UNREACHABLE, Complaint, current_logs, ongoing_complaints
 from ..common.wording import account_words, listing, verb
-from ..remedies.commands import CHECK_SERVERS, LIST_SERVERS, REPORT_JETSTREAM, check_log, show
+from ..remedies.commands import CHECK_SERVERS, LIST_SERVERS, REPORT_JETSTREAM, check_log, restart, show
 from ..remedies.lost_machines import follow_moved_node
 from ..remedies.network import dial_failure
 
@@ -256,6 +258,8 @@ def log_route_errors(
 
     By hand: the log line contains the reason: a different cluster.name, a duplicate server_name, a certificate, a
     password, or an unreachable address. If the line states what is wrong with a certificate, the finding names that.
+    After a node has run with another identity, the others can keep dialling a route for its system account until they
+    restart.
 
     Verify: `nats server list` shows the same number of routes for every server.
     """
@@ -281,6 +285,7 @@ def log_route_errors(
             evidence=(each.entry("stable routes") for each in found),
             remedies=(
                 *(follow_moved_node(cluster) if dials else ()),
+                *(_end_stale_dials(cluster, found) if reason == "account" else ()),
                 *((cause.remedy,) if cause else dials.values()),
                 *((Remedy(known.advice, ()),) if known else ()),
                 Remedy("List the routes of each server, with system-account credentials", (LIST_SERVERS,)),
@@ -288,6 +293,26 @@ def log_route_errors(
             ),
         )
 
+
+def _end_stale_dials(cluster: Cluster, found: Sequence[Complaint]) -> Iterator[Remedy]:
+    """Yield the restart of servers that dial a route for an account that no node gives a route of its own.
+
+    A server that had another identity has announced the route of its system account. The others dial it among
+    themselves, without a pause and without an end (route.go, processImplicitRoute).
+    """
+    accounts = {match[1] for complaint in found if (match := _LOOKED_UP.search(complaint.event.text))}
+    routed_accounts = []
+    for node in cluster.nodes:
+        if not isinstance(node.nats_config, Seen) or not isinstance(node.system_account, Seen):
+            return
+        routed_accounts.append(node.system_account.value)
+        settings = node.nats_config.value.settings
+        routed_accounts += [setting.shown for setting in settings if setting.key.startswith("cluster.accounts")]
+    if accounts and not any(account in " ".join(routed_accounts) for account in accounts):
+        yield restart(_nodes(found), "no node has a route for that account any more, but the servers keep dialling one")
+
+
+_LOOKED_UP = re.compile(r"Unable to lookup account \W*(\w+)")
 
 _REASONS = {
     "cluster name": "the cluster names differ",

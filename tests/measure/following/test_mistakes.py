@@ -80,6 +80,7 @@ ON_ALL_NODES = {
     200019: "all nodes get another identity, and one restarts",
     200022: "all containers restart with the symphony.config of another cluster",
     200037: "all nodes restart with one server name",
+    200130: "one of five nodes restarts with another identity, and the others keep dialling its system account",
 }
 
 FROM_A_JUMP_HOST = {

@@ -108,6 +108,7 @@ SAME: Mapping[str, str] = {
     "CF018 edit": "CF010 edit",
     "CF018 restore_in_file": "DL003 restore_in_file",
     "JS040 restart": "AC006 restart",
+    "LG004 restart": "AC006 restart",
     "CF011 edit": "CF010 edit",
     "CF013 edit": "CF010 edit",
     "ID005 edit": "CF001 edit",

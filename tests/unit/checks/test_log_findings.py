@@ -7,7 +7,7 @@ import pytest
 from symphony_doctor.formats.logs.messages import read_message
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Subject
-from symphony_doctor.testing import USER, changed, healthy, judge, log
+from symphony_doctor.testing import SYSTEM, USER, changed, healthy, judge, log
 
 from .judging import only, with_log
 from .log_events import event, logged
@@ -131,6 +131,18 @@ def test_lg004_puts_each_reason_in_words(message: str, reason: str) -> None:
     assert statement is not None
     (finding,) = judge("LG004", logged("LG004", event("LG004", about=statement.about, peer=""))).findings
     assert finding.title == f"The log of node2 still reports route errors: {reason}"
+
+
+@pytest.mark.parametrize(("account", "advice"), [("A" + "F" * 55, "Restart Symphony on node2"), (SYSTEM, "List the")])
+def test_lg004_restarts_only_servers_that_dial_for_an_account_without_a_route(account: str, advice: str) -> None:
+    line = f'[ERR] 10.0.0.1:6222 - rid:7 - Unable to lookup account "{account}": account expired'
+    cluster = with_log(healthy(), *((ago, line) for ago in range(60, 0, -1)))
+    assert only("LG004", cluster).remedies[0].title.startswith(advice)
+
+
+def test_lg004_a_flood_has_lasted_if_it_fills_all_lines_that_were_read() -> None:
+    line = "[ERR] 10.0.0.1:6222 - rid:7 - Route Error 'Authorization Violation'"
+    assert only("LG004", with_log(healthy(), *((tenths / 10, line) for tenths in range(200, 0, -1))))
 
 
 def test_lg004_says_that_the_peer_is_not_known() -> None:
