@@ -181,9 +181,7 @@ def _goes_on(log: Log, event: LogEvent, end: float | None, lasts: float, silent:
 
 def _fills_the_tail(log: Log, event: LogEvent) -> bool:
     """Tell whether a complaint floods its log, so that it began before the part that was read."""
-    # the journal is read by lines, and does not tell that there are more
-    is_tail = log.truncated or log.started_at is None
-    if not is_tail or log.first_at is None or event.first_at is None:
+    if not log.truncated or log.first_at is None or event.first_at is None:
         return False
     return event.count >= _FLOOD and event.first_at - log.first_at < 1.0
 

@@ -30,22 +30,30 @@ _COMMON: Final = (
 
 
 class Selection(msgspec.Struct, frozen=True):
-    """Options of journalctl, and the most bytes and seconds of its output. ``verb`` asks another host for it."""
+    """The entries to request from journalctl, and the limits of its output. ``verb`` asks another host for it."""
 
     verb: str
-    options: tuple[str, ...]
+    filters: tuple[str, ...]
+    most_entries: int
     most_bytes: int
     silent_seconds: int
     """for how long journalctl may print nothing"""
     output_seconds: int
     """for how long it may print"""
 
+    @property
+    def options(self) -> tuple[str, ...]:
+        """The arguments of journalctl, without the unit."""
+        return (*_COMMON, f"--lines={self.most_entries}", *self.filters)
 
-RECENT: Final = Selection("J", (*_COMMON, f"--lines={MAX_ENTRIES}"), MAX_BYTES, 5, 20)
-LONG: Final = Selection("T", (*_COMMON, f"--lines={10 * MAX_ENTRIES}"), 4 * MAX_BYTES, 30, 30)
-KERNEL: Final = Selection(
-    "K", (*_COMMON, f"--lines={MAX_ENTRIES}", "--priority=err", "_TRANSPORT=kernel"), MAX_BYTES, 10, 10
-)
+    def is_filled_by(self, output: bytes) -> bool:
+        """Tell whether the output of journalctl has reached a limit, so that older entries are missing."""
+        return output.count(b"\n") >= self.most_entries or len(output) >= self.most_bytes
+
+
+RECENT: Final = Selection("J", (), MAX_ENTRIES, MAX_BYTES, 5, 20)
+LONG: Final = Selection("T", (), 10 * MAX_ENTRIES, 4 * MAX_BYTES, 30, 30)
+KERNEL: Final = Selection("K", ("--priority=err", "_TRANSPORT=kernel"), MAX_ENTRIES, MAX_BYTES, 10, 10)
 """The errors of the kernel in all boots, for the processes that it has killed. It takes no unit."""
 
 _LATEST: Final = 2**55

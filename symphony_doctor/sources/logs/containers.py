@@ -17,8 +17,8 @@ from symphony_doctor.sources.logs.files import Mask, read
 from symphony_doctor.sources.logs.outputs import Outputs
 from symphony_doctor.sources.remote.container_host import ContainerHost, container_failure
 
-_LINES: Final = "--tail=50000"
-_FEWER_LINES: Final = "--tail=2000"
+_LINES: Final = 50_000
+_FEWER_LINES: Final = 2_000
 
 
 async def collect_output(
@@ -38,7 +38,8 @@ async def collect_output(
     """
     named = (f"--container={host.container}",) if host.container else ()
     options = ("--namespace", host.namespace, *named) if host.is_pod else ()
-    asked = (host.program, "logs", _FEWER_LINES if is_slow else _LINES, *options, host.host)
+    most_lines = _FEWER_LINES if is_slow else _LINES
+    asked = (host.program, "logs", f"--tail={most_lines}", *options, host.host)
     # a container of Docker keeps its log when it starts again
     commands = (asked, (*asked, "--previous")) if host.is_pod and not is_first else (asked,)
     title = f"{host.program} logs"
@@ -57,9 +58,10 @@ async def collect_output(
             return Missing.of(Reason.NO_CONNECTION, host.url, first)
         return container_failure(host, host.url, first.errors, first.status)
     outputs.contents.update(contents)
+    is_tail = any(content.count(b"\n") >= most_lines for content in contents.values())
     reading = partial(read, tuple(contents), mask, deadline, mixed=False, utc=True, files=outputs, since=since)
     try:
-        return await run_in_thread(reading, deadline)
+        return await run_in_thread(partial(reading, lacks_older_lines=is_tail), deadline)
     except TimeoutError:
         return Missing.of(Reason.LOG_TIMED_OUT, detail=title)
 

@@ -147,16 +147,18 @@ def read(
     utc: bool = False,
     files: LogFiles = LOCAL,
     since: float | None = None,
+    lacks_older_lines: bool = False,
 ) -> Evidence[tuple[Log, ...]]:
     """Read the end of a log that is in these files, the newest first. Raises ``TimeoutError``.
 
     With ``since`` (Unix seconds), read only its history, but back to the first file that ends before that time.
+    ``lacks_older_lines`` is for the output of a program that has stopped at a limit.
     """
     files.prepare_logs(paths, BUDGET if since is None else _FETCHED)
     parts: list[LogPart] = []
     seen: set[tuple[int, int]] = set()
     left = BUDGET
-    truncated = False
+    truncated = lacks_older_lines
     changed_at: float | None = None
     with ExitStack() as stack:
         for path in paths:

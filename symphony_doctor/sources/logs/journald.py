@@ -12,7 +12,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from symphony_doctor.formats.logs import journald
-from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
+from symphony_doctor.model.evidence import Evidence, Missing, Reason
 from symphony_doctor.model.log import Log
 from symphony_doctor.sources.child_start import child_process
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
@@ -52,10 +52,10 @@ async def collect_journald(
                 raise TimeoutError
             why = f"{name} shows no entry of the last {journald.DAYS} days to this user"
             return Missing.of(Reason.NO_LOG, str(name), why)
-        logs = read((name,), mask, deadline, mixed=False, utc=True, files=outputs, since=since)
-        if is_cut_off and isinstance(logs, Seen):
-            return replace(logs, value=tuple(replace(log, truncated=True) for log in logs.value))
-        return logs
+        is_tail = is_cut_off or selection.is_filled_by(output)
+        return read(
+            (name,), mask, deadline, mixed=False, utc=True, files=outputs, since=since, lacks_older_lines=is_tail
+        )
 
     try:
         if remote is None:

@@ -47,7 +47,7 @@ def skipped(code: str, cluster: Cluster) -> str:
     return outcome.result.reason
 
 
-def with_log(cluster: Cluster, *lines: tuple[float, str], node: str = "node2") -> Cluster:
+def with_log(cluster: Cluster, *lines: tuple[float, str], node: str = "node2", truncated: bool = False) -> Cluster:
     """Give a node a log with these lines, each with its age in seconds."""
     text = "".join(
         f"[7] {datetime.fromtimestamp(NOW - ago, UTC).strftime('%Y/%m/%d %H:%M:%S')} {line}\n" for ago, line in lines
@@ -55,7 +55,7 @@ def with_log(cluster: Cluster, *lines: tuple[float, str], node: str = "node2") -
     reading = LogDigest("nats.log", lambda text: text)
     reading.begin(f"/{node}/nats.log", 0, Clock(UTC))
     reading.feed(text.encode())
-    return changed(cluster, node, log=Seen(reading.result(truncated=False), f"/{node}/nats.log"))
+    return changed(cluster, node, log=Seen(reading.result(truncated=truncated), f"/{node}/nats.log"))
 
 
 def with_server(cluster: Cluster, node: str, **changes: object) -> Cluster:

@@ -142,7 +142,8 @@ def test_lg004_restarts_only_servers_that_dial_for_an_account_without_a_route(ac
 
 def test_lg004_a_flood_has_lasted_if_it_fills_all_lines_that_were_read() -> None:
     line = "[ERR] 10.0.0.1:6222 - rid:7 - Route Error 'Authorization Violation'"
-    assert only("LG004", with_log(healthy(), *((tenths / 10, line) for tenths in range(200, 0, -1))))
+    flood = [(tenths / 10, line) for tenths in range(200, 0, -1)]
+    assert only("LG004", with_log(healthy(), *flood, truncated=True))
 
 
 def test_lg004_says_that_the_peer_is_not_known() -> None:

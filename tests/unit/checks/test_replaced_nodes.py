@@ -69,9 +69,7 @@ def test_rt013_near_miss_the_old_node_was_stopped() -> None:
 
 def _flooded(*, is_truncated: bool) -> Cluster:
     """Return a cluster in which the log of node2 has 500 refusals in its last two seconds, and nothing earlier."""
-    cluster = with_log(healthy(), *[(2, REFUSAL)] * 250, *[(0, REFUSAL)] * 250)
-    seen = node_of(cluster, "node2").log
-    return changed(cluster, "node2", log=replace(seen, value=(replace(seen.value[0], truncated=is_truncated),)))
+    return with_log(healthy(), *[(2, REFUSAL)] * 250, *[(0, REFUSAL)] * 250, truncated=is_truncated)
 
 
 def test_rt013_fault_the_refusals_fill_the_part_of_the_log_that_is_read() -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from symphony_doctor.formats.logs.journald import MAX_ENTRIES
 from symphony_doctor.model.evidence import Reason, Seen
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.files.file_system import UnreachedError
@@ -92,8 +93,10 @@ def test_a_log_file_that_hangs_does_not_cost_the_host(tmp_path):
         (SLOWLY % ENTRY, 60, "whole"),
         (f"{ENTRY}; sleep 90", 60, "truncated"),
         (f"while {ENTRY}; do sleep 0.1; done", 1, "truncated"),
+        (f'yes "$({ENTRY})" | head -n {MAX_ENTRIES}', 60, "truncated"),
+        (f'yes "$({ENTRY})" | head -n {MAX_ENTRIES - 1}', 60, "whole"),
     ],
-    ids=["empty", "silent", "slow", "stalled", "endless"],
+    ids=["empty", "silent", "slow", "stalled", "endless", "full", "almost full"],
 )
 def test_a_journal(tmp_path, is_remote, script, seconds, expected):
     environment = with_programs(tmp_path, journalctl=script)
@@ -118,3 +121,6 @@ def test_the_log_of_a_container(tmp_path):
 
     assert isinstance(read(SLOWLY % "echo '[1] 2026/09/21 14:13:20.000000 [INF] Server is ready' >&2"), Seen)
     assert read("sleep 90").reason is Reason.LOG_TIMED_OUT
+    flood = "yes '[1] 2026/09/21 14:13:20.000000 [INF] Server is ready' | head -n %d"
+    assert read(flood % 50_000).value[0].truncated
+    assert not read(flood % 1_000).value[0].truncated
