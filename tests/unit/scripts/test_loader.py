@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor import scripts
+from symphony_doctor.formats.secrets.find import find
 
 FOLDER = Path(scripts.__file__).parent
 LIBRARIES = sorted(FOLDER.glob("library*.sh"))
@@ -32,3 +33,10 @@ def test_a_script_has_only_the_functions_that_it_reaches() -> None:
     functions = re.findall(r"(?m)^(\w+)\(\) ", scripts.script("run_guarded"))
     assert {"guarded", "resolve_directory", "has_permission"} <= set(functions)
     assert "move_anywhere" not in functions
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_no_part_of_a_script_is_taken_for_a_secret(name: str) -> None:
+    """Reports contain printed scripts, and masking would damage such a part."""
+    text = scripts.printed_script(name)
+    assert [text[span.start : span.end] for span in find(text)] == []
