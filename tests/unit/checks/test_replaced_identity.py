@@ -85,3 +85,23 @@ def test_id009_near_miss_a_former_meta_group_is_left_in_the_store():
         accounts = (*node.store.get().accounts, SYMPHONY, USER, "A" + "E" * 55)
         cluster = changed(cluster, node.name, store=Seen(replace(node.store.get(), accounts=accounts), "storage"))
     assert silent("ID009", cluster)
+
+
+def test_id009_fault_a_server_runs_with_another_identity_than_its_files(tree):
+    """The files of node2 were corrected after its start."""
+    other = create_identity()
+    (operator,) = deploy(tree, other, nodes=("node2",)).node("node2").nats_config.get().operators
+    write_meta_group(store(tree, "node2"), other.system.key, NODES, [])
+    (tree.directory("node2") / "accounts" / f"{other.system.key}.jwt").write_text(other.system.jwt)
+    live = healthy().node("node2")
+    server = replace(live.server.get(), system_account=other.system.key, operators=(operator.value,))
+    cluster = changed(deploy(tree, tree.identity), "node2", server=Seen(server, "VARZ"), running=live.running)
+
+    finding = only("ID009", cluster)
+
+    (remedy,) = finding.remedies
+    assert finding.nodes == ("node2",)
+    assert [step.operation for step in remedy.commands if step.operation] == [Operation.STOP, Operation.START]
+    moved = [line for line in remedy.lines if "mv " in line]
+    assert len(moved) == 2
+    assert all(other.system.key in line for line in moved)
