@@ -12,6 +12,7 @@ import pytest
 
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults.common import MadeFault
+from symphony_doctor.lab.state import STATE_FILE
 from tests.support.diagnosing import StartBroken
 
 
@@ -28,8 +29,9 @@ def start(tmp_path: Path) -> Iterator[Callable[..., Lab]]:
 
     yield begin
     for lab in labs:
-        # other processes can have started the nodes of a detached lab
-        asyncio.run((Lab.open(lab.root) if lab.state.detached else lab).stop())
+        # other processes can have started the nodes of a detached lab, or removed it with `lab down`
+        is_shared = lab.state.detached and (lab.root / STATE_FILE).exists()
+        asyncio.run((Lab.open(lab.root) if is_shared else lab).stop())
 
 
 @pytest.fixture
