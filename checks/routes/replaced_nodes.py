@@ -39,7 +39,8 @@ def replaced_node_back(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     What else it could be: a new node with incomplete routes, or without the password for routes.
 
-    By hand: stop and disable Symphony on the old machine. Do not add routes to it.
+    By hand: stop and disable Symphony on the old machine. Do not add routes to it. If it has become a peer again, JS007
+    then reports that.
 
     Verify: `nats server list` shows only the present nodes, and the log has no new 'authentication error' of a route.
     """
@@ -50,7 +51,11 @@ def replaced_node_back(cluster: Cluster) -> Iterator[Finding | Gap]:
                 title=f"The replaced node {node.name} is back",
                 detail=f"No node has a route to it, it holds no replica, and it has no route to {listing(successors)}.",
                 evidence=EvidenceEntry(node.name, node.configured_routes.where, "a stopped server", "it is connected"),
-                remedies=Remedy(f"Stop Symphony on {node.name}. {_how_to_stop(cluster, node)}", ()),
+                remedies=Remedy(
+                    f"Stop Symphony on {node.name}. {_how_to_stop(cluster, node)}. "
+                    "Then run the doctor again: the stopped server can still count toward the quorum",
+                    (),
+                ),
             )
     yield from _refused_machines(cluster)
 

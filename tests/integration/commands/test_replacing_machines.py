@@ -255,6 +255,10 @@ def test_rt013_fault_a_replaced_node_returns(tmp_path: Path, version: str) -> No
                     await buckets.request(client, f"STREAM.INFO.{clients.LIVE}", within=60)
                 assert "The replaced node node3 is back" in (await _run(site)).output
                 await _switch_off(site, "node3")
+                # a leader that has forgotten the removal has made it a peer again (raft.go: trackPeer)
+                if "JS007" in (await _run(site)).output:
+                    nodes = [f"--node={node.directory}" for node in site.lab.nodes]
+                    await _doctor(site, "fix", *nodes, "--yes-destructive=node3")
             await _assert_whole(site, work)
 
     asyncio.run(scenario())
