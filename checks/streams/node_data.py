@@ -130,8 +130,15 @@ def store_torn(cluster: Cluster) -> Iterator[Finding | Gap]:
             title=f"The store of {node.name} {'is incomplete' if _has_content(node) else 'has vanished'}",
             detail=f"{damage.store} lacks {_lacking(damage)}. A plain restart of {node.name} can lose messages.",
             evidence=list(_evidence(node, damage))[:_MAX_EVIDENCE],
-            remedies=remedy or Remedy(f"Do not restart {node.name} yet: {damage.obstacle}. Repair that first", ()),
+            remedies=remedy or _keep_running(node, damage),
         )
+
+
+def _keep_running(node: Node, damage: StoreDamage) -> Remedy:
+    """Return the remedy for a node that cannot be rebuilt yet. Its store need not be what prevents that."""
+    if damage.obstacle:
+        return Remedy(f"Do not restart {node.name} yet: {damage.obstacle}. Repair that first", ())
+    return Remedy(f"Do not restart {node.name} yet. Repair the other problems first, and run the doctor again", ())
 
 
 def _has_interest_stream(cluster: Cluster, damage: StoreDamage) -> bool:

@@ -142,6 +142,12 @@ def test_no_rebuild_of_a_server_that_has_the_only_copy_open():
     assert (remedy.procedure, "node2 has the only copy of KV_jobs" in remedy.title) == ((), True)
 
 
+def test_js038_gives_no_empty_reason_if_something_else_than_the_store_prevents_the_rebuild(monkeypatch):
+    monkeypatch.setattr("symphony_doctor.steps.rebuild._start_loses_data", lambda *_: True)
+    (remedy,) = only("JS038", torn(with_groups(), "node2", without_blocks=[JOBS])).remedies
+    assert remedy.title.startswith("Do not restart node2 yet. Repair the other problems first")
+
+
 def test_a_rebuild_does_not_wait_for_a_node_that_it_leaves_stopped():
     absent = Missing.of(Reason.NOT_FOUND, "/node2")
     cluster = changed(with_groups(), "node2", account_files=absent, store=absent, stream_directories=absent)
