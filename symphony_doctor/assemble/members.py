@@ -419,8 +419,10 @@ def _is_renamed(member: NodeDraft, answered: ServerAnswers) -> bool:
     if isinstance(answered.jetstream, Missing):
         instance = member.node.instance
         is_stopped = isinstance(instance, Seen) and instance.value.is_running is False
+        pod = member.node.pod
+        has_running_container = isinstance(pod, Seen) and not pod.value.is_stopped and not pod.value.waiting
         # the node's own process would have ended if another server had its port; so would a second node on its host
-        return member.node.has_process or (bool(member.host) and not is_stopped)
+        return member.node.has_process or has_running_container or (bool(member.host) and not is_stopped)
     store = member.node.store
     return isinstance(store, Seen) and _is_path_of(answered.jetstream.value.store_dir, store.value.path)
 

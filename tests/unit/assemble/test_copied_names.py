@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import MetaStore, Store
+from symphony_doctor.model.kubernetes import Pod
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.sources.discovery.container import AddressMap
 from symphony_doctor.sources.node_addresses import client_addresses
@@ -87,6 +88,17 @@ def test_a_server_without_a_name_is_the_node_of_its_host(written_name):
     made = cluster(*peers, node2, replace(nameless, greeting=Seen(greeting, "INFO")), credentials=False)
     assert [node.name for node in made.nodes] == list(NODES)
     assert made.node("node2").peer_name == "NXYZ"
+
+
+@pytest.mark.parametrize(("is_stopped", "count"), [(False, 3), (True, 4)])
+def test_the_server_at_the_address_of_a_running_container_is_its_node_whatever_name_its_file_has(is_stopped, count):
+    """All files have the name of node1 by now. Another server can have the address of a stopped container."""
+    observations = []
+    for name in NODES:
+        container = Pod("", name, "", "", "", 0, "", None, "", (), None, is_stopped=is_stopped and name == "node3")
+        node = replace(on_host(name, "node1"), host="", given_name=name, pod=Seen(container, "docker inspect"))
+        observations += [node, replace(greets(f"{name}:4222", name), directory=node.directory)]
+    assert len(cluster(*observations, credentials=False).nodes) == count
 
 
 def test_the_name_of_a_node_does_not_depend_on_a_name_given_to_its_twin():
