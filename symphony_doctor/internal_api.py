@@ -49,6 +49,7 @@ from symphony_doctor.model.lookup import (
     reported_streams,
     route_addresses,
     routes_between,
+    runs_without_server,
 )
 from symphony_doctor.model.names import format_address
 from symphony_doctor.model.oidc import plain_issuer
@@ -298,6 +299,7 @@ __all__ = [
     "route_addresses",
     "route_tls_key",
     "routes_between",
+    "runs_without_server",
     "second_copies",
     "selects_all",
     "server_versions",

@@ -35,6 +35,7 @@ from symphony_doctor.internal_api import (
     items_of,
     rebuild,
     refused_system_account,
+    runs_without_server,
     store_sharers,
     unit_obstacle,
 )
@@ -96,10 +97,14 @@ def _start_remedies(cluster: Cluster, nodes: list[Node]) -> Iterator[Remedy]:
     # plain starts and restarts come before the manual repairs, because they may restore the quorum
     others = [node for node in nodes if node.name not in fatal_lines]
     hung = [node.name for node in others if hangs(node)]
+    without_server = [node.name for node in others if runs_without_server(node) and node.name not in hung]
     # an empty node votes for any peer, so those with data start first
-    stopped = [node.name for node in sorted(others, key=has_lost_store) if node.name not in hung]
+    in_start_order = [node.name for node in sorted(others, key=has_lost_store)]
+    stopped = [name for name in in_start_order if name not in {*hung, *without_server}]
     if stopped:
         yield start(stopped)
+    if without_server:
+        yield restart(sorted(without_server, key=in_start_order.index), "Symphony runs, but has not started NATS")
     if hung:
         reason = "it accepts connections but does not respond"
         if sum(node.is_up for node in cluster.nodes) < cluster.majority:

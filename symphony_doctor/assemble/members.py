@@ -39,7 +39,7 @@ from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.container_files import is_in_container
 from symphony_doctor.model.evidence import NOT_ASKED, Missing, Reason, Seen
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
-from symphony_doctor.model.lookup import by_key, items_of, meta_view
+from symphony_doctor.model.lookup import by_key, items_of, meta_view, runs_on_its_host
 from symphony_doctor.model.names import format_address, is_address
 from symphony_doctor.model.raft import name_of_peer, peer_id
 from symphony_doctor.sources.observation import SYSTEM_ANSWERS, NodeFiles, ServerAnswers, UiAnswers
@@ -419,10 +419,8 @@ def _is_renamed(member: NodeDraft, answered: ServerAnswers) -> bool:
     if isinstance(answered.jetstream, Missing):
         instance = member.node.instance
         is_stopped = isinstance(instance, Seen) and instance.value.is_running is False
-        pod = member.node.pod
-        has_running_container = isinstance(pod, Seen) and not pod.value.is_stopped and not pod.value.waiting
         # the node's own process would have ended if another server had its port; so would a second node on its host
-        return member.node.has_process or has_running_container or (bool(member.host) and not is_stopped)
+        return runs_on_its_host(member.node) or (bool(member.host) and not is_stopped)
     store = member.node.store
     return isinstance(store, Seen) and _is_path_of(answered.jetstream.value.store_dir, store.value.path)
 

@@ -21,7 +21,7 @@ from symphony_doctor.model.command import Operation, repair_advice
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.log import FatalLine
-from symphony_doctor.model.lookup import hangs, node_of
+from symphony_doctor.model.lookup import hangs, node_of, runs_without_server
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.steps import Goal
@@ -508,15 +508,15 @@ def in_order(cluster: Cluster, names: Iterable[str], begun: Collection[str] = ()
 def operation_for(node: Node, command: str = "") -> Operation:
     """Choose between a start and a restart. A start is enough for a node that is down and has nothing to stop.
 
-    A process that hangs and a pod that keeps failing need a restart. So does any node with a ``command`` to run while
-    it is stopped.
+    A process that hangs or has no server needs a restart, as does a pod that keeps failing. So does any node with a
+    ``command`` to run while it is stopped.
     """
     if command or not node.is_down:
         return Operation.RESTART
     # a pod that keeps failing gets its corrected template only if it is deleted
     pod = pod_of(node)
     is_failing_pod = pod is not None and bool(pod.namespace) and not pod.is_stopped and not node.loading
-    if hangs(node) or is_failing_pod:
+    if hangs(node) or runs_without_server(node) or is_failing_pod:
         return Operation.RESTART
     return Operation.START
 

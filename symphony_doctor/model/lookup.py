@@ -101,6 +101,24 @@ def hangs(node: Node) -> bool:
     return isinstance(node.running, Seen) and node.running.value.hangs
 
 
+def runs_on_its_host(node: Node) -> bool:
+    """Tell whether the process or the container of a node is known to run, with or without a server in it."""
+    pod = node.pod
+    has_running_container = isinstance(pod, Seen) and not pod.value.is_stopped and not pod.value.waiting
+    return node.has_process or has_running_container
+
+
+def runs_without_server(node: Node) -> bool:
+    """Tell whether Symphony runs and serves its UI, but has started no server since the last one was shut down.
+
+    That is the setup wizard after a start without symphony.config. A start of the service has no effect then.
+    """
+    logs = items_of(node.log)
+    is_shut_down = node.is_down and bool(logs) and all(log.stopped for log in logs)
+    serves_ui = isinstance(node.ui, Seen) and not node.ui.value.refused
+    return is_shut_down and serves_ui and runs_on_its_host(node)
+
+
 def logged_errors(node: Node) -> list[RepeatedLine]:
     """Return the warnings and errors of a server since its start that have no ``LogKind``, the latest last."""
     lines = [line for log in items_of(node.log) for line in (*(log.repeated or ()), *log.last_errors)]

@@ -81,6 +81,7 @@ ON_ALL_NODES = {
     200022: "all containers restart with the symphony.config of another cluster",
     200037: "all nodes restart with one server name",
     200130: "one of five nodes restarts with another identity, and the others keep dialling its system account",
+    201024: "all containers restart without symphony.config, and still show the wizard when it is back",
     201027: "the files of five containers get one server name, and one restarts",
 }
 

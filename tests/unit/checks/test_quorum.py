@@ -5,15 +5,18 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from symphony_doctor.changes.restarter import operation_for
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Seen, State
 from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.instance import Instance
 from symphony_doctor.model.jetstream import Assignment, MetaStore, MetaView, Replica
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.server import Running
 from symphony_doctor.testing import SYSTEM, USER, changed, healthy, judge
 
-from .judging import jetstream_of, only, silent, skipped
+from .judging import jetstream_of, only, silent, skipped, with_log
 
 
 def down(cluster: Cluster, *names: str) -> Cluster:
@@ -269,3 +272,21 @@ def test_qu003_near_miss_only_greetings_were_read() -> None:
     for node in cluster.nodes:
         cluster = changed(cluster, node.name, nats_config=late, server=late)
     assert skipped("QU003", cluster) == "the number of nodes is unknown"
+
+
+@pytest.mark.parametrize(
+    ("is_running", "last_line", "operation"),
+    [
+        (True, "[INF] Server Exiting..", Operation.RESTART),
+        (True, "[INF] Starting nats-server", Operation.START),
+        (False, "[INF] Server Exiting..", Operation.START),
+    ],
+    ids=["wizard", "starting", "stopped"],
+)
+def test_only_a_process_that_has_started_no_server_is_restarted(is_running, last_line, operation) -> None:
+    """A start has no effect on a service that shows the setup wizard."""
+    cluster = with_log(down(healthy(), "node2"), (9, "[INF] Initiating Shutdown..."), (5, last_line))
+    cluster = changed(cluster, "node2", instance=Seen(Instance("symphony", is_running=is_running), "systemd"))
+    steps = only("QU002", cluster).remedies[0].commands
+    assert [step.operation for step in steps if step.operation] == [operation]
+    assert operation_for(cluster.node("node2")) is operation
