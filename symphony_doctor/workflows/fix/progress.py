@@ -9,7 +9,7 @@ from msgspec import Struct, field
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.plan import Outcome, Permit, PlannedRestart, Verdict
-from symphony_doctor.model.report import Report
+from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.safety.recovery import server_id, still_runs
 from symphony_doctor.workflows.fix.planner import WholePlan
 from symphony_doctor.workflows.fix.restarts import applied, nodes_with_new_files
@@ -36,6 +36,8 @@ class Progress(Struct):
     rounds: list[Round] = field(default_factory=list)
     seen_ids: set[str] = field(default_factory=set)
     """the findings that existed when any of the plans was made"""
+    transient_symptom_ids: set[str] = field(default_factory=set)
+    """the findings that another one explained when the last plan was made, and that can pass by themselves"""
     attempted_ids: set[str] = field(default_factory=set)
     """the findings that a confirmed plan has dealt with"""
     refused_ids: set[str] = field(default_factory=set)
@@ -50,6 +52,14 @@ class Progress(Struct):
     confirmed_restarts: list[PlannedRestart] = field(default_factory=list)
     servers_with_old_files: dict[str, str] = field(default_factory=dict)
     """by node, the id of the server that ran when its files were replaced"""
+
+    def note_findings(self, findings: Collection[ReportedFinding], transient_codes: Collection[str]) -> None:
+        """Remember the findings that a plan is made from. ``transient_codes`` are those of the transient checks."""
+        self.seen_ids.update(reported.id for reported in findings)
+        # a finding can be in two reports, and have its cause in only one of them
+        root_ids = {reported.id for reported in findings if reported.cause is None}
+        transient_ids = {reported.id for reported in findings if reported.code in transient_codes}
+        self.transient_symptom_ids = transient_ids - root_ids
 
     def note_planned(self, whole_plan: WholePlan, asked_ids: set[str]) -> None:
         """Remember a plan without work, because the same command would end in the same way."""
@@ -113,8 +123,24 @@ class Progress(Struct):
         return edits
 
     def has_settled(self, report: Report) -> bool:
-        """Tell whether the wait after this repair can end, because a report has no new errors that may be transient."""
-        return has_settled(report, self.seen_ids, is_electing=self.has_restarted)
+        """Tell whether the wait after this repair can end, because a report has no errors that may be transient."""
+        lasting_ids = self.seen_ids - self._lingering_symptom_ids(report)
+        return has_settled(report, lasting_ids, is_electing=self.has_restarted)
+
+    def _lingering_symptom_ids(self, report: Report) -> set[str]:
+        """Return the transient symptoms whose cause is gone, if they can concern a node that this repair has started.
+
+        Such a node needs some seconds more, for example until the leader of each stream has heard from it.
+        """
+        started_nodes = self.started_nodes
+        if not started_nodes:
+            return set()
+        lingering_ids = set()
+        for reported in report.roots:
+            is_about_other_nodes = bool(reported.finding.nodes) and started_nodes.isdisjoint(reported.finding.nodes)
+            if reported.id in self.transient_symptom_ids and not is_about_other_nodes:
+                lingering_ids.add(reported.id)
+        return lingering_ids
 
 
 def has_settled(report: Report, earlier_ids: Collection[str], *, is_electing: bool) -> bool:

@@ -223,7 +223,8 @@ class Repair:
         if unchosen:
             # a restart depends on more than the selected checks, so run all of them on the same snapshot
             session.report = judge(session.request, session.checks, session.cluster)
-        self.progress.seen_ids.update(reported.id for reported in (*report.findings, *session.report.findings))
+        transient_codes = {check.code for check in session.checks if check.transient}
+        self.progress.note_findings((*report.findings, *session.report.findings), transient_codes)
         whole_plan = plan_selected(session, planner, name, report, self._permits, self.progress)
         while ask_for_decisions(session, report, whole_plan, self.progress.decisions):
             whole_plan = plan_selected(session, planner, name, report, self._permits, self.progress)

@@ -37,7 +37,8 @@ def test_the_diagnosis_that_verified_the_steps_is_repeated_only_in_doubt(tmp_pat
 
     async def run_round(*_):
         await session.diagnose()
-        repair.outcomes.append(Outcome(None, Verdict.REFUSED if doubt == "refusal" else Verdict.FIXED, ""))
+        planned = SimpleNamespace(step=SimpleNamespace(stops=()))
+        repair.outcomes.append(Outcome(planned, Verdict.REFUSED if doubt == "refusal" else Verdict.FIXED, ""))
         repair.progress.has_restarted = True
         if doubt == "later read":
             session.remember(replace(healthy()))
