@@ -130,7 +130,7 @@ class Progress(Struct):
     def _lingering_symptom_ids(self, report: Report) -> set[str]:
         """Return the transient symptoms whose cause is gone, if they can concern a node that this repair has started.
 
-        Such a node needs some seconds more, for example until the leader of each stream has heard from it.
+        Such a node needs some seconds more, for example until its replicas have contacted their leaders.
         """
         started_nodes = self.started_nodes
         if not started_nodes:
