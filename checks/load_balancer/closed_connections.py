@@ -227,7 +227,8 @@ def _failures(origin: ClientAddress, ending: Ending, logins_known_since: float) 
         is_working = any(each.program and each.ended_at > failed[0].started_at + _LINGERING for each in origin.nodes)
         if is_working:
             return []
-        return [each for each in failed if each.started_at >= logins_known_since]
+        last_login_at = max((login.started_at for login in logins.values()), default=-math.inf)
+        return [each for each in failed if each.started_at >= max(logins_known_since, last_login_at)]
     return [
         each for each in failed if (last := logins.get(origin.nodes[each])) is None or last.started_at < each.started_at
     ]

@@ -156,6 +156,15 @@ def test_lb013_near_miss_health_checks(connections: list[ClientConnection]) -> N
     assert silent("LB013", having(connections, nodes=1))
 
 
+def test_lb013_counts_only_the_handshakes_since_the_last_login() -> None:
+    """A script polls the port until the server is up, logs in, and is done within a second."""
+    polls = attempts(250 + 0.03 * at for at in range(12))
+    login = ended(249.7, 0.2)
+    assert only("LB013", having(polls, nodes=1))
+    assert silent("LB013", having([*polls, login], nodes=1))
+    assert only("LB013", having([*polls, login, *attempts(IRREGULAR)], nodes=1))
+
+
 def test_lb013_near_miss_the_doctor_on_a_node() -> None:
     """It reads the certificates of all nodes from its node's address, and logs in on loopback."""
     cluster = having(attempts(IRREGULAR), nodes=1)
