@@ -39,6 +39,7 @@ from symphony_doctor.model.certificate import (
     Signer,
 )
 from symphony_doctor.model.check import Because, Check, Parameter, RuleFunction, Same
+from symphony_doctor.model.claims import Claim, ClaimKind
 from symphony_doctor.model.client_path import ClientPath, PathSource, Protocol, Stage
 from symphony_doctor.model.closed_connections import ClientConnection, Ending
 from symphony_doctor.model.cluster import Cluster, ConfiguredRoute, HeldStream, Kind, Node
@@ -324,6 +325,8 @@ __all__ = [
     "CertificateFile",
     "Chain",
     "Check",
+    "Claim",
+    "ClaimKind",
     "ClientConnection",
     "ClientPath",
     "Cluster",

@@ -17,6 +17,7 @@ from symphony_doctor.model import effective, retention, server_versions, timing
 from symphony_doctor.model.access import RefusedLogin
 from symphony_doctor.model.ages import is_new, read_at, reported_at
 from symphony_doctor.model.check import Check
+from symphony_doctor.model.claims import Claim
 from symphony_doctor.model.command import doctor_command, shell_line
 from symphony_doctor.model.container_files import object_with_config
 from symphony_doctor.model.copy_samples import CopySamples
@@ -29,7 +30,15 @@ from symphony_doctor.model.file_times import (
     written_at,
     written_by_own_clock,
 )
-from symphony_doctor.model.finding import EvidenceEntry, Finding, Remedy, Severity, Subject, with_condition
+from symphony_doctor.model.finding import (
+    EvidenceEntry,
+    Finding,
+    Remedy,
+    Severity,
+    Subject,
+    with_condition,
+    with_precondition,
+)
 from symphony_doctor.model.identity import Share
 from symphony_doctor.model.instance import UnitStart
 from symphony_doctor.model.jetstream import OWN_NAME, MetaStore
@@ -153,6 +162,7 @@ def node_finding(
     decision: str = "",
     former_subjects: tuple[Subject, ...] = (),
     from_settings: tuple[str, ...] = (),
+    claims: tuple[Claim, ...] = (),
 ) -> Finding:
     """Return a finding on ``nodes``, by default those of its evidence. The default subject is the first of them."""
     entries = (evidence,) if isinstance(evidence, EvidenceEntry) else tuple(evidence)
@@ -171,6 +181,7 @@ def node_finding(
         decision,
         former_subjects,
         from_settings=from_settings,
+        claims=claims,
     )
 
 
@@ -323,6 +334,7 @@ __all__ = [
     "valid_key_paths",
     "voters",
     "with_condition",
+    "with_precondition",
     "with_wrong_name",
     "written_at",
     "written_by_own_clock",

@@ -8,6 +8,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.model.blocks import Block, blocks_of
+from symphony_doctor.model.claims import Claim
 from symphony_doctor.model.command import Command, lines_by_node, paste_lines, shell_line
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.steps import AnyStep
@@ -78,6 +79,9 @@ class CommandHost(Struct, frozen=True):
 class Remedy(Struct, frozen=True):
     """A way to repair: its steps, and the action with which the doctor can do it.
 
+    ``title`` is the action alone. What surrounds it is in ``condition``, ``preconditions``, ``after``, ``follow_ups``
+    and ``costs``. Each text is one statement without a final full stop, and gets a line of its own.
+
     A check passes its steps as ``commands``. The engine moves them to ``procedure``, and puts the ``Command`` values
     that print them in their place. ``parameters`` are the arguments of the action, by name; they contain no secret.
     ``refused_action`` is an action that would destroy data now; the title then has the reason.
@@ -112,6 +116,34 @@ class Remedy(Struct, frozen=True):
     """the nodes that it stops or restarts only in its words, one at a time. The gate judges these too"""
     is_alternative: bool = False
     """it applies instead of the first remedy under a condition that only a person knows, so screens show both"""
+    condition: str = ""
+    """the case in which it applies, after the word "if": ``the machine of node2 is lost``"""
+    preconditions: tuple[str, ...] = ()
+    """what must be done, or must not be done, before the action"""
+    after: tuple[str, ...] = ()
+    """the codes of the findings that must be repaired first"""
+    follow_ups: tuple[str, ...] = ()
+    """what must be done after the action"""
+    costs: tuple[str, ...] = ()
+    """what the action loses or interrupts"""
+    is_last_resort: bool = False
+    """screens show it only with -v, unless no other remedy is left"""
+
+    @property
+    def parts(self) -> tuple[tuple[str, str], ...]:
+        """Return the texts around the action, each with its label."""
+        return (
+            *(("If", condition) for condition in (self.condition,) if condition),
+            *(("After", ", ".join(codes)) for codes in (self.after,) if codes),
+            *(("First", precondition) for precondition in self.preconditions),
+            *(("Then", follow_up) for follow_up in self.follow_ups),
+            *(("Cost", cost) for cost in self.costs),
+        )
+
+    @property
+    def text(self) -> str:
+        """Return the action with its parts, for a format that has only one text for a remedy."""
+        return ". ".join((self.title, *(f"{label}: {words}" for label, words in self.parts)))
 
     @property
     def fix_command(self) -> str:
@@ -139,6 +171,11 @@ class Remedy(Struct, frozen=True):
         if len(printed) < len(self.commands):
             raise TypeError("the steps are not rendered yet: run the check with symphony_doctor.testing.judge")
         return printed
+
+
+def with_precondition(remedy: Remedy, *preconditions: str) -> Remedy:
+    """Return a remedy with further preconditions, before those that it has."""
+    return replace(remedy, preconditions=(*preconditions, *remedy.preconditions))
 
 
 def with_condition(words: str, remedy: Remedy) -> Remedy:
@@ -170,6 +207,8 @@ class Finding(Struct, frozen=True):
     """it warns of a setup that works: it explains no other finding"""
     from_settings: tuple[str, ...] = ()
     """the keys of nats.config whose running values lead to this finding, such as a limit that is reached"""
+    claims: tuple[Claim, ...] = ()
+    """what its title and detail state about the logins and writes of clients, and about lost or endangered data"""
 
 
 class Gap(Struct, frozen=True):

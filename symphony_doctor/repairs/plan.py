@@ -312,7 +312,7 @@ def repair_of(
     for remedy in proposals(reported, extra.get("value_of", "")):
         if remedy.refused_action is not None:
             # the check has found that the action would destroy data, as its title explains; no other remedy is tried
-            refusals.append(decline(reported, remedy.title, remedy.refused_action))
+            refusals.append(decline(reported, remedy.text, remedy.refused_action))
             break
         steps = steps_of(remedy, cluster, actions, repair_access, extra, prediction)
         if not isinstance(steps, Refusal):

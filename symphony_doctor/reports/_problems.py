@@ -262,9 +262,9 @@ def repairs_of(every: Iterable[tuple[Remedy, ...]]) -> tuple[Repair, ...]:
     alike: dict[tuple[str, Risk, CommandHost | None], dict[Remedy, None]] = {}
     first: set[tuple[str, Risk, CommandHost | None]] = set()
     for remedies in every:
-        first.update((remedy.title, remedy.risk, remedy.fix_host) for remedy in remedies[:1])
+        first.update((remedy.text, remedy.risk, remedy.fix_host) for remedy in remedies[:1])
         for remedy in remedies:
-            alike.setdefault((remedy.title, remedy.risk, remedy.fix_host), {})[remedy] = None
+            alike.setdefault((remedy.text, remedy.risk, remedy.fix_host), {})[remedy] = None
     return tuple(
         Repair(
             title=one_line(title),

@@ -455,7 +455,7 @@ def _evidence(entry: EvidenceEntry) -> EvidenceV1:
 
 def _remedy(remedy: Remedy) -> RemedyV1:
     return RemedyV1(
-        title=writable(remedy.title),
+        title=writable(remedy.text),
         commands=writable_all(remedy.lines),
         action=writable_or_none(remedy.action),
         risk=remedy.risk.value,

@@ -84,7 +84,7 @@ def _details(found: ReportedFinding) -> str:
     lines += [f"explained by {found.cause}"] if found.cause else []
     shown = [_text(line) for line in lines]
     for remedy in finding.remedies:
-        shown.append(f"{_text(remedy.title)}:")
+        shown.append(f"{_text(remedy.text)}:")
         shown += [f"  {_kept(line)}" for line in remedy_lines(remedy)]
     return "\n".join(shown)
 

@@ -132,7 +132,7 @@ def _result(
             "cause": one_line(found.cause) if found.cause else None,
             "remedies": [
                 {
-                    "title": one_line(remedy.title),
+                    "title": one_line(remedy.text),
                     "risk": remedy.risk.value,
                     "commands": list(remedy.lines),
                 }
