@@ -103,12 +103,18 @@ class Dialogue(Struct, frozen=True):
                 return False
             self.warn("Error: expected y or n")
 
-    def agrees_to_loss(self, title: str, name: str) -> bool:
-        """Let a person confirm a loss by typing the name of the affected object. ``--yes`` never confirms that."""
+    def agrees_to_loss(self, title: str, name: str, *parts: str) -> bool:
+        """Let a person confirm a loss by typing the name of the affected object. ``--yes`` never confirms that.
+
+        Each of the ``parts`` gets a line of its own below the title.
+        """
         if not self.can_ask:
             return False
-        answer = self.ask(f"{one_line(title)}. Type {one_line(name)} to confirm:  ")
-        return answer == name
+        question = f"Type {one_line(name)} to confirm:  "
+        if not parts:
+            return self.ask(f"{one_line(title)}. {question}") == name
+        self.show((title, *(f"  {part}" for part in parts)))
+        return self.ask(question) == name
 
     def ask(self, question: str) -> str:
         """Print a question, and return the answer. Raises ``click.Abort`` at the end of the input."""

@@ -83,6 +83,13 @@ class Step(Struct, frozen=True):
     """its effect on the data of ``targets``; the doctor declines the step if that would lose data"""
     targets: tuple[str, ...] = ()
     """the names of the nodes, or the ids of the peers, that ``operation`` concerns"""
+    parts: tuple[tuple[str, str], ...] = ()
+    """the conditions and costs of the remedy whose title it has, each with its label"""
+
+    @property
+    def lines(self) -> tuple[str, ...]:
+        """Return the title, and each part after its label."""
+        return (self.title, *(f"{label}: {words}" for label, words in self.parts))
 
     @property
     def stops(self) -> tuple[str, ...]:

@@ -220,8 +220,8 @@ def is_same_step(confirmed: Step, fresh: Step) -> bool:
 
     A decision between copies of a stream shows their numbers of messages. It stays valid while clients write.
     """
-    has_same_title = without_numbers(confirmed.title) == without_numbers(fresh.title)
-    return has_same_title and replace(fresh, title=confirmed.title) == confirmed
+    has_same_words = without_numbers(str(confirmed.lines)) == without_numbers(str(fresh.lines))
+    return has_same_words and replace(fresh, title=confirmed.title, parts=confirmed.parts) == confirmed
 
 
 def first_remedy(reported: ReportedFinding) -> Remedy | None:
@@ -365,7 +365,7 @@ def steps_of(
         with_costs = _with_costs(with_notes, prediction, procedure)
         if isinstance(with_costs, Refusal):
             return with_costs
-        accepted.append(with_costs)
+        accepted.append(with_costs if remedy.action else replace(with_costs, parts=remedy.parts))
     return tuple(accepted)
 
 

@@ -46,6 +46,9 @@ class Repair(Struct, frozen=True):
     """its only step is another diagnosis"""
     is_folded: bool = False
     """the screen leaves its steps by hand to ``-v``"""
+    parts: tuple[tuple[str, str], ...] = ()
+    """the texts around the action, each with its label"""
+    is_last_resort: bool = False
 
     @property
     def blocks(self) -> tuple[Block, ...]:
@@ -267,18 +270,30 @@ def repairs_of(every: Iterable[tuple[Remedy, ...]]) -> tuple[Repair, ...]:
             alike.setdefault((remedy.text, remedy.risk, remedy.fix_host), {})[remedy] = None
     return tuple(
         Repair(
-            title=one_line(title),
+            title=one_line(next(iter(remedies)).title),
+            parts=parts_of(next(iter(remedies))),
+            is_last_resort=all(remedy.is_last_resort for remedy in remedies),
             caution="" if risk is Risk.SAFE else str(risk),
             fix_commands=tuple(dict.fromkeys(each.fix_command for each in remedies if each.fix_command)),
             by_hand=tuple(dict.fromkeys(filter(None, map(by_hand, remedies)))),
-            is_first=(title, risk, host) in first,
+            is_first=(text, risk, host) in first,
             fix_lead=_lead(host),
             is_alternative=any(remedy.is_alternative for remedy in remedies),
             calls_doctor=any(map(_calls_doctor, remedies)),
             only_diagnoses=all(map(_only_diagnoses, remedies)),
         )
-        for (title, risk, host), remedies in alike.items()
+        for (text, risk, host), remedies in alike.items()
     )
+
+
+def parts_of(remedy: Remedy) -> tuple[tuple[str, str], ...]:
+    """Return the texts around the action of a remedy, each on one line and with its label."""
+    return tuple((label, one_line(words)) for label, words in remedy.parts)
+
+
+def described(remedy: Remedy) -> tuple[str, ...]:
+    """Return the action of a remedy and each of its parts as a line of plain text."""
+    return (one_line(remedy.title), *(f"{label}: {words}" for label, words in parts_of(remedy)))
 
 
 def _calls_doctor(remedy: Remedy) -> bool:

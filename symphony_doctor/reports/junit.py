@@ -10,7 +10,7 @@ from xml.etree.ElementTree import Element, SubElement, indent, tostring
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, Status
-from symphony_doctor.reports._problems import remedy_lines
+from symphony_doctor.reports._problems import described, remedy_lines
 
 _FORBIDDEN: Final = re.compile(r"[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 """What no XML 1.0 document may hold, not even escaped."""
@@ -84,8 +84,9 @@ def _details(found: ReportedFinding) -> str:
     lines += [f"explained by {found.cause}"] if found.cause else []
     shown = [_text(line) for line in lines]
     for remedy in finding.remedies:
-        shown.append(f"{_text(remedy.text)}:")
-        shown += [f"  {_kept(line)}" for line in remedy_lines(remedy)]
+        action, *parts = described(remedy)
+        shown.append(f"{_kept(action)}:")
+        shown += [f"  {_kept(line)}" for line in (*parts, *remedy_lines(remedy))]
     return "\n".join(shown)
 
 

@@ -47,6 +47,8 @@ def _problem(problem: Problem) -> Iterator[str]:
     for repair in problem.repairs:
         caution = f" ({repair.caution})" if repair.caution else ""
         yield from ("", f"{_plain(repair.title)}{_plain(caution)}:")
+        if repair.parts:
+            yield from ("", *(f"- **{label}:** {_plain(words)}" for label, words in repair.parts))
         if repair.fix_commands:
             yield from ("", _plain(repair.fix_lead)) if repair.fix_lead else ()
             yield from ("", *_code(repair.fix_commands), *(("", "Or by hand:") if repair.by_hand else ()))

@@ -15,6 +15,7 @@ from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import AnyStep
 from symphony_doctor.model.words import wrap, wrap_line
 from symphony_doctor.reports._next_steps import repair_step
+from symphony_doctor.reports._problems import described
 from symphony_doctor.reports._words import ascii_only, plural
 
 _MAX_DECLINED = 3
@@ -67,7 +68,7 @@ def plan_text(
 def _content(planned: PlannedStep) -> tuple[object, ...]:
     """Return all that a plan shows of a step, except its id."""
     step = planned.step
-    return planned.finding, step.title, step.where, planned.changes, planned.difference
+    return planned.finding, step.lines, step.where, planned.changes, planned.difference
 
 
 def access_text(sentences: Iterable[str], deferred: Iterable[ReportedFinding], width: int | None = None) -> str:
@@ -128,10 +129,12 @@ def left_text(report: Report, *, is_shown: bool = False, width: int | None = Non
     lines = []
     for item in report.roots:
         finding = item.finding
-        needed = finding.decision or ("" if is_shown else next((each.title for each in finding.remedies), ""))
+        needed = (finding.decision,) if finding.decision else ()
+        if finding.remedies and not (needed or is_shown):
+            needed = described(finding.remedies[0])
         if item.severity > Severity.INFO and (needed or not is_shown):
             lines += [f"  {item.code} {one_line(finding.title)}"]
-            lines += [f"      {one_line(needed)}"] if needed else []
+            lines += [f"      {one_line(line)}" for line in needed]
     return _text(["To do by hand:", *lines], width) if lines else ""
 
 
@@ -158,7 +161,7 @@ def _is_alike(one: PlannedStep, other: PlannedStep) -> bool:
     """Tell whether the heading says all of a safe step that follows another one, as for hundreds of streams."""
     first = one.step
     second = other.step
-    alike = ("action", "where", "changes", "risk", "afterwards")
+    alike = ("action", "where", "changes", "risk", "afterwards", "parts")
     return (
         second.risk is Risk.SAFE
         and (one.code, one.cause) == (other.code, other.cause)
@@ -171,9 +174,11 @@ def _step(planned: PlannedStep, same: str) -> list[str]:
     step = planned.step
     lines = [_heading(planned), f"    for:   {planned.code} {one_line(planned.problem)}"]
     lines.append(f"    where: {one_line(step.where)}")
+    lines += [f"    {f'{label.lower()}:':<6} {one_line(words)}" for label, words in step.parts if label != "Then"]
     changes = (f"the same as {same}",) if same else planned.changes
     lines += [f"    then:  {one_line(change)}" for change in changes]
     lines += [f"    {one_line(line)}" for line in planned.difference]
+    lines += [f"    later: {one_line(words)}" for label, words in step.parts if label == "Then"]
     if planned.cause is not None:
         lines.append("    only if the finding remains after its cause is repaired")
     if step.risk is Risk.DESTRUCTIVE:

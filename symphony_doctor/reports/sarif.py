@@ -14,6 +14,7 @@ from symphony_doctor.formats.printable import one_line, printable
 from symphony_doctor.model.finding import EvidenceEntry, Finding, Severity, Subject
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, Status
+from symphony_doctor.reports._problems import described
 from symphony_doctor.reports._summary import muted_by
 from symphony_doctor.reports.json_v1 import without_commands
 
@@ -133,6 +134,7 @@ def _result(
             "remedies": [
                 {
                     "title": one_line(remedy.text),
+                    "lines": list(described(remedy)),
                     "risk": remedy.risk.value,
                     "commands": list(remedy.lines),
                 }

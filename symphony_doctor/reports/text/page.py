@@ -10,6 +10,7 @@ from rich.cells import cell_len
 
 from symphony_doctor.model.command import NO_BREAK, with_unbroken_commands
 from symphony_doctor.model.finding import Severity
+from symphony_doctor.reports._problems import Repair
 
 Span: TypeAlias = tuple[str, str]
 """A text and its style, in the words of rich."""
@@ -93,6 +94,15 @@ class Page:
             used += length
             is_start = False
         self._end(line, used, end)
+
+    def remedy(self, label: str, repair: Repair, *, indent: int = 0) -> None:
+        """Add the action of a remedy after a ``label``, and each of its parts on a line of its own."""
+        caution = [(f" ({repair.caution})", "yellow")] if repair.caution else []
+        column = max(len(f"{name}: ") for name in (label, *dict(repair.parts)))
+        action = [(f"{label}:".ljust(column), "bold green"), (repair.title, ""), *caution]
+        self.wrap(action, indent=indent, hanging=column)
+        for name, words in repair.parts:
+            self.wrap([(f"{name}:".ljust(column), "bold"), (words, "")], indent=indent, hanging=column)
 
     def _end(self, line: list[Span], used: int, end: str) -> None:
         if end:

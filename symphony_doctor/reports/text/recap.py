@@ -67,8 +67,7 @@ def _first_remedy(problem: Problem, next_steps: Sequence[NextStep], width: int) 
     if is_offered and not problem.code.startswith(DATA_AT_RISK):
         return head
     head.blank()
-    caution = [(f" ({repair.caution})", "yellow")] if repair.caution else []
-    head.wrap([("Next: ", "bold green"), (cut(repair.title, 2 * width), ""), *caution], hanging=2)
+    head.remedy("Next", repair)
     if is_offered:
         return head
     if repair.fix_lead and repair.fix_commands:

@@ -298,10 +298,10 @@ class ReportPage(Page):
 
     def _once(self, repair: Repair, code: str) -> Repair:
         """Return the remedy of the problem with a ``code``, or a reference to it if it is long and stands above."""
-        is_long = bool(repair.by_hand) or len(repair.title) > self.width
+        is_long = bool(repair.by_hand or repair.parts) or len(repair.title) > self.width
         if is_long and repair in self._code_by_repair:
             title = f"The same as for {self._code_by_repair[repair]} above"
-            return replace(repair, title=title, fix_commands=(), by_hand=())
+            return replace(repair, title=title, parts=(), fix_commands=(), by_hand=())
         self._code_by_repair[repair] = code
         return repair
 
@@ -332,10 +332,8 @@ class ReportPage(Page):
         # those for the case that the first ones do not help come last, without their commands
         ordered = sorted(repairs, key=lambda repair: not repair.is_first)
         for repair, following in zip_longest(ordered, ordered[1:]):
-            caution = [(f" ({repair.caution})", "yellow")] if repair.caution else []
-            later_label = "Or: " if repair.is_alternative else "Otherwise: "
-            label = "Fix: " if repair.is_first else later_label
-            self.wrap([(label, "bold green"), (repair.title, ""), *caution], indent=2, hanging=2)
+            later_label = "Or" if repair.is_alternative else "Else"
+            self.remedy("Fix" if repair.is_first else later_label, repair, indent=2)
             shares_command = following and following.is_first and following.fix_commands == repair.fix_commands
             if shares_command and not repair.by_hand:
                 continue

@@ -103,27 +103,28 @@ class Agreement:
                     yield restart.node, cost
 
     def _accepts_loss(self, planned: PlannedStep) -> bool:
-        return self._confirms(_loss_identifier(planned), planned.step.title, planned.id)
+        return self._confirms(_loss_identifier(planned), planned.step.lines, planned.id)
 
     def _accepts_restart(self, restart: PlannedRestart) -> bool:
         if not restart.losses:
             return True
         label = f"The restart of {restart.node}"
-        return self._confirms(("", restart.node, restart.losses), f"{label} loses {join_names(restart.losses)}", label)
+        loss = f"{label} loses {join_names(restart.losses)}"
+        return self._confirms(("", restart.node, restart.losses), (loss,), label)
 
-    def _confirms(self, key: tuple[str, str, tuple[str, ...]], title: str, label: str) -> bool:
+    def _confirms(self, key: tuple[str, str, tuple[str, ...]], lines: tuple[str, ...], label: str) -> bool:
         """Tell whether the user confirms a loss, by an option or when asked. Each is asked about once."""
         _, name, _ = key
         if key not in self._answers_on_losses:
-            is_accepted = name in self._confirmed_names or self._dialogue.agrees_to_loss(title, name)
+            is_accepted = name in self._confirmed_names or self._dialogue.agrees_to_loss(lines[0], name, *lines[1:])
             self._answers_on_losses[key] = is_accepted
             if not is_accepted:
                 self._dialogue.warn(f"{label} is destructive. To confirm it, use {confirmation(name)}")
         return self._answers_on_losses[key]
 
 
-def _step_identifier(planned: PlannedStep) -> tuple[str, str, Risk]:
-    return planned.finding, planned.step.title, planned.step.risk
+def _step_identifier(planned: PlannedStep) -> tuple[str, tuple[str, ...], Risk]:
+    return planned.finding, planned.step.lines, planned.step.risk
 
 
 def _loss_identifier(planned: PlannedStep) -> tuple[str, str, tuple[str, ...]]:

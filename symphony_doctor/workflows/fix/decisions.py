@@ -37,4 +37,6 @@ def _explanation(findings: Sequence[ReportedFinding]) -> Iterator[str]:
     for reported in findings:
         finding = reported.finding
         yield from filter(None, (finding.title, finding.detail, finding.decision))
-        yield from (f"Repair: {remedy.title}" for remedy in proposals(reported) if remedy.is_choice)
+        for remedy in proposals(reported):
+            if remedy.is_choice:
+                yield from (f"{label}: {words}" for label, words in (("Repair", remedy.title), *remedy.parts))

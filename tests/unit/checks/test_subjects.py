@@ -44,7 +44,7 @@ def test_js027_fault_a_stream_on_the_subject_of_a_service(subject: str) -> None:
     finding = only("JS027", having(stream("AUDIT", 1, 5, {"subjects": [subject]}), PRICES))
     assert finding.title == "Stream AUDIT acknowledges requests to the service on shop.prices.*"
     assert (finding.severity, finding.remedies[0].lines) == (Severity.ERROR, ("nats stream edit AUDIT --no-ack -f",))
-    # the screen puts "Otherwise:" before it
+    # the screen puts "Else:" before it
     assert finding.remedies[1].title.startswith("Change the subjects")
 
 

@@ -128,7 +128,7 @@ CRITICAL  The setup wizard ran on node3 separately: 2 identities in one    ID004
     like it); node3 has no route
 
   Fix: Copy symphony.config and nats.config from node1 to node3, then restart it
-    (destructive)
+       (destructive)
     cp -a /srv/node3/storage /srv/node3/storage.before &&
     scp node1:/srv/node1/symphony.config node1:/srv/node1/nats.config /srv/node3/ &&
     sudo systemctl restart symphony
@@ -245,7 +245,7 @@ CRITICAL  The setup wizard ran on node3 separately: 2 identities in one    ID004
     warning RT006 node3 has no route
 
   Fix: Copy symphony.config and nats.config from node1 to node3, then restart it
-    (destructive)
+       (destructive)
     cp -a /srv/node3/storage /srv/node3/storage.before &&
     scp node1:/srv/node1/symphony.config node1:/srv/node1/nats.config /srv/node3/ &&
     sudo systemctl restart symphony
@@ -258,7 +258,7 @@ CRITICAL  The setup wizard ran on node3 separately: 2 identities in one    ID004
           cluster
 
 Next: Copy symphony.config and nats.config from node1 to node3, then restart it
-  (destructive)
+      (destructive)
   cp -a /srv/node3/storage /srv/node3/storage.before &&
   scp node1:/srv/node1/symphony.config node1:/srv/node1/nats.config /srv/node3/ &&
   sudo systemctl restart symphony
@@ -397,3 +397,9 @@ def test_the_manual_steps_of_another_problem_do_not_compete_with_the_repair():
     offered = builder.found("XX001", "x", "X", remedies=(Remedy("Do", (), fix_arguments=("symphony-doctor", "fix")),))
     assert "run --wait" in screen(builder.report(other))
     assert screen(builder.report(offered, other)).count("symphony-doctor") == 1
+
+
+def test_each_part_of_a_remedy_has_a_line_of_its_own():
+    remedy = Remedy("Scale to 3 replicas", (), after=("SV003",), preconditions=("Save it",), costs=("A pause",))
+    report = builder.report(builder.found("XX001", "x", "Stream S has 1 replica", remedies=(remedy,)))
+    assert "  Fix:   Scale to 3 replicas\n  After: SV003\n  First: Save it\n  Cost:  A pause\n" in screen(report)
