@@ -14,13 +14,13 @@ from symphony_doctor.engine.gating import COMING_BACK, Gating
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.copies import Copies
-from symphony_doctor.model.finding import Remedy, Risk, with_condition
+from symphony_doctor.model.finding import Remedy, Risk, with_condition, with_precondition
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.lost_machines import peers_to_start_first
 from symphony_doctor.safety.prediction import Loss, Prediction
 from symphony_doctor.safety.premises import check_premises
-from symphony_doctor.safety.refusal import condition, copy_condition, copy_refusal, operations, refusal
+from symphony_doctor.safety.refusal import copy_preconditions, copy_refusal, operations, preconditions, refusal
 from symphony_doctor.steps.earlier_commands import with_procedure
 
 
@@ -65,10 +65,10 @@ def _with_copies_kept(remedy: Remedy, copies: Copies) -> Remedy:
     if cost.is_free:
         return remedy
     if cost.conflicts and not cost.is_choice:
-        return Remedy(copy_refusal(cost), (), refused_action=remedy.action)
+        return replace(copy_refusal(cost), refused_action=remedy.action)
     # a destructive procedure needs a confirmation by name; an action would set its own risk
     return replace(
-        with_condition(f"{copy_condition(cost)} Then:", remedy),
+        with_precondition(remedy, *copy_preconditions(cost)),
         risk=Risk.DESTRUCTIVE,
         action=None,
         parameters=(),
@@ -98,5 +98,5 @@ def _checked(remedy: Remedy, prediction: Prediction, procedures: Mapping[str, st
             code = procedures.get(name) or procedures.get(loss.node)
             return Remedy(refusal(operation, replace(loss, node=name), code), (), refused_action=remedy.action)
         if loss is not None:
-            return with_condition(f"{condition(operation, forecast)} Then:", remedy)
+            return with_precondition(remedy, *preconditions(operation, forecast))
     return remedy

@@ -8,14 +8,15 @@ from typing import Final
 
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.copies import Conflict, Cost
+from symphony_doctor.model.finding import Remedy
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.model.steps import AnyStep
-from symphony_doctor.model.words import join_names
+from symphony_doctor.model.words import join_names, plural
 from symphony_doctor.safety.prediction import Danger, Forecast, Loss, PossibleLoss
 from symphony_doctor.safety.second_copies import UNKNOWN_SECOND_COPIES
 
 _MAX_NAMED_STREAMS: Final = 3
-"""Streams whose numbers a title shows."""
+"""Streams whose numbers a remedy shows."""
 
 
 def operations(steps: Iterable[AnyStep]) -> dict[Operation, tuple[str, ...]]:
@@ -49,7 +50,7 @@ def objection(operation: Operation, forecast: Forecast) -> str:
     first_risk = risks[0]
     if isinstance(first_risk, Loss):
         return refusal(operation, first_risk)
-    return condition(operation, forecast)
+    return " ".join(f"First {task[0].lower()}{task[1:]}." for task in preconditions(operation, forecast))
 
 
 def danger_words(loss: Loss | PossibleLoss) -> str:
@@ -72,70 +73,65 @@ def danger_words(loss: Loss | PossibleLoss) -> str:
         Danger.FILES_GONE: f"it leads {streams} but has no files for {pronoun}",
         Danger.OTHER_HISTORY: f"a replica with different messages could replace {streams}",
         Danger.SEPARATION: "it would leave the cluster, because its nats.config was changed",
-        Danger.SECOND_COPY: f"the server would delete its second copy of {streams}, made under another node's name. "
-        "While it is stopped, move that copy out of its store",
+        Danger.SECOND_COPY: f"the server would delete its second copy of {streams}, made under another node's name, "
+        "unless you move that copy out of its store while it is stopped",
         Danger.UNFINISHED_COPY: "the copy of a store to it is not complete",
         Danger.OTHER_IDENTITY: "its files have another identity than its data",
         Danger.LOCKOUT: f"the operator JWT in its nats.config does not trust the owners of {streams}",
     }[loss.danger]
 
 
-def condition(operation: Operation, forecast: Forecast) -> str:
-    """Return the instruction to verify that a step with an unknown effect loses no data."""
+def preconditions(operation: Operation, forecast: Forecast) -> tuple[str, ...]:
+    """Return what to verify, so that a step with an unknown effect loses no data."""
     renamed = [node for node, missing in forecast.unknown if missing == UNKNOWN_SECOND_COPIES]
-    other_nodes = [node for node, missing in forecast.unknown if missing != UNKNOWN_SECOND_COPIES]
-    sentences = []
+    others = ", ".join(dict.fromkeys(node for node, missing in forecast.unknown if missing != UNKNOWN_SECOND_COPIES))
+    tasks = []
     if renamed:
-        sentences.append(
-            f"First make sure that no stream with one replica has a second copy on {join_names(renamed)}, made under "
-            "another node's name. The start deletes it."
+        tasks.append(
+            f"Make sure that no stream with one replica has a second copy on {join_names(renamed)}, made under "
+            "another node's name: the start deletes it"
         )
-    if other_nodes:
-        sentences.append(_store_condition(operation, other_nodes))
-    return " ".join(sentences)
-
-
-def _store_condition(operation: Operation, nodes: Iterable[str]) -> str:
-    """Return the instruction to check the stores of some nodes before they start or are removed."""
-    names = ", ".join(dict.fromkeys(nodes))
-    if operation is Operation.START:
-        return (
-            f"First make sure that storage/jetstream on {names} is not empty. If its disks are new, copy the storage "
-            "of a node with the data to it before the start."
+    if others and operation is Operation.START:
+        tasks.append(
+            f"Make sure that storage/jetstream on {others} is not empty; to new disks, copy the storage of a node "
+            "with the data"
         )
-    return f"First make sure that no stream has its only copy on {names}."
+    elif others:
+        tasks.append(f"Make sure that no stream has its only copy on {others}")
+    return tuple(tasks)
 
 
-def copy_refusal(cost: Cost) -> str:
-    """Return the message that refuses to discard replicas, because they have messages that the remaining ones lack."""
+def copy_refusal(cost: Cost) -> Remedy:
+    """Return the refusal to discard replicas, because they have messages that the remaining ones lack."""
     nodes = join_names(dict.fromkeys(conflict.node for conflict in cost.conflicts))
-    return f"Keep the data of {nodes}. It has messages that would be lost. {_describe_conflicts(cost.conflicts)}"
+    title = f"Keep the data of {nodes}, which has messages that would be lost"
+    return Remedy(title, (), follow_ups=_comparisons(cost.conflicts))
 
 
-def copy_condition(cost: Cost) -> str:
-    """Return the instruction to decide or verify before replicas of streams are discarded; empty if none is needed.
+def copy_preconditions(cost: Cost) -> tuple[str, ...]:
+    """Return what to decide or verify before replicas of streams are discarded.
 
     ``cost.conflicts`` are the replicas with messages that the remaining ones lack. ``cost.unknown`` are the streams
     whose replicas could not be compared.
     """
-    sentences = []
+    tasks: list[str] = []
     if cost.conflicts:
         nodes = join_names(dict.fromkeys(conflict.node for conflict in cost.conflicts))
-        sentences.append(f"First decide whether to give up messages of {nodes}. {_describe_conflicts(cost.conflicts)}.")
+        tasks += (*_comparisons(cost.conflicts), f"Decide whether to give up messages of {nodes}")
     if cost.unknown:
         names = list(dict.fromkeys(stream.name for stream in cost.unknown))
         shown = names[:_MAX_NAMED_STREAMS]
         if len(names) > _MAX_NAMED_STREAMS:
             shown.append(f"{len(names) - _MAX_NAMED_STREAMS} more")
-        sentences.append(
-            f"First make sure that the copies that stay have all messages of {join_names(shown)}. The doctor could "
-            "not compare them."
+        tasks.append(
+            f"Make sure that the copies that stay have all messages of {join_names(shown)}: the doctor could not "
+            "compare them"
         )
-    return " ".join(sentences)
+    return tuple(tasks)
 
 
-def _describe_conflicts(conflicts: Iterable[Conflict]) -> str:
-    """Return sentences with the message counts of the discarded and the kept copies, for the first few streams."""
+def _comparisons(conflicts: Iterable[Conflict]) -> tuple[str, ...]:
+    """Return a task with the message counts of the discarded and the kept copies, for each of the first streams."""
     # by account and stream name, phrases such as "5 messages up to 7 on node1"
     phrases_by_stream: dict[tuple[str, str], list[str]] = {}
     # system buckets last: they help least with the decision
@@ -145,10 +141,10 @@ def _describe_conflicts(conflicts: Iterable[Conflict]) -> str:
         phrases.append(f"{discarded} on {conflict.node}")
         if conflict.kept is not None:
             phrases.append(f"{conflict.kept.numbers} on {conflict.kept.node}")
-    sentences = []
-    for (_, name), phrases in islice(phrases_by_stream.items(), _MAX_NAMED_STREAMS):
-        unique_phrases = dict.fromkeys(phrases)
-        sentences.append(f"{name} has {join_names(unique_phrases)}")
+    tasks = [
+        f"Compare the copies: {name} has {join_names(dict.fromkeys(phrases))}"
+        for (_, name), phrases in islice(phrases_by_stream.items(), _MAX_NAMED_STREAMS)
+    ]
     if len(phrases_by_stream) > _MAX_NAMED_STREAMS:
-        sentences.append(f"Other streams with such messages: {len(phrases_by_stream) - _MAX_NAMED_STREAMS}")
-    return ". ".join(sentences)
+        tasks.append(f"Compare those of {plural(len(phrases_by_stream) - _MAX_NAMED_STREAMS, 'more stream')}")
+    return tuple(tasks)

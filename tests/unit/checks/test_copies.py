@@ -117,8 +117,8 @@ def test_a_person_decides_where_each_copy_can_have_messages_of_its_own(copies: t
     assert all(each.decision for each in found("JS016", cluster))
     for remedy in shown(cluster).values():
         assert remedy.risk is Risk.DESTRUCTIVE
-        assert remedy.title.startswith("First decide whether to give up messages of ")
-        assert f"{copies[0][0]} messages up to 220" in remedy.title
+        assert "First: Decide whether to give up messages of " in remedy.text
+        assert f"{copies[0][0]} messages up to 220" in remedy.text
 
 
 @pytest.mark.parametrize(
@@ -132,7 +132,7 @@ def test_a_person_decides_where_each_copy_can_have_messages_of_its_own(copies: t
 def test_a_decision_between_copies_holds_while_clients_write(stream, copies, is_same) -> None:
     def step_for(streams: Mapping[str, tuple[Numbers, ...]]) -> Step:
         (remedy,) = shown(with_numbers(streams)).values()
-        return Step("procedure", (), remedy.title, "the cluster", (), remedy.risk)
+        return Step("procedure", (), remedy.text, "the cluster", (), remedy.risk)
 
     confirmed = step_for({FIRST: ((200, 21, 220), SHORT, SHORT)})
     fresh = step_for({stream: copies})
@@ -500,7 +500,7 @@ def test_js016_fault_only_the_leader_of_a_work_queue_has_removed_the_jobs(acknow
     reported = replace(cluster.nodes[0].jetstream.get(), consumers=(worker,))
     remedies = shown(changed(cluster, "node1", jetstream=Seen(reported, "JSZ")))
     assert remedies.keys() == named
-    assert {each.title.startswith("First decide") for each in remedies.values()} == {bool(acknowledged)}
+    assert {"First: Decide" in each.text for each in remedies.values()} == {bool(acknowledged)}
 
 
 def busy_interest_stream(waiting: int) -> Cluster:
@@ -626,7 +626,7 @@ STEPS = {
 def test_no_remedy_replaces_a_whole_copy_by_a_short_one(how: str) -> None:
     remedy = guarded(with_numbers({FIRST: (SHORT, WHOLE, (100, 1, 220))}), STEPS[how], "stream.set-replicas")
     assert remedy.title.startswith("Keep the data of node2")
-    assert "220 messages up to 220 on node2" in remedy.title
+    assert "220 messages up to 220 on node2" in remedy.text
     assert "187 messages up to 220 (33 deleted) on node1" in remedy.title
     assert (remedy.commands, remedy.action, remedy.refused_action) == ((), None, "stream.set-replicas")
 
@@ -642,7 +642,7 @@ def test_a_copy_without_messages_of_its_own_may_be_given_up(how: str, other: Num
 def test_a_copy_that_was_not_seen_counts_as_a_risk(how: str) -> None:
     cluster = changed(healthy(), "node2", jetstream=Missing(State.UNREACHABLE, "it did not respond"))
     remedy = guarded(rebuilt(cluster, cluster.nodes), STEPS[how], "stream.set-replicas")
-    assert remedy.title.startswith(f"First make sure that the copies that stay have all messages of {FIRST}")
+    assert remedy.preconditions[0].startswith(f"Make sure that the copies that stay have all messages of {FIRST}")
     assert (remedy.risk, remedy.action) == (Risk.DESTRUCTIVE, None)
 
 

@@ -54,7 +54,7 @@ def test_the_procedure_that_avoids_the_loss_is_shown() -> None:
 def test_what_is_unknown_is_a_condition() -> None:
     """The disks of the two were not looked at: they may be new."""
     first = remedies_of(two_down(UNSEEN), "QU001")[0]
-    assert first.title.startswith("First make sure that storage/jetstream on node1, node2 is not empty")
+    assert first.preconditions[0].startswith("Make sure that storage/jetstream on node1, node2 is not empty")
     assert first.commands
 
 
