@@ -4,19 +4,25 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from pathlib import Path
+from typing import Final
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.cli.login import LoginOptions, log_in
 from symphony_doctor.cli.privileges import ask_for_remote_sudo, command_with_sudo, needs_root
 from symphony_doctor.console.interrupts import run_interruptible
+from symphony_doctor.console.invocation import is_verbose
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.evidence import Missing, Reason, State
-from symphony_doctor.sources.discovery.search import DENIED, Search
+from symphony_doctor.model.names import is_address
+from symphony_doctor.model.offers import launcher
+from symphony_doctor.model.words import join_names, plural
+from symphony_doctor.sources.discovery.search import DENIED, FoundNode, Search
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.observation import Address
 from symphony_doctor.sources.remote.host import SshHost, is_user_name
@@ -24,6 +30,19 @@ from symphony_doctor.sources.slow_reads import SlowReads
 from symphony_doctor.terminal.prose import print_notice
 
 ROOT = Path("/")
+
+_UNASKED_SECONDS: Final = 2.5
+"""The time that hosts get to respond if the user has not asked for SSH. With the cleanup, it stays below 3 seconds."""
+
+_COLUMNS: Final = 80
+
+
+class UnaskedPeers(Struct, frozen=True):
+    """The result of an attempt at SSH that the user has not asked for. ``unread`` are the hosts where it failed."""
+
+    nodes: tuple[NodeDirectory, ...] = ()
+    unread: tuple[str, ...] = ()
+    sudo: bool = False
 
 
 def add_discovered(
@@ -43,20 +62,22 @@ def add_discovered(
                 f"--node DIR. Searched:{places}"
             )
         seen: set[str] = set()
+        added: list[FoundNode] = []
         for each in search.found:
             if each.node.identity in seen:
                 print_notice(f"{option}: several services use {each.node.place}, which is read once")
             seen.add(each.node.identity)
             if all(node.identity != each.node.identity for node in nodes):
-                print_notice(f"{option}: node {_shown(each.node)}: {each.why}")
+                added.append(each)
                 nodes.append(_distinct_name(each.node, nodes))
+        print_found(added, UnaskedPeers(), f"{option}:")
         for line in search.notices:
             print_notice(f"{option}: {line}")
     return tuple(nodes)
 
 
-def discover(wanted: LoginOptions, *, offline: bool, seconds: float) -> tuple[NodeDirectory, ...]:
-    """Find the nodes to diagnose if the command line names none, and list them on standard error.
+def discover(wanted: LoginOptions, *, offline: bool, seconds: float) -> tuple[FoundNode, ...]:
+    """Find the nodes to diagnose if the command line names none.
 
     The first place with a node wins: the current directory, the nodes of this machine, the Compose project here.
     Return no node if credentials are given, and their context or NATS_URL names the servers of another cluster.
@@ -75,11 +96,58 @@ def discover(wanted: LoginOptions, *, offline: bool, seconds: float) -> tuple[No
 
         if not run_interruptible(is_any_of(servers, (each.node for each in search.found), seconds)):
             return ()
-    nodes: list[NodeDirectory] = []
+    found: list[FoundNode] = []
     for each in search.found:
-        print_notice(f"Found node {_shown(each.node)}: {each.why}")
-        nodes.append(_distinct_name(each.node, nodes))
-    return tuple(nodes)
+        found.append(replace(each, node=_distinct_name(each.node, [other.node for other in found])))
+    return tuple(found)
+
+
+def print_found(found: Sequence[FoundNode], peers: UnaskedPeers, prefix: str = "Found") -> None:
+    """Say in one line which nodes were found, and which hosts are read unasked. With ``-v``, add how and where."""
+    if not found:
+        return
+    nodes = [each.node for each in found]
+    count = plural(len(nodes), "node")
+    named = f"node {_shown(nodes[0])}" if len(nodes) == 1 else f"nodes {join_names(x.name or x.place for x in nodes)}"
+    lines = [
+        f"{prefix} {here}{_ssh_clause(peers, has_names=has_names)}"
+        for here, has_names in ((named, True), (named, False), (count, False))
+    ]
+    print_notice(printable(next((line for line in lines if len(line) <= _COLUMNS), lines[-1])))
+    if is_verbose():
+        for each in found:
+            print_notice(printable(f"  {_shown(each.node)}: {each.why}"))
+        for node in peers.nodes:
+            print_notice(printable(f"  {node.place}: a route names its host; --no-ssh leaves it out"))
+
+
+def _ssh_clause(peers: UnaskedPeers, *, has_names: bool) -> str:
+    """Return the end of the line about the nodes found; empty if no host was tried."""
+    read = list(dict.fromkeys(node.host.host for node in peers.nodes if isinstance(node.host, SshHost)))
+    working, failing = (
+        join_names(map(_short_name, hosts)) if has_names else plural(len(hosts), "host")
+        for hosts in (read, peers.unread)
+    )
+    if not read:
+        return f"; tried SSH, but cannot read {failing}" if peers.unread else ""
+    return f"; reading {working} through SSH" + (f", but cannot read {failing}" if peers.unread else "")
+
+
+def _short_name(host: str) -> str:
+    return host if is_address(host) else host.partition(".")[0]
+
+
+def try_peers(known: tuple[NodeDirectory, ...], *, sudo: bool, seconds: float) -> UnaskedPeers:
+    """Return the peers of this machine's nodes on the hosts where SSH and sudo work at once, and without a question."""
+    if any(node.container is not None for node in known):
+        return UnaskedPeers()
+    from symphony_doctor.sources.discovery.peers import find_peers
+
+    login = SshHost("", sudo=sudo or launcher().is_under_sudo, is_unasked=True)
+    peers = run_interruptible(find_peers(known, (), login, dict(os.environ), min(seconds, _UNASKED_SECONDS)))
+    failed = [node.host.host for node in peers.nodes if node.failure and isinstance(node.host, SshHost)]
+    nodes = tuple(node for node in peers.nodes if node.failure is None)
+    return UnaskedPeers(nodes, tuple(sorted({*failed, *peers.empty})), login.sudo)
 
 
 def with_peers(

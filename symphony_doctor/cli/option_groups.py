@@ -11,7 +11,7 @@ from symphony_doctor.cli.suggestions import SuggestingGroup
 GROUPS: Final = {
     "The request": ("of_account", "of_bucket", "of_stream", "of_subject", "of_consumer", "as_user", "listen"),
     "What to diagnose": (
-        *("ssh", "nodes", "local", "docker", "kubernetes", "servers", "bundles", "inventory", "profile"),
+        *("ssh", "no_ssh", "nodes", "local", "docker", "kubernetes", "servers", "bundles", "inventory", "profile"),
         *("no_inventory", "urls", "load_balancers", "logs", "sudo", "debug_pods"),
     ),
     "Access to NATS": (

@@ -9,8 +9,17 @@ from pathlib import Path
 from typing import Any
 
 from msgspec import Struct
+from msgspec.structs import replace
 
-from symphony_doctor.cli.discovery import add_discovered, discover, labelled_in, with_peers
+from symphony_doctor.cli.discovery import (
+    UnaskedPeers,
+    add_discovered,
+    discover,
+    labelled_in,
+    print_found,
+    try_peers,
+    with_peers,
+)
 from symphony_doctor.cli.inventory import (
     InventoryTargets,
     LoadedInventory,
@@ -25,6 +34,7 @@ from symphony_doctor.cli.login import LoginOptions, log_in
 from symphony_doctor.cli.paths import balancer_file, in_full, log_file, node_directories
 from symphony_doctor.cli.privileges import ask_for_remote_sudo, command_with_sudo, has_node_here
 from symphony_doctor.cli.user_path import expanded
+from symphony_doctor.console.invocation import carry
 from symphony_doctor.errors import NoClusterError, UsageError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.judging import DEFAULT_JUDGING
@@ -66,8 +76,11 @@ class Target(Struct, frozen=True):
         return self.timeout or 5.0
 
 
-def request_of(target: Target, *, is_for_change: bool = False) -> Request:
-    """Build the request from options, inventory and discovered nodes. Raises ``UsageError`` or ``InputError``."""
+def request_of(target: Target, *, is_for_change: bool = False, tries_ssh: bool = False) -> Request:
+    """Build the request from options, inventory and discovered nodes. Raises ``UsageError`` or ``InputError``.
+
+    With ``tries_ssh``, nodes that were found on this machine bring the peers that SSH can read without a question.
+    """
     slow_reads = SlowReads(lambda line: print_notices([printable(line)])) if is_for_change else None
     ssh = target.ssh
     sudo = target.sudo
@@ -102,8 +115,9 @@ def request_of(target: Target, *, is_for_change: bool = False) -> Request:
         directories = add_discovered(
             directories, local=target.local, docker=docker, kubernetes=target.kubernetes, offline=offline
         )
+    unread_hosts: tuple[str, ...] = ()
     if not (is_named or directories or taken.servers):
-        directories = discover(wanted, offline=offline, seconds=target.seconds)
+        target, directories, unread_hosts = _discovered(target, wanted, tries_ssh=tries_ssh)
     login = log_in(wanted, {} if offline else os.environ, named=bool(directories or bundles or taken.servers))
     reached = () if offline else (*taken.servers, *login.servers)
     if not (directories or reached or bundles or public or taken.urls):
@@ -117,7 +131,7 @@ def request_of(target: Target, *, is_for_change: bool = False) -> Request:
     print_notices(
         (*inventory_lines(loaded_inventory, judging, directories, reached, wanted.said, is_named=is_named), *login.said)
     )
-    options = _options(target) | {"docker": docker, "offline": offline, "ssh": ssh}
+    options = _options(target) | {"docker": docker, "offline": offline, "ssh": target.ssh if ssh is None else ssh}
     # only existence is checked here; the report names files that cannot be read or parsed
     balancers = tuple(dict.fromkeys(map(balancer_file, target.load_balancers)))
     return Request(
@@ -145,8 +159,26 @@ def request_of(target: Target, *, is_for_change: bool = False) -> Request:
         uses_seeds=not target.no_seeds,
         options=_words(options | {"load-balancer": target.load_balancers}),
         repeated=None if given.servers or bundles else _words(options | _in_full(options, target.logs)),
+        unread_hosts=unread_hosts,
         is_named=is_named or target.inventory is not None or target.profile is not None,
     )
+
+
+def _discovered(
+    target: Target, wanted: LoginOptions, *, tries_ssh: bool
+) -> tuple[Target, tuple[NodeDirectory, ...], tuple[str, ...]]:
+    """Find the nodes of a command that names none. Return their target, them, and the hosts on which SSH has failed."""
+    found = discover(wanted, offline=target.offline, seconds=target.seconds)
+    nodes = tuple(each.node for each in found)
+    peers = UnaskedPeers()
+    if tries_ssh and nodes and target.ssh is None and not target.offline:
+        peers = try_peers(nodes, sudo=target.sudo, seconds=target.seconds)
+    print_found(found, peers)
+    if peers.nodes:
+        # the commands that the report offers must reach the same nodes
+        target = replace(target, ssh="", sudo=peers.sudo)
+        carry(cluster=cluster_options(target))
+    return target, (*nodes, *peers.nodes), peers.unread
 
 
 def _without_cluster(loaded_inventory: LoadedInventory | None) -> str:

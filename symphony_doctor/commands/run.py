@@ -43,7 +43,7 @@ from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.commands.checks import CHECKS_DIR, carry_checks
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.invocation import is_debugging
-from symphony_doctor.console.output import check_writable, is_colored, write_clean
+from symphony_doctor.console.output import check_writable, is_colored, is_interactive, write_clean
 from symphony_doctor.engine.summarise import summarise
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.patterns import lazy_pattern
@@ -178,6 +178,9 @@ WATCH: Final = OptionSet(
         "--keep", type=click.IntRange(1), metavar="N", help=f"With --capture: keep the newest N.  [default: {_KEPT}]"
     ),
 )
+NO_SSH: Final = Option(
+    "--no-ssh", is_flag=True, help="Do not try SSH to the other nodes, as `run` otherwise does at a terminal."
+)
 FIX: Final = Option("--fix", is_flag=True, help="Repair the cluster. Shows the plan and asks first.")
 REPAIRS: Final = change_options(
     DRY_RUN.but(help="With --fix: show the plan without changing anything."),
@@ -267,12 +270,17 @@ def _processor_seconds() -> float:
 
 @click.command("run", cls=GroupedCommand)
 @evidence_options(samples=1)
+@NO_SSH
 @CHECKS_AND_REPORT
 @WATCH
 @FIX
 @REPAIRS.plus(LOST)
-def command(target: Target, reporting: ReportOptions, watching: WatchOptions, options: RepairOptions, fix: bool) -> int:
+def command(
+    target: Target, reporting: ReportOptions, watching: WatchOptions, options: RepairOptions, fix: bool, no_ssh: bool
+) -> int:
     """Diagnose a cluster from its node directories, its NATS servers, or both.
+
+    At a terminal, it also reads the other nodes through SSH, if their host keys are known and nothing asks a question.
 
     \b
     Examples:
@@ -285,7 +293,12 @@ def command(target: Target, reporting: ReportOptions, watching: WatchOptions, op
       symphony-doctor run --node /opt/symphony --creds system.creds --fix
       symphony-doctor run --node /opt/symphony --creds system.creds --watch
     """  # noqa: D301 - \b keeps click from joining lines
-    return diagnose(request_of(target, is_for_change=fix), reporting, watching, options, fix=fix)
+    if no_ssh and target.ssh is not None:
+        raise UsageError("--no-ssh cannot be used with --ssh")
+    is_for_person = is_interactive() and reporting.format_ == "terminal" and reporting.output is None
+    # a repair must not widen its reach by itself, and a watch would log in again for hours
+    tries_ssh = is_for_person and not (no_ssh or fix or watching.watch)
+    return diagnose(request_of(target, is_for_change=fix, tries_ssh=tries_ssh), reporting, watching, options, fix=fix)
 
 
 def _check_options(

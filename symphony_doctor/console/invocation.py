@@ -28,6 +28,12 @@ def is_debugging() -> bool:
     return invocation is not None and invocation.debug
 
 
+def is_verbose() -> bool:
+    """Tell whether this call has ``--verbose``."""
+    context = click.get_current_context(silent=True)
+    return context is not None and bool(context.params.get("verbose"))
+
+
 def carry(**options: object) -> None:
     """Let the commands that this call offers repeat some of its options: the fields of ``Carried``."""
     click.get_current_context().with_resource(carrying(**options))

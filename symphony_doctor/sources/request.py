@@ -86,6 +86,8 @@ class Request(Struct, frozen=True):
     """the same options with full paths; ``None`` if they name servers, whose addresses can contain passwords"""
     is_named: bool = False
     """these options name the nodes; they were not found on this machine"""
+    unread_hosts: tuple[str, ...] = ()
+    """the hosts on which an unasked attempt at SSH has failed; ``--ssh`` waits longer, asks, and reports why"""
     earlier: Sample | None = None
     """the first sample, while a later one is taken"""
     verification: Verification | None = None

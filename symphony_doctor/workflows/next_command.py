@@ -121,7 +121,7 @@ def _needs_longer_timeout(gaps: Collection[Gap], cluster: Cluster, request: Requ
 
 def _needs_ssh(gaps: Collection[Gap], cluster: Cluster, request: Request) -> bool:
     """Tell whether adding ``--ssh`` could reach nodes whose files were not read."""
-    if "--ssh" in request.options:
+    if "--ssh" in request.options and not request.unread_hosts:
         return False
     unread = {node.name for node in cluster.nodes if node.directory is None}
     if any(gap.node in unread for gap in gaps) and has_other_hosts(cluster, request):

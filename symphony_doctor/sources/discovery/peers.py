@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.nats.addresses import DEFAULT_ROUTE_PORT
 from symphony_doctor.model.configuration import NatsConfig
-from symphony_doctor.model.evidence import Missing, Reason
+from symphony_doctor.model.evidence import Missing, Reason, State
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.names import is_address
@@ -29,9 +29,10 @@ from symphony_doctor.sources.discovery.routes import (
     read_nats_config,
     route_port,
 )
+from symphony_doctor.sources.discovery.search import FILES
 from symphony_doctor.sources.files.file_system import UnreachedError
 from symphony_doctor.sources.host.machine import RemoteMachine
-from symphony_doctor.sources.node.directory import USUAL_DIRECTORIES, NodeDirectory
+from symphony_doctor.sources.node.directory import CONFIG_LIMIT, USUAL_DIRECTORIES, NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts, node_hosts
 from symphony_doctor.sources.observation import Address
 from symphony_doctor.sources.remote.host import NO_DIRECTORY, SshHost, is_host_name
@@ -125,6 +126,7 @@ class _PeerSearch:
         self._entry: SshHost | None = None
         """the first host that was named without a directory, and has responded"""
         self._seconds = seconds
+        self._began = time.monotonic()
         self._visited: set[str] = set()
         self._machines: set[str] = set()
         """the addresses at which the hosts have accepted SSH"""
@@ -204,8 +206,12 @@ class _PeerSearch:
         if host.host is None:
             return []
         files = self._hosts.remote(host, host.host)
+        deadline = Deadline.when_stalled(self._seconds)
+        if self._login.is_unasked:
+            # all hosts share one timeout, also those that only a peer names
+            deadline.at = self._began + self._seconds
         try:
-            paths = await files.settle(partial(self._directories, files), Deadline.when_stalled(self._seconds))
+            paths = await files.settle(partial(self._directories, files), deadline)
         except (UnreachedError, TimeoutError) as error:
             node = replace(host, directory=self._likely[0])
             late = Missing.of(Reason.TIMED_OUT, detail="while searching for the node")
@@ -227,5 +233,10 @@ class _PeerSearch:
         return is_address(name) or await names_and_addresses(name, self._seconds) != {name.lower()}
 
     def _directories(self, files: RemoteFiles) -> list[Path]:
-        """Return the directories of the nodes on a host."""
-        return node_directories_on(RemoteMachine(files), self._likely)
+        """Return the directories of the nodes on a host. Unasked, raise ``UnreachedError`` if one is closed."""
+        directories = node_directories_on(RemoteMachine(files), self._likely)
+        if self._login.is_unasked:
+            for content in [files.read_file(path / name, CONFIG_LIMIT) for path in directories for name in FILES]:
+                if isinstance(content, Missing) and content.state is State.DENIED:
+                    raise UnreachedError(content)
+        return directories

@@ -37,6 +37,8 @@ class SshHost(Struct, frozen=True):
     sudo: bool = False
     jump: str | None = None
     """the ``address`` of the host through which it is reached"""
+    is_unasked: bool = False
+    """the user has not asked for SSH, so the host needs a known key, and gets no password and no second attempt"""
 
     program: ClassVar[str] = "ssh"
 

@@ -117,7 +117,7 @@ async def unlock_sudo(
     may_ask = may_ask and has_terminal()
     if not may_ask and not accepted_passwords:
         return False
-    with_sudo = {host.url: host for host in hosts if isinstance(host, SshHost) and host.sudo}
+    with_sudo = {host.url: host for host in hosts if isinstance(host, SshHost) and host.sudo and not host.is_unasked}
     if may_ask and not _hosts.refusal:
         # these have rejected only the password of another host
         for url in with_sudo.keys() & _hosts.with_own_password:

@@ -243,7 +243,8 @@ class RemoteSession:
             await self._start(words, child_environment(self.environment))
             self._send(script_lines(reading_script))
             return
-        await choose_login(host, self.environment, deadline.remaining)
+        if not await choose_login(host, self.environment, deadline.remaining) and host.is_unasked:
+            raise UnreachedError(Missing.of(Reason.NO_CONNECTION, self.where, "the SSH login failed"))
         # each of these steps can be a login of its own
         if deadline.remaining:
             deadline.note_progress()

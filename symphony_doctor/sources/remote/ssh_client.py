@@ -37,6 +37,12 @@ _DEFAULT_OPTIONS: Final = (
     *("-o", "LogLevel=ERROR"), *("-o", "ServerAliveInterval=15"),
 )  # fmt: skip
 
+# whatever the user's configuration allows: known_hosts stays as it is, and no machine but the node is contacted
+_UNASKED_OPTIONS: Final = (
+    *("-o", "StrictHostKeyChecking=yes"), *("-o", "UpdateHostKeys=no"), *("-o", "CheckHostIP=no"),
+    *("-o", "ProxyCommand=none"),
+)  # fmt: skip
+
 _EXPORTS: Final = "SYMPHONY_DOCTOR_SSH_EXPORTS"
 """The caller's variables as a shell command. They take effect only after root's privileges are gone."""
 
@@ -51,11 +57,14 @@ _chosen_users: dict[str, SudoCaller | None] = {}
 """The user that ssh runs as, by the URL of a host. ``None`` is the doctor's own user."""
 
 
-async def choose_login(host: SshHost, environment: Mapping[str, str], seconds: float = CONNECT_SECONDS) -> None:
-    """Under sudo, find out whether root or the caller of sudo can log in on ``host``. The result is kept."""
+async def choose_login(host: SshHost, environment: Mapping[str, str], seconds: float = CONNECT_SECONDS) -> bool:
+    """Under sudo, find out whether root or the caller of sudo can log in on ``host``. The result is kept.
+
+    Return false if this call has tried to log in, and failed.
+    """
     caller = sudo_caller(environment)
     if caller is None or host.url in _chosen_users:
-        return
+        return True
     try:
         async with asyncio.timeout(seconds):
             # a login as root that cannot succeed would only alarm those who read the host's log
@@ -66,13 +75,14 @@ async def choose_login(host: SshHost, environment: Mapping[str, str], seconds: f
                 status, _, printed = await _run(words, _environment(user, environment))
                 if status != SSH_FAILED:
                     _chosen_users[host.url] = user
-                    return
+                    return True
                 errors += printed.lower()
     except (OSError, TimeoutError):
-        return
+        return False
     # a host that is down gets another try, but repeated failed logins can get this machine banned
     if any(words in errors for words in _REJECTED):
         _chosen_users[host.url] = _user_of(host, environment)
+    return False
 
 
 def ssh_command(
@@ -125,7 +135,8 @@ def _words(
         program = (*_as_user(user), "/bin/sh", "-c", _WITH_EXPORTS, "sh", "ssh")
     timeout = ("-o", f"ConnectTimeout={max(1, math.ceil(connect_seconds))}")
     there = () if remote_command is None else (remote_command,)
-    return (*program, *options, *_DEFAULT_OPTIONS, *timeout, *host.options, "--", host.destination, *there)
+    defaults = (*_DEFAULT_OPTIONS, *(_UNASKED_OPTIONS if host.is_unasked else ()))
+    return (*program, *options, *defaults, *timeout, *host.options, "--", host.destination, *there)
 
 
 def _as_user(user: SudoCaller) -> tuple[str, ...]:

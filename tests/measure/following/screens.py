@@ -143,7 +143,7 @@ class Screen:
 
     def says(self, pattern: str) -> bool:
         """Tell whether the text matches, wherever its lines break. The notice of how a node was found is no advice."""
-        text = re.sub(r"(?m)^Found node .*(\n  .*)*", "", self.text)
+        text = re.sub(r"(?m)^Found (\d+ )?nodes?\b.*(\n  .*)*", "", self.text)
         return re.search(pattern, " ".join(text.split())) is not None
 
 
