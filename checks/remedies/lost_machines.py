@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Sequence
 
+from msgspec.structs import replace
 from symphony_doctor.api import Cluster, Doctor, Node, Operation, Prediction, Remedy, Risk, Seen, peer_id, pod_of
 from symphony_doctor.internal_api import (
     MIN_FAULT_TOLERANT,
@@ -32,7 +33,7 @@ def replace_machines(cluster: Cluster, emptied: Collection[str] = (), loss: str 
 
     A peer of the meta group is lost if its host is unreachable, if it has a successor (a node that can take its place),
     or if it is one of the ``emptied`` nodes, whose disks are blank. For a peer without a successor, the command has a
-    placeholder for a new host. ``loss`` is a sentence for the title about the data that would be lost.
+    placeholder for a new host. ``loss`` is the cost: a statement about the data that would be lost.
     """
     peers = stored_peers(cluster)
     # the peers that run and still have their stores
@@ -65,45 +66,62 @@ def replace_machines(cluster: Cluster, emptied: Collection[str] = (), loss: str 
         model = unreachable[0] if unreachable else staying[-1]
         directories.append(_directory_on_host(host, model))
     lost_names = sorted(name_of(cluster, peer) or "NAME" for peer in missing_peers)
-    title = _title(lost_names, [node.name for node in successors], placeholders, is_any_unreachable=bool(unreachable))
-    if torn:
-        names = listing(node.name for node in torn)
-        title += f" this. It also refills {names}, whose Raft state is gone"
-    if loss:
-        title += f". {loss}"
-    return (Remedy(title, (_join_command(cluster, directories, lost_names),), Risk.DISRUPTIVE),)
+    remedy = _replacement(
+        lost_names, [node.name for node in successors], placeholders, is_any_unreachable=bool(unreachable)
+    )
+    refill = f"The Raft state of {listing(node.name for node in torn)} is gone, so the same command refills its store"
+    return (
+        replace(
+            remedy,
+            commands=(_join_command(cluster, directories, lost_names),),
+            costs=(*((loss,) if loss else ()), *((refill,) if torn else ())),
+        ),
+    )
 
 
 def give_up_nodes(cluster: Cluster, names: Sequence[str]) -> Remedy:
-    """Return the way out if nodes that are down never return, while the others have a quorum, with what it loses.
+    """Return the way out if peers that are down never return, while the others have a quorum, with what it loses.
 
-    A single node is removed if enough others remain. Otherwise new machines replace them.
+    Peers that are no nodes any more are removed, and so is a single node if enough others remain. Otherwise new
+    machines replace them.
     """
     gone = [node for node in cluster.nodes if node.name in names]
     staying = _local_first(node for node in cluster.nodes if node.name not in names)
-    them = verb(len(names), "it", "them")
+    peers = listing(names)
     steps: tuple[Doctor, ...] = ()
-    if len(gone) == 1 and len(staying) >= MIN_FAULT_TOLERANT:
-        way = "remove it"
+    preconditions: tuple[str, ...] = ()
+    if not gone or (len(names) == 1 and len(staying) >= MIN_FAULT_TOLERANT):
+        title = f"Remove {peers} from the cluster"
         has_reports = any(isinstance(node.server, Seen) for node in staying)
         access = ("--temporary-keys",) if has_reports else ("--system-key", "--temporary-keys")
         # the peer id stands for a name that looks like an option
-        name = peer_id(gone[0].peer_name) if names[0].startswith("-") else names[0]
-        steps = (Doctor("remove-node", (name, *access)),)
+        arguments = [Prediction(cluster).peer(name) if name.startswith("-") else name for name in names]
+        steps = tuple(Doctor("remove-node", (name, *access)) for name in arguments)
     elif _can_join_replace(staying, len(gone)):
         hosts = _host_placeholders(len(gone))
-        way = f"install Symphony on {listing(hosts)} and replace {them}"
+        title = f"Replace {peers} with {listing(hosts)}"
+        preconditions = (f"Install Symphony on {listing(hosts)}",)
         directories = [*map(directory_argument, staying), *(_directory_on_host(host, staying[-1]) for host in hosts)]
         steps = (_join_command(cluster, directories, [node.peer_name for node in gone]),)
     elif any(pod_of(node) for node in cluster.nodes):
-        way = f"start {them} with the same name on an empty volume"
+        title = f"Start {peers} with the same name on an empty volume"
     else:
-        way = f"replace {them} with `join --replace`; this shows its arguments"
+        title = f"Read all nodes, to get the arguments with which `join --replace` replaces {peers}"
         steps = (READ_ALL,)
-    title = f"If {listing(names)} {verb(len(names), 'is', 'are')} permanently lost, {way}"
+    loss = removal_loss(cluster, names)
     return Remedy(
-        f"{title}. Giving {them} up {removal_loss(cluster, names)}", steps, Risk.DESTRUCTIVE, is_alternative=True
+        title,
+        steps,
+        Risk.DESTRUCTIVE,
+        is_alternative=True,
+        condition=_are_lost(names),
+        preconditions=preconditions,
+        costs=(f"Giving {verb(len(names), 'it', 'them')} up {loss}",),
     )
+
+
+def _are_lost(names: Sequence[str]) -> str:
+    return f"{listing(names)} {verb(len(names), 'is', 'are')} permanently lost"
 
 
 def removal_loss(cluster: Cluster, names: Sequence[str]) -> str:
@@ -160,8 +178,14 @@ def follow_moved_node(cluster: Cluster) -> tuple[Remedy, ...]:
     else:
         destination = _NEW_HOST
         directories.append(_directory_on_host(_NEW_HOST, node))
-    title = f"If {node.name} has moved to {destination}, update the routes"
-    return (Remedy(title, (_join_command(cluster, directories, [node.peer_name]),), Risk.DISRUPTIVE),)
+    return (
+        Remedy(
+            f"Update the routes to {node.name}",
+            (_join_command(cluster, directories, [node.peer_name]),),
+            Risk.DISRUPTIVE,
+            condition=f"{node.name} has moved to {destination}",
+        ),
+    )
 
 
 def _join_command(cluster: Cluster, directories: list[str], replaced: list[str]) -> Doctor:
@@ -221,24 +245,28 @@ def _added_later(cluster: Cluster, members: Collection[Node], missing: frozenset
     return added if original_count > len(missing) else []
 
 
-def _title(lost: list[str], successors: list[str], placeholders: list[str], *, is_any_unreachable: bool) -> str:
-    """Return the title for replacing the ``lost`` peers.
+def _replacement(
+    lost: list[str], successors: list[str], placeholders: list[str], *, is_any_unreachable: bool
+) -> Remedy:
+    """Return the remedy that replaces the ``lost`` peers, without its command.
 
     ``successors`` are the existing nodes that take their places; a node with a blank disk can succeed itself.
     ``placeholders`` stand for machines that do not exist yet. With ``is_any_unreachable``, a lost machine may only be
     switched off, so a title with placeholders first asks to start it.
     """
+    if not placeholders and successors == lost:
+        condition = f"the old {verb(len(lost), 'disk is', 'disks are')} lost"
+        return Remedy(f"Fill {listing(successors)} from the other nodes", (), Risk.DISRUPTIVE, condition=condition)
     if not placeholders:
-        if successors == lost:
-            disks_are = verb(len(lost), "disk is", "disks are")
-            return f"If the old {disks_are} lost, fill {listing(successors)} from the other nodes"
-        condition = f"If {listing(lost)} {verb(len(lost), 'is', 'are')} permanently lost"
-        return f"{condition}, replace {verb(len(lost), 'it', 'them')} with {listing(successors)}"
+        title = f"Replace {listing(lost)} with {listing(successors)}"
+        return Remedy(title, (), Risk.DISRUPTIVE, condition=_are_lost(lost))
     # a peer that succeeds itself still has its machine
     absent = [name for name in lost if name not in successors]
-    machines = verb(len(absent), f"the machine of {absent[0]}", f"the machines of {listing(absent)}")
-    if is_any_unreachable:
-        opening = f"Start {machines}. If {verb(len(absent), 'it is', 'they are')}"
-    else:
-        opening = f"If {listing(absent)} {verb(len(absent), 'is', 'are')}"
-    return f"{opening} lost, install Symphony on {listing(placeholders)} and run"
+    hosts = listing(placeholders)
+    if not is_any_unreachable:
+        title = f"Replace {listing(absent)} with {hosts}"
+        installation = f"Install Symphony on {hosts}"
+        return Remedy(title, (), Risk.DISRUPTIVE, condition=_are_lost(absent), preconditions=(installation,))
+    machines = f"the {verb(len(absent), 'machine', 'machines')} of {listing(absent)}"
+    title = f"Start {machines}, or replace {verb(len(absent), 'it if it is', 'them if they are')} lost"
+    return Remedy(title, (), Risk.DISRUPTIVE, preconditions=(f"For a replacement, install Symphony on {hosts}",))

@@ -56,8 +56,9 @@ def streams_kept(cluster: Cluster) -> Iterator[Finding | Gap]:
     interrupted command.
 
     By hand: `symphony-doctor fix` restores the streams with their consumers. It replaces a stream that has other
-    messages only if you confirm its name, and saves it first. Only the owner of a stream can merge two copies. To give
-    up a copy, delete its directory ACCOUNT/streams/NAME in the restore point.
+    messages only if you confirm its name, and saves it first. Only the owner of a stream can merge two copies. To read
+    a copy, put a copy of its directory into `reader/jetstream/$G/streams/`, and run `nats-server -js -sd reader -a
+    127.0.0.1 -p 14222`; it needs no credentials. To give up a copy, delete its directory ACCOUNT/streams/NAME.
 
     Verify: `nats stream ls -a` lists the streams, and the directory is gone.
     """
@@ -118,12 +119,15 @@ def _lost(cluster: Cluster, lost: _StreamsByPlace) -> Finding:
         )
     ]
     if in_use := [key for key in streams if _has_messages(cluster, key)]:
-        title = (
-            f"If the cluster has other messages in {stream_names(in_use)}, choose one copy. To save and replace that "
-            "of the cluster, add --yes-destructive STREAM. To keep it, merge the kept copy as the manual describes for "
-            "second copies, and then delete its directory"
+        condition = f"the cluster has other messages in {stream_names(in_use)}"
+        remedies += (
+            Remedy(
+                "Add --yes-destructive STREAM, to save the stream of the cluster and replace it with the kept copy",
+                (),
+                condition=condition,
+            ),
+            _merge(condition=f"{condition}, and you want to keep them", follow_ups=("Delete the kept copy",)),
         )
-        remedies.append(Remedy(title, ()))
     return node_finding(
         title=f"{listing(nodes)} deleted data of {plural(len(streams), 'stream')}; the doctor has kept a copy",
         detail=f"A restore point may have the only complete copy of {stream_names(streams)}. Do not delete it.",
@@ -132,6 +136,11 @@ def _lost(cluster: Cluster, lost: _StreamsByPlace) -> Finding:
         evidence=_evidence(lost),
         remedies=remedies,
     )
+
+
+def _merge(*, condition: str = "", follow_ups: tuple[str, ...]) -> Remedy:
+    title = "Publish the missing messages again; `symphony-doctor checks explain DL009` shows how to read the copy"
+    return Remedy(title, (), condition=condition, follow_ups=follow_ups)
 
 
 def _has_messages(cluster: Cluster, key: StreamKey) -> bool:
@@ -161,11 +170,7 @@ def _second_copies(node: str, copies: _StreamsByPlace) -> Finding:
         title=f"{node} keeps a second copy of {stream_names(streams)}",
         detail="It can have acknowledged messages that the cluster lacks. Only the owner of a stream can merge them.",
         evidence=_evidence(copies),
-        remedies=Remedy(
-            "Publish the missing messages again, as the manual describes for second copies. After that, or to give "
-            f"them up, delete {listing(path for _, path in copies)} on {node}",
-            (),
-        ),
+        remedies=_merge(follow_ups=(f"Delete {listing(path for _, path in copies)} on {node}",)),
         severity=Severity.WARNING,
         is_independent=True,
     )

@@ -5,13 +5,16 @@ from __future__ import annotations
 from itertools import chain
 from typing import NamedTuple
 
+from msgspec.structs import replace
 from symphony_doctor.api import (
+    ClaimKind,
     Cluster,
     Finding,
     Gap,
     Iterator,
     Kind,
     Mapping,
+    Node,
     Prediction,
     Remedy,
     RequestEffect,
@@ -24,28 +27,31 @@ from symphony_doctor.api import (
     on_each,
     peer_id,
     plural,
+    quorum_of,
 )
 from symphony_doctor.internal_api import (
     gaps_of,
     held_by,
     is_host_unreachable,
+    is_unusable,
     items_of,
     node_finding,
     node_of,
+    with_precondition,
 )
 
 from ..common.causes import on_same_node
 from ..common.unread import find_out, unread
 from ..common.wording import listing, verb
 from ..remedies.commands import PREPARED_START
-from ..remedies.lost_machines import replace_machines
+from ..remedies.lost_machines import give_up_nodes, replace_machines
 from ..remedies.replicas import bring_back
 from ..remedies.restoring import restore_from_backup
 from ..remedies.settings import keep_name, restore_named_storage
 from ..remedies.stores import (
     restore_storage,
 )
-from .data_loss_wording import only_in_backups, stream_evidence, stream_names
+from .data_loss_wording import claim_on, only_in_backups, stream_evidence, stream_names
 
 
 @check(
@@ -73,7 +79,8 @@ def last_copy(cluster: Cluster, *, restart_seconds: int = 300) -> Iterator[Findi
     disk, counts as restarting.
 
     By hand: start the node again, add replicas with `symphony-doctor fix --select JS001`, and only then replace or
-    remove the node. If its disk is lost, `symphony-doctor join --replace` restores the streams from a backup.
+    remove the node. If its disk is lost, `symphony-doctor join --replace` restores the streams from a backup. If
+    it has left the cluster for good, `symphony-doctor remove-node` gives them up.
 
     Verify: `nats stream info STREAM` shows replicas on other nodes.
     """
@@ -86,7 +93,7 @@ def last_copy(cluster: Cluster, *, restart_seconds: int = 300) -> Iterator[Findi
     for name, streams in sorted(prediction.emptied.items()):
         if name in prediction.empty_majority or name in prediction.store_changes:
             continue  # DL002 and DL004 report these with their cause
-        yield _emptied_disk_finding(cluster, name, streams)
+        yield _emptied_disk_finding(cluster, name, streams, has_other_store=name in prediction.unused)
     for name, streams in sorted(prediction.renamed.items()):
         yield _pending_rename_finding(cluster, name, streams)
 
@@ -135,26 +142,51 @@ def _only_copy_finding(
     nodes_to_read = [name for name in unread(cluster, Kind.STORE) if name in holders or is_any_renamed]
     if nodes_to_read:
         verb_phrase = f"{verb(len(streams), 'is', 'are')} placed"
+        loss = f"that can lose {stream_names(streams)}"
         nodes = tuple(renamed[holder].node if holder in renamed else holder for holder in holders)
         remedies = [find_out(cluster, nodes_to_read, "whether the data is still there")]
     else:
         verb_phrase = verb(len(streams), "exists", "exist")
+        loss = f"the only {verb(len(streams), 'copy', 'copies')} of {stream_names(streams)} would be lost"
         nodes = holders
         remedies = [*_replace_holders(cluster, holders), bring_back(cluster, holders, streams)]
+        remedies += _give_up_removed(cluster, holders, streams, renamed)
     return node_finding(
         title=f"{plural(len(streams), 'stream')} {verb_phrase} only on {listing(holders)}",
-        detail=f"Do not replace, rename or remove {listing(holders)}: {stream_names(streams)} would be lost.",
+        detail=f"Do not replace, rename or remove {listing(holders)}: {loss}.",
         subject=Subject("node", ", ".join(holders)),
         nodes=nodes,
         evidence=stream_evidence(holders[0], "the state of the meta group", "a copy on a running node", streams),
         remedies=remedies,
+        claims=() if nodes_to_read else (claim_on(ClaimKind.ONLY_COPY, streams, holders),),
     )
 
 
-def _emptied_disk_finding(cluster: Cluster, name: str, streams: tuple[StreamKey, ...]) -> Finding:
+def _give_up_removed(
+    cluster: Cluster, holders: tuple[str, ...], streams: tuple[StreamKey, ...], renamed: Mapping[str, _RenamedServer]
+) -> tuple[Remedy, ...]:
+    """Return the remedy that removes ``holders`` that are no nodes any more; nothing if it has no quorum for that.
+
+    QU004 has the same way out for a node that is down.
+    """
+    quorum = quorum_of(cluster)
+    up = {node.name for node in cluster.nodes if node.is_up}
+    if any(cluster.node(name) or name in renamed for name in holders) or quorum.votes(up) < quorum.needed:
+        return ()
+    follow_up = (
+        f"Restore {stream_names(streams)} from a backup, or delete and create {verb(len(streams), 'it', 'them')} again"
+    )
+    cost = f"The messages of {stream_names(streams)}"
+    return (replace(give_up_nodes(cluster, holders), follow_ups=(follow_up,), costs=(cost,)),)
+
+
+def _emptied_disk_finding(
+    cluster: Cluster, name: str, streams: tuple[StreamKey, ...], *, has_other_store: bool
+) -> Finding:
     """Return the finding on a stopped node whose disk is empty, and that had the only copies of some streams."""
     return node_finding(
-        title=f"{name} had the only copy of {plural(len(streams), 'stream')}, and its disk is now empty",
+        title=f"{name} had the only copy of {plural(len(streams), 'stream')}, "
+        f"and its {'store' if has_other_store else 'disk'} is now empty",
         detail=f"If {name} starts now, {stream_names(streams)} will be created again without data. "
         "Restore its storage from a backup first.",
         nodes=(name,),
@@ -163,8 +195,9 @@ def _emptied_disk_finding(cluster: Cluster, name: str, streams: tuple[StreamKey,
             *replace_machines(cluster, emptied=(name,), loss=only_in_backups(streams)),
             restore_storage(cluster, name),
             _start_without(name, streams),
-            restore_from_backup(cluster, streams, lead=f"Last resort, second step, when {name} runs"),
+            _restore_after(f"Start {name} with its empty disk", cluster, streams),
         ),
+        claims=() if has_other_store else (claim_on(ClaimKind.LOST, streams),),
     )
 
 
@@ -233,13 +266,15 @@ def _deleted_by_renaming(cluster: Cluster, former_names: dict[str, str], streams
         evidence=stream_evidence(nodes[0], "the state of the meta group", "a copy on a running node", streams),
         remedies=(
             restore_named_storage(cluster, former_names),
-            restore_from_backup(
-                cluster,
-                streams,
-                lead="Last resort, if the streams are empty under the former server_name",
-            ),
+            _restore_after("Set the former server_name again, and check that the streams are empty", cluster, streams),
         ),
+        claims=(claim_on(ClaimKind.LOST, streams),),
     )
+
+
+def _restore_after(precondition: str, cluster: Cluster, streams: tuple[StreamKey, ...]) -> Remedy:
+    """Return the last resort that restores some streams from a backup, once a server has created them again."""
+    return replace(with_precondition(restore_from_backup(cluster, streams), precondition), is_last_resort=True)
 
 
 def _start_without(name: str, streams: tuple[StreamKey, ...]) -> Remedy:
@@ -248,9 +283,19 @@ def _start_without(name: str, streams: tuple[StreamKey, ...]) -> Remedy:
     Until then, the cluster lacks that node.
     """
     return Remedy(
-        f"Last resort, if no copy of that disk exists: Start {name}. The data of {stream_names(streams)} is then lost",
+        f"Start {name} with its empty disk",
         on_each((name,), PREPARED_START),
         Risk.DESTRUCTIVE,
+        condition="no copy of that disk exists",
+        costs=(f"{stream_names(streams)} will be empty",),
+        is_last_resort=True,
+    )
+
+
+def _shows_other_nodes(node: Node) -> bool:
+    """Tell whether a node's server reports its peers, or its nats.config has usable routes."""
+    return isinstance(node.jetstream, Seen) or (
+        bool(items_of(node.configured_routes)) and not is_unusable(node.nats_config)
     )
 
 
@@ -259,12 +304,14 @@ def _unreachable_streams(
 ) -> dict[tuple[str, ...], list[StreamKey]]:
     """Return the streams whose complete copies are all on nodes that are down or no longer configured.
 
-    Each key is the sorted names of the nodes with these copies. A stream is omitted if all those nodes are expected to
-    return: they went down less than ``restart_seconds`` ago, or the whole cluster is stopped.
+    Each key is the sorted names of the nodes with these copies. A stream is omitted if one of them is expected to
+    return: it went down less than ``restart_seconds`` ago, or the whole cluster is stopped.
     """
     configured_peers = {prediction.peer(node.name) for node in cluster.nodes}
     # a peer counts as removed only if all server names are known: a node without one could be that peer
     are_all_names_known = all(isinstance(node.server_name, Seen) for node in cluster.nodes)
+    # nor if the routes, which name the other nodes, are unknown
+    are_nodes_known = are_all_names_known and any(map(_shows_other_nodes, cluster.nodes))
     down_name_by_peer = {prediction.peer(node.name): node.name for node in cluster.nodes if node.is_down}
     is_cluster_stopped = not any(node.is_up for node in cluster.nodes)
     returning_peers = {
@@ -276,14 +323,14 @@ def _unreachable_streams(
     streams_of_renamed = set(chain.from_iterable(prediction.renamed.values()))
 
     def is_unreachable(peer: str) -> bool:
-        is_removed = are_all_names_known and peer not in configured_peers
+        is_removed = are_nodes_known and peer not in configured_peers
         return is_removed or peer in down_name_by_peer
 
     streams_by_holders: dict[tuple[str, ...], list[StreamKey]] = {}
     for key, peers in prediction.copies.items():
         if not peers or not all(is_unreachable(peer) for peer in peers):
             continue
-        if peers <= returning_peers or key in streams_of_renamed:
+        if peers & returning_peers or key in streams_of_renamed:
             continue
         holders = tuple(sorted(down_name_by_peer.get(peer) or prediction.peer_name(peer) for peer in peers))
         streams_by_holders.setdefault(holders, []).append(key)

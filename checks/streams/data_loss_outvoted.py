@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
+    ClaimKind,
     Cluster,
     EvidenceEntry,
     Finding,
@@ -47,7 +48,7 @@ from ..remedies.lost_machines import replace_machines
 from ..remedies.paths import marker_of
 from ..remedies.replacing import can_replace_others, copy_storage, has_all_replicated_streams, start_in_order
 from ..remedies.unfinished_copies import finish_copy, release
-from .data_loss_wording import MAX_EVIDENCE, only_in_backups, stream_evidence, stream_names
+from .data_loss_wording import MAX_EVIDENCE, claim_on, only_in_backups, stream_evidence, stream_names
 
 _CLOCK_SKEW_SECONDS = 2 * timing.CLOCK_TOLERANCE
 """The assumed difference between the clocks of two stopped nodes, which cannot be read."""
@@ -176,6 +177,7 @@ def _empty_majority_finding(cluster: Cluster, prediction: Prediction) -> Finding
         nodes=empty,
         evidence=evidence,
         remedies=remedies,
+        claims=(claim_on(ClaimKind.ONLY_COPY, held, holders),) if (held := held_by(cluster, *holders)) else (),
     )
 
 
@@ -216,17 +218,18 @@ def _outvoted_findings(cluster: Cluster, prediction: Prediction) -> Iterator[Fin
             remedy = copy_storage(cluster, name, others)
         else:
             remedy = Remedy(
-                f"Keep a copy of the storage of {name}. Other nodes have streams that {name} does not have, so its "
-                "storage cannot replace theirs. Decide for each stream which copy is right",
+                f"Decide for each stream which copy is right, because other nodes have streams that {name} lacks",
                 (),
+                preconditions=(f"Keep a copy of the storage of {name}",),
             )
         yield node_finding(
             title=f"{name} has the only complete copy of {plural(len(streams), 'stream')}",
             detail=f"{stream_names(streams)} {verb(len(streams), 'is', 'are')} empty or incomplete on the other nodes. "
-            f"Do not restart {name}, or it will delete its own messages.",
+            f"Do not restart {name}, or it can delete its own messages.",
             nodes=(name,),
             evidence=stream_evidence(name, "JSZ", "the same number of messages on the leader", streams),
             remedies=remedy,
+            claims=(claim_on(ClaimKind.ONLY_COPY, streams, (name,)),),
         )
 
 
@@ -276,6 +279,9 @@ def mixed_restore(cluster: Cluster, *, seconds_apart: float = 20.0) -> Iterator[
     newest_node = max(newer_copies, key=lambda name: (len(newer_copies[name]), name))
     others = tuple(name for name in sorted(stores) if name != newest_node)
     streams = sorted(newer_copies[newest_node])
+    # of five nodes, two can have the same newer streams
+    newest_nodes = [name for name, copies in sorted(newer_copies.items()) if not copies.keys().isdisjoint(streams)]
+    outvoting = [name for name in others if name not in newest_nodes]
     evidence: list[EvidenceEntry] = []
     for key in streams[:MAX_EVIDENCE]:
         evidence += newer_copies[newest_node][key].evidence
@@ -284,13 +290,14 @@ def mixed_restore(cluster: Cluster, *, seconds_apart: float = 20.0) -> Iterator[
     else:
         remedy = start_in_order(cluster, _newest_first(cluster, stores))
     yield node_finding(
-        title=f"The stores are from different times: the newest data is only on {newest_node}",
-        detail=f"Do not start the nodes yet. {listing(others)} would outvote {newest_node}, "
-        f"and its newest messages of {stream_names(streams)} would be deleted.",
+        title=f"The stores are from different times: the newest data is only on {listing(newest_nodes)}",
+        detail=f"Do not start the nodes yet. {listing(outvoting or others)} would outvote {listing(newest_nodes)}, "
+        f"and the newest messages of {stream_names(streams)} would be deleted.",
         subject=Subject("cluster", "storage"),
         nodes=(newest_node,),
         evidence=evidence,
         remedies=remedy,
+        claims=(claim_on(ClaimKind.ONLY_COPY, streams, newest_nodes),),
     )
 
 

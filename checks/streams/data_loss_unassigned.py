@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 from symphony_doctor.api import (
     NEW_META_GROUP,
+    ClaimKind,
     Cluster,
     DamagedFiles,
     EvidenceEntry,
@@ -56,7 +57,7 @@ from ..remedies.replaced_identity import move_meta_group, restore_identity
 from ..remedies.restoring import is_saved, restore_from_backup
 from ..remedies.settings import rejoin, restore_in_file
 from .data_loss_kept import lost_streams
-from .data_loss_wording import MAX_EVIDENCE, distinct_streams, stream_evidence, stream_names
+from .data_loss_wording import MAX_EVIDENCE, claim_on, distinct_streams, stream_evidence, stream_names
 
 _MAX_ACCOUNTS = 5
 """Accounts whose directories are searched for."""
@@ -224,7 +225,7 @@ def _saving_remedies(
     # only the printed steps give other nodes the identity too
     if backup.action or foreign:
         return (backup,)
-    return (adopt(names, streams), replace(backup, title=f"Or by hand: {backup.title}"))
+    return (adopt(names, streams), backup)
 
 
 def _system_account_remedies(cluster: Cluster, names: tuple[str, ...]) -> tuple[Remedy, ...]:
@@ -304,8 +305,8 @@ def streams_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
     names = stream_names(sorted(logged_stream(label) for label in deleted))
     yield node_finding(
         title=f"{listing(nodes)} deleted {_count_deleted(deleted)} that the new meta group did not know",
-        detail=f"{names} {verb(len(deleted), 'is', 'are')} lost there. Look for a copy before you create anything "
-        "again. It can be in a backup, in a disk snapshot, or on a node that has not started since.",
+        detail=f"{names} {verb(len(deleted), 'is', 'are')} gone from that store. Look for a copy before you create "
+        "anything again. It can be in a backup, in a disk snapshot, or on a node that has not started since.",
         subject=Subject("cluster", "deleted streams"),
         nodes=nodes,
         evidence=logged_lines(node_events[:MAX_EVIDENCE], "the stream is kept"),
@@ -418,4 +419,5 @@ def runs_alone(cluster: Cluster) -> Iterator[Finding | Gap]:
                 "the server deletes them within 30 s after it joins the cluster again.",
                 evidence=stream_evidence(node.name, directories.where, "served by the cluster", unserved),
                 remedies=rejoin(node),
+                claims=(claim_on(ClaimKind.WRITE_FAILS, unserved, (node.name,)),),
             )

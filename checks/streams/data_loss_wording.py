@@ -5,6 +5,8 @@ from __future__ import annotations
 from itertools import chain
 
 from symphony_doctor.api import (
+    Claim,
+    ClaimKind,
     EvidenceEntry,
     Iterable,
     StreamKey,
@@ -19,6 +21,11 @@ MAX_EVIDENCE = 200
 def only_in_backups(streams: Iterable[StreamKey]) -> str:
     """Return the sentence that only a backup can bring these streams back."""
     return f"{stream_names(streams)} can only come from a backup"
+
+
+def claim_on(kind: ClaimKind, streams: Iterable[StreamKey], nodes: Iterable[str] = ()) -> Claim:
+    """Return a claim about some streams. They must not be empty: a claim without streams is about all."""
+    return Claim(kind, tuple(nodes), streams=tuple((key.account, key.name) for key in sorted(streams)))
 
 
 def stream_names(streams: Iterable[StreamKey]) -> str:

@@ -125,7 +125,7 @@ def _outside(node: Node, size: int, streams: list[Stream], where: str) -> Findin
     names = listing(each.name for each in streams)
     return node_finding(
         title=f"{node.name} is running but is not a peer of the meta group",
-        detail="It was removed as a peer and stores no streams."
+        detail="It was removed as a peer, and the meta group places no streams on it."
         + (f" {names} {verb(len(streams), 'is', 'are')} missing a replica." if streams else ""),
         evidence=EvidenceEntry(node.name, where, "a peer of the meta group", f"not one of its {plural(size, 'peer')}"),
         remedies=Remedy(f"Wait 5 minutes until the meta leader adds {node.name} again", (_WAIT_FOR_PEERS,)),

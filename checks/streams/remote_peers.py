@@ -61,9 +61,9 @@ def meta_remote_peers(cluster: Cluster) -> Iterator[Finding | Gap]:
     is_lost = quorum.votes(quorum.members) < quorum.needed
     spare = len(quorum.members) - quorum.needed
     without = (
-        "the nodes have no quorum, and streams cannot be created or changed"
+        "the nodes would have no quorum, and streams could not be created or changed"
         if spare < 0
-        else f"the meta group tolerates {plural(spare, 'failed node') if spare else 'no failed node'}"
+        else f"the meta group would tolerate {plural(spare, 'failed node') if spare else 'no failed node'}"
     )
     names = listing(each.name for each in quorum.remote)
     yield node_finding(
@@ -80,9 +80,9 @@ def meta_remote_peers(cluster: Cluster) -> Iterator[Finding | Gap]:
             for each in quorum.remote
         ),
         remedies=Remedy(
-            "Check the gateways and the servers of the other clusters. Do not remove a peer that will return"
+            "Check the gateways and the servers of the other clusters, and remove no peer that will return"
             if lost
-            else "Check that this is intended. To keep clusters independent, use leaf nodes with separate domains",
+            else "Check that this is intended: independent clusters need leaf nodes with separate domains",
             (report("gateways"), REPORT_JETSTREAM),
         ),
         severity=Severity.ERROR if is_lost else None,

@@ -6,6 +6,8 @@ from collections import Counter
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
+    Claim,
+    ClaimKind,
     Cluster,
     EvidenceEntry,
     Finding,
@@ -39,7 +41,7 @@ from symphony_doctor.internal_api import (
     read_at,
     rebuild,
     retention,
-    with_condition,
+    with_precondition,
 )
 
 from ..common.causes import (
@@ -58,11 +60,12 @@ from ..common.causes import (
 )
 from ..common.streams import PAIR, TWO_REPLICAS, members_of, subject_of
 from ..common.unread import find_out
-from ..common.wording import account_words, by_server_name, listing, login, short_key, verb
+from ..common.wording import account_words, by_server_name, listing, short_key, verb
 from ..remedies.backups import back_up_stream, restore_stream
 from ..remedies.commands import nats, option, restart, restart_commands
 from ..remedies.replicas import refill
 from ..remedies.scaling import can_replicate, resubmit, set_replicas
+from .data_loss_wording import claim_on
 
 
 @one_sample("only an operator changes a setting")
@@ -114,17 +117,19 @@ def replicas_too_low(cluster: Cluster) -> Iterator[Finding | Gap]:
         holders = _holders(cluster, stream)
         scale = set_replicas(cluster, stream, verdict)
         detail = "The stream tolerates fewer failed nodes than the cluster."
+        claims: tuple[Claim, ...] = ()
         if had == 1 and down.issuperset(holders):
             detail = f"{listing(holders)} is down. The stream is unavailable until it is up again."
             awaited = list(holders)
+            claims = (claim_on(ClaimKind.WRITE_FAILS, (_key(stream),)),)
         elif had == 1:
-            detail = f"If {listing(holders)} fails, the data of the stream is lost."
+            detail, claims = _single_replica_risk(stream, holders)
         elif had == PAIR:
             detail = TWO_REPLICAS
         if awaited:
             is_up = f"{listing(awaited)} {verb(len(awaited), 'is', 'are')} up"
             condition = is_up if down.issuperset(awaited) else f"JetStream runs on {listing(awaited)}"
-            scale = with_condition(f"Wait until {condition}.", scale)
+            scale = with_precondition(scale, f"Wait until {condition}")
         yield node_finding(
             title=f"Stream {stream.name} has {plural(had, 'replica')}; expected {wanted}",
             detail=detail,
@@ -132,7 +137,24 @@ def replicas_too_low(cluster: Cluster) -> Iterator[Finding | Gap]:
             nodes=holders,
             evidence=EvidenceEntry(holders[0], _config_source(stream), f"num_replicas {wanted}", f"num_replicas {had}"),
             remedies=scale,
+            claims=claims,
         )
+
+
+def _single_replica_risk(stream: Stream, holders: tuple[str, ...]) -> tuple[str, tuple[Claim, ...]]:
+    """Return the detail for a stream with one replica, and its claim.
+
+    The data of a mirror is also in its origin. A stream that only a log names, or that several disks have, may be
+    anywhere.
+    """
+    if stream.config.mirror is not None or len(holders) > 1 or holders[0] not in stream.directories | stream.listed_by:
+        return f"If {listing(holders)} fails, the stream will be unavailable.", ()
+    claim = claim_on(ClaimKind.ONLY_COPY, (_key(stream),), holders)
+    return f"If the disk of {holders[0]} fails, the data of the stream would be lost.", (claim,)
+
+
+def _key(stream: Stream) -> StreamKey:
+    return StreamKey(stream.account, stream.name)
 
 
 def _holders(cluster: Cluster, stream: Stream) -> tuple[str, ...]:
@@ -149,14 +171,16 @@ def _config_source(stream: Stream) -> str:
 def _single_by_rule(cluster: Cluster, stream: Stream) -> Finding:
     """Return the note on a stream whose owner chose a setting that rules out replicas."""
     holders = _holders(cluster, stream)
+    detail, claims = _single_replica_risk(stream, holders)
     return node_finding(
         title=f"Stream {stream.name} has 1 replica; persist_mode async allows no more",
-        detail=f"If {listing(holders)} fails, the data of the stream is lost.",
+        detail=detail,
         subject=subject_of(stream),
         nodes=holders,
         evidence=EvidenceEntry(holders[0], _config_source(stream), "persist_mode default", "persist_mode async"),
         remedies=Remedy("Back up the stream regularly, or move its data to a new stream without persist_mode", ()),
         severity=Severity.INFO,
+        claims=claims,
     )
 
 
@@ -230,6 +254,7 @@ def stream_directory_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
                 for node in sorted((*lacking, *have))
             ),
             remedies=remedies,
+            claims=(claim_on(ClaimKind.ONLY_COPY, (_key(stream),), have),) if have and not unread else (),
         )
 
 
@@ -265,14 +290,16 @@ def _rejoin(cluster: Cluster, missing: tuple[_Missing, ...]) -> Remedy | None:
 
 
 def _ask_servers(lacking: Iterable[str]) -> Remedy:
-    title = (
-        f"Find out which copies are complete, with the system account. Do not restart {listing(lacking)} before that"
-    )
-    return Remedy(title, (), needs_system_account=True)
+    remedy = Remedy("Find out which copies are complete, with the system account", (), needs_system_account=True)
+    return _before_restart(lacking, remedy)
 
 
 def _read_stores(cluster: Cluster, lacking: Iterable[str], unread: tuple[str, ...]) -> Remedy:
-    return with_condition(f"Do not restart {listing(lacking)} yet.", find_out(cluster, unread, "which copies are left"))
+    return _before_restart(lacking, find_out(cluster, unread, "which copies are left"))
+
+
+def _before_restart(lacking: Iterable[str], remedy: Remedy) -> Remedy:
+    return with_precondition(remedy, f"Do not restart {listing(lacking)} yet")
 
 
 def _led_without_files(cluster: Cluster) -> Counter[str]:
@@ -312,7 +339,7 @@ def _directory_remedies(
             return (anew,)
         # it takes the place of a restart, and ``nodes`` makes it need the same consent
         anew = replace(anew, parameters=(*anew.parameters, ("nodes", ",".join(nodes))), is_choice=False)
-        return (replace(anew, title=f"{anew.title}. Scale it back also after error 10051"),)
+        return (replace(anew, follow_ups=(*anew.follow_ups, "Scale it back also after error 10051")),)
     may_lead = leader.name in nodes if leader is not None else not stream.directories
     if may_lead and unread and not stream.directories:
         return (_read_stores(cluster, nodes, unread),)
@@ -336,36 +363,33 @@ def _from_whole_copy(cluster: Cluster, stream: Stream, lacking: tuple[str, ...],
         return _save_open_files(cluster, stream)
     running = [name for name in whole if not node_of(cluster, name).is_down]
     if not running:
-        return Remedy(f"Start {listing(whole)}, which has all files. Do not restart {listing(lacking)} before that", ())
+        return _before_restart(lacking, Remedy(f"Start {listing(whole)}, which has all files", ()))
     source = node_of(cluster, running[0]).peer_name
     move = nats("stream", "cluster", "step-down", name=stream.name, options=(*option("--preferred", source), "-f"))
     parameters = (("account", stream.account), ("leader", source), ("stream", stream.name))
     action = ("stream.move-leader", parameters)
     title = f"Make {source} the leader, because it has all files, with credentials of account {account}"
     if led > 1:
-        return Remedy(
-            f"{title}. Do not restart {listing(lacking)} before you have done this for all {led} streams without files",
-            (move,),
-            Risk.DISRUPTIVE,
-            *action,
-        )
+        warning = f"Do not restart {listing(lacking)} before you have done this for all {led} streams without files"
+        return Remedy(title, (move,), Risk.DISRUPTIVE, *action, preconditions=(warning,))
     return Remedy(
-        f"{title}. Then restart {listing(lacking)}",
+        title,
         (
             replace(move, heading=f"1. Make {source} the leader"),
             *(replace(each, is_prepared=each.operation is not None) for each in restart_commands(lacking)),
         ),
         Risk.DISRUPTIVE,
         *action,
+        follow_ups=(f"Restart {listing(lacking)}",),
     )
 
 
 def _save_open_files(cluster: Cluster, stream: Stream) -> Remedy:
     """Make a stream anew of which no disk has the files."""
-    key = StreamKey(stream.account, stream.name)
+    key = _key(stream)
     return Remedy(
-        "Back up the stream now, then delete and restore it. Its server still has the deleted files open, and a "
-        f"restart loses them. {login(cluster, stream.account)}",
+        "Back up the stream now, then delete and restore it, with credentials of account "
+        f"{account_words(cluster, stream.account)}",
         (
             # it is deleted only after the backup has succeeded
             back_up_stream(cluster, key),
@@ -373,6 +397,7 @@ def _save_open_files(cluster: Cluster, stream: Stream) -> Remedy:
             restore_stream(cluster, key, stream.config.num_replicas),
         ),
         Risk.DESTRUCTIVE,
+        preconditions=("Do not restart its server: it would lose the deleted files that it still has open",),
     )
 
 
@@ -382,7 +407,7 @@ def _expected_directories(
     members = set(members_of(cluster, stream) or stream.assigned)
     if members:
         return members
-    if stream.state is None and (logged := (prediction.assignments or {}).get(StreamKey(stream.account, stream.name))):
+    if stream.state is None and (logged := (prediction.assignments or {}).get(_key(stream))):
         # a node that is known only by its address may be any peer
         named = (node.name for node in cluster.nodes if isinstance(node.server_name, Seen))
         return {*prediction.node_names} - {name for name in named if prediction.peer(name) not in logged.peers}

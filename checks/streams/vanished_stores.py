@@ -84,12 +84,12 @@ def _risk(cluster: Cluster, vanished: VanishedStores) -> str:
     if mounts := [store.unmounted for store in stores if store.unmounted]:
         return f"The disk for {listing(dict.fromkeys(mounts))} is not mounted"
     if not vanished.others:
-        return "No node has the data on its disk, so a restart loses it"
+        return "No store has the data, so a restart would lose it"
     others = listing(node.name for node in vanished.others)
     if len(vanished.others) < cluster.majority:
         return f"After a plain restart, even of one node at a time, empty stores can outvote {others}"
     if lost := vanished.only_copies():
-        return f"A restart loses {listing((copy.words for copy in lost), 3)}"
+        return f"A restart would lose {listing((copy.words for copy in lost), 3)}"
     is_read = all(isinstance(node.store, Seen) for node in vanished.others)
     if len(vanished.nodes) > 1 and is_read and not vanished.can_peers_refill:
         return f"Some streams have no quorum of intact replicas on {others}"

@@ -252,7 +252,7 @@ def test_dl006_fault_a_node_that_ran_alone_has_returned(start: Callable[..., Lab
     for log in directory.glob("*.log"):
         log.write_text(re.sub(r".*Detected orphaned.*\n", "", log.read_text()))
     (found,) = with_code(diagnose(lab), "DL006")
-    assert found["detail"].startswith("MEANWHILE is lost there.")
+    assert found["detail"].startswith("MEANWHILE is gone from that store.")
 
 
 def run_alone(lab: Lab) -> None:

@@ -39,7 +39,7 @@ INSTRUCTIONS = {
     "reserved-memory": r"max_mem.*JS009 .*streams that use the most space",
     "stalled-mirror": r"JS008 .*Create KV_ext_absent or restore it",
     "slow-consumers": r"node2 .*alice .*SV005 .*Restart the client",
-    "dead-host": r"node2 is down.*Fix: Start the machine of node2\. If it is lost, .* --replace node2",
+    "dead-host": r"node2 is down.*Fix: +Start the machine of node2, or replace it .* --replace node2",
 }
 """The faults that need a person, each with what the last screen must say."""
 

@@ -10,7 +10,20 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.api import Cluster, Command, Gap, Missing, Operation, Prediction, Reason, Seen, State, StreamKey
+from symphony_doctor.api import (
+    Claim,
+    ClaimKind,
+    Cluster,
+    Command,
+    Gap,
+    Missing,
+    Operation,
+    Prediction,
+    Reason,
+    Seen,
+    State,
+    StreamKey,
+)
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.lasting import unconfirmed
 from symphony_doctor.model.action import Refusal
@@ -392,6 +405,8 @@ def test_dl003_fault_the_only_copy_is_on_a_node_that_is_down() -> None:
     cluster = changed(cluster, "node3", log=Seen((log("node3", last_at=NOW - 3600),), "nats.log"))
     finding = only("DL003", cluster)
     assert finding.title == "1 stream exists only on node3"
+    assert finding.claims == (Claim(ClaimKind.ONLY_COPY, ("node3",), streams=((USER, "ORDERS"),)),)
+    assert not any("remove-node" in line for remedy in finding.remedies for line in remedy.lines)
     assert finding.remedies[0].lines[-1].startswith("symphony-doctor fix --select JS001 ")
     assert not Prediction(cluster).forecast(Operation.REMOVE, ["node3"]).is_safe
     assert Prediction(cluster).forecast(Operation.START, ["node3"]).is_safe
@@ -420,11 +435,48 @@ def test_dl003_near_miss_all_nodes_are_stopped() -> None:
     assert judge("DL003", cluster).findings == ()
 
 
+@pytest.mark.parametrize("misspelling", ["outes", "routes = ]"])
+def test_dl003_near_miss_the_only_known_node_has_lost_its_routes(misspelling: str, tree: Tree) -> None:
+    """The other peers of the meta group are not removed: nothing names them."""
+    streams = [assignment(USER, "ORDERS", *NODES), assignment(USER, "KV_other", "node2")]
+    lose_meta_group(tree, "node1")
+    write_meta_group(store(tree, "node1"), tree.identity.system.key, NODES, streams)
+    tree.edit("node1", "nats.config", lambda text: text.replace("routes", misspelling))
+    assert judge("DL003", down(tree.cluster(["node1"]), "node1")).findings == ()
+
+
+def test_dl003_near_miss_a_stopped_node_shares_a_stream_with_removed_ones(tree: Tree) -> None:
+    lose_meta_group(tree, "node1")
+    write_meta_group(
+        store(tree, "node1"),
+        tree.identity.system.key,
+        (*NODES, "node4"),
+        [assignment(USER, "ORDERS", "node1", "node4")],
+        index=90,
+    )
+    assert judge("DL003", down(tree.cluster(), *NODES)).findings == ()
+
+
+@pytest.mark.parametrize("stopped", [(), ("node3",)], ids=["quorum", "no quorum"])
+def test_dl003_offers_to_give_up_a_removed_node(stopped: tuple[str, ...]) -> None:
+    cluster = known_streams(healthy(), single("node4"))
+    for node in cluster.nodes:
+        jetstream = replace(node.jetstream.get(), meta=MetaView("node1", 4, ()))
+        cluster = changed(cluster, node.name, jetstream=Seen(jetstream, "JSZ"))
+    _, *ways_out = only("DL003", down(cluster, *stopped)).remedies
+    assert len(ways_out) == (0 if stopped else 1)
+    for removal in ways_out:
+        assert (removal.condition, removal.is_alternative) == ("node4 is permanently lost", True)
+        assert removal.lines[0].startswith("symphony-doctor remove-node node4 ")
+        assert "ORDERS" in removal.costs[0]
+
+
 def test_dl003_fault_the_disk_with_the_only_copy_is_new() -> None:
     """If the node starts, the stream is back, without its messages."""
     cluster = known_streams(down(healthy(), "node3"), single("node3"))
     finding = only("DL003", cluster)
     assert finding.title == "node3 had the only copy of 1 stream, and its disk is now empty"
+    assert finding.claims == (Claim(ClaimKind.LOST, streams=((USER, "ORDERS"),)),)
     assert not Prediction(cluster).forecast(Operation.START, ["node3"]).is_safe
 
 
@@ -864,7 +916,7 @@ def started(*streams: str, meta: str = "") -> list[tuple[float, str]]:
 def test_dl006_fault_a_stream_of_the_time_alone_is_deleted_without_a_line() -> None:
     """The log shows that the server had it when it returned, and not when it left."""
     lines = [*started("OLD"), *started("OLD", "NEW"), *started("OLD", "NEW", "KV_jobs", meta="recovering state")]
-    assert only("DL006", with_log(healthy(), *lines)).detail.startswith("NEW is lost there.")
+    assert only("DL006", with_log(healthy(), *lines)).detail.startswith("NEW is gone from that store.")
 
 
 @pytest.mark.parametrize("first", ["", "recovering state"])

@@ -114,7 +114,7 @@ def test_js033_near_miss_no_peer_behind_a_gateway() -> None:
 
 
 def test_js033_the_nodes_alone_have_no_quorum() -> None:
-    assert "the nodes have no quorum" in only("JS033", with_peers(3)).detail
+    assert "the nodes would have no quorum" in only("JS033", with_peers(3)).detail
     assert only("JS033", with_peers(3, offline=True, leader="")).severity is Severity.ERROR
 
 

@@ -27,4 +27,5 @@ def test_js001_fault_no_command_by_hand_even_where_much_fits() -> None:
     """The version of the node that is down is unknown too."""
     (remedy,) = only("JS001", with_lost_holder(500 * 2**30)).remedies
     assert (remedy.action, remedy.lines) == ("stream.set-replicas", ())
-    assert remedy.title.startswith("Wait until node2 is up. Scale to 3 replicas with the doctor")
+    assert remedy.title.startswith("Scale to 3 replicas")
+    assert remedy.preconditions[0] == "Wait until node2 is up"

@@ -99,7 +99,7 @@ def test_js002_fault_on_the_leader_of_several_streams_nothing_is_restarted_yet()
         cluster = without_directory(cluster, leader, name)
     for finding in found("JS002", cluster):
         (remedy,) = finding.remedies
-        assert f"Do not restart {leader} before" in remedy.title
+        assert f"Do not restart {leader} before" in remedy.preconditions[0]
         assert [each.operation for each in remedy.commands if isinstance(each, Command)] == [None]
 
 

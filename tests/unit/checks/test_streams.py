@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from symphony_doctor.model.claims import ClaimKind
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Seen, State
 from symphony_doctor.model.finding import EvidenceEntry, Subject
@@ -67,7 +68,7 @@ def test_js001_fault_while_jetstream_is_off_on_a_node() -> None:
     cluster = plus(healthy(), stream_state("KV_few", USER, ("node1",)))
     assert only("JS001", cluster).remedies[0].title.startswith("Scale")
     off = changed(cluster, "node2", jetstream_enabled=Seen(value=False, where="JSZ"))
-    assert only("JS001", off).remedies[0].title.startswith("Wait until JetStream runs on node2. Scale")
+    assert only("JS001", off).remedies[0].preconditions[0] == "Wait until JetStream runs on node2"
 
 
 @pytest.mark.parametrize("down", [True, False])
@@ -76,7 +77,10 @@ def test_js001_fault_where_the_only_copy_is(down: bool) -> None:  # noqa: FBT001
     cluster = plus(healthy(), stream_state("KV_few", USER, ("node2",)))
     cluster = changed(cluster, "node2", running=Seen(Running(up=not down, how="its port"), "n"))
     finding = only("JS001", cluster)
-    assert ("is down" in finding.detail, finding.remedies[0].title.startswith("Wait until node2 is up")) == (down, down)
+    assert ("is down" in finding.detail, "Wait until node2 is up" in finding.remedies[0].preconditions) == (down, down)
+    (claim,) = finding.claims
+    assert (claim.kind, claim.nodes) == ((ClaimKind.WRITE_FAILS, ()) if down else (ClaimKind.ONLY_COPY, ("node2",)))
+    assert claim.streams == ((USER, "KV_few"),)
 
 
 @pytest.mark.parametrize("nodes", [1, 3, 5])

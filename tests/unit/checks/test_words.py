@@ -79,13 +79,18 @@ def test_a_store_without_room_explains_an_unhealthy_server() -> None:
 @pytest.mark.parametrize(
     ("lost", "successors", "placeholders", "title"),
     [
-        (["a"], [], ["X"], "If a is lost, install Symphony on X and run"),
-        (["a", "b"], [], ["X", "Y"], "If a and b are lost, install Symphony on X and Y and run"),
-        (["a"], ["c"], [], "If a is permanently lost, replace it with c"),
-        (["a", "b"], ["c", "d"], [], "If a and b are permanently lost, replace them with c and d"),
+        (["a"], [], ["X"], "Replace a with X. If: a is permanently lost. First: Install Symphony on X"),
+        (
+            ["a", "b"],
+            [],
+            ["X", "Y"],
+            "Replace a and b with X and Y. If: a and b are permanently lost. First: Install Symphony on X and Y",
+        ),
+        (["a"], ["c"], [], "Replace a with c. If: a is permanently lost"),
+        (["a", "b"], ["c", "d"], [], "Replace a and b with c and d. If: a and b are permanently lost"),
     ],
 )
 def test_lost_machines_in_singular_and_plural(
     lost: list[str], successors: list[str], placeholders: list[str], title: str
 ) -> None:
-    assert lost_machines._title(lost, successors, placeholders, is_any_unreachable=False) == title
+    assert lost_machines._replacement(lost, successors, placeholders, is_any_unreachable=False).text == title
