@@ -68,6 +68,8 @@ class ReportedFinding(Struct, frozen=True):
     is_summary: bool = False
     """it stands for its related findings, and exists only in a written report"""
     traits: Traits = DEFAULT_TRAITS
+    only_waits: bool = False
+    """it is repaired after its ``cause``, but need not follow from it"""
 
     @property
     def is_offered(self) -> bool:

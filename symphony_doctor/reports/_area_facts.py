@@ -3,14 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import Final, Literal
 
 from msgspec import Struct
+from msgspec.structs import replace
 
-from symphony_doctor.model.overview import CopyState, NodeState, Placement, RouteState
+from symphony_doctor.model.overview import CopyState, NodeState, Overview, Placement, RouteState
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.model.report import Report, Status
 from symphony_doctor.reports._words import duration, listing, plural
+
+
+class Count(Struct, frozen=True):
+    """The count that a row states: ``number`` of ``total`` things are of a ``kind``.
+
+    With ``is_partial``, the row says that there can be more. ``replicas`` is the number of working replicas that it
+    states for each counted stream.
+    """
+
+    kind: Literal["nodes-up", "connected-pairs", "led-streams", "degraded-streams"]
+    number: int
+    total: int
+    is_partial: bool = False
+    replicas: int | None = None
 
 
 class Fact(Struct, frozen=True):
@@ -18,6 +33,7 @@ class Fact(Struct, frozen=True):
 
     text: str
     is_complete: bool = True
+    count: Count | None = None
 
 
 def fact_of(area: str, report: Report) -> Fact | None:
@@ -36,7 +52,8 @@ def _nodes(report: Report) -> Fact | None:
         text += f"; the state of {_node_group(unknown)} is unknown"
     elif versions := {node.version for node in running if node.version}:
         text += f"; nats-server {listing(sorted(versions), 3)}"
-    return Fact(text, is_complete=len(running) == len(nodes))
+    count = Count("nodes-up", len(running), len(nodes), is_partial=bool(unknown))
+    return Fact(text, is_complete=len(running) == len(nodes), count=count)
 
 
 def _configuration(report: Report) -> Fact | None:
@@ -59,9 +76,10 @@ def _routes(report: Report) -> Fact | None:
     routes = report.overview.routes
     open_count = sum(route.state in {RouteState.OPEN, RouteState.LEARNED} for route in routes)
     if routes and open_count == len(routes):
-        return Fact("each node is connected to all others")
+        return Fact("each node is connected to all others", count=Count("connected-pairs", open_count, len(routes)))
     if open_count:
-        return Fact(f"{open_count} of {len(routes)} pairs of nodes report a connection", is_complete=False)
+        count = Count("connected-pairs", open_count, len(routes), is_partial=True)
+        return Fact(f"{open_count} of {len(routes)} pairs of nodes report a connection", is_complete=False, count=count)
     if _nodes_agree(report, "RT002"):
         return Fact("configured on all nodes; no server reported its connections", is_complete=False)
     return None
@@ -84,17 +102,47 @@ def _streams(report: Report) -> Fact | None:
         return None
     states = {copy.state for stream in led for copy in stream.copies}
     replica_counts = {stream.num_replicas for stream in led}
+    replicas = None
     if not states <= _CURRENT or any(stream.is_faulty for stream in led):
         condition = "a leader"
     elif len(replica_counts) == 1:
-        condition = plural(replica_counts.pop(), "current replica")
+        replicas = replica_counts.pop()
+        condition = plural(replicas, "current replica")
     else:
         condition = "current replicas"
     text = f"{_stream_group(led)} {'has' if len(led) == 1 else 'have'} {condition}"
-    if len(led) < len(streams) or report.overview.may_lack_streams:
+    is_partial = len(led) < len(streams) or report.overview.may_lack_streams
+    if is_partial:
         text += "; others unknown"
+    count = Count("led-streams", len(led), len(led), is_partial, replicas)
     # while clients write, a replica is often a few messages behind
-    return Fact(text, is_complete=states <= {*_CURRENT, CopyState.LAGGING})
+    return Fact(text, is_complete=states <= {*_CURRENT, CopyState.LAGGING}, count=count)
+
+
+def degraded_streams(overview: Overview) -> Fact | None:
+    """Count the streams that have fewer working replicas than configured; ``None`` if none is known to."""
+    faulty = [stream for stream in overview.streams if stream.is_faulty]
+    if not faulty:
+        return None
+    # only a leader knows whether all replicas work
+    is_partial = overview.may_lack_streams or any(_is_unexamined(stream) for stream in overview.streams)
+    count = Count("degraded-streams", len(faulty), len(overview.streams), is_partial)
+    share = f"at least {len(faulty)}" if is_partial else f"{len(faulty)} of {len(overview.streams)}"
+    have = "has" if len(faulty) == 1 else "have"
+    replicas = {(sum(copy.state in _WORKING for copy in stream.copies), stream.num_replicas) for stream in faulty}
+    # a copy that was not seen may work, and one that was seen only on a disk may not
+    has_unseen_copy = any(copy.state in _UNCONFIRMED for stream in faulty for copy in stream.copies)
+    if len(replicas) == 1 and not has_unseen_copy:
+        working, wanted = replicas.pop()
+        return Fact(f"{share} {have} {working} of {plural(wanted, 'replica')}", count=replace(count, replicas=working))
+    if leaderless_count := sum(stream.has_leader is False for stream in faulty):
+        are = "is" if len(faulty) == 1 else "are"
+        return Fact(f"{share} {are} degraded, {leaderless_count} of them without a leader", count=count)
+    return Fact(f"{share} {have} a replica that is missing or behind", count=count)
+
+
+def _is_unexamined(stream: Placement) -> bool:
+    return not stream.is_faulty and any(copy.state in _UNCONFIRMED for copy in stream.copies)
 
 
 def _stream_group(streams: list[Placement]) -> str:
@@ -143,6 +191,8 @@ def _node_group(names: Sequence[str]) -> str:
 
 _MAX_NAMES: Final = 2
 _CURRENT: Final = frozenset({CopyState.LEADER, CopyState.REPLICA, CopyState.NONE})
+_WORKING: Final = frozenset({CopyState.LEADER, CopyState.REPLICA})
+_UNCONFIRMED: Final = frozenset({CopyState.HELD, CopyState.UNKNOWN})
 
 _DESCRIBERS: Final[dict[str, Callable[[Report], Fact | None]]] = {
     "Nodes": _nodes,

@@ -22,7 +22,7 @@ from symphony_doctor.reports._summary import (
     skipped_words,
 )
 from symphony_doctor.reports._words import plural
-from symphony_doctor.reports._writes import write_status
+from symphony_doctor.reports._writes import writes_of
 from symphony_doctor.reports.timeouts import timeout_words
 
 
@@ -55,7 +55,7 @@ def _sentences(report: Report, problems: str, *, is_proven: bool) -> list[str]:
     skipped = skipped_words(report)
     doubts = [doubt for doubt in doubts_of(report) if doubt != skipped]
     muted = muted_words(report)
-    writes = write_status(report)
+    writes = writes_of(report).text
     if problems:
         return [f"The cluster has {problems}{muted}", writes[:1].upper() + writes[1:], *doubts]
     if report.differences or report.pending_restart:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from enum import StrEnum
 from typing import Final
+
+from msgspec import Struct
 
 from symphony_doctor.model.check import is_of_family
 from symphony_doctor.model.finding import Severity
@@ -20,34 +23,61 @@ _ABOUT_REDUNDANCY: Final = frozenset({"QU002", "QU004", "JS001", "JS003", "JS007
 _RESPONDING: Final = frozenset({CopyState.LEADER, CopyState.REPLICA, CopyState.LAGGING})
 
 
-def write_status(report: Report) -> str:
-    """Return a clause such as ``clients can write``; empty if that is unknown."""
+class WriteOutcome(StrEnum):
+    """The result that a report expects for the write of a client."""
+
+    WORKS = "works"
+    FAILS = "fails"
+    MAY_FAIL = "may-fail"
+    UNKNOWN = "unknown"
+
+
+class Writes(Struct, frozen=True):
+    """A clause such as ``clients can write``, and what it states about ``streams``. No stream stands for all."""
+
+    outcome: WriteOutcome
+    text: str = ""
+    streams: tuple[Placement, ...] = ()
+
+
+def writes_of(report: Report) -> Writes:
+    """Return what the report can state about the writes of clients."""
     # clients do not write to mirrors
     streams = [stream for stream in report.overview.streams if not stream.is_mirror]
     findings = [found for found in (*report.findings, *report.muted) if found.severity > Severity.INFO]
     writable = []
-    stopped_count = 0
+    stopped = []
     for stream in streams:
         if _is_writable(stream):
             writable.append(stream)
         elif _is_stopped(stream, report.overview.nodes):
-            stopped_count += 1
+            stopped.append(stream)
     # without a finding, a missing leader is an election or a new stream
-    if stopped_count and findings:
-        if stopped_count == len(streams):
-            return "clients cannot write"
-        bound = "at least " if stopped_count + len(writable) < len(streams) else ""
-        return f"clients cannot write to {bound}{plural(stopped_count, 'stream')}"
+    if stopped and findings:
+        if len(stopped) == len(streams):
+            return Writes(WriteOutcome.FAILS, "clients cannot write")
+        bound = "at least " if len(stopped) + len(writable) < len(streams) else ""
+        text = f"clients cannot write to {bound}{plural(len(stopped), 'stream')}"
+        return Writes(WriteOutcome.FAILS, text, tuple(stopped))
     down = {node.name for node in report.overview.nodes if node.state is NodeState.DOWN}
-    if _may_stop_writes(findings, down):
-        return "some clients may be unable to write" if writable else "clients may be unable to write"
+    if obstacles := _possible_obstacles(findings, down):
+        if all(found.severity is Severity.WARNING and not found.finding.claims for found in obstacles):
+            # a warning neither shows that writes fail, nor leaves it certain that they work
+            return Writes(WriteOutcome.UNKNOWN)
+        return Writes(WriteOutcome.MAY_FAIL, f"{'some ' if writable else ''}clients may be unable to write")
     if not writable or report.is_narrowed or report.is_interrupted or report.results_of(Status.CRASHED):
-        return ""
+        return Writes(WriteOutcome.UNKNOWN)
     if len(writable) == len(streams) and not report.overview.may_lack_streams:
-        return "clients can write"
-    if {stream.stream for stream in writable} >= set(SYSTEM_BUCKETS):
-        return "clients can write to Symphony's buckets"
-    return f"clients can write to at least {plural(len(writable), 'stream')}"
+        return Writes(WriteOutcome.WORKS, "clients can write")
+    return _works_in_part(writable)
+
+
+def _works_in_part(writable: list[Placement]) -> Writes:
+    system_buckets = tuple(stream for stream in writable if stream.stream in SYSTEM_BUCKETS)
+    if {stream.stream for stream in system_buckets} == set(SYSTEM_BUCKETS):
+        return Writes(WriteOutcome.WORKS, "clients can write to Symphony's buckets", system_buckets)
+    text = f"clients can write to at least {plural(len(writable), 'stream')}"
+    return Writes(WriteOutcome.WORKS, text, tuple(writable))
 
 
 def _is_stopped(stream: Placement, nodes: tuple[NodeView, ...]) -> bool:
@@ -66,17 +96,18 @@ def _is_writable(stream: Placement) -> bool:
     return CopyState.LEADER in responding and 2 * len(responding) > stream.num_replicas
 
 
-def _may_stop_writes(findings: list[ReportedFinding], down: set[str]) -> bool:
-    """Tell whether a write can fail although its stream has a leader, as with a full disk or a refused login."""
+def _possible_obstacles(findings: list[ReportedFinding], down: set[str]) -> list[ReportedFinding]:
+    """Return the findings that can fail a write although its stream has a leader: a full disk, a refused login."""
     by_id = {found.id: found for found in findings}
+    obstacles = []
     for found in findings:
         root = by_id[root_id(found, by_id)]
         # the reason why a node is down costs no more writes than the lost node itself
         is_on_down_nodes = bool(root.finding.nodes) and down.issuperset(root.finding.nodes)
         is_about_redundancy = is_on_down_nodes or not _ABOUT_REDUNDANCY.isdisjoint((found.code, root.code))
         if not is_about_redundancy and not _spares_writes(found):
-            return True
-    return False
+            obstacles.append(found)
+    return obstacles
 
 
 def _spares_writes(found: ReportedFinding) -> bool:

@@ -17,9 +17,9 @@ from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.offers import node_options
-from symphony_doctor.model.overview import CopyState, NodeState, Overview
+from symphony_doctor.model.overview import NodeState
 from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, Status
-from symphony_doctor.reports._area_facts import fact_of
+from symphony_doctor.reports._area_facts import Count, degraded_streams, fact_of
 from symphony_doctor.reports._coverage import counts
 from symphony_doctor.reports._words import listing, plural
 
@@ -72,6 +72,7 @@ class Area(Struct, frozen=True):
     """all of its checks need something that was not given"""
     is_repetition: bool = False
     """its text only repeats a finding"""
+    count: Count | None = None
 
 
 def areas_of(report: Report) -> tuple[Area, ...]:
@@ -144,8 +145,8 @@ def _area(
             else State.WARNING
         )
         is_symptom = name == "Streams" and all(found.cause is not None for found in findings)
-        if is_symptom and (text := _copies_text(report.overview)):
-            return Area(name, state, text)
+        if is_symptom and (degraded := degraded_streams(report.overview)):
+            return Area(name, state, degraded.text, count=degraded.count)
         # only this line says how it is known that a node is down
         has_reason = name == "Nodes" and len(down) == 1
         return Area(name, state, _finding_text(name, findings, report), is_repetition=not has_reason)
@@ -166,8 +167,8 @@ def _area_without_findings(name: str, results: list[CheckResult], report: Report
     if fact is not None:
         unproven = [result for result in lacking if result.unproven]
         if fact.is_complete and unproven:
-            return Area(name, State.SKIPPED, f"{fact.text}; partly checked: {main_reason(unproven)}")
-        return Area(name, State.PASSED if fact.is_complete else State.SKIPPED, fact.text)
+            return Area(name, State.SKIPPED, f"{fact.text}; partly checked: {main_reason(unproven)}", count=fact.count)
+        return Area(name, State.PASSED if fact.is_complete else State.SKIPPED, fact.text, count=fact.count)
     if len(skipped) == len(results) and not any(result.passed_on for result in skipped):
         return Area(name, State.SKIPPED, f"not checked: {main_reason(skipped)}", all(map(is_optional, skipped)))
     if needed := [result for result in skipped if not is_optional(result)]:
@@ -214,24 +215,3 @@ def _finding_text(name: str, findings: list[ReportedFinding], report: Report) ->
     others = sum(not (first.is_summary and found.cause == first.id) for found in findings) - 1
     more = f". {plural(others, 'other finding')}" if others else ""
     return f"{one_line(first.finding.title)}{more}"
-
-
-_WORKING: Final = frozenset({CopyState.LEADER, CopyState.REPLICA, CopyState.HELD})
-
-
-def _copies_text(overview: Overview) -> str:
-    """Count the streams that have fewer working replicas than configured."""
-    faulty = [stream for stream in overview.streams if stream.is_faulty]
-    if not faulty:
-        return ""
-    replicas = {(sum(copy.state in _WORKING for copy in stream.copies), stream.num_replicas) for stream in faulty}
-    of = f"{len(faulty)} of {len(overview.streams)}"
-    # a copy that was not seen may work
-    has_unseen_copy = any(copy.state is CopyState.UNKNOWN for stream in faulty for copy in stream.copies)
-    if len(replicas) == 1 and not has_unseen_copy:
-        working, wanted = replicas.pop()
-        return f"{of} have {working} of {plural(wanted, 'replica')}"
-    leaderless_count = sum(stream.has_leader is False for stream in faulty)
-    if leaderless_count:
-        return f"{of} are degraded, {leaderless_count} of them without a leader"
-    return f"{of} have a replica that is missing or behind"

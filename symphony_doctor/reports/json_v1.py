@@ -23,7 +23,18 @@ from symphony_doctor.model.report import (
     ReportedFinding,
     Status,
 )
+from symphony_doctor.reports.json_claims import (
+    ChangeV1,
+    ClaimV1,
+    PartsV1,
+    StatementsV1,
+    changes_v1,
+    claim_v1,
+    parts_v1,
+    statements_v1,
+)
 from symphony_doctor.reports.json_parts import json_parts
+from symphony_doctor.reports.json_texts import writable, writable_all, writable_or_none
 
 SeverityV1: TypeAlias = Literal["critical", "error", "warning", "info"]
 
@@ -38,21 +49,6 @@ SEVERITIES: Final[dict[Severity, SeverityV1]] = {
 def without_commands(document: str) -> str:
     """Return the same JSON in a spelling in which no CI system finds ``##[command]``."""
     return document.replace("##", r"#\u0023")
-
-
-def writable(text: str) -> str:
-    """Return a text that any JSON reader takes: a lone surrogate, as of a file's name, becomes an escape."""
-    return text.encode("utf-8", "backslashreplace").decode("utf-8")
-
-
-def writable_all(texts: tuple[str, ...]) -> list[str]:
-    """Return each text as any JSON reader takes it."""
-    return [writable(text) for text in texts]
-
-
-def writable_or_none(text: str | None) -> str | None:
-    """Return a text as any JSON reader takes it, if there is one."""
-    return None if text is None else writable(text)
 
 
 class MuteV1(Struct, frozen=True):
@@ -201,6 +197,8 @@ class RemedyV1(Struct, frozen=True):
     blocks: list[BlockV1] = []
     fix_command: str | None = None
     fix_host: str | None = None
+    parts: PartsV1 | None = None
+    changes: list[ChangeV1] = []
 
 
 class FindingV1(Struct, frozen=True):
@@ -220,6 +218,8 @@ class FindingV1(Struct, frozen=True):
     docs: str
     former_subjects: list[SubjectV1] = field(default_factory=list)
     is_summary: bool = False
+    only_waits: bool = False
+    claims: list[ClaimV1] = []
 
 
 class SinceV1(Struct, frozen=True):
@@ -323,6 +323,7 @@ class ReportV1(Struct, frozen=True):
     differences: list[str] = field(default_factory=list)
     pending_restart: str | None = None
     unfinished: list[UnfinishedV1] = field(default_factory=list)
+    statements: StatementsV1 | None = None
 
 
 def to_json(report: Report) -> str:
@@ -382,6 +383,7 @@ def _with_findings(report: Report, findings: list[FindingV1]) -> ReportV1:
             UnfinishedV1(writable(earlier.name), writable(earlier.text), writable(earlier.command) or None)
             for earlier in report.unfinished
         ],
+        statements=statements_v1(report),
     )
 
 
@@ -442,6 +444,8 @@ def _finding(found: ReportedFinding) -> FindingV1:
         docs=writable(found.docs),
         former_subjects=[_subject(each) for each in finding.former_subjects],
         is_summary=found.is_summary,
+        only_waits=found.only_waits,
+        claims=[claim_v1(claim) for claim in finding.claims],
     )
 
 
@@ -464,6 +468,8 @@ def _remedy(remedy: Remedy) -> RemedyV1:
         blocks=[BlockV1(writable(each.text), writable_all(each.lines)) for each in remedy.blocks],
         fix_command=writable(remedy.fix_command) or None,
         fix_host=writable(remedy.fix_host.name) if remedy.fix_host else None,
+        parts=parts_v1(remedy),
+        changes=changes_v1(remedy),
     )
 
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from symphony_doctor.engine.summarise import summarise
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.plan import Permit
-from symphony_doctor.reports._writes import write_status
+from symphony_doctor.reports._writes import writes_of
 from symphony_doctor.reports.interactive import for_terminal
 from symphony_doctor.reports.nagios import to_nagios
 from symphony_doctor.reports.text.screen import to_screen
@@ -20,6 +20,10 @@ from tests.unit.reports import builder
 from .operators import VIEWS, Operator
 
 HEALTHY = "../healthy/hosts"
+
+
+def write_status(report):
+    return writes_of(report).text
 
 
 def report_of(fault, view="symphony-seed-any-node"):
