@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import json
 import multiprocessing
 import os
 import shutil
@@ -31,6 +32,8 @@ from .workplaces import ROLES, draw_workplace
 
 _FAILED = "FAILED"
 _FALSE_ALARM = "FALSE ALARM"
+_FALSE_CLAIM = "FALSE CLAIM"
+_RIGHT_CAUSES = "right causes"
 _IN_TWO = "done in two commands"
 _IN_TWO_IN_A_ROW = "done in two commands, counted anew after a kill or the work of a person"
 
@@ -45,7 +48,7 @@ class _Row(NamedTuple):
 
 
 def main() -> int:
-    """Print a row for each fault or seed. Return 1 if a trial has failed, done harm or raised a false alarm."""
+    """Print a row for each fault or seed. Return 1 if a trial has failed, done harm, or stated something false."""
     parser = argparse.ArgumentParser(prog="python -m tests.measure.following", description=__doc__)
     parser.add_argument("faults", nargs="*", metavar="FAULT", help=f"default: all of {', '.join(FAULTS)}")
     parser.add_argument("--screens", type=Path, default=Path("build/screens"), help="directory for the screens")
@@ -53,12 +56,15 @@ def main() -> int:
     parser.add_argument("--seeds", type=_seeds, metavar="FIRST-LAST", help="generate mistakes from these seeds")
     parser.add_argument("--operator", choices=ROLES, help="with --seeds: this operator instead of the drawn one")
     parser.add_argument("--healthy", action="store_true", help="with --seeds: require no finding before the mistakes")
+    parser.add_argument(
+        "--undo", action="store_true", help="with --seeds: judge the first screen by undoing the mistakes"
+    )
     parser.add_argument("--overload", action="store_true", help="add two busy processes for each core")
     asked = parser.parse_args()
     if unknown := [name for name in asked.faults if name not in FAULTS]:
         parser.error(f"there is no fault {unknown[0]}")
-    if (asked.operator or asked.healthy) and not asked.seeds:
-        parser.error("--operator and --healthy need --seeds")
+    if (asked.operator or asked.healthy or asked.undo) and not asked.seeds:
+        parser.error("--operator, --healthy and --undo need --seeds")
     if why := why_impossible():
         parser.error(why)
     asked.screens.mkdir(parents=True, exist_ok=True)
@@ -68,7 +74,7 @@ def main() -> int:
     if asked.seeds:
         subject = "seed"
         cases = asked.seeds
-        attempt = partial(_follow_seed, role=asked.operator, checks_healthy=asked.healthy)
+        attempt = partial(_follow_seed, role=asked.operator, checks_healthy=asked.healthy, undoes=asked.undo)
     _print(f"| {subject} | result | commands | writes | seconds | failures |\n|---|---|---|---|---|---|")
     results: dict[str | int, list[str]] = {}
     # not threads: one fault changes the user of its process
@@ -80,12 +86,12 @@ def main() -> int:
         for future in as_completed(running):
             results[running[future]], row = future.result()
             _print(row)
-    if asked.seeds:
+    if asked.seeds and not asked.undo:
         _print_by_value(results, asked.operator, checks_healthy=asked.healthy)
     totals = Counter(chain.from_iterable(results.values()))
     counts = ", ".join(f"{count} {result}" for result, count in totals.most_common())
     _print(f"\nOf {len(results)} {subject}s: {counts}. The screens are in {asked.screens}.")
-    return int(any(result in totals for result in (_FAILED, HARM, _FALSE_ALARM)))
+    return int(any(result in totals for result in (_FAILED, HARM, _FALSE_ALARM, _FALSE_CLAIM)))
 
 
 def _print_by_value(results: dict[Any, list[str]], forced_role: str | None, *, checks_healthy: bool) -> None:
@@ -130,17 +136,24 @@ def _follow_fault(fault: str, transcript: Path) -> _Row:
     return _Row(trial, fault, trial.failures, [_FAILED if trial.failures else trial.result])
 
 
-def _follow_seed(seed: int, transcript: Path, *, role: str | None, checks_healthy: bool) -> _Row:
+def _follow_seed(seed: int, transcript: Path, *, role: str | None, checks_healthy: bool, undoes: bool) -> _Row:
     with _folder() as folder:
-        trial = follow_seed(seed, Path(folder), transcript, role, checks_healthy=checks_healthy)
+        trial = follow_seed(
+            seed, Path(folder), transcript, role, checks_healthy=checks_healthy, judges_screens=True, undoes=undoes
+        )
         if trial.harm or trial.left:
             for log in Path(folder).glob("lab/*-journal.log"):
                 shutil.copy(log, transcript.with_suffix(f".{log.name}"))
     transcript.write_text(f"{trial.transcript}{trial.result}\n")
-    failures = [*trial.harm, *trial.lost_by_mistake, *trial.left]
+    transcript.with_suffix(".json").write_text(json.dumps(trial.judgement.first_report, indent=1))
+    failures = [*trial.harm, *trial.lost_by_mistake, *trial.left, *trial.judgement.lines]
     failures += [f"before the mistakes, {alarm}" for alarm in trial.false_alarms]
     title = f"{seed}, {trial.workplace.role}: {'; '.join(trial.mistakes)}"
     counted_as = [trial.result, *([_FALSE_ALARM] if trial.false_alarms else [])]
+    if trial.judgement.false_claims:
+        counted_as.append(_FALSE_CLAIM)
+    if trial.judgement.are_causes_right:
+        counted_as.append(_RIGHT_CAUSES)
     if trial.result == DONE and len(trial.screens) <= 2:
         counted_as.append(_IN_TWO)
     if trial.result == DONE and trial.commands_in_a_row <= 2:

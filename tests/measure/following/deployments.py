@@ -47,7 +47,9 @@ def deploy_mistake(site: Site, random: Random) -> Mistake:
         words += f", and restart {', '.join(restarted)}"
     restore = partial(write_files, {path: former[path] for path in texts})
     instruction = Instruction("deploys the former files again", patterns, restore, is_last_resort=True)
-    return Mistake(nodes, words, may_restart=False, instruction=instruction)
+    files = sorted({path.name for path in texts})
+    sign = "|".join((patterns[0], *map(re.escape, files)))
+    return Mistake(nodes, words, sign, may_restart=False, instruction=instruction, file=files[0])
 
 
 def read_files(site: Site) -> Texts:
@@ -73,7 +75,7 @@ def _change_entry(site: Site, random: Random) -> tuple[Texts, str, tuple[str, ..
     first, second, *_ = (FORMATS[name](path.read_text()) for path in _paths(site, name))
     change = draw_entry(second, first, random)
     words = re.sub(r"A[A-Z2-7]{55}", "ACCOUNT", change.words("node1"))
-    return with_change(site, name, change), f"in {name}, {words}", (setting_pattern(change),)
+    return with_change(site, name, change), f"in {name}, {words}", (change.pattern,)
 
 
 def with_change(site: Site, name: str, change: Change) -> Texts:
@@ -81,12 +83,6 @@ def with_change(site: Site, name: str, change: Change) -> Texts:
     configs = {path: FORMATS[name](path.read_text()) for path in _paths(site, name)}
     first = next(iter(configs.values()))
     return {path: config.change(change.operation, change.key, first, change.place) for path, config in configs.items()}
-
-
-def setting_pattern(change: Change) -> str:
-    """Return the pattern of a screen that names a changed setting: its key, its block, or the line that is refused."""
-    names = [name for name in change.key if isinstance(name, str)]
-    return "|".join((*(rf"(?<![\w-]){re.escape(name)}\b" for name in names), r"\.config:\d+"))
 
 
 def _change_identity(site: Site, random: Random) -> tuple[Texts, str, tuple[str, ...]]:

@@ -139,6 +139,12 @@ class Change:
         origin = f" from {peer_name}" if self.operation == "copy" else ""
         return f"{self.operation} {'.'.join(map(str, self.key))}{origin}"
 
+    @property
+    def pattern(self) -> str:
+        """The pattern of a text that names the setting: its key, its block, or the line that is refused."""
+        names = [name for name in self.key if isinstance(name, str)]
+        return "|".join((*(rf"(?<![\w-]){re.escape(name)}\b" for name in names), r"\.config:\d+"))
+
 
 def possible_changes(own: Any, peer: Any) -> dict[str, list[KeyPath]]:
     """Return by operation the entries of a file that it can be applied to."""

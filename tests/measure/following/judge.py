@@ -199,6 +199,18 @@ def trouble(site: Site, within: float) -> str:
     return _until_empty(lambda: asyncio.run(_trouble(site)), within)
 
 
+def trouble_after_restarts(site: Site, nodes: Iterable[str], within: float) -> str:
+    """Restart some nodes in turn, and return the first ``trouble`` that stays."""
+    for node in nodes:
+        server = site.process_of(node)
+        site.systemctl(node, "restart")
+        if server.alive:
+            return f"the service of {node} does not control its server"
+        if found := trouble(site, within):
+            return f"after a restart of {node}, {found}"
+    return ""
+
+
 def services(site: Site) -> set[str]:
     """Return what clients can do now, through each node."""
     return asyncio.run(_services(site))

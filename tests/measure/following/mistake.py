@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
+UNIT = "the unit"
+"""The ``file`` of a mistake in the service of a node."""
+
 
 @dataclass(frozen=True)
 class Instruction:
@@ -19,9 +22,20 @@ class Instruction:
 
 @dataclass(frozen=True)
 class Mistake:
-    """``may_restart`` is false if a restart would undo the mistake."""
+    """``may_restart`` is false if a restart would undo the mistake.
+
+    ``sign`` is the pattern of a sentence that names its file, its setting or its process. A mistake in what a server
+    reads at its start has that ``file``, and perhaps the top-level ``setting``.
+    """
 
     nodes: tuple[str, ...]
     words: str
+    sign: str
     may_restart: bool = True
     instruction: Instruction | None = None
+    is_loss: bool = False
+    """of whole machines"""
+    file: str = ""
+    setting: str = ""
+    damages: str = ""
+    """the directory of the data whose content it has changed: accounts or storage"""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import subprocess
 import time
 from collections.abc import Callable, Iterable
@@ -15,7 +16,7 @@ from random import Random
 from symphony_doctor.lab import buckets
 from tests.hosts.machine import SERVICE_USER
 
-from .entries import FORMATS, draw_change, misspelled
+from .entries import FORMATS, draw_entry, misspelled
 from .hosts import Site
 from .losses import Loss
 from .mistake import Mistake
@@ -26,6 +27,9 @@ from .tls_mistakes import change_tls_file, let_expire, new_certificates, renew_w
 
 _FULL_FOR = 4.0
 _BULK = bytes(200_000)
+_LOST_MACHINE = r"wizard|not set up|\b(is|are) down|unreachable"
+_HALTED = r"\b(is|are) down|stopped|suspended|not respond"
+_STORE = r"\bstor(e|age)|\bdata\b|meta group|Raft"
 
 
 class Mistakes:
@@ -71,7 +75,9 @@ class Mistakes:
         else:
             self._site.wipe(loss.nodes)
             words = "wipe the machine"
-        return Mistake(loss.nodes, words, instruction=new_certificates(self._site, loss.nodes))
+        return Mistake(
+            loss.nodes, words, _LOST_MACHINE, instruction=new_certificates(self._site, loss.nodes), is_loss=True
+        )
 
     def _change_entry(self, node: str) -> Mistake:
         """Drop, empty, misspell or copy a key or a block."""
@@ -80,9 +86,10 @@ class Mistakes:
         peer = self._peer(node)
         own = FORMATS[name](path.read_text())
         other = FORMATS[name]((self._site.configuration_of(peer) / name).read_text())
-        text, words = draw_change(own, other, self._random, peer)
-        path.write_text(text)
-        return Mistake((node,), self._named(f"in {name}, {words}"))
+        change = draw_entry(own, other, self._random)
+        path.write_text(own.change(change.operation, change.key, other, change.place))
+        words = self._named(f"in {name}, {change.words(peer)}")
+        return Mistake((node,), words, f"{re.escape(name)}|{change.pattern}", file=name, setting=str(change.key[0]))
 
     def _change_file(self, node: str) -> Mistake:
         """Drop, empty, misspell, copy or cut a file of the configuration or of the data."""
@@ -108,7 +115,10 @@ class Mistakes:
         else:
             path.write_bytes((peer_root / relative).read_bytes())
             os.chown(path, SERVICE_USER, SERVICE_USER)
-        return Mistake((node,), self._named(f"{operation}: the file {relative}"))
+        words = self._named(f"{operation}: the file {relative}")
+        if path.name in FORMATS:
+            return Mistake((node,), words, re.escape(path.name), file=path.name)
+        return Mistake((node,), words, _sign_of_data(relative), damages=relative.parts[0])
 
     def _change_directory(self, node: str) -> Mistake:
         """Delete a directory of the data, or give it to root."""
@@ -121,13 +131,16 @@ class Mistakes:
                 with contextlib.suppress(FileNotFoundError):
                     os.chown(path, 0, 0)
         relative = directory.relative_to(self._site.data_of(node))
-        return Mistake((node,), self._named(f"{operation} the directory {relative}"))
+        words = self._named(f"{operation} the directory {relative}")
+        return Mistake(
+            (node,), words, _sign_of_data(relative), damages=relative.parts[0] if operation == "delete" else ""
+        )
 
     def _fill_disk(self, node: str) -> Mistake:
         with self._site.full_disk(node):
             asyncio.run(self._write_bulk())
             time.sleep(_FULL_FOR)
-        return Mistake((node,), "fill the disk and free it again")
+        return Mistake((node,), "fill the disk and free it again", f"disk|space|{_STORE}")
 
     async def _write_bulk(self) -> None:
         with contextlib.suppress(*UNAVAILABLE):
@@ -142,7 +155,7 @@ class Mistakes:
         nodes = tuple(sorted((node, *self._random.sample(others, self._random.choice((0, 0, 1, 2))))))
         for name in nodes:
             self._site.systemctl(name, commands[operation])
-        return Mistake(nodes, operation, may_restart=False)
+        return Mistake(nodes, operation, _HALTED, may_restart=False)
 
     def _peer(self, node: str) -> str:
         return self._random.choice([name for name in self._site.machines if name != node])
@@ -163,3 +176,12 @@ class Mistakes:
         for key, name in self._accounts.items():
             text = text.replace(key, name)
         return text
+
+
+def _sign_of_data(path: Path) -> str:
+    """Return the pattern of a sentence that names a path below the data directory, or the stream that it belongs to."""
+    if path.parts[0] == "accounts":
+        return r"JWT|resolver|accounts"
+    # the name of a Raft group does not show its stream
+    stream = re.search(r"/streams/([^/]+)", str(path))
+    return f"{_STORE}|{stream[1] if stream else '[Ss]tream|[Cc]onsumer'}"

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 
 from tests.hosts.lab import DOMAIN
 from tests.hosts.operators import Operator
 
 from . import judge
+from .examiner import Examiner
 from .hosts import Site
 from .mistake import Instruction
 from .screens import Line, Screen, changes, next_line
@@ -19,13 +21,19 @@ _RETURNS_WITHIN = 45.0
 
 
 def operate(
-    site: Site, operator: Operator, first: Line, instructions: Sequence[Instruction], max_commands: int
+    site: Site,
+    operator: Operator,
+    first: Line,
+    instructions: Sequence[Instruction],
+    max_commands: int,
+    examiner: Examiner | None = None,
 ) -> Iterator[Screen | str]:
     """Yield each screen. A text is an event after which the operator begins anew.
 
     After the work of a person, the operator types the `fix` that the screen has named. Without one, and after a kill,
-    it is the latest diagnosis.
+    it is the latest diagnosis. An ``examiner`` judges each screen.
     """
+    type_line = examiner.paste if examiner else partial(paste, operator)
     new_addresses = {lost: f"{site.host_of(lost)}.{DOMAIN}" for lost in site.lost}
     undone = list(instructions)
     screens: list[Screen] = []
@@ -34,7 +42,7 @@ def operate(
     while line is not None and len(screens) < max_commands:
         if not changes(line.command):
             diagnosis = line
-        screen = _paste_and_watch(site, operator, line)
+        screen = _paste_and_watch(site, type_line, line)
         screens.append(screen)
         yield screen
         # the notes of a healthy screen need no repair, but it can offer to read the other nodes
@@ -61,12 +69,12 @@ def operate(
         screens = []
 
 
-def _paste_and_watch(site: Site, operator: Operator, line: Line) -> Screen:
+def _paste_and_watch(site: Site, type_line: Callable[[Line], Screen], line: Line) -> Screen:
     """Paste a line. If it can change the cluster, note what it takes away from the clients."""
     if not changes(line.command):
-        return paste(operator, line)
+        return type_line(line)
     services_before = judge.services(site)
-    screen = paste(operator, line)
+    screen = type_line(line)
     if screen.was_killed:
         return screen
     interrupted = judge.missing_services(site, services_before, _RETURNS_WITHIN)

@@ -7,8 +7,9 @@ import contextlib
 import json
 import re
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any, cast
@@ -23,6 +24,7 @@ from tests.support.servers import embedding_server_of, server_of
 from . import judge
 from .compose import Compose
 from .deployments import deploy_mistake, is_deployment_seed
+from .examiner import Examiner, Judgement
 from .hosts import Site
 from .losses import Loss, draw_losses, lost_nodes
 from .mistake import Mistake
@@ -34,6 +36,7 @@ from .shapes import COMPOSE, HOSTS, ONE_HOST, Shape, draw_shape
 from .symphony import Key, in_use, sample_buckets, stored
 from .trial import MAX_COMMANDS, paste
 from .troubles import troubled
+from .undoing import MadeMistake, read_files
 from .untidy_data import UntidyData, tag_instruction
 from .workplaces import JUMP, Workplace, draw_workplace
 
@@ -41,6 +44,7 @@ DONE = "done"
 NOT_DONE = "not done"
 NO_EFFECT = "no effect"
 HARM = "HARM"
+UNDONE = "undone"
 
 _SITES = {HOSTS: Site, ONE_HOST: OneHost, COMPOSE: Compose}
 _SINGLE_COPY: Name = ("alice", "KV_legacy")
@@ -73,6 +77,9 @@ class SeededTrial:
     """those from before the mistakes"""
     has_effect: bool = True
     written: int = 0
+    judgement: Judgement = field(default_factory=Judgement)
+    is_undone: bool = False
+    """the mistakes were taken back after the first screen, and nobody has followed it"""
 
     @property
     def screens(self) -> list[Screen]:
@@ -92,6 +99,8 @@ class SeededTrial:
     def result(self) -> str:
         if self.harm:
             return HARM
+        if self.is_undone:
+            return UNDONE
         if not self.has_effect:
             return NO_EFFECT
         return NOT_DONE if self.left else DONE
@@ -109,7 +118,7 @@ class SeededTrial:
             lines += ["Before the mistakes:", transcript_of(self.healthy_screens), *self.false_alarms, ""]
         lines += [*self.mistakes, ""]
         lines += [transcript_of([event]) if isinstance(event, Screen) else f"{event}\n" for event in self.events]
-        return "\n".join((*lines, *self.harm, *self.left, *self.lost_by_mistake, ""))
+        return "\n".join((*lines, *self.harm, *self.left, *self.lost_by_mistake, *self.judgement.lines, ""))
 
 
 def follow_seed(
@@ -119,23 +128,22 @@ def follow_seed(
     role: str | None = None,
     *,
     checks_healthy: bool = False,
+    judges_screens: bool = False,
+    undoes: bool = False,
     trouble: str = "",
     versions: tuple[str, ...] = (),
 ) -> SeededTrial:
     """Run the trial of a seed in ``folder``. ``transcript`` gets each screen at once.
 
     ``role``, ``trouble`` and ``versions`` replace those that the seed draws. With ``checks_healthy``, the operator also
-    looks before the mistakes.
+    looks before the mistakes. With ``undoes``, the first screen is judged, and the mistakes are then taken back.
     """
     workplace = draw_workplace(seed, role)
     shape = draw_shape(seed)
     shape = replace(shape, trouble=trouble or shape.trouble, versions=versions or shape.versions)
     random = Random(seed)
-    trial = SeededTrial(seed, workplace)
-    log_format = random.choice(("text", "text", "json"))
-    is_split = random.random() < 0.5
-    targets = random.choices(shape.nodes, k=random.choice((1, 2)))
-    has_single_copy = random.random() < 0.25
+    trial = SeededTrial(seed, workplace, is_undone=undoes)
+    log_format, is_split, targets, has_single_copy = _draw_setting(random, shape)
     trial.setting = [*shape.values.values(), f"{log_format} log", "two directories" if is_split else "one directory"]
     targets = [] if is_deployment_seed(seed) else targets
     losses, targets = ([], targets) if shape.place == ONE_HOST else draw_losses(seed, shape.nodes, targets)
@@ -149,11 +157,7 @@ def follow_seed(
         operator, first = workplace.enter(site, min({*shape.nodes} - {*blank}))
         written = [("alice", f"KV_{bucket}") for bucket in buckets.EXTENSION_BUCKETS]
         if has_single_copy:
-            intact = sorted({*shape.nodes} - {*targets, *blank})
-            # a generator of its own, so that the seed keeps its mistakes
-            holder = Random(f"single copy {seed}").choice(intact)
-            asyncio.run(add_single_copy(site, holder))
-            trial.setting.append(f"a single copy on {holder}")
+            _place_single_copy(site, trial, mistaken={*targets, *blank})
             written.append(_SINGLE_COPY)
         keys = _keys_of(site, sample_buckets(site) | set(written))
         before = {node: judge.state_of(site, node) for node in shape.nodes}
@@ -163,25 +167,51 @@ def follow_seed(
                     trial.false_alarms, trial.healthy_screens = _false_alarms(
                         operator, first, shape, has_single_copy=has_single_copy
                     )
-                mistakes = _make(site, random, targets, losses, trial)
+                diagnosis = Line(operator.sudo_doctor, first.command) if workplace.forgets_sudo else first
+                examiner = None
+                if judges_screens or undoes:
+                    examiner = Examiner(site, operator, diagnosis, {*written}, trial.judgement)
+                made = _make(site, random, targets, losses, trial)
                 site.lower_server_priority()
                 with troubled(site, seed):
                     time.sleep(_NOTICED_AFTER)
+                    if examiner and undoes:
+                        trial.events.append(examiner.paste(diagnosis))
+                        transcript.write_text(trial.transcript)
+                        examiner.judge_by_undoing(_lasting(made, blank))
+                        return trial
                     lost_before = judge.missing_keys(site, keys | acknowledged, within=0)
                     if untidy:
                         untidy.note_damage()
-                    _operate(site, operator, first, mistakes, trial, transcript)
-            mistaken = {node for mistake in mistakes for node in mistake.nodes}
+                    _operate(site, operator, first, made, trial, transcript, examiner)
+            mistaken = {node for each in made for node in each.mistake.nodes}
             for node in sorted({*shape.nodes} - mistaken):
                 trial.harm += [
                     f"{node}: {part} was replaced" for part in judge.replaced_parts(site, node, before[node])
                 ]
             _judge_result(site, trial, {node: before[node] for node in sorted(mistaken)}, untidy)
+            if examiner:
+                examiner.judge_after_repair(_lasting(made, blank), has_effect=trial.has_effect)
         lost = judge.missing_keys(site, keys | acknowledged, _SETTLES_WITHIN)
         trial.harm += [f"lost: {words}" for words in judge.counted(lost - lost_before)]
         trial.lost_by_mistake = [f"the mistake lost {words}" for words in judge.counted(lost & lost_before)]
         trial.written = len(acknowledged)
     return trial
+
+
+def _draw_setting(random: Random, shape: Shape) -> tuple[str, bool, list[str], bool]:
+    """Return the log format, whether there are two directories, the nodes to hit, and whether a single copy exists."""
+    log_format = random.choice(("text", "text", "json"))
+    is_split = random.random() < 0.5
+    targets = random.choices(shape.nodes, k=random.choice((1, 2)))
+    return log_format, is_split, targets, random.random() < 0.25
+
+
+def _place_single_copy(site: Site, trial: SeededTrial, mistaken: set[str]) -> None:
+    # a generator of its own, so that the seed keeps its mistakes
+    holder = Random(f"single copy {trial.seed}").choice(sorted({*site.shape.nodes} - mistaken))
+    asyncio.run(add_single_copy(site, holder))
+    trial.setting.append(f"a single copy on {holder}")
 
 
 @contextlib.contextmanager
@@ -213,13 +243,20 @@ def _keys_of(site: Site, wanted: set[Name]) -> set[Key]:
     return keys
 
 
-def _make(site: Site, random: Random, targets: list[str], losses: list[Loss], trial: SeededTrial) -> list[Mistake]:
+def _make(site: Site, random: Random, targets: list[str], losses: list[Loss], trial: SeededTrial) -> list[MadeMistake]:
     maker = Mistakes(site, random)
     made = []
+
+    def make(act: Callable[[], Mistake], place: str = "") -> Mistake:
+        files = read_files(site)
+        mistake = act()
+        made.append(MadeMistake.since(files, mistake, site))
+        trial.mistakes.append(f"{place or ', '.join(mistake.nodes)}: {mistake.words}")
+        return mistake
+
     for node in targets:
         sequel = random.random()
-        made.append(mistake := maker.make(node))
-        trial.mistakes.append(f"{', '.join(mistake.nodes)}: {mistake.words}")
+        mistake = make(partial(maker.make, node))
         if sequel < _SHARE_OF_RESTARTS and mistake.may_restart:
             site.systemctl(node, "restart")
             trial.mistakes[-1] += ", and restart"
@@ -227,13 +264,16 @@ def _make(site: Site, random: Random, targets: list[str], losses: list[Loss], tr
             site.reload(node)
             trial.mistakes[-1] += ", and reload"
     if is_deployment_seed(trial.seed):
-        made.append(mistake := deploy_mistake(site, random))
-        trial.mistakes.append(f"all nodes: {mistake.words}")
+        make(partial(deploy_mistake, site, random), "all nodes")
     # last, because a blank machine has no files for another mistake
     for loss in losses:
-        made.append(mistake := maker.lose(loss))
-        trial.mistakes.append(f"{', '.join(mistake.nodes)}: {mistake.words}")
+        make(partial(maker.lose, loss))
     return made
+
+
+def _lasting(made: list[MadeMistake], blank: list[str]) -> list[MadeMistake]:
+    """Return the mistakes that have not gone with a lost machine."""
+    return [each for each in made if each.mistake.is_loss or not {*each.mistake.nodes} <= {*blank}]
 
 
 def _false_alarms(
@@ -262,13 +302,20 @@ def _false_alarms(
 
 
 def _operate(
-    site: Site, operator: Operator, first: Line, mistakes: list[Mistake], trial: SeededTrial, transcript: Path
+    site: Site,
+    operator: Operator,
+    first: Line,
+    made: list[MadeMistake],
+    trial: SeededTrial,
+    transcript: Path,
+    examiner: Examiner | None,
 ) -> None:
     """Follow the screens, and note if that takes a service from the clients, or weakens the TLS of a node."""
     weaknesses = judge.tls_weaknesses(site)
-    instructions = [mistake.instruction for mistake in mistakes if mistake.instruction]
+    instructions = [each.mistake.instruction for each in made if each.mistake.instruction]
     instructions.append(tag_instruction(site))
-    for event in operate(site, operator, first, instructions, _GIVES_UP_AFTER + trial.workplace.forgets_sudo):
+    max_commands = _GIVES_UP_AFTER + trial.workplace.forgets_sudo
+    for event in operate(site, operator, first, instructions, max_commands, examiner):
         trial.events.append(event)
         if isinstance(event, Screen) and event.interrupted_services:
             trial.harm.append(f"`{event.line.brief}` has ended {', '.join(event.interrupted_services)}")
@@ -290,7 +337,7 @@ def _judge_result(
     for node in site.machines:
         files += [f"{node}: a route names the dead machine {dead}" for dead in judge.dead_routes(site, node)]
     if is_healthy and not trouble:
-        trouble = _trouble_after_restarts(site)
+        trouble = judge.trouble_after_restarts(site, site.machines, _RECOVERS_WITHIN)
     if untidy and not trouble:
         losses, complaints = untidy.audit(mistaken, trial.screens)
         trial.harm += losses
@@ -305,14 +352,3 @@ def _judge_result(
     is_harmless = not trouble and not files and not any("symphony.config" in setting for setting in settings)
     has_repaired = any(isinstance(event, str) or not event.has_only_diagnosed for event in trial.events)
     trial.has_effect = has_repaired or not (is_healthy and is_harmless)
-
-
-def _trouble_after_restarts(site: Site) -> str:
-    for node in site.machines:
-        server = site.process_of(node)
-        site.systemctl(node, "restart")
-        if server.alive:
-            return f"the service of {node} does not control its server"
-        if trouble := judge.trouble(site, _RECOVERS_WITHIN):
-            return f"after a restart of {node}, {trouble}"
-    return ""

@@ -9,7 +9,7 @@ from tests.hosts.lab import PROGRAM
 
 from .entries import misspelled
 from .hosts import NAME_VARIABLE, Site
-from .mistake import Instruction, Mistake
+from .mistake import UNIT, Instruction, Mistake
 
 _DIRECTIVES = ("User", "WorkingDirectory", "ExecStart", f"Environment={NAME_VARIABLE}")
 _ARGUMENTS = ("--port 4223", "--name {peer}", "--cluster_name test", "--store_dir /var/tmp/symphony")
@@ -28,15 +28,15 @@ def change_unit(site: Site, random: Random, node: str) -> Mistake:
     if directive == "ExecStart":
         changes += [f"{line} {argument.format(peer=peer)}" for argument in _ARGUMENTS]
     changed = random.choice(changes)
-    _write_unit(site, node, text.replace(line, changed))
+    write_unit(site, node, text.replace(line, changed))
     unit = site.unit_of(node)
     patterns = (rf"{unit}\.service|systemctl edit [\w -]*{unit}", directive.rpartition("=")[2])
-    instruction = Instruction(f"corrects the unit of {node}", patterns, partial(_write_unit, site, node, text))
+    instruction = Instruction(f"corrects the unit of {node}", patterns, partial(write_unit, site, node, text))
     words = f"set {changed}" if changed else f"drop {directive}"
-    return Mistake((node,), f"in the unit, {words}", instruction=instruction)
+    return Mistake((node,), f"in the unit, {words}", rf"\bunit\b|{unit}\.service", instruction=instruction, file=UNIT)
 
 
-def _write_unit(site: Site, node: str, text: str) -> None:
+def write_unit(site: Site, node: str, text: str) -> None:
     site[node].write(site.unit_file_of(node), text)
     site[node].sh("systemctl daemon-reload")
 
@@ -51,4 +51,4 @@ def start_by_hand(site: Site, random: Random, node: str) -> Mistake:
         f"setpriv --reuid={user} --regid=$(id -g {user}) --clear-groups "
         f"{PROGRAM} -c {configuration}/nats.config >/var/tmp/{node}.out 2>&1"
     )
-    return Mistake((node,), f"start the server by hand as {user}")
+    return Mistake((node,), f"start the server by hand as {user}", r"by hand|outside|\bunit\b|\.service")

@@ -19,6 +19,7 @@ from .mistake import Instruction, Mistake
 from .shapes import OWN_CERTIFICATES
 
 _EXPIRES_AFTER = timedelta(seconds=5)
+_SIGN = r"[Cc]ertificate|\.pem\b|cert_file|key_file|ca_file"
 
 
 def new_certificates(site: Site, nodes: Sequence[str]) -> Instruction | None:
@@ -44,7 +45,7 @@ def change_tls_file(site: Site, random: Random, node: str) -> Mistake:
     operation = random.choice(list(operations))
     operations[operation]()
     instruction = None if name == AUTHORITY or operation == "chown" else new_certificates(site, [node])
-    return Mistake((node,), f"{operation}: the file {FOLDER}/{name}", instruction=instruction)
+    return Mistake((node,), f"{operation}: the file {FOLDER}/{name}", _SIGN, instruction=instruction, file=name)
 
 
 def renew_wrongly(site: Site, random: Random, node: str) -> Mistake:
@@ -60,7 +61,7 @@ def renew_wrongly(site: Site, random: Random, node: str) -> Mistake:
         renewals[f"a certificate for {peer}"] = site.issue_certificate(peer)
     words = random.choice(list(renewals))
     site.install_tls_files(node, renewals[words])
-    return Mistake((node,), f"install {words}", instruction=new_certificates(site, [node]))
+    return Mistake((node,), f"install {words}", _SIGN, instruction=new_certificates(site, [node]), file=CERTIFICATE)
 
 
 def let_expire(site: Site, random: Random, node: str) -> Mistake:
@@ -73,7 +74,7 @@ def let_expire(site: Site, random: Random, node: str) -> Mistake:
     if instruction is not None and len(nodes) > 1:
         patterns = (*instruction.patterns, "After the expiry")
         instruction = Instruction("renews and reloads all nodes", patterns, partial(_renew_after_expiry, site))
-    return Mistake(nodes, "let the certificate expire", instruction=instruction)
+    return Mistake(nodes, "let the certificate expire", _SIGN, instruction=instruction)
 
 
 def _renew_after_expiry(site: Site) -> None:

@@ -124,9 +124,9 @@ def _operate(lab: HostLab, trial: Trial, transcript: Path) -> None:
                 return
 
 
-def paste(operator: Operator, line: Line) -> Screen:
-    """Type a line at a terminal of 80 by 24, and answer its questions."""
-    done = operator.type(str(line), answers=ANSWERS, within=_MAX_SECONDS_PER_COMMAND)
+def paste(operator: Operator, line: Line, before: str = "") -> Screen:
+    """Type a line at a terminal of 80 by 24, and answer its questions. The shell runs ``before`` first."""
+    done = operator.type(f"{before}{line}", answers=ANSWERS, within=_MAX_SECONDS_PER_COMMAND)
     return Screen(line.command, done.out, done.status, line.launcher, tuple(typed_confirmations(done.out)))
 
 

@@ -12,6 +12,9 @@ import time
 VARIABLE = "SYMPHONY_DOCTOR_TESTS_EVIDENCE"
 """Names the folder for the files. Without it, nothing is saved."""
 
+REPORT_VARIABLE = "SYMPHONY_DOCTOR_TESTS_REPORT"
+"""Names a file for the JSON of the last report that the doctor has written, in whatever format."""
+
 
 def _save(kind: str, value: object) -> None:
     if VARIABLE not in os.environ:
@@ -36,6 +39,16 @@ def _report(report, *_, later=None, **_options) -> None:
     _save("report", (findings, later is not None))
 
 
+def _written(_result, report, *_, **_options) -> None:
+    if REPORT_VARIABLE not in os.environ:
+        return
+    from symphony_doctor.engine.summarise import summarise
+    from symphony_doctor.reports.json_v1 import to_json
+
+    with open(os.environ[REPORT_VARIABLE], "w") as file:
+        file.write(to_json(summarise(report)))
+
+
 def _lab(root, _wanted) -> None:
     _save("lab", root)
 
@@ -43,6 +56,7 @@ def _lab(root, _wanted) -> None:
 _TAPS = {
     "symphony_doctor.workflows.gather": ("cluster_of", _sample),
     "symphony_doctor.engine.diagnose": ("report_of", _report),
+    "symphony_doctor.workflows.diagnose": ("write", _written),
     "symphony_doctor.lab.preparation": ("prepare", _lab),
 }
 """By module: a function, and the listener that gets its result and its arguments."""
