@@ -73,9 +73,9 @@ def account_no_jetstream(cluster: Cluster) -> Iterator[Finding | Gap]:
         what = f"JetStream for streams with {wanted} replicas" if lacks_tier else "JetStream"
         yield node_finding(
             title=f"Account {account_words(cluster, account.key)} does not allow {what}",
-            detail=f"New buckets with {wanted} replicas fail with err_code 10120. Retries do not help."
+            detail=f"New buckets with {wanted} replicas will fail with err_code 10120. Retries do not help."
             if lacks_tier
-            else "Every JetStream request of its users fails with err_code 10039. Retries do not help.",
+            else "Every JetStream request of its users will fail with err_code 10039. Retries do not help.",
             subject=Subject("account", account.key),
             nodes=nodes,
             evidence=EvidenceEntry(
@@ -96,10 +96,12 @@ def _system_account_with_jetstream(cluster: Cluster) -> Iterator[Finding]:
     key = next(iter(accounts.values())).key
     remedy = reissue(key, "no JetStream limits")
     if down := [node.name for node in cluster.nodes if node.is_down and node.name in accounts]:
-        remedy = replace(remedy, title=f"{remedy.title}. Then copy it into the resolver directory of {listing(down)}")
+        remedy = replace(
+            remedy, follow_ups=(*remedy.follow_ups, f"Copy it into the resolver directory of {listing(down)}")
+        )
     finding = node_finding(
         title=f"The JWT of the system account has JetStream limits on {listing(accounts)}",
-        detail="With this JWT, a server exits at its start. Do not restart a node before you have replaced it.",
+        detail="With this JWT, a server will exit at its start. Do not restart a node before you have replaced it.",
         subject=Subject("account", key),
         evidence=(
             EvidenceEntry(node, account.where, "no JetStream", "JetStream limits") for node, account in accounts.items()
@@ -117,7 +119,7 @@ def _grant(cluster: Cluster, account: Account, tier: int) -> Remedy:
     name = account.name or account.key
     limits = ("--js-mem-storage", "1G", "--js-disk-storage", "10G", *(("--js-tier", str(tier)) if tier else ()))
     return Remedy(
-        "Add JetStream limits to the account on the host with the operator's keys, and push its JWT. Choose the limits",
+        "Add JetStream limits of your choice to the account on the host with the operator's keys, and push its JWT",
         (
             Run(("nsc", "edit", "account", *option("--name", name), *limits)),
             Run(("nsc", "push", *option("--account", name))),

@@ -7,6 +7,8 @@ from collections import Counter
 from msgspec import Struct
 from msgspec.structs import replace
 from symphony_doctor.api import (
+    Claim,
+    ClaimKind,
     Cluster,
     EvidenceEntry,
     Finding,
@@ -45,6 +47,9 @@ from ..common.trust import account_flaw, validity
 from ..common.wording import account_words, listing, short_key, token_words, verb
 from ..remedies.commands import WAIT_UP, push_commands, restart, restart_commands
 from ..remedies.paths import part_aside
+
+_IS_NEEDED = "the account is still needed"
+_IS_UNWANTED = "the account was deleted on purpose"
 
 
 @check(
@@ -198,7 +203,7 @@ def _renewal(account: str, paths: Mapping[str, str], nodes: Iterable[str], kept:
         else f"Reissue the account's JWT, save it as {file}, and push it"
     )
     return Remedy(
-        f"If the account is still needed: {how}, with system-account credentials. Then restart the nodes one at a time",
+        f"{how}, with system-account credentials",
         (
             *(Inspect(("ls", "-l", NodePath(f"{path}/{account}/streams")), node=node) for node, path in paths.items()),
             *on_each(paths, Inspect(("find", NodePath("accounts"), "-path", f"*/{account}.jwt*"))),
@@ -206,42 +211,49 @@ def _renewal(account: str, paths: Mapping[str, str], nodes: Iterable[str], kept:
             *restart_commands(nodes, wait=WAIT_UP),
         ),
         Risk.DISRUPTIVE,
+        condition=_IS_NEEDED,
+        follow_ups=("Restart the nodes one at a time",),
     )
 
 
 def _push_alone(account: str, paths: Mapping[str, str]) -> Remedy:
     """Push the JWT without a restart: once the account is known, DL001 has the procedure that keeps its streams."""
+    warning = (
+        f"Do not restart {listing(paths)}: the meta group may not know its streams, and the server would delete them"
+    )
     return Remedy(
-        f"If the account is still needed: Do not restart {listing(paths)}. The meta group may not know its streams, "
-        f"and the server would delete them. Reissue the account's JWT, save it as {account}.jwt, and push it with "
-        "system-account credentials. Then run symphony-doctor again and follow the steps of DL001",
+        f"Reissue the account's JWT, save it as {account}.jwt, and push it with system-account credentials",
         push_commands(f"{account}.jwt"),
         Risk.DISRUPTIVE,
+        condition=_IS_NEEDED,
+        preconditions=(warning,),
+        follow_ups=("Run symphony-doctor again and follow the steps of DL001",),
     )
 
 
 def _purge(account: str, *, is_deleted: bool) -> Remedy:
     """Delete the streams. The doctor offers this only if a resolver shows that the account was deleted."""
     return Remedy(
-        "If the account was deleted on purpose, delete its streams on all servers, with system-account credentials",
+        "Delete its streams on all servers, with system-account credentials",
         (Nats(("req", f"$JS.API.ACCOUNT.PURGE.{account}", ""), is_system=True),),
         Risk.DESTRUCTIVE,
         "account.purge" if is_deleted else None,
         (("account", account),) if is_deleted else (),
         is_choice=True,
+        condition=_IS_UNWANTED,
     )
 
 
 def _set_aside(cluster: Cluster, account: str, paths: Mapping[str, str]) -> Remedy:
     """Move directories away that no server uses: a purge reaches only what the meta group knows."""
     return Remedy(
-        "If the account was deleted on purpose, move its directory out of the store. The meta group does not know its "
-        "streams",
+        "Move its directory out of the store: the meta group does not know its streams",
         tuple(
             MoveAside(f"{path}/{account}", part_aside(node_of(cluster, node), account), node=node)
             for node, path in paths.items()
         ),
         Risk.DISRUPTIVE,
+        condition=_IS_UNWANTED,
     )
 
 
@@ -328,18 +340,22 @@ def _without_jwt(cluster: Cluster, account: str, on: dict[str, int], token: Toke
     token = token or (kept[1] if kept else None)
     said = validity(None, token.expires_at, cluster.observed_at, 0) if token is not None else None
     name = token_words(token) if token is not None else short_key(account)
+    cause = "The resolvers have removed it." if said else "The account was deleted, or its JWT has expired or was lost."
+    # a server whose file was merely removed goes on with the JWT in its memory
+    is_refused = bool(said or kept)
     running = tuple(node.name for node in cluster.nodes if not node.is_down)
     paths = {node.name: node.store.value.path for node in cluster.nodes if isinstance(node.store, Seen)}
     return node_finding(
         title=f"The JWT of account {name} {said[1]}" if said else f"No resolver has the JWT of account {name}",
-        detail=("The resolvers have removed it. " if said else "The account was deleted, or its JWT has expired. ")
-        + "The servers refuse its users. After the next restart, they will not load its streams.",
+        detail=f"{cause} The servers {'refuse' if is_refused else 'may refuse'} its users. After the next restart, "
+        "they will not load its streams.",
         subject=Subject("account", account),
         evidence=(
             EvidenceEntry(node, "JSZ", "the JWT of the account in the resolver", f"{plural(count, 'stream')}, no JWT")
             for node, count in sorted(on.items())
         ),
         remedies=_remedies(cluster, streams, account, paths, running, kept),
+        claims=(Claim(ClaimKind.LOGIN_FAILS, tuple(sorted(on)), (account,)),) if is_refused else (),
     )
 
 

@@ -19,7 +19,16 @@ from symphony_doctor.api import (
     check,
     plural,
 )
-from symphony_doctor.internal_api import OWN_NAME, Share, by_key, covers, gaps_of, node_finding, overlap, with_condition
+from symphony_doctor.internal_api import (
+    OWN_NAME,
+    Share,
+    by_key,
+    covers,
+    gaps_of,
+    node_finding,
+    overlap,
+    with_precondition,
+)
 
 from ..common.causes import DIVIDED, on_same_node
 from ..common.origins import Links
@@ -111,7 +120,7 @@ def _without_flow_control(cluster: Cluster, tokens: dict[str, Token]) -> Iterato
             detail=f"Stream {link.stream.name} has stalled on flow control: its replies cannot reach its origin.",
             subject=Subject("stream", link.stream.name, importer),
             evidence=_held(sorted(link.stream.listed_by), f"JWT of {importer}", "a service import", "none"),
-            remedies=with_condition(f"Export {_FLOW_CONTROL} as a service from {exporter_name}. Then:", remedy),
+            remedies=with_precondition(remedy, f"Export {_FLOW_CONTROL} as a service from {exporter_name}"),
             severity=Severity.WARNING,
         )
 
@@ -166,7 +175,7 @@ def _not_in_effect(
     elif any(overlap(each.subject, share.subject) for each in onward):
         likely = "The exporter imports this subject too, which can form a cycle.", "imports that form no cycle"
     why, need = reason or likely
-    effect = "Requests get no responders" if share.type == "service" else "Subscribers get no messages"
+    effect = "Requests will get no responders" if share.type == "service" else "Subscribers will get no messages"
     return node_finding(
         title=f"The import of {share.subject} in account {name} is not in effect on {listing(nodes or holders)}",
         detail=f"{effect} from account {account_words(cluster, share.account)}. {why}",
@@ -189,7 +198,7 @@ def _imports_nothing(cluster: Cluster, key: str, nodes: tuple[str, ...]) -> Find
     name = account_words(cluster, key)
     return node_finding(
         title=f"Account {name} mirrors streams of another account, but its JWT has no imports",
-        detail="Its mirrors receive no new messages.",
+        detail="Its mirrors will receive no new messages.",
         subject=Subject("account", key),
         evidence=_held(nodes, f"JWT of {key}", "imports from the other account", "no imports"),
         remedies=reissue(key, "its former imports, as in a backup of accounts/"),
@@ -207,7 +216,8 @@ def _exports_too_little(
     return node_finding(
         title=f"Account {name} does not export what {plural(len(importers), 'account')} "
         f"{verb(len(importers), 'imports', 'import')} from it",
-        detail=f"No messages on {subjects} reach {listing((account_words(cluster, key) for key in importers), 5)}.",
+        detail=f"No messages on {subjects} will reach "
+        f"{listing((account_words(cluster, key) for key in importers), 5)}.",
         subject=Subject("account", exporter),
         evidence=_held(nodes, f"JWT of {exporter}", "exports of services and streams", "an export is missing"),
         remedies=reissue(exporter, "its former exports, as in a backup of accounts/"),

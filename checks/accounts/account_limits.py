@@ -92,7 +92,7 @@ def _streams(cluster: Cluster, account: Account, streams: list[Stream], most: fl
                 f"streams with {tier.replicas} replicas" if tier.replicas else "streams",
                 len(counted),
                 limit,
-                "new buckets fail with err_code 10027",
+                "new buckets will fail with err_code 10027",
                 tuple(
                     EvidenceEntry(node, "JSZ", f"fewer than {limit} on all servers", str(len(counted)))
                     for node in holders
@@ -128,7 +128,7 @@ def _consumer_finding(cluster: Cluster, account: Account, full: list[ConsumerCou
     if fullest.replicas:
         refused += f" with {plural(fullest.replicas, 'replica')}"
         place += f" in tier {fullest.tier_name}"
-    consequence = f"{refused} fail with err_code 10026"
+    consequence = f"{refused} will fail with err_code 10026"
     finding = _finding(
         cluster, account, "consumers", fullest.used, fullest.limit, consequence, tuple(evidence), place=place
     )
@@ -166,7 +166,7 @@ def _clients(cluster: Cluster, account: Account, on: dict[str, int], most: float
             "client connections",
             used,
             limit,
-            "the servers refuse new clients with 'maximum account active connections exceeded'",
+            "the servers will refuse new clients with 'maximum account active connections exceeded'",
             tuple(
                 EvidenceEntry(node, "STATZ", f"fewer than {limit} on all servers", str(count))
                 for node, count in on.items()
@@ -187,7 +187,7 @@ def _locked(cluster: Cluster, account: Account, nodes: tuple[str, ...]) -> Findi
         "client connections",
         0,
         0,
-        "the servers refuse all clients of the account with 'maximum account active connections exceeded'",
+        "the servers will refuse all clients of the account with 'maximum account active connections exceeded'",
         none,
     )
     return replace(found, severity=Severity.INFO)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from datetime import UTC, datetime
 from functools import cache
 
@@ -36,7 +36,7 @@ from symphony_doctor.api import (
     is_account_key,
     known,
 )
-from symphony_doctor.internal_api import gaps_in, is_absent, items_of, node_finding, node_of, require, with_condition
+from symphony_doctor.internal_api import gaps_in, is_absent, items_of, node_finding, node_of, require
 
 from ..common.causes import DIVIDED, on_same_node
 from ..common.deletions import partial_deletions
@@ -127,7 +127,7 @@ def account_jwt_missing(cluster: Cluster, *, spreading_seconds: int = 120) -> It
         yield node_finding(
             title=f"The JWT of account {account_words(cluster, account)} is missing on {listing(lacking)}",
             detail=(
-                f"Its users cannot log in through {listing(lacking)}, and its streams have no replicas there."
+                _effect(cluster, account, lacking)
                 + (
                     f" The JWT is new and may still propagate. Check again in {duration(spreading_seconds)}."
                     if account in new
@@ -143,6 +143,21 @@ def account_jwt_missing(cluster: Cluster, *, spreading_seconds: int = 120) -> It
             # only a node that was not read can have the JWT
             remedies=(read_first(cluster, Kind.ACCOUNT_FILES, _ELSEWHERE) if len(lacking) == len(held) else ()) or push,
         )
+
+
+def _effect(cluster: Cluster, account: str, names: Collection[str]) -> str:
+    """Describe the effect of a missing or invalid file of an account on some nodes.
+
+    It is never certain: a server keeps the accounts that it has loaded, and can fetch a missing JWT from its peers.
+    """
+    nodes = [node_of(cluster, name) for name in names]
+    refusal = f"its users may be unable to log in through {listing(names)}"
+    if all(isinstance(node.jetstream, Seen) and account in node.jetstream.value.accounts for node in nodes):
+        servers = verb(len(nodes), "server still has", "servers still have")
+        return f"The running {servers} the account in memory. After a restart, {refusal}."
+    if all(node.is_down for node in nodes):
+        return f"After the next start, {refusal}."
+    return f"Now or after a restart, {refusal}."
 
 
 def _push_from(node: str, directory: str, account: str) -> Remedy:
@@ -171,11 +186,11 @@ def _never_pushed(cluster: Cluster, held: Mapping[str, frozenset[str]], where: M
             continue
         yield node_finding(
             title=f"The JWT of account {token.name or key} in symphony.config is missing on all nodes",
-            detail="Symphony cannot log in to NATS or create its buckets.",
+            detail="Symphony may be unable to log in to NATS and to create its buckets.",
             subject=Subject("account", key),
             evidence=(EvidenceEntry(node, where[node], f"{key}.jwt", "missing") for node in sorted(held)),
             remedies=Remedy(
-                "Push the account's JWT from the host with the operator's keys. Or add it to resolver_preload on "
+                "Push the account's JWT from the host with the operator's keys, or add it to resolver_preload on "
                 "each node",
                 (Run(("nsc", "push", *option("--account", token.name or key))),),
                 action="account.push",
@@ -327,8 +342,7 @@ def account_jwt_invalid(cluster: Cluster) -> Iterator[Finding | Gap]:
         bad = {node: [_path(cluster, node, account)] for node in nodes}
         yield node_finding(
             title=f"The JWT of account {account_words(cluster, account)} is not valid on {listing(nodes)}",
-            detail=f"On {nodes[0]} it {flaws[nodes[0]]}. {listing(nodes)} "
-            f"{verb(len(nodes), 'refuses', 'refuse')} the account.",
+            detail=f"On {nodes[0]} it {flaws[nodes[0]]}. {_effect(cluster, account, nodes)}",
             subject=Subject("account", account),
             nodes=nodes,
             evidence=(
@@ -377,17 +391,18 @@ def _of_another_operator(cluster: Cluster, issuer: str, accounts: list[str]) -> 
     own = edit("nats.config", nodes, change, setting=SettingChange("resolver.dir"))
     return node_finding(
         title=f"{listing(nodes)} {verb(len(nodes), 'has', 'have')} {len(accounts)} accounts of another operator",
-        detail="The nodes refuse them. Two clusters use one resolver directory, or the operator was replaced.",
+        detail="The nodes will refuse them. Two clusters may use one resolver directory, or the operator was replaced.",
         subject=Subject("operator key", issuer),
         evidence=(
             EvidenceEntry(node, paths[0], "signed by this cluster's operator", f"signed by {issuer}")
             for node, paths in held.items()
         ),
         remedies=(
-            with_condition("If another cluster uses the same directory:", own),
+            replace(own, condition="another cluster uses the same directory"),
             Remedy(
-                f"If no other cluster uses it, move these files aside on {listing(nodes)}. The accounts have no data",
+                f"Move these files aside on {listing(nodes)}: the accounts have no data",
                 _move_aside(held),
+                condition="no other cluster uses the directory",
             ),
         ),
         severity=Severity.WARNING,
@@ -416,13 +431,16 @@ def _data_test(cluster: Cluster) -> Callable[[str], bool]:
     return lambda account: is_unknown or account in with_clients or account in owners()
 
 
-def _without_valid(account: str, files: Mapping[str, list[str]], *, has_data: bool) -> Remedy:
+def _without_valid(account: str, files: Mapping[str, list[str]], *, has_data: bool) -> tuple[Remedy, ...]:
     """Renew the JWT of an account with data. Move a JWT without data aside, such as one of a former operator."""
+    renewal = reissue(account, "a key that the operator JWT in nats.config lists")
     if has_data:
-        return reissue(account, "a key that the operator JWT in nats.config lists")
-    title = f"If the account is no longer needed, move its file aside on {listing(files)}. The account has no data"
-    title += ". If it is needed, sign it with a key that the operator JWT in nats.config lists, and push it"
-    return Remedy(title, _move_aside(files))
+        return (renewal,)
+    title = f"Move its file aside on {listing(files)}: the account has no data"
+    return (
+        Remedy(title, _move_aside(files), condition="the account is no longer needed"),
+        replace(renewal, condition="the account is still needed", is_alternative=True),
+    )
 
 
 def _stray(name: str, files: Mapping[str, list[str]]) -> Finding:

@@ -113,9 +113,8 @@ def _delete(cluster: Cluster, deletion: Deletion) -> Remedy:
     """Remove all files before the first restart: a node that starts would fetch the JWT from any that is left."""
     running = [node.name for node in deletion.holders if not node.is_down]
     return Remedy(
-        "If the account must stay deleted, delete it again. "
-        f"By hand, move its JWT aside on {listing(node.name for node in deletion.holders)}"
-        + (f". Then restart {listing(running)}, one node at a time" if running else ""),
+        f"Delete the account again, or move its JWT aside on {listing(node.name for node in deletion.holders)}"
+        + (f" and restart {listing(running)}, one node at a time" if running else ""),
         (
             ByHand(heading="Make sure that the account was deleted on purpose"),
             *(_aside(cluster, node, f"{deletion.token.subject}.jwt") for node in deletion.holders),
@@ -125,6 +124,7 @@ def _delete(cluster: Cluster, deletion: Deletion) -> Remedy:
         "account.delete",
         (("account", deletion.token.subject),),
         is_choice=True,
+        condition="the account must stay deleted",
     )
 
 
@@ -134,12 +134,13 @@ def _keep(cluster: Cluster, deletion: Deletion) -> Remedy:
     running = [node.name for node in deletion.deleted if not node.is_down]
     marked = [node for node in deletion.deleted if deletion.signs[node.name].endswith(".deleted")]
     return Remedy(
-        "If the account is still needed, push its JWT with system-account credentials. Then restart the nodes that "
-        "have deleted it, one at a time",
+        "Push its JWT with system-account credentials",
         (
             *on_each((origin.name,), *push_commands(f"{_directory(cluster, origin)}/{key}.jwt")),
             *(_aside(cluster, node, f"{key}.jwt.deleted") for node in marked),
             *restart_commands(running, wait=WAIT_UP),
         ),
         Risk.DISRUPTIVE,
+        condition="the account is still needed",
+        follow_ups=("Restart the nodes that have deleted it, one at a time",),
     )

@@ -84,7 +84,7 @@ def _lists_nothing(node: str, missing: Missing) -> Finding:
         "server has not loaded may be refused.",
         evidence=EvidenceEntry(node, missing.where, "at least the system account", "an empty list"),
         remedies=Remedy(
-            f"Look for 'too many open files' or 'permission denied' in the log of {node}. Or run the doctor there",
+            f"Look for 'too many open files' or 'permission denied' in the log of {node}, or run the doctor there",
             read_log((node,), 100),
         ),
     )
@@ -97,8 +97,8 @@ def _not_writable(cluster: Cluster, node: str, events: list[LogEvent]) -> Findin
         title=f"{node} cannot write to its resolver directory: {reason}"
         if directory
         else f"The resolver on {node} has reached its limit of accounts: {reason}",
-        detail=f"The JWTs of {plural(len(events), 'account')} are missing there. Their users cannot log in through "
-        f"{node}.",
+        detail=f"The JWTs of at least {plural(len(events), 'account')} are missing there. Their users may be unable to "
+        f"log in through {node}.",
         evidence=(EvidenceEntry(node, event.where, "a stored JWT", event.text) for event in events[:10]),
         remedies=_give_back(cluster, node, directory)
         if directory
@@ -111,7 +111,7 @@ def _give_back(cluster: Cluster, node: str, directory: str) -> Remedy:
     store = node_of(cluster, node).store
     model = store.value.path if isinstance(store, Seen) else directory.rpartition("/")[0] or "/"
     return Remedy(
-        f"On {node}, make the user that runs Symphony the owner of the resolver directory. Missing JWTs then arrive "
-        "within minutes",
+        f"On {node}, make the user that runs Symphony the owner of the resolver directory",
         on_each((node,), change_owner_like(model, directory)),
+        follow_ups=("Wait some minutes for the missing JWTs",),
     )

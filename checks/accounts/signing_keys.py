@@ -24,7 +24,7 @@ from symphony_doctor.internal_api import node_finding, node_of, require
 from ..common.causes import DIVIDED
 from ..common.trust import account_issuers, accounts_with_streams, partly_listed_keys, retired_keys
 from ..common.unread import find_out, unread
-from ..common.wording import account_words, listing, short_key, verb
+from ..common.wording import account_words, listing, short_key
 from ..remedies.commands import WAIT_UP, edit, push_commands, restart, restart_commands
 
 _MAX_LISTED = 10
@@ -73,7 +73,7 @@ def signing_key_retired(cluster: Cluster) -> Iterator[Finding | Gap]:
         yield node_finding(
             title=f"The operator JWT does not list the key {short_key(key)}, which signed "
             f"{plural(len(accounts), 'account')}",
-            detail=f"After their next start, the servers refuse {names}.",
+            detail=f"After their next start, the servers will refuse {names}.",
             subject=Subject("operator key", key),
             evidence=(
                 EvidenceEntry(
@@ -89,8 +89,7 @@ def signing_key_retired(cluster: Cluster) -> Iterator[Finding | Gap]:
             remedies=find_out(cluster, unknown, "whether these accounts need new JWTs")
             if unknown
             else Remedy(
-                "If the key was removed on purpose, reissue the accounts' JWTs with a listed key. Save each as "
-                "KEY.jwt, push them to all servers, and restart one node at a time",
+                "Reissue the accounts' JWTs with a listed key, save each as KEY.jwt, and push them to all servers",
                 (
                     *(command for each in accounts[:_MAX_LISTED] for command in push_commands(f"{each}.jwt")),
                     *restart_commands(running, wait=WAIT_UP),
@@ -99,6 +98,8 @@ def signing_key_retired(cluster: Cluster) -> Iterator[Finding | Gap]:
                 "account.reissue",
                 (("accounts", ",".join(accounts)),),
                 is_choice=True,
+                condition="the key was removed on purpose",
+                follow_ups=("Restart one node at a time",),
             ),
             severity=Severity.WARNING if used is None else None,
         )
@@ -115,8 +116,7 @@ def _partly_listed(cluster: Cluster, key: str, lacking: tuple[str, ...], model: 
     return node_finding(
         title=f"The operator JWT on {listing(lacking)} does not list the key {short_key(key)}, which signed "
         f"{plural(len(accounts), 'account')}",
-        detail=f"{listing(lacking)} {verb(len(lacking), 'refuses', 'refuse')} {names}. The other nodes have a newer "
-        "JWT of the operator.",
+        detail=f"With this JWT, {listing(lacking)} will refuse {names}. The JWT of the other nodes lists the key.",
         subject=Subject("operator key", key),
         nodes=lacking,
         evidence=(

@@ -32,8 +32,9 @@ _CLOCK_SKEW = _HOUR
 """Seconds by which the clock of the host that saves may be ahead."""
 
 _READ_LOG = Remedy(
-    "If the timer saves the backups, check why it failed",
+    "Check why the timer failed",
     (Inspect(("journalctl", "-u", "symphony-doctor-backup", "-n", "50", "--no-pager", "--all"), as_root=True),),
+    condition="the timer saves the backups",
 )
 
 
@@ -73,7 +74,7 @@ def backup_too_old(cluster: Cluster, *, most_hours: float = 36.0) -> Iterator[Fi
         title=title,
         detail=f"A restore would lose everything that was written since {time_words(newest.started_at)}."
         if newest is not None
-        else "Streams that are deleted or lost cannot be restored.",
+        else "After a deletion or the loss of all disks, no stream could be restored.",
         subject=Subject("cluster", "backups"),
         evidence=(
             EvidenceEntry("cluster", newest.folder if newest is not None else backups.directory, expected, found),
@@ -117,8 +118,7 @@ def _save(backups: Backups, *, is_foreign: bool) -> Remedy:
     if is_foreign:
         return Remedy("Set backups in the inventory to a directory for this cluster alone, and save a backup there", ())
     return Remedy(
-        "Save a backup"
-        if backups.exists
-        else "Mount the file system of the backups, if they have one. Then save a backup",
+        "Save a backup",
         (Doctor("backup", ("save", path_argument(backups.directory))),),
+        preconditions=() if backups.exists else ("Mount the file system of the backups, if they have one",),
     )

@@ -13,18 +13,20 @@ def prepare_start(cluster: Cluster, names: tuple[str, ...]) -> Remedy | None:
     """Return the edit without which the nodes ``names`` could not start and take their streams back; else ``None``."""
     nodes = [node_of(cluster, name) for name in names]
     if unfit := [node.name for node in nodes if cannot_start(node)]:
-        title = f"First correct nats.config on {listing(unfit)}, because no server starts with it"
+        title = f"Correct nats.config on {listing(unfit)}, because no server starts with it"
         edits = tuple(Edit(("nats.config",), node=name) for name in unfit)
     elif without_jetstream := [node for node in nodes if lacks_jetstream(node)]:
         unfit = [node.name for node in without_jetstream]
-        title = f"JetStream is not enabled in nats.config on {listing(unfit)}. First add a jetstream block there"
+        title = f"Add a jetstream block to nats.config on {listing(unfit)}, where JetStream is not enabled"
         edits = tuple(
             Edit(("nats.config",), node=node.name, heading=f"Enable JetStream with store_dir {storage_of(node)}")
             for node in without_jetstream
         )
     else:
         return None
-    return Remedy(f"{title}. Do not restart or reload. Then `fix` can save and restore the streams", edits)
+    return Remedy(
+        title, edits, follow_ups=("Do not restart or reload: run `fix`, which can then save and restore the streams",)
+    )
 
 
 def adopt(names: tuple[str, ...], streams: tuple[StreamKey, ...]) -> Remedy:

@@ -23,12 +23,13 @@ _ONLY_NEW_VERSIONS = ("--metadata", "_nats.req.level=0")
 def copy_again(cluster: Cluster, mirror: Stream, origin: Stream) -> Remedy:
     """Return the remedy that deletes a mirror and creates it again, so that it copies its origin from the start."""
     opening = "Back up the mirror, delete it" if mirror.config.is_file else "Delete the mirror"
-    consumers = " and its consumers" if mirror.state is not None and mirror.state.consumers else ""
+    consumers = ", and its consumers" if mirror.state is not None and mirror.state.consumers else ""
     remedy = Remedy(
-        f"{opening} and create it again. It loses the messages that {origin.name} does not have{consumers}. "
-        f"{login(cluster, mirror.account)}",
+        f"{opening} and create it again",
         recreate_mirror(cluster, mirror),
         Risk.DESTRUCTIVE,
+        preconditions=(login(cluster, mirror.account),),
+        costs=(f"It loses the messages that {origin.name} does not have{consumers}",),
     )
     return with_request(remedy, "recreate-mirror", mirror)
 
@@ -39,10 +40,12 @@ def purge_removed(cluster: Cluster, mirror: Stream, origin: Stream, first_sequen
     It sends a raw request, because for a bucket `nats stream purge` would prompt for a confirmation.
     """
     remedy = Remedy(
-        f"If the messages were removed from {origin.name} on purpose, purge them from the mirror too. It may have "
-        f"their only copy. {login(cluster, mirror.account)}",
+        "Purge the messages from the mirror too",
         (Nats(("req", f"$JS.API.STREAM.PURGE.{mirror.name}", f'{{"seq":{first_sequence}}}')),),
         Risk.DESTRUCTIVE,
+        condition=f"they were removed from {origin.name} on purpose",
+        preconditions=(login(cluster, mirror.account),),
+        costs=("The mirror may have their only copy",),
     )
     return with_request(remedy, "purge", mirror, seq=first_sequence)
 
@@ -55,10 +58,11 @@ def expire_alike(cluster: Cluster, mirror: Stream, origin: Stream) -> Remedy:
     if ttl_nanoseconds < retention.number(mirror.config, "duplicate_window"):
         settings["duplicate_window"] = ttl_nanoseconds
     remedy = Remedy(
-        f"Give the mirror the TTL (max_age) of {origin.name}. It then removes the expired keys, of which it has the "
-        f"only copy. {login(cluster, mirror.account)}",
+        f"Give the mirror the TTL (max_age) of {origin.name}",
         (set_ttl(mirror.config, ttl_nanoseconds),),
         Risk.DESTRUCTIVE,
+        preconditions=(login(cluster, mirror.account),),
+        costs=("The mirror removes the expired keys, of which it has the only copy",),
     )
     return with_request(remedy, "update", mirror, **settings)
 
@@ -87,8 +91,9 @@ def accept_alike(cluster: Cluster, stream: Stream, origin: Stream) -> Remedy:
     """Return the remedy that raises max_msg_size of a stream, so that every message of its origin fits."""
     size = int(min(_MAX_PAYLOAD_BYTES, retention.limit(origin.config, "max_msg_size")))
     remedy = Remedy(
-        f"Raise max_msg_size, so that each message of {origin.name} fits. {login(cluster, stream.account)}",
+        f"Raise max_msg_size, so that each message of {origin.name} fits",
         (edit_stream(stream.name, stream.config, "--max-msg-size", size),),
+        preconditions=(login(cluster, stream.account),),
     )
     return with_request(remedy, "update", stream, max_msg_size=size)
 
@@ -99,7 +104,8 @@ def reconnect(cluster: Cluster, stream: Stream, effect: str = "connects to the o
     Each new leader subscribes and connects to the origins again. ``effect`` describes that in the title.
     """
     remedy = Remedy(
-        f"Make the stream elect a new leader, which {effect} again. {login(cluster, stream.account)}",
+        f"Make the stream elect a new leader, which {effect} again",
         (nats("stream", "cluster", "step-down", name=stream.name, options=("-f",)),),
+        preconditions=(login(cluster, stream.account),),
     )
     return with_request(remedy, "step-down", stream)

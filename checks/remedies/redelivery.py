@@ -16,48 +16,56 @@ _RESET_API_LEVEL = 4
 """The lowest API level at which a server can reset a consumer (2.14)."""
 
 
-def deliver_again(cluster: Cluster, reader: Reader, prefix: str = "") -> Iterator[Remedy]:
+def deliver_again(cluster: Cluster, reader: Reader, *preconditions: str) -> Iterator[Remedy]:
     """Yield alternative remedies that deliver the messages of a consumer again, from the first one of its stream.
 
     Each is offered if it can work, in this order: reset the consumer, recreate it, add a second one. ``reader`` has the
-    consumer with its stream. Each title begins with ``prefix``.
+    consumer with its stream. Each remedy gets the ``preconditions``.
     """
     consumer = reader.consumer
     retention_policy = retention.setting(reader.stream.config, "retention")
-    login_hint = login(cluster, consumer.account)
+    first = (*preconditions, login(cluster, consumer.account))
     # a work queue does not keep acknowledged messages
     repeated = "unfinished" if retention_policy == "workqueue" else "acknowledged"
-    warning = f" The client also gets the {repeated} messages again."
+    costs = (f"The client also gets the {repeated} messages again",)
     if consumer.stream.startswith(("-", "@")):
         # the nats CLI would take this name for an option or a file
         yield Remedy(
-            f"{prefix}Create consumer {consumer.name} again by hand.{warning} {login_hint}", (consumer_info(consumer),)
+            f"Create consumer {consumer.name} again by hand",
+            (consumer_info(consumer),),
+            preconditions=first,
+            costs=costs,
         )
         return
 
     delivers_all = reader.delivery.policy == "all"
     if delivers_all and _can_reset(cluster):
         reset = Remedy(
-            f"{prefix}Reset consumer {consumer.name} to the first message of the stream.{warning} {login_hint}",
+            f"Reset consumer {consumer.name} to the first message of the stream",
             (_reset_command(reader),),
             Risk.DESTRUCTIVE,
+            preconditions=first,
+            costs=costs,
         )
         yield with_request(reset, "reset-consumer", consumer)
     # a stream with interest retention removes its messages together with their consumer
     if delivers_all and retention_policy != "interest":
         recreate = Remedy(
-            f"{prefix}Delete consumer {consumer.name} and create it again with the same configuration. Restart its "
-            f"client if that does not reconnect.{warning} {login_hint}",
+            f"Delete consumer {consumer.name} and create it again with the same configuration",
             recreate_consumer(cluster, consumer),
             Risk.DESTRUCTIVE,
+            preconditions=first,
+            follow_ups=("Restart its client if that does not reconnect",),
+            costs=costs,
         )
         yield with_request(recreate, "recreate-consumer", consumer)
     # a work queue allows no second consumer for the same subjects
     if retention_policy != "workqueue":
         yield Remedy(
-            f"{prefix}Create a second consumer that starts at the first message, and process the missed messages "
-            f"from it. Delete it afterwards. {login_hint}",
+            "Create a second consumer that starts at the first message",
             (_second_consumer_command(reader),),
+            preconditions=first,
+            follow_ups=("Process the missed messages from it, and delete it",),
         )
 
 

@@ -62,10 +62,10 @@ def bring_back(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKe
     if replicas > 1:
         commands += _replicate(cluster, names, streams, replicas)
     return Remedy(
-        f"Start {listing(names)} and add replicas on other nodes. Only then replace or remove "
-        f"{verb(len(names), 'it', 'them')}",
+        f"Start {listing(names)} and add replicas on other nodes",
         tuple(commands),
         Risk.DISRUPTIVE,
+        preconditions=(f"Do not replace or remove {verb(len(names), 'this node', 'these nodes')} yet",),
     )
 
 
@@ -159,7 +159,7 @@ def refill(cluster: Cluster, stream: Stream, source: Node | None = None) -> Reme
     """
     goal = f"Scale {stream.name} to 1 replica, which deletes the other copies, and then back"
     if need := missing_tier(cluster, stream, 1):
-        return Remedy(f"Add a tier first. {need.sentence}. Then run symphony-doctor again", ())
+        return Remedy(f"Add a tier: {need.sentence}", (), follow_ups=("Run symphony-doctor again",))
     scale_down, scale_back = scale_down_and_back(stream, stream.config.num_replicas, 1, goal)
     commands: list[AnyStep] = []
     leader = source.peer_name if source is not None else ""
@@ -170,7 +170,7 @@ def refill(cluster: Cluster, stream: Stream, source: Node | None = None) -> Reme
     # pause, because a server that gets the stream again before it has deleted its copy keeps the old messages
     commands += (scale_down, Pause(10), scale_back)
     return Remedy(
-        f"{goal}. Use credentials of account {account_label(cluster, stream.account)}",
+        f"{goal}, with credentials of account {account_label(cluster, stream.account)}",
         tuple(commands),
         Risk.DISRUPTIVE,
         action="stream.refill",
@@ -243,11 +243,13 @@ def _lead(cluster: Cluster, stream: Stream, node: Node) -> Remedy:
     """
     return Remedy(
         f"Make {node.name} the leader of {stream.name}, with credentials of account "
-        f"{account_words(cluster, stream.account)}. Do not restart a node. Then run symphony-doctor again",
+        f"{account_words(cluster, stream.account)}",
         (_step_down(stream, node.peer_name),),
         Risk.DISRUPTIVE,
         action="stream.move-leader",
         parameters=(("account", stream.account), ("leader", node.peer_name), ("stream", stream.name)),
+        preconditions=("Do not restart a node",),
+        follow_ups=("Run symphony-doctor again",),
     )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 
 from symphony_doctor.api import AnyStep, Cluster, Doctor, Remedy, Risk, Seen, StreamBackup, StreamKey, path_argument
 
@@ -21,15 +21,12 @@ def is_saved(cluster: Cluster, streams: Iterable[StreamKey]) -> bool:
     return any(_newest_backup(cluster, key) for key in streams)
 
 
-def restore_from_backup(
-    cluster: Cluster, streams: Iterable[StreamKey], *, lead: str = "", then: str = "", replaces: bool = False
-) -> Remedy:
+def restore_from_backup(cluster: Cluster, streams: Iterable[StreamKey], *, replaces: bool = False) -> Remedy:
     """Return the remedy that restores streams, each from the newest backup that has it.
 
-    If only some streams have a known backup, the others are just named in the title. ``lead`` and ``then`` are
-    sentences before and after the title. ``replaces`` means that the restore overwrites messages, which makes the
-    remedy destructive; otherwise the streams must be gone or empty. Each command shows its plan and asks for
-    confirmation.
+    If only some streams have a known backup, the others are just named. ``replaces`` means that the restore overwrites
+    messages, which makes the remedy destructive; otherwise the streams must be gone or empty. Each command shows its
+    plan and asks for confirmation.
     """
     keys = sorted(set(streams))
     backups: dict[StreamKey, StreamBackup] = {}
@@ -43,25 +40,19 @@ def restore_from_backup(
     commands: list[AnyStep] = [_restore_command(cluster, key, backups.get(key)) for key in restored[:_MAX_COMMANDS]]
     if len(restored) > _MAX_COMMANDS:
         commands += step(f"Restore the other {len(restored) - _MAX_COMMANDS} streams in the same way")
-    sentences = (lead, _title(cluster, keys, backups), then)
-    title = ". ".join(sentence for sentence in sentences if sentence)
-    return Remedy(title, tuple(commands), Risk.DESTRUCTIVE if replaces else Risk.SAFE)
-
-
-def _title(cluster: Cluster, streams: list[StreamKey], backups: Mapping[StreamKey, StreamBackup]) -> str:
-    """Return the title of a restore, which names the backups to use and the streams that have none."""
+    risk = Risk.DESTRUCTIVE if replaces else Risk.SAFE
     if not backups:
         # "another" if the doctor has read backups, and none has these streams
         backup_words = "another backup" if isinstance(cluster.backups, Seen) else "a backup"
-        names = _names(streams)
-        return f"If you have {backup_words}, restore {names} from it. Replace {_ANY_DIRECTORY} with its directory"
+        title = f"Restore {_names(keys)} from {backup_words}, if you have one, with its directory as {_ANY_DIRECTORY}"
+        return Remedy(title, tuple(commands), risk)
     times = {backup.started_at for backup in backups.values()}
     source = f"the backup of {time_words(*times)}" if len(times) == 1 else "the newest backups that have them"
-    title = f"Restore {_names(backups)} from {source}"
-    unsaved = [key for key in streams if key not in backups]
-    if unsaved:
-        title += f". {_names(unsaved)} {verb(len(unsaved), 'is', 'are')} not in the backups"
-    return title
+    unsaved = [key for key in keys if key not in backups]
+    rest = f"Look for another copy: {_names(unsaved)} {verb(len(unsaved), 'is', 'are')} not in the backups"
+    return Remedy(
+        f"Restore {_names(backups)} from {source}", tuple(commands), risk, follow_ups=(rest,) if unsaved else ()
+    )
 
 
 def _names(streams: Iterable[StreamKey]) -> str:

@@ -89,28 +89,26 @@ def missing_tier(cluster: Cluster, stream: Stream, replicas: int) -> Need | None
     return Need(Shortage.TIER, stream.account, sentence)
 
 
-def _describe_shortages(verdict: Verdict) -> str:
-    """Return a sentence for each known reason why new replicas do not fit; an empty string if there are none.
+def _shortages(verdict: Verdict) -> list[str]:
+    """Return a sentence for each known reason why new replicas do not fit.
 
     A shortage of nodes is omitted, because the checks report nodes that are down separately.
     """
-    needs = (need for need in verdict.needs if need.shortage not in {Shortage.UNKNOWN, Shortage.NODES})
-    return "".join(f"{need.sentence}. " for need in needs)
+    return [need.sentence for need in verdict.needs if need.shortage not in {Shortage.UNKNOWN, Shortage.NODES}]
 
 
 def _if_it_fits(remedy: Remedy, goal: str, verdict: Verdict) -> Remedy:
     """Return a scaling ``remedy`` unchanged if ``verdict`` proves that the servers and the account have room for it.
 
-    Otherwise drop its printed commands, and explain the next step in a new title. ``goal`` is the phrase for the
-    scaling in that title, such as "Scale to 3 replicas".
+    Otherwise drop its printed commands, and say what must come first. ``goal`` is the phrase for the scaling in the
+    new title, such as "Scale to 3 replicas".
     """
     if verdict.fits:
         return remedy
-    if shortages := _describe_shortages(verdict):
-        title = f"Make room for the replicas first. {shortages}{goal} afterwards"
-    else:
-        title = f"{goal} with the doctor, which first checks that the replicas fit"
-    return replace(remedy, title=title, commands=())
+    if shortages := _shortages(verdict):
+        first = tuple(f"Make room for the replicas: {shortage}" for shortage in shortages)
+        return replace(remedy, title=goal, commands=(), preconditions=first)
+    return replace(remedy, title=f"{goal} with the doctor, which first checks that the replicas fit", commands=())
 
 
 def _to_replicas(cluster: Cluster, stream: Stream, replicas: int) -> tuple[Remedy, str]:
@@ -158,8 +156,8 @@ def fewer_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy
     the stream would exceed those, the remedy only asks to raise them.
     """
     remedy, goal = _to_replicas(cluster, stream, verdict.change.replicas)
-    if shortages := _describe_shortages(verdict):
-        return Remedy(f"Raise the limits of the account first. {shortages}{goal} afterwards", ())
+    if shortages := _shortages(verdict):
+        return Remedy(goal, (), preconditions=tuple(f"Raise the limits of the account: {need}" for need in shortages))
     return replace(remedy, is_choice=True)
 
 

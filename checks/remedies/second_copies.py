@@ -19,10 +19,10 @@ def find_second_copies(cluster: Cluster, node: Node, server_name: str) -> Remedy
     if not isinstance(node.stream_directories, Seen):
         return find_out(cluster, (node.name,), f"whether setting server_name to {server_name} would delete messages")
     return Remedy(
-        f"Before you set server_name to {server_name} on {node.name}, find out whether both servers have a copy of a "
-        f"stream with one replica. The rename deletes the copy on {node.name}. The doctor can tell with credentials "
-        "of the system account (--creds), if all servers respond",
+        "Find out whether both servers have a copy of a stream with one replica: run the doctor with credentials of "
+        "the system account (--creds) while all servers respond",
         (),
+        preconditions=(f"Do not set server_name to {server_name} on {node.name} yet: the rename deletes its copy",),
     )
 
 
@@ -47,8 +47,7 @@ def rename_keeping_copies(cluster: Cluster, node: Node, server_name: str, stream
     is_set = configured is not None and configured.value == server_name
     edits = () if is_set else (edit_file("nats.config", SettingChange("server_name", "set", server_name)),)
     return Remedy(
-        f"Move the second {copies} of {names} on {node.name} aside, and then set server_name to {server_name}. "
-        f"Otherwise its start deletes the messages that only {node.name} has accepted",
+        f"Move the second {copies} of {names} on {node.name} aside, and then set server_name to {server_name}",
         (
             *step(f"1. Stop {node.name}", STOP, node=node.name),
             *step(f"2. Move its {copies} aside", *moves, node=node.name),
@@ -56,4 +55,7 @@ def rename_keeping_copies(cluster: Cluster, node: Node, server_name: str, stream
             *step("4. Wait until the cluster is healthy", WAIT),
         ),
         Risk.DISRUPTIVE,
+        preconditions=(
+            f"Do not rename it without that move: its start deletes the messages that only {node.name} has accepted",
+        ),
     )

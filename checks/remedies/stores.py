@@ -104,7 +104,7 @@ def replace_former_store(name: str, used_store: str, former_store: str, store_di
     """
     edit = edit_file("nats.config", change=SettingChange("jetstream.store_dir", "set", store_dir))
     return Remedy(
-        f"Move the store of {name} to {store_dir}, and set store_dir to it. The former store is kept",
+        f"Move the store of {name} to {store_dir}, and set store_dir to it; the former store is kept",
         _change_one_node(
             f"Move the store of {name}",
             name,
@@ -130,7 +130,9 @@ def use_former_store(cluster: Cluster, former_stores: Mapping[str, FormerStore])
     if not _are_single_copies(cluster, former_stores) and len(names) < cluster.size:
         # the streams may only seem to be missing: a server that is catching up does not list them yet
         if any(isinstance(node.health, Seen) and not node.health.value.ok for node in cluster.nodes):
-            return Remedy("Keep these directories. Run symphony-doctor again when all nodes are healthy", (WAIT,))
+            return Remedy(
+                "Keep these directories", (WAIT,), follow_ups=("Run symphony-doctor again when all nodes are healthy",)
+            )
         return _keep_both(cluster, names, "directories")
     if _has_two_histories(cluster, names):
         return put_back_single_copies(cluster, former_stores)
@@ -139,9 +141,10 @@ def use_former_store(cluster: Cluster, former_stores: Mapping[str, FormerStore])
     ]
     return Remedy(
         f"Set store_dir to its former value on {listing(names)} while {name_or_count(names)} "
-        f"{verb(len(names), 'is', 'are')} stopped. Data written since then stays in the other directory",
+        f"{verb(len(names), 'is', 'are')} stopped",
         while_stopped(names, *edits, _META_GROUP_KNOWS_STREAMS),
         Risk.DISRUPTIVE,
+        costs=("Data written since then stays in the other directory",),
     )
 
 
@@ -179,11 +182,11 @@ def _keep_both(cluster: Cluster, names: tuple[str, ...], noun: str) -> Remedy:
     ``noun`` is the word for these stores in the title: "directories" or "disks".
     """
     others = listing(node.name for node in cluster.nodes if node.name not in names)
-    return Remedy(
-        f"Keep these {noun}. Do not use them while {others} {verb(cluster.size - len(names), 'uses', 'use')} "
-        "newer stores: one of them would delete the streams of the other. Decide which stores are right",
-        (),
+    danger = (
+        f"Do not use them while {others} {verb(cluster.size - len(names), 'uses', 'use')} newer stores: "
+        "one of them would delete the streams of the other"
     )
+    return Remedy(f"Keep these {noun}, and decide which stores are right", (), preconditions=(danger,))
 
 
 def mount_volume(cluster: Cluster, places: Mapping[str, tuple[str, str]]) -> Remedy:
@@ -212,10 +215,10 @@ def mount_volume(cluster: Cluster, places: Mapping[str, tuple[str, str]]) -> Rem
         else:
             commands += step("2. Mount the disk", *mounting, node=name)
     return Remedy(
-        f"Mount the disk while {listing(names)} {verb(len(names), 'is', 'are')} stopped. Data written since the start "
-        "is kept beside the mount point",
+        f"Mount the disk while {listing(names)} {verb(len(names), 'is', 'are')} stopped",
         tuple(commands) if is_minority else while_stopped(names, *commands),
         Risk.DISRUPTIVE,
+        costs=("Data written since the start is only kept beside the mount point",),
     )
 
 
@@ -239,17 +242,15 @@ def put_back_single_copies(cluster: Cluster, former_stores: Mapping[str, FormerS
             changes.append(CopyFiles(former.path + stream_path, to=name, target=path_in_use))
         commands += _change_one_node(f"Put the streams of {name} back while it is stopped", name, *changes)
     order = ", one node at a time" if len(names) > 1 else ""
-    title = (
-        f"Copy these streams from the former store of {listing(names)}{order}. "
-        "Data written since then is kept beside the store"
+    uncompared = listing(key.name for key in _uncompared_single_copies(cluster, former_stores))
+    rest = f"Keep the former store, and copy each stream that lacks messages; the doctor could not compare {uncompared}"
+    return Remedy(
+        f"Copy these streams from the former store of {listing(names)}{order}",
+        tuple(commands),
+        Risk.DISRUPTIVE,
+        follow_ups=(rest,) if uncompared else (),
+        costs=("Data written since then is only kept beside the store",),
     )
-    uncompared = _uncompared_single_copies(cluster, former_stores)
-    if uncompared:
-        title += (
-            f". The doctor could not compare {listing(key.name for key in uncompared)}. "
-            "Keep the former store, and also copy each stream that lacks messages"
-        )
-    return Remedy(title, tuple(commands), Risk.DISRUPTIVE)
 
 
 def _uncompared_single_copies(cluster: Cluster, former_stores: Mapping[str, FormerStore]) -> list[StreamKey]:
@@ -295,15 +296,16 @@ def restore_storage(cluster: Cluster, name: str) -> Remedy:
     """Return the remedy that asks the operator to find a node's disk or a backup of it. No other node has the data."""
     storage = storage_of(node_of(cluster, name))
     return Remedy(
-        f"Restore {storage} on {name} from a backup or from its former disk. Then start {name}",
+        f"Restore {storage} on {name} from a backup or from its former disk",
         on_each((name,), Inspect(("ls", "-ld", NodePath(storage))), Inspect(("findmnt", "-T", NodePath(storage)))),
+        follow_ups=(f"Start {name}",),
     )
 
 
 def use_own_store(node: Node, path: str) -> Remedy:
     """Return the remedy that gives a node a separate store at ``path``. It gets its streams from the other nodes."""
     return Remedy(
-        f"Give {node.name} its own store. It copies its streams from the other nodes",
+        f"Give {node.name} its own store, which it fills from the other nodes",
         while_stopped((node.name,), _set_store_dir("2. ", node.name, path)),
         Risk.DISRUPTIVE,
     )

@@ -27,11 +27,15 @@ def finish_copy(cluster: Cluster, nodes: Sequence[Node], sources: Sequence[str])
         stopped = [node.name for node in cluster.nodes if node.is_down and node.name in sources and node.name != source]
         yield copy_storage(cluster, source, names, also_start=stopped)
     else:
-        yield Remedy(f"Copy the storage of a stopped node with the data to {listing(names)}. The doctor sees none", ())
+        yield Remedy(
+            f"Copy the storage of a stopped node with the data to {listing(names)}",
+            (),
+            preconditions=("Find such a node: the doctor sees none",),
+        )
     if not sources or any(held_streams(node) for node in nodes):
         # only a person knows this, and `fix` executes no ``Run``
         removals = tuple(replace(remove_file(marker_of(node)), node=node.name) for node in nodes)
-        yield Remedy("Only if you have completed the copy by hand: remove the marker", removals, Risk.DESTRUCTIVE)
+        yield Remedy("Remove the marker", removals, Risk.DESTRUCTIVE, condition="you have completed the copy by hand")
 
 
 def release(node: Node) -> Remedy:

@@ -32,6 +32,7 @@ from symphony_doctor.internal_api import (
     is_store_fixed,
     reported_streams,
     timing,
+    with_precondition,
 )
 
 from ..common.unread import read_first
@@ -92,7 +93,8 @@ def vanished_store_remedies(cluster: Cluster, vanished: VanishedStores) -> Itera
         restart = _restart_empty(vanished, losses)
         yield _last_resort(restart) if losses else restart
     if lost_streams:
-        yield restore_from_backup(cluster, lost_streams, lead="After that restart")
+        restore = restore_from_backup(cluster, lost_streams)
+        yield _last_resort(with_precondition(restore, "Wait until the nodes run with stores again"))
 
 
 def _describe_losses(vanished: VanishedStores, only_copies: Iterable[OnlyCopy], source: Node | None) -> list[str]:
@@ -146,8 +148,9 @@ def _find_store(vanished: VanishedStores) -> Remedy:
         show_mount = Inspect(("findmnt", "-T", NodePath(storage_of(node))))
         searches += on_each((node.name,), show_mount, _OPEN_FILES)
     return Remedy(
-        "If the store was moved or unmounted, put it back. The open files show where it is, or `(deleted)`",
+        "Put the store back: the open files show where it is, or `(deleted)`",
         tuple(searches),
+        condition="it was moved or unmounted",
     )
 
 
@@ -158,7 +161,7 @@ def _try_backup(cluster: Cluster, streams: list[StreamKey]) -> Remedy:
         heading = f"With credentials of account {account_label(cluster, key.account)}"
         steps += step(heading, back_up_stream(cluster, key), account=key.account)
     names = listing((key.name for key in streams), _MAX_NAMED)
-    return Remedy(f"Try to back up {names} now. The server may still have the messages in memory", tuple(steps))
+    return Remedy(f"Try to back up {names} now, while the server may still have the messages in memory", tuple(steps))
 
 
 def _set_remains_aside(node: Node) -> MoveTorn:
@@ -177,11 +180,11 @@ def _set_remains_aside(node: Node) -> MoveTorn:
 
 
 def _last_resort(remedy: Remedy) -> Remedy:
-    return replace(remedy, title=f"Last resort: {remedy.title}")
+    return replace(remedy, is_last_resort=True)
 
 
-def _with_losses(title: str, losses: list[str]) -> str:
-    return f"{title}. This loses {listing(losses, _MAX_NAMED)}" if losses else title
+def _costs(losses: list[str]) -> tuple[str, ...]:
+    return (f"This loses {listing(losses, _MAX_NAMED)}",) if losses else ()
 
 
 def _restart_with_copy(vanished: VanishedStores, source: Node, losses: list[str]) -> Remedy:
@@ -206,12 +209,12 @@ def _restart_with_copy(vanished: VanishedStores, source: Node, losses: list[str]
     steps += step("4. Start the nodes", *on_each((*vanished.names, source.name), PREPARED_START))
     steps += step("5. Wait until the cluster is healthy", WAIT)
     title = f"Restart {listing(vanished.names)} with a copy of the store of {source.name}, which stops meanwhile"
-    title = _with_losses(title, losses)
+    costs = _costs(losses)
     uncompared_streams = vanished.unknown(source)
     if uncompared_streams:
         names = listing(dict.fromkeys(key.name for key in uncompared_streams), _MAX_NAMED)
-        title += f". If {source.name} is behind, this loses the newest messages of {names}"
-    return Remedy(title, tuple(steps), Risk.DESTRUCTIVE if losses or uncompared_streams else Risk.DISRUPTIVE)
+        costs += (f"If {source.name} is behind, this loses the newest messages of {names}",)
+    return Remedy(title, tuple(steps), Risk.DESTRUCTIVE if costs else Risk.DISRUPTIVE, costs=costs)
 
 
 def _copy_store(source: Node, node: Node) -> Iterator[AnyStep]:
@@ -230,4 +233,4 @@ def _restart_empty(vanished: VanishedStores, losses: list[str]) -> Remedy:
     if vanished.others:
         changes += step("2. Wait until the other nodes have elected their leaders", Pause(int(timing.ELECTION)))
     title = f"Restart {listing(vanished.names)} with {verb(len(vanished.names), 'an empty store', 'empty stores')}"
-    return Remedy(_with_losses(title, losses), while_stopped(vanished.names, *changes), Risk.DESTRUCTIVE)
+    return Remedy(title, while_stopped(vanished.names, *changes), Risk.DESTRUCTIVE, costs=_costs(losses))

@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from functools import cache
 
 from symphony_doctor.api import (
+    Claim,
+    ClaimKind,
     Cluster,
     Delivery,
     EvidenceEntry,
@@ -208,6 +210,7 @@ def _finding(
     leader = by_server_name(cluster).get(state.leader)
     nodes = tuple(sorted({each.node for each in readers})) or ((leader.name,) if leader else ())
     is_blocked = retention.refuses_when_full(stream.config) and retention.reached_limit(state) is not None
+    refusal = Claim(ClaimKind.WRITE_FAILS, accounts=(stream.account,), streams=((stream.account, stream.name),))
     return node_finding(
         title=title,
         detail=words + (" The stream is full and refuses new messages." if is_blocked else ""),
@@ -226,6 +229,7 @@ def _finding(
         or tuple(EvidenceEntry(node, "JSZ", "a consumer", "none") for node in nodes),
         remedies=remedies,
         severity=Severity.ERROR if is_blocked else None,
+        claims=(refusal,) if is_blocked else (),
     )
 
 
@@ -240,7 +244,7 @@ def _given_up_finding(cluster: Cluster, readers: Sequence[Reader], stuck: int) -
         f"{verb(count, 'it', 'them')}, but there is no further delivery."
     ) + (f" The same applies to {listing(others)}." if others else "")
     title = f"Consumer {worst.consumer.name} gave up {plural(count, 'message')} of stream {stream.name}"
-    remedies = deliver_again(cluster, worst, "Find the cause first, or the consumer gives them up again. ")
+    remedies = deliver_again(cluster, worst, "Find the cause, or the consumer gives them up again")
     return _finding(cluster, stream, worst.state, readers, title, words, *remedies)
 
 
@@ -249,18 +253,20 @@ def _unselected(cluster: Cluster, stream: Stream, state: StreamState, readers: S
     words = f"Its consumers select only {listing(filters)}." if readers else "The work queue has no consumer."
     title = f"Stream {stream.name} has {plural(count, 'message')} that no consumer selects"
     remedy = Remedy(
-        "List the subjects of the messages. Then start the client that processes them, or create a consumer "
-        f"with these subjects as its filter. {login(cluster, stream.account)}",
+        "List the subjects of the messages",
         (show("stream", "subjects", name=stream.name),),
+        preconditions=(login(cluster, stream.account),),
+        follow_ups=("Start the client that processes them, or create a consumer with these subjects as its filter",),
     )
     if any(each.delivery.sequence >= state.first_sequence for each in readers):
         words += " A filter that is added later does not select the messages that its consumer has passed: create"
         words += " that consumer again."
     purge = Remedy(
-        "If their consumer was removed on purpose, purge only these subjects (`nats stream purge --subject`)",
+        "Purge only these subjects (`nats stream purge --subject`)",
         (),
         Risk.DESTRUCTIVE,
         is_alternative=True,
+        condition="their consumer was removed on purpose",
     )
     return _finding(
         cluster, stream, state, readers, title, f"{words} No client receives these messages.", remedy, purge
@@ -285,9 +291,13 @@ def _passed(cluster: Cluster, readers: Sequence[Reader], count: int) -> Finding:
     title = f"Stream {stream.name} keeps {plural(count, 'message')} that its consumers have passed"
     if _is_leaving_2_10(cluster):
         words = "While a consumer's leader runs NATS 2.10, newer servers do not remove acknowledged messages."
-        remedy = Remedy("Complete the upgrade. Do not create the consumer again: it would repeat finished work", ())
+        remedy = Remedy(
+            "Complete the upgrade",
+            (),
+            preconditions=("Do not create the consumer again: it would repeat finished work",),
+        )
         return _finding(cluster, stream, state, readers, title, words, remedy)
-    remedies = deliver_again(cluster, furthest, "Make sure that the client can process a message twice. ")
+    remedies = deliver_again(cluster, furthest, "Make sure that the client can process a message twice")
     return _finding(cluster, stream, state, readers, title, words, *remedies)
 
 
@@ -404,14 +414,14 @@ def _skipped(cluster: Cluster, reader: Reader, before: Delivery | None) -> int:
 
 def _discarding(cluster: Cluster, stream: Stream, state: StreamState) -> Finding:
     words = (
-        "It has interest retention, so it acknowledges each message and removes it at once. Up to "
-        f"{plural(state.last_sequence, 'message')} {verb(state.last_sequence, 'is', 'are')} lost."
+        "It has interest retention, so it acknowledges each message and removes it at once. It has discarded "
+        f"up to {plural(state.last_sequence, 'message')}."
     )
     title = f"Stream {stream.name} discards all new messages, because it has no consumer"
     remedy = Remedy(
-        "Start the client that reads the stream. Give it a durable consumer without inactive_threshold, which "
-        f"keeps messages while it is stopped. {login(cluster, stream.account)}",
+        "Start the client that reads the stream, with a durable consumer without inactive_threshold",
         (show("stream", "info", name=stream.name),),
+        preconditions=(login(cluster, stream.account),),
     )
     return _finding(cluster, stream, state, (), title, words, remedy)
 
@@ -442,8 +452,13 @@ def _removed(
     last = reader.state.first_sequence - 1
     value = int(retention.limit(stream.config, key))
     shown = {"max_age": duration(value / timing.NANOSECONDS), "max_bytes": size_words(value)}.get(key, f"{value:,}")
-    user = login(cluster, stream.account)
-    double = f"Double {key}, so that the waiting messages stay. Then start the client, or add workers. {user}"
+    user = (login(cluster, stream.account),)
+    double = Remedy(
+        f"Double {key}, so that the waiting messages stay",
+        (_doubled(stream, key, value),),
+        preconditions=user,
+        follow_ups=("Start the client, or add workers",),
+    )
     kept = [each for each in mirrors if each.state and each.state.messages and each.state.first_sequence <= last]
     count = max(0, last - first + 1) + skipped
     bound = "up to " if not is_exact else "at least " if skipped else ""
@@ -451,23 +466,23 @@ def _removed(
     return node_finding(
         title=f"Stream {stream.name} removed {bound}{plural(count, 'message')} "
         f"before consumer {consumer.name} delivered {verb(count, 'it', 'them')}",
-        detail=f"Its limit {key} of {shown} {what}, so the client has lost them. "
+        detail=f"Its limit {key} of {shown} {what}, so the client will not get them. "
         f"{plural(consumer.waiting, 'message')} {verb(consumer.waiting, 'is', 'are')} still waiting.",
         subject=consumer_subject(consumer),
         evidence=EvidenceEntry(reader.node, "JSZ", "a delivery for each sequence", f"{skipped:,} passed without one")
         if skipped
         else EvidenceEntry(reader.node, "JSZ", f"a first sequence of at most {first}", str(last + 1)),
         remedies=(
-            with_request(Remedy(double, (_doubled(stream, key, value),)), "update", stream, **{key: 2 * value}),
+            with_request(double, "update", stream, **{key: 2 * value}),
             *(
                 Remedy(
-                    f"Read the removed messages from mirror {each.name}, which still has some or all of them. "
-                    + login(cluster, each.account),
+                    f"Read the removed messages from mirror {each.name}, which still has some or all of them",
                     (show("stream", "info", name=each.name),),
+                    preconditions=(login(cluster, each.account),),
                 )
                 for each in kept[:1]
             ),
-            Remedy(f"Check whether a client still uses the consumer. {user}", (consumer_info(consumer),)),
+            Remedy("Check whether a client still uses the consumer", (consumer_info(consumer),), preconditions=user),
         ),
     )
 

@@ -21,7 +21,7 @@ from symphony_doctor.api import (
     check,
     known,
 )
-from symphony_doctor.internal_api import node_finding
+from symphony_doctor.internal_api import node_finding, with_precondition
 
 from ..common.causes import AT_RISK, anywhere, of_same_account
 from ..common.unread import read_first
@@ -93,7 +93,7 @@ def _buckets_missing(cluster: Cluster, subject: Subject, what: str, values: Mapp
     return node_finding(
         title=f"{what} exist",
         detail=(
-            f"Symphony needs it in {account}. Its data was lost, or Symphony never had a quorum to create it."
+            f"Symphony needs it in {account}. It may have been deleted or lost, or never created."
             if subject.kind == "stream"
             else f"Symphony needs seven system buckets in {account}: {', '.join(SYSTEM_BUCKETS)}."
         ),
@@ -107,17 +107,17 @@ def _remedies(cluster: Cluster, node: str, buckets: tuple[str, ...]) -> tuple[Re
     # they keep the messages of the former bucket, and do not follow a new one
     mirrors = [each for each in cluster.streams if each.name in buckets and each.config.mirror is not None]
     create = Remedy(
-        f"Restart Symphony on {node} while the cluster has a quorum. It then creates the missing buckets, "
-        "without their former data",
+        f"Restart Symphony on {node} while the cluster has a quorum, so that it creates the missing buckets",
         restart_commands((node,)),
         Risk.DISRUPTIVE,
         brings=("JS008",) if mirrors else (),
+        costs=("The buckets come back without their former data",),
     )
     if cluster.symphony_account is None:
         return (create,)
     streams = [StreamKey(cluster.symphony_account, bucket) for bucket in buckets]
     # a bucket that Symphony has created again is in the way of the restore
-    restore = restore_from_backup(cluster, streams, then="Do this before any restart")
+    restore = with_precondition(restore_from_backup(cluster, streams), "Do not restart any node before the restore")
     if is_saved(cluster, streams):
         return restore, create
     holders = {name for each in mirrors for name in each.listed_by | each.assigned}

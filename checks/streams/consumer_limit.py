@@ -70,15 +70,16 @@ def _finding(cluster: Cluster, stream: Stream, count: int, node: Node, setting: 
     origin = "" if setting.origin is effective.Origin.UNKNOWN else f" It comes from {setting.origin.value}."
     wanted = 2 * max(count, limit)
     remedy = Remedy(
-        f"Set max_consumers of the stream to {wanted:,}; -1 does not help. {login(cluster, stream.account)}",
+        f"Set max_consumers of the stream to {wanted:,}; -1 does not help",
         # `kv edit` has no such option
         (edit_stream(stream.name, stream.config, "--max-consumers", wanted, bucket_option=""),),
+        preconditions=(login(cluster, stream.account),),
     )
     return node_finding(
         title=f"Stream {stream.name} has {consumer_count_words(cluster, stream)} consumers; "
         f"the default limit is {limit:,}",
-        detail=f"{'New' if count >= limit else 'At the limit, new'} consumers fail with err_code 10026. Neither the "
-        f"stream nor its account sets a limit, so default_max_consumers applies.{origin}",
+        detail=f"{'New' if count >= limit else 'At the limit, new'} consumers will fail with err_code 10026. "
+        f"Neither the stream nor its account sets a limit, so default_max_consumers applies.{origin}",
         subject=subject_of(stream),
         evidence=EvidenceEntry(node.name, node.server.where, f"fewer than default_max_consumers {limit}", str(count)),
         remedies=with_request(remedy, "update", stream, max_consumers=wanted),

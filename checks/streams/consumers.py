@@ -100,9 +100,9 @@ def consumer_stalled(cluster: Cluster, *, idle_seconds: float = 30.0, least_limi
             ),
             remedies=(
                 Remedy(
-                    "Check whether the client acknowledges its messages, and may publish to $JS.ACK. "
-                    + login(cluster, each.account),
+                    "Check whether the client acknowledges its messages, and may publish to $JS.ACK",
                     (consumer_info(each),),
+                    preconditions=(login(cluster, each.account),),
                 ),
                 Remedy(
                     "List the connections of the account, with system-account credentials",
@@ -234,7 +234,7 @@ def consumers_abandoned(cluster: Cluster, *, most: int = 100, idle_seconds: floa
             continue
         yield node_finding(
             title=f"Stream {stream} has {at_least}{len(consumers):,} consumers that no client uses",
-            detail="They use memory and slow down the cluster.",
+            detail="They use memory and can slow down the cluster.",
             subject=Subject("stream", stream, account),
             nodes=sorted({node for node, _ in consumers}),
             evidence=(
@@ -242,8 +242,9 @@ def consumers_abandoned(cluster: Cluster, *, most: int = 100, idle_seconds: floa
                 for node, each in consumers[:_MAX_NAMED]
             ),
             remedies=Remedy(
-                f"List the consumers, and delete those that no client needs. {login(cluster, account)}",
+                "List the consumers, and delete those that no client needs",
                 (show("consumer", "report", name=stream),),
+                preconditions=(login(cluster, account),),
             ),
         )
 
@@ -306,9 +307,9 @@ def _repeats(cluster: Cluster, node: str, consumer: Consumer, count: int, detail
         subject=consumer_subject(consumer),
         evidence=EvidenceEntry(node, "JSZ", "each message is delivered once", f"{count} repetitions"),
         remedies=Remedy(
-            "Check the log of the client, and increase ack_wait if it needs more time for a message. "
-            + login(cluster, consumer.account),
+            "Check the log of the client, and increase ack_wait if it needs more time for a message",
             (consumer_info(consumer),),
+            preconditions=(login(cluster, consumer.account),),
         ),
     )
 

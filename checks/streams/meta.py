@@ -123,7 +123,7 @@ def meta_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterator
         title, detail = _NO_LEADER
     elif len(named) == 1:
         title = f"{listing(without)} {verb(len(without), 'sees', 'see')} no meta leader"
-        detail = f"The other servers follow {min(named)}. {listing(without)} cannot reach the meta group."
+        detail = f"The other servers follow {min(named)}, which {listing(without)} may be unable to reach."
     else:
         title = "The cluster is split: the servers follow different meta leaders"
         detail = f"{listing(sorted(named))} each lead some of the servers."
@@ -167,12 +167,12 @@ def _try_packets(cluster: Cluster, name: str) -> Iterator[Remedy]:
     if not host or is_loopback(host):
         return
     yield Remedy(
-        f"The routes of {name} are open, but no messages arrive. Check on {name} whether large packets are lost. If "
-        "only the second ping gets replies, set a lower MTU on the network interfaces of all nodes",
+        f"Check on {name} whether large packets are lost: its routes are open, but it sees no leader",
         tuple(
             Inspect(("ping", "-M", "do", "-c", "3", "-s", str(size), host), is_inside=True, node=name)
             for size in _PACKETS
         ),
+        follow_ups=("If only the second ping gets replies, set a lower MTU on the network interfaces of all nodes",),
     )
 
 
@@ -248,14 +248,14 @@ def meta_ghost_peer(cluster: Cluster) -> Iterator[Finding | Gap]:
         label = replica.label if replica.has_name else name_of_peer(_id(replica), at_home_names) or replica.label
         removal = remove_peer(label, _id(replica), replica.label)
         if outvoted:
-            removal = replace(removal, title=f"{removal.title}. This can lose {listing(outvoted)}")
+            removal = replace(removal, costs=(*removal.costs, f"This can lose {listing(outvoted)}"))
         yield node_finding(
             title=f"Stale peer {label} still counts in the meta group"
             + ("; no other node may fail" if is_tight else ""),
             detail=(
                 "Its node was removed, renamed or lost. "
-                f"With this peer, the quorum is {needed} of {meta.size} peers, and {up} nodes are up. "
-                + ("If one more node fails, all writes stop." if is_tight else "Its replicas are missing.")
+                f"With this peer, the quorum is {needed} of {meta.size} peers, and {up} nodes are up."
+                + (" If one more node fails, the quorum will be lost." if is_tight else "")
             ),
             # its name is forgotten when the servers restart, its id is not
             subject=Subject("node", _id(replica)),

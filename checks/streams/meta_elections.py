@@ -70,7 +70,7 @@ def meta_leader_unstable(
         most = max(found.values(), key=lambda each: each.count)
         yield node_finding(
             title=f"The meta group elected {most.count} leaders in {minute_words(most.lasted or 0.0)}",
-            detail="The leader does not respond in time. During each election, streams cannot be created or changed.",
+            detail="The leaders may respond too slowly. During each election, streams cannot be created or changed.",
             subject=Subject("cluster", "meta leader"),
             evidence=logged_lines(found.items(), "a leader that stays"),
             remedies=Remedy(

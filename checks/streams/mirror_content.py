@@ -119,7 +119,7 @@ class _Comparison:
         if is_whole and (count := self._surplus(origin, own)) > 0 and not _is_cache(own.config, origin.config):
             return self._with_sizes(link, self._lacks(link, own, origin, count))
         if self._has_other_values(own, origin) and self._is_view(link, own, origin):
-            detail = "Their bytes or times differ at equal sequences, as after a restore. Readers get outdated keys."
+            detail = "Their bytes or times differ at equal sequences, as after a restore. Readers may get old keys."
             return self._finding(link, own, origin, f"has other values than its origin {link.origin.name}", detail)
         return None
 
@@ -230,8 +230,8 @@ class _Comparison:
     def _ahead(self, link: Link, own: StreamState, origin: StreamState) -> Finding:
         count = plural(own.last_sequence - origin.last_sequence, "message")
         detail = (
-            f"The origin lost its last messages, or was restored or created again. The mirror will skip the next "
-            f"{count}, and may have the only copy of the lost ones."
+            f"The origin may have lost its last messages, or was restored or created again. The mirror will skip the "
+            f"next {count}, and may have the only copy of the former ones."
         )
         return replace(
             self._finding(link, own, origin, f"is ahead of its origin {link.origin.name} by {count}", detail),
@@ -272,11 +272,12 @@ class _Comparison:
         if not link.is_mirror and _outlives(own, origin):
             detail = "The source waits for the sequence after the last one of the former stream."
             what = f"lacks {plural(origin.messages, 'message')} of its source {name}, which was created again"
-            title = (
-                f"Give source {name} a new filter_subject that names all its subjects. The server then "
-                f"copies it from its first message. {login(self._cluster, own.account)}"
+            remedy = Remedy(
+                f"Give source {name} a new filter_subject that names all its subjects, so that the server copies it "
+                "from its first message",
+                (show("stream", "info", name=link.stream.name),),
+                preconditions=(login(self._cluster, own.account),),
             )
-            remedy = Remedy(title, (show("stream", "info", name=link.stream.name),))
             return replace(self._finding(link, own, origin, what, detail), remedies=(remedy,))
         lag = max(each.lag for each in own.upstreams if each.name == name)
         behind = origin.last_sequence - own.last_sequence if link.is_mirror else lag

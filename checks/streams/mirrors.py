@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from msgspec import Struct
+from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
     EvidenceEntry,
@@ -31,7 +32,7 @@ from ..common.causes import DISCONNECTED
 from ..common.origins import Link, Links, is_replaced
 from ..common.samples import is_catching_up, seconds_between, states_before, trend, upstream_before
 from ..common.streams import subject_of
-from ..common.wording import account_words, by_server_name
+from ..common.wording import account_words, by_server_name, login
 from ..remedies.commands import START, STOP, nats, show
 from ..remedies.mirrors import copy_again, reconnect
 from ..remedies.requests import with_request
@@ -143,9 +144,10 @@ def _without_origin(cluster: Cluster, stream: Stream, node: str, origin: str) ->
         evidence=EvidenceEntry(node, "JSZ", f"a stream {origin}", "no server lists it"),
         remedies=(
             Remedy(
-                f"Create {origin} or restore it from a backup. If it was deleted on purpose, delete {stream.name} as "
-                f"well, with credentials of account {account}",
+                f"Create {origin} or restore it from a backup; if it was deleted on purpose, "
+                f"delete {stream.name} as well",
                 (show("stream", "info", name=stream.name),),
+                preconditions=(login(cluster, stream.account),),
             ),
             *_restore_origin(cluster, stream, origin),
             # with messages it is the last copy
@@ -159,8 +161,9 @@ def _without_origin(cluster: Cluster, stream: Stream, node: str, origin: str) ->
 def _restore_origin(cluster: Cluster, mirror: Stream, origin: str) -> tuple[Remedy, ...]:
     if _external_apis(mirror):
         return ()  # the account of the origin is unknown
-    then = f"Keep {mirror.name}, which can have later messages, and run symphony-doctor again"
-    return (restore_from_backup(cluster, (StreamKey(mirror.account, origin),), then=then),)
+    restore = restore_from_backup(cluster, (StreamKey(mirror.account, origin),))
+    keep = f"Keep {mirror.name}, which can have later messages, and run symphony-doctor again"
+    return (replace(restore, follow_ups=(*restore.follow_ups, keep)),)
 
 
 def _external_apis(stream: Stream) -> list[str]:
@@ -178,9 +181,10 @@ def _copy_again(node: str) -> Remedy:
 
 def _delete_empty(stream: Stream, origin: str, account: str) -> Remedy:
     by_hand = Remedy(
-        f"If {origin} is no longer needed, delete its empty mirror, with credentials of account {account}",
+        f"Delete the empty mirror, with credentials of account {account}",
         (nats("stream", "rm", name=stream.name, options=("-f",)),),
         Risk.DESTRUCTIVE,
+        condition=f"{origin} is no longer needed",
     )
     return with_request(by_hand, "delete-empty", stream)
 
@@ -247,7 +251,7 @@ def _finding(
     return node_finding(
         title=f"Stream {stream.name} of {account_words(cluster, stream.account)} is out of sync with {first}: "
         f"{faults[first].text}",
-        detail=f"Clients read outdated data from it, or none.{'' if faults[first].is_lag else _missing(link)}",
+        detail=f"Clients may read outdated data from it, or none.{'' if faults[first].is_lag else _missing(link)}",
         subject=subject_of(stream),
         evidence=(
             EvidenceEntry(node, f"JSZ, {kind} {name}", "connected, no error, no lag", fault.text)

@@ -71,10 +71,17 @@ def data_wrong_owner(cluster: Cluster) -> Iterator[Finding | Gap]:
             continue
         user = node.instance.get().user
         owner = "root" if denied[0].owner == 0 else f"user {denied[0].owner}"
-        consequence = "It does not start correctly." if node.is_down else "Do not restart it before the repair."
+        consequence = "It will not start correctly." if node.is_down else "Do not restart it before the repair."
+        title = f"{node.name} cannot use a part of its data"
+        runs = "runs"
+        start = node.instance.get().start
+        if start is not None and start.changes_user:
+            # the running server has another user, such as root after a start by hand
+            title = f"After its next start, {title}"
+            runs = "will run"
         yield node_finding(
-            title=f"{node.name} cannot use a part of its data, because {owner} owns it",
-            detail=f"Symphony runs as user {user}, and may not write {denied[0].path}. {consequence}",
+            title=f"{title}, because {owner} owns it",
+            detail=f"Symphony {runs} as user {user}, and may not write {denied[0].path}. {consequence}",
             evidence=(EvidenceEntry(node.name, data.path, f"owner {user}", f"owner {data.owner}") for data in denied),
             remedies=rebuild(cluster, node) or owner_repair(node),
         )
@@ -136,9 +143,9 @@ def store_torn(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 def _keep_running(node: Node, damage: StoreDamage) -> Remedy:
     """Return the remedy for a node that cannot be rebuilt yet. Its store need not be what prevents that."""
-    if damage.obstacle:
-        return Remedy(f"Do not restart {node.name} yet: {damage.obstacle}. Repair that first", ())
-    return Remedy(f"Do not restart {node.name} yet. Repair the other problems first, and run the doctor again", ())
+    reason = f": {damage.obstacle}" if damage.obstacle else ""
+    repair = "Repair that" if damage.obstacle else "Repair the other problems"
+    return Remedy(f"Do not restart {node.name} yet{reason}", (), follow_ups=(f"{repair}, and run the doctor again",))
 
 
 def _has_interest_stream(cluster: Cluster, damage: StoreDamage) -> bool:

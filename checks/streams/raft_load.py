@@ -23,8 +23,9 @@ from ..common.wording import listing, verb
 from ..remedies.commands import REPORT_JETSTREAM, read_log
 
 _FIND_CONSUMERS = Remedy(
-    "Delete the streams and consumers that are no longer used. Create short-lived consumers with 1 replica",
+    "Delete the streams and consumers that are no longer used",
     (REPORT_JETSTREAM,),
+    follow_ups=("Create short-lived consumers with 1 replica",),
 )
 
 
@@ -81,7 +82,7 @@ def _too_many(groups: dict[str, int], most: int) -> Finding:
     count = len(groups)
     return node_finding(
         title=f"{listing(groups)} {verb(count, 'has', 'have up to')} {max(groups.values()):,} Raft groups",
-        detail="Each replicated stream and consumer is one. After a restart, all of them elect leaders at once.",
+        detail="Each replicated stream and consumer is one. After a restart, all of them will elect leaders at once.",
         subject=Subject("cluster", "Raft groups"),
         evidence=(EvidenceEntry(node, "VARZ", f"at most {most:,}", f"{each:,}") for node, each in groups.items()),
         remedies=_FIND_CONSUMERS,
@@ -91,7 +92,7 @@ def _too_many(groups: dict[str, int], most: int) -> Finding:
 def _slow_snapshot(seconds: dict[str, float], most: float) -> Finding:
     return node_finding(
         title=f"The last meta snapshot took {max(seconds.values()):.1f} s on {listing(seconds)}",
-        detail="Requests that create or change streams and consumers wait meanwhile, and clients time out.",
+        detail="Requests that create or change streams and consumers wait meanwhile, and clients may time out.",
         subject=Subject("cluster", "meta snapshot"),
         evidence=(EvidenceEntry(node, "JSZ", f"at most {most:g} s", f"{each:g} s") for node, each in seconds.items()),
         remedies=_FIND_CONSUMERS,
@@ -103,7 +104,7 @@ def _large_logs(cluster: Cluster, node: str, logs: list[RaftLog], most: int) -> 
     return node_finding(
         title=f"The Raft log of {_owner(cluster, node, largest)} on {node} has grown to "
         f"{size_words(largest.stored_bytes, is_short=True)}",
-        detail="The server does not compact it. It fills the disk, and makes the next start slow.",
+        detail="The server does not compact it. It can fill the disk, and will make the next start slow.",
         evidence=(
             EvidenceEntry(
                 node, each.group, f"at most {most:,} bytes", f"{each.stored_bytes:,} bytes in {each.entries:,} entries"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import cache, partial
 
 from msgspec import Struct
+from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
     EvidenceEntry,
@@ -58,6 +59,8 @@ class _Fault(Struct, frozen=True):
     text: str
     absent: bool = False
     catching_up: bool = False
+    is_starting: bool = False
+    """its server has started so recently that the leader may not know of the replica yet"""
 
 
 @check(
@@ -93,7 +96,7 @@ def replica_unhealthy(cluster: Cluster, *, most_lag: int = 1000) -> Iterator[Fin
     list the stream (JSZ).
 
     What else it could be: a restarted server that is catching up. With --samples 2, the doctor recognizes this and
-    reports a warning. Use --wait to check again later.
+    reports a warning. So it does in the first 10 s of a server. Use --wait to check again later.
 
     By hand: if the server is up but the replica is missing, reapply the unchanged stream configuration. The server then
     creates the replica without a restart.
@@ -112,15 +115,20 @@ def replica_unhealthy(cluster: Cluster, *, most_lag: int = 1000) -> Iterator[Fin
 
 
 def _finding(stream: Stream, state: StreamState, faults: Mapping[str, _Fault], remedies: Iterable[Remedy]) -> Finding:
-    """Return the finding on the faulty replicas of a stream, given by node. It is a warning if all are catching up."""
+    """Return the finding on the faulty replicas of a stream, given by node. It is a warning if all recover."""
     names = tuple(sorted(faults))
-    is_recovering = all(fault.catching_up for fault in faults.values())
+    is_recovering = all(fault.catching_up or fault.is_starting for fault in faults.values())
+    condition = "not healthy"
+    if is_recovering:
+        condition = "catching up" if all(fault.catching_up for fault in faults.values()) else "not current yet"
+    starting = [name for name in names if faults[name].is_starting]
     replica_count = len(state.replicas) + 1  # the leader does not list itself
     return node_finding(
         title=f"{verb(len(names), 'The replica', 'The replicas')} of stream {stream.name} on {listing(names)} "
-        f"{verb(len(names), 'is', 'are')} {'catching up' if is_recovering else 'not healthy'}",
+        f"{verb(len(names), 'is', 'are')} {condition}",
         detail=f"{len(names)} of {plural(replica_count, 'replica')} {verb(len(names), 'is', 'are')} missing, "
-        f"unreachable or out of sync. The leader is {state.leader}.",
+        f"unreachable or out of sync. The leader is {state.leader}."
+        + (f" {listing(starting)} {verb(len(starting), 'has', 'have')} just started." if starting else ""),
         subject=subject_of(stream),
         nodes=names,
         evidence=(
@@ -159,7 +167,7 @@ class _FaultFinder:
                 fault = _Fault("assigned but missing on the server", absent=True)
             if fault is not None:
                 name = node.name if node is not None else replica.label
-                faults[name] = fault
+                faults[name] = replace(fault, is_starting=self._has_just_started(node))
         return faults
 
     def _awaits_first_contact(self, replica: Replica, node: Node | None, state: StreamState) -> bool:
@@ -167,9 +175,11 @@ class _FaultFinder:
         had_contact = replica.active != 0
         if had_contact or replica.offline:
             return False
-        has_just_started = node is not None and is_young(self._cluster, node.name, timing.LOST_QUORUM)
         seconds_as_leader = abs(reported_at(self._cluster, state.leader) - state.led_since)
-        return has_just_started or seconds_as_leader < timing.NEW_STREAM
+        return self._has_just_started(node) or seconds_as_leader < timing.NEW_STREAM
+
+    def _has_just_started(self, node: Node | None) -> bool:
+        return node is not None and is_young(self._cluster, node.name, timing.LOST_QUORUM)
 
     def _is_missing_on(self, node: Node, stream: Stream) -> bool:
         """Tell whether the report of a node's server proves that it lacks a stream which it should have by then."""
@@ -290,4 +300,5 @@ def _lag_remedies(cluster: Cluster, stream: Stream, names: tuple[str, ...]) -> t
     restartable = [name for name in names if cluster.node(name) is not None]
     if not restartable:
         return (inspection,)
-    return inspection, restart(restartable, "do this if the replica does not catch up")
+    again = restart(restartable, "the replica then connects to its leader again")
+    return inspection, replace(again, condition="the replica does not catch up")

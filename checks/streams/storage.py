@@ -118,9 +118,9 @@ _FIND_LARGEST = Remedy(
     (REPORT_JETSTREAM, report("accounts")),
 )
 _LIMIT_STREAM = Remedy(
-    "Set max_bytes or max_age on the largest stream, if its oldest messages may be deleted. Then restart Symphony on "
-    "each node whose replicas stay stopped, one node at a time",
+    "Set max_bytes or max_age on the largest stream, if its oldest messages may be deleted",
     (),
+    follow_ups=("Restart Symphony on each node whose replicas stay stopped, one node at a time",),
 )
 
 _MAX_NAMED = 3
@@ -165,7 +165,7 @@ def _limits(cluster: Cluster, node: str, seen: Seen[JetStream], most: float, ful
         yield node_finding(
             title=f"JetStream on {node} is at {percent:.0f} % of {name}: {size_words(used)} {what} of "
             f"{size_words(limit)}",
-            detail=f"At {name}, the server refuses new data and new replicas."
+            detail=f"At {name}, the server will refuse new data and new replicas."
             + largest
             + (" Replicas that could not write stay stopped until the next start." if what == "stored" else "")
             + (
@@ -213,7 +213,7 @@ def _accounts(cluster: Cluster, most: float, full: float) -> Iterator[Finding]:
         yield node_finding(
             title=f"Account {account_words(cluster, account)} is at {percent:.0f} % of its {kind} limit: "
             f"{size_words(stored)} of {size_words(limit)}",
-            detail="At the limit in its JWT, the servers refuse all writes of the account, even with free space."
+            detail="At the limit in its JWT, the servers will refuse all writes of the account, even with free space."
             + largest,
             subject=Subject("account", account),
             evidence=(
@@ -242,13 +242,17 @@ def _stream(cluster: Cluster, stream: Stream, state: StreamState, most: float, f
         # `kv edit` would reset max_msgs, so it is never used for a bucket that has it
         option = "--max-bytes" if key == "max_bytes" else "--max-msgs"
         change = edit_stream(stream.name, stream.config, option, 2 * limit, bucket_option="--max-bucket-size")
-        title = f"Raise the limit or remove data that is not needed. {login(cluster, stream.account)}"
+        remedy = Remedy(
+            "Raise the limit or remove data that is not needed",
+            (change,),
+            preconditions=(login(cluster, stream.account),),
+        )
         yield node_finding(
             title=f"Stream {stream.name} is at {percent:.0f} % of its {key}: {amount} of {of}",
-            detail="At the limit, the stream refuses new messages.",
+            detail="At the limit, the stream will refuse new messages.",
             subject=subject_of(stream),
             evidence=EvidenceEntry(state.leader, "JSZ", f"less than {most:g} % of {key} {limit}", f"{used}"),
-            remedies=with_request(Remedy(title, (change,)), "update", stream, **{key: 2 * limit}),
+            remedies=with_request(remedy, "update", stream, **{key: 2 * limit}),
             severity=_severity(percent, full),
             decision=f"Decide whether to raise {key} of the stream or to delete data",
         )
@@ -265,7 +269,7 @@ def _disk(node: Node, store: Store, disk: Disk, full: float, largest: str) -> Fi
     commands.append(Inspect(("du", "-xh", "-d", "3", NodePath(store.path))))
     return node_finding(
         title=f"The storage disk of {node.name} is {percent:.0f} % full: {size_words(free)} left",
-        detail=f"If the disk is full, the server disables JetStream until it restarts.{largest}",
+        detail=f"If the disk is full, the server will disable JetStream until it restarts.{largest}",
         subject=Subject("file", f"{node.name}/storage"),
         evidence=EvidenceEntry(
             node.name, store.path, "free disk space", f"{percent:.1f} % used, {size_words(free)} free"
@@ -311,14 +315,15 @@ def _make_room(node: Node, severity: Severity, task: str, shown: str, commands: 
     """Return the remedy for a full disk, with a restart if the server has stopped something that stays stopped."""
     stopped = _stopped_part(node) if severity is Severity.ERROR else ""
     if not stopped:
-        return Remedy(f"{task}. These commands show {shown}", on_each((node.name,), *commands))
+        return Remedy(f"{task}; these commands show {shown}", on_each((node.name,), *commands))
     return Remedy(
-        f"{task}. Then restart Symphony there, because {stopped} until then",
+        task,
         (
             *step(f"1. {task}. These commands show {shown}", *commands, node=node.name),
             *step("2. When there is room, restart Symphony", RESTART, node=node.name),
         ),
         Risk.DISRUPTIVE,
+        follow_ups=(f"Restart Symphony there, because {stopped} until then",),
     )
 
 

@@ -173,7 +173,7 @@ def _finding(cluster: Cluster, node: Node, faulty: list[StoredCopy], state: str)
     contested = dict.fromkeys(each.stream for each in faulty if each.is_contested)
     return node_finding(
         title=f"{streams} {state}",
-        detail=" ".join(("A read fails or returns other data whenever this node serves it.", *affected)),
+        detail=" ".join(("A read may fail or return other data when this node serves it.", *affected)),
         nodes=(node.name,),
         evidence=(entry for each in faulty[:_MAX_STREAMS] for entry in _evidence(node, each)),
         remedies=_remedies(cluster, node, faulty),
@@ -220,23 +220,24 @@ def _remedies(cluster: Cluster, node: Node, faulty: list[StoredCopy]) -> Iterato
     left = {each: vote for each, vote in votes.items() if each not in ready or not remedies}
     if waiting := [each.stream for each, vote in left.items() if vote is not None and vote.kept]:
         yield Remedy(
-            f"Make sure that the other nodes run, and that an intact copy of {listing(waiting)} leads. Do not start or "
-            f"restart {node.name} before that. Then run {doctor_command('verify')} again, with access to the servers",
+            f"Make sure that the other nodes run, and that an intact copy of {listing(waiting)} leads",
             (),
+            preconditions=(f"Do not start or restart {node.name} yet",),
+            follow_ups=(f"Run {doctor_command('verify')} again, with access to the servers",),
         )
     if lost := [StreamKey(each.account, each.stream) for each, vote in left.items() if vote is None or not vote.kept]:
         yield Remedy(
-            f"No intact copy of {listing(each.name for each in lost)} is known. Run {doctor_command('verify')} on all "
-            "nodes with a replica. If none is intact, write the affected messages again or restore a backup",
+            f"Run {doctor_command('verify')} on all nodes with a replica: no intact copy of "
+            f"{listing(each.name for each in lost)} is known",
             (),
+            follow_ups=("If none is intact, write the affected messages again or restore a backup",),
         )
     if lost and not (unread(cluster, Kind.STORE) and stored_replicated_streams(cluster.nodes).keys() & lost):
-        yield restore_from_backup(
-            cluster,
-            lost,
-            lead="Last resort, if no copy is intact",
-            then="This also removes the intact messages that were written after the backup",
-            replaces=True,
+        yield replace(
+            restore_from_backup(cluster, lost, replaces=True),
+            condition="no copy is intact",
+            costs=("This also removes the intact messages that were written after the backup",),
+            is_last_resort=True,
         )
 
 

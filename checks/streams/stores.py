@@ -36,6 +36,7 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import (
     gaps_in,
     has_vanished_store,
+    is_written_since_start,
     items_of,
     node_finding,
     node_of,
@@ -139,7 +140,7 @@ def _cannot_use(node: Node, reason: FatalReason, entries: list[EvidenceEntry]) -
         subject=Subject("setting", f"open files of {node.name}") if reason is FatalReason.OPEN_FILES else None,
         evidence=entries[:10],
         remedies=Remedy(
-            f"{step}. Then restart Symphony there", on_each((node.name,), *commands, RESTART), Risk.DISRUPTIVE
+            step, on_each((node.name,), *commands, RESTART), Risk.DISRUPTIVE, follow_ups=("Restart Symphony there",)
         ),
     )
 
@@ -228,10 +229,13 @@ def store_shared(cluster: Cluster) -> Iterator[Finding | Gap]:
         names = tuple(node.name for node in sharing)
         reported.update(names)
         guests = _guests(cluster, sharing, path)
+        running = [node.name for node in guests if not node.is_down]
         yield node_finding(
             title=f"{listing(names)} use the same store directory",
-            detail=f"Their servers overwrite each other's data in {path}. Stop {listing(node.name for node in guests)} "
-            "now.",
+            detail=f"Their servers can overwrite each other's data in {path}. "
+            + (
+                f"Stop {listing(running)} now." if running else f"Do not start {listing(each.name for each in guests)}."
+            ),
             subject=Subject("setting", "jetstream.store_dir"),
             evidence=(EvidenceEntry(name, stores[name].where, "a separate directory", path) for name in names),
             remedies=together(
@@ -307,7 +311,7 @@ def store_not_mounted(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield node_finding(
         title=f"{listing(names)} {verb(len(names), 'stores its', 'store their')} data on the wrong disk: "
         f"{listing(mounts)} {verb(len(mounts), 'is', 'are')} not mounted",
-        detail="The former data is on the disk that is not mounted. Do not create streams again.",
+        detail="Any former data is on the disk that is not mounted. Do not create streams again.",
         subject=Subject("cluster", "mounts"),
         evidence=(EvidenceEntry(name, "/etc/fstab", f"a disk on {places[name][0]}", "not mounted") for name in names),
         remedies=read_first(cluster, Kind.STORE, "which disks have the newest data") or mount_volume(cluster, places),
@@ -348,8 +352,8 @@ def store_mount_temporary(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield node_finding(
         title=f"{listing(names)} will start without {verb(len(names), 'its', 'their')} data after a reboot: {places} "
         f"{verb(len({*mounts.values()}), 'is', 'are')} not in /etc/fstab",
-        detail="The disk with the store was mounted by hand. After a reboot, the server creates an empty store on "
-        "another disk.",
+        detail="The disk with the store was mounted by hand. After a reboot, the server will create an empty store "
+        "on another disk.",
         subject=Subject("cluster", "/etc/fstab"),
         evidence=(
             EvidenceEntry(name, "/etc/fstab", f"a line for {mount}", "no such line") for name, mount in mounts.items()
@@ -410,9 +414,14 @@ def store_temporary(cluster: Cluster) -> Iterator[Finding | Gap]:
         return
     names = tuple(sorted(found))
     unknown = [name for name in names if found[name][0] == _SYSTEM_TEMPORARY]
+    stores = verb(len(names), "stores", "store")
+    detail = f"A reboot will delete {listing(dict.fromkeys(used for used, _ in found.values()))}."
+    if any(_may_use_former_store(cluster, node_of(cluster, name), found[name][0]) for name in names):
+        stores = "will store"
+        detail = "nats.config has no store_dir. After the next start, a reboot will delete the store."
     yield node_finding(
-        title=f"{listing(names)} {verb(len(names), 'stores', 'store')} all data in a temporary directory",
-        detail=f"A reboot deletes {listing(dict.fromkeys(used for used, _ in found.values()))}.",
+        title=f"{listing(names)} {stores} all data in a temporary directory",
+        detail=detail,
         subject=Subject("setting", "jetstream.store_dir"),
         evidence=(
             EvidenceEntry(name, where, "store_dir in a permanent directory", used)
@@ -423,10 +432,12 @@ def store_temporary(cluster: Cluster) -> Iterator[Finding | Gap]:
         )
         if not unknown
         else Remedy(
-            f"Find the store of {listing(unknown)} in its log. Stop the node, move that directory to a permanent "
-            "place, set store_dir to it, and start the node",
+            f"Find the store of {listing(unknown)} in its log",
             on_each(unknown, ReadLog(grep=("Store Directory",))),
             restarts_by_hand=tuple(unknown),
+            follow_ups=(
+                "Stop the node, move that directory to a permanent place, set store_dir to it, and start the node",
+            ),
         ),
     )
 
@@ -439,6 +450,11 @@ def _temporary_store(node: Node, seen: Seen[JetStream] | None) -> tuple[str, str
     if block is not None and block.enabled and block.store_dir is None:
         return store_in_use(node) or _SYSTEM_TEMPORARY, block.where
     return (reported, "JSZ") if _TEMPORARY.fullmatch(reported) else None
+
+
+def _may_use_former_store(cluster: Cluster, node: Node, used: str) -> bool:
+    """Tell whether a server may have started while its nats.config still had store_dir."""
+    return not _TEMPORARY.fullmatch(used) and bool(is_written_since_start(cluster, node, "nats.config"))
 
 
 def _lasting(node: Node) -> str:

@@ -27,7 +27,7 @@ from symphony_doctor.api import (
     preflight_scaling,
     replicas_wanted,
 )
-from symphony_doctor.internal_api import gaps_of, node_finding, require
+from symphony_doctor.internal_api import gaps_of, node_finding, require, with_precondition
 
 from ..common.causes import (
     DIVIDED,
@@ -89,7 +89,7 @@ def config_split(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `symphony-doctor run` with all nodes' directories shows no JS010.
     """
     values = yield from require(cluster, lambda node: node.stream_directories)
-    yield from _unread(values)
+    yield from _unread(cluster, values)
     streams = {(stream.account, stream.name): stream for stream in cluster.streams}
     for key, directories in _doubtful(values, streams).items():
         stream = streams[key]
@@ -103,7 +103,7 @@ def config_split(cluster: Cluster) -> Iterator[Finding | Gap]:
             yield _split(cluster, stream, split, model, source, paths)
 
 
-def _unread(values: _Directories) -> Iterator[Finding | Gap]:
+def _unread(cluster: Cluster, values: _Directories) -> Iterator[Finding | Gap]:
     for node, seen in sorted(values.items()):
         # one reason is told once: of a large store all files may have the same
         gaps = set()
@@ -112,7 +112,7 @@ def _unread(values: _Directories) -> Iterator[Finding | Gap]:
                 continue
             path = directory.path(seen.where)
             if directory.is_broken:
-                yield _broken(node, f"{path}/meta.inf", directory)
+                yield _broken(cluster, node, f"{path}/meta.inf", directory)
                 continue
             state = State.NOT_ASKED if directory.encrypted else State.UNREADABLE
             why = "meta.inf is encrypted; only the server can read it" if directory.encrypted else directory.flaw
@@ -143,15 +143,18 @@ def _doubtful(values: _Directories, streams: dict[_Key, Stream]) -> dict[_Key, d
     return dict(sorted(found.items()))
 
 
-def _broken(node: str, path: str, directory: StreamDirectory) -> Finding:
+def _broken(cluster: Cluster, node: str, path: str, directory: StreamDirectory) -> Finding:
+    remedy = restart((node,), "if the other nodes are up, it copies the stream from its leader and rewrites the file")
+    stream = cluster.stream(directory.account, directory.name)
+    if stream is not None and stream.config.num_replicas == 1 and node in stream.listed_by:
+        # no other node has the messages, and the running server writes the file again without a restart
+        remedy = with_precondition(resubmit(cluster, stream), f"Do not restart {node} yet: it has the only replica")
     return node_finding(
         title=f"meta.inf of stream {directory.name} is damaged on {node}",
-        detail="At its next start, the server ignores this replica because it cannot read its configuration.",
+        detail="At its next start, the server will ignore this replica because it cannot read its configuration.",
         subject=Subject("stream", directory.name, directory.account),
         evidence=EvidenceEntry(node, path, "the stream's configuration", directory.flaw or "unreadable"),
-        remedies=restart(
-            (node,), "if the other nodes are up, it copies the stream from its leader and rewrites the file"
-        ),
+        remedies=remedy,
     )
 
 
@@ -216,8 +219,9 @@ def _differing(one: _Settings, other: _Settings) -> list[str]:
 
 _TWO: Final = 2
 _ADD_NODE = Remedy(
-    "Add a third node, or bring the removed one back. Do not scale to 1 replica: one node would have the only copy",
+    "Add a third node, or bring the removed one back",
     (LIST_SERVERS,),
+    preconditions=("Do not scale to 1 replica: one node would have the only copy",),
 )
 
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from symphony_doctor.api import (
+    Claim,
+    ClaimKind,
     Cluster,
     EvidenceEntry,
     Finding,
@@ -89,20 +91,24 @@ def stream_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterat
     for stream in leaderless if not young else ():
         nodes = tuple(sorted(stream.listed_by or stream.assigned))
         where = "JSZ" if stream.listed_by else "STREAM.LIST"
-        detail = "The servers refuse writes until a majority of its replicas is up, connected and able to store."
+        # a listing that got no response does not tell which servers lack a leader
+        refuse = "refuse" if stream.listed_by else "may refuse"
+        detail = f"The servers {refuse} writes until a majority of its replicas is up, connected and able to store."
+        claim = Claim(ClaimKind.WRITE_FAILS, nodes, (stream.account,), ((stream.account, stream.name),))
         advice = "Find the nodes that are down and start them"
         if all(node.is_up for node in cluster.nodes):
             advice = "Look for replicas that do not respond or whose storage is full, and check their logs"
         remedies = [Remedy(advice, (REPORT_JETSTREAM, LIST_SERVERS))]
         if stream.config.num_replicas == PAIR < cluster.size:
             detail = f"{detail} {TWO_REPLICAS}"
-            remedies.append(Remedy("When it has a leader again, scale it to 3 replicas", ()))
+            remedies.append(Remedy("Scale it to 3 replicas", (), condition="it has a leader again"))
         yield node_finding(
             title=f"Stream {stream.name} has no leader",
             detail=detail,
             subject=subject_of(stream),
             evidence=(EvidenceEntry(node, where, "a leader", "none") for node in nodes),
             remedies=remedies,
+            claims=(claim,) if stream.listed_by else (),
         )
 
 

@@ -155,16 +155,19 @@ def _takes_requests(cluster: Cluster, stream: Stream, services: Sequence[_Servic
     for node, responder in services[:_MAX_NAMED]:
         evidence.append(EvidenceEntry(node, "CONNZ", "no service", f"a client responds on {responder.subject}"))
 
-    login_hint = login(cluster, stream.account)
+    user = (login(cluster, stream.account),)
     record_only = Remedy(
-        "If the stream only records this traffic, turn off its acknowledgements. It continues to record, "
-        f"but clients that publish to it with JetStream would time out. {login_hint}",
+        "Turn off the acknowledgements of the stream, which continues to record",
         (keeping_settings(nats("stream", "edit", name=stream.name, options=("--no-ack", "-f")), stream.config),),
         Risk.DISRUPTIVE,
+        condition="the stream only records this traffic",
+        preconditions=user,
+        costs=("Clients that publish to it with JetStream would time out",),
     )
     change_subjects = Remedy(
-        f"Change the subjects of the stream, so that they exclude those of the service. {login_hint}",
+        "Change the subjects of the stream, so that they exclude those of the service",
         (show("stream", "info", name=stream.name),),
+        preconditions=user,
     )
     return node_finding(
         title=f"Stream {stream.name} acknowledges requests to the service on {listing(service_subjects, 2)}",
@@ -263,9 +266,10 @@ def _consumer_finding(cluster: Cluster, reader: Reader, filters: Sequence[str], 
         # the consumer has delivered messages, so the stream may have had these subjects before
         remedies += _add_subjects(cluster, reader.stream, filters)
     correct_filter = Remedy(
-        "Correct the filter in the client, and create the consumer again so that it delivers the earlier "
-        f"messages. If the filter is right, add its subject to the stream. {login(cluster, consumer.account)}",
+        "Correct the filter in the client and create the consumer again, or add the subject to the stream if the "
+        "filter is right",
         (consumer_info(consumer), show("stream", "subjects", name=consumer.stream)),
+        preconditions=(login(cluster, consumer.account),),
     )
     remedies.append(correct_filter)
     return node_finding(
@@ -288,9 +292,13 @@ def _add_subjects(cluster: Cluster, stream: Stream, filters: Sequence[str]) -> I
     has_special_subject = any("," in subject or subject[0] in "$*>-@" for subject in new_subjects)
     if has_special_subject or _is_any_in_use(cluster, stream.account, filters):
         return
-    title = f"If {listing(filters, 2)} was removed by mistake, add it again. {login(cluster, stream.account)}"
-    command = edit_stream(stream.name, stream.config, "--subjects", ",".join(new_subjects))
-    yield with_request(Remedy(title, (command,)), "update", stream, subjects=new_subjects)
+    remedy = Remedy(
+        f"Add {listing(filters, 2)} to the subjects of the stream again",
+        (edit_stream(stream.name, stream.config, "--subjects", ",".join(new_subjects)),),
+        condition="it was removed by mistake",
+        preconditions=(login(cluster, stream.account),),
+    )
+    yield with_request(remedy, "update", stream, subjects=new_subjects)
 
 
 def _is_any_in_use(cluster: Cluster, account: str, subjects: Sequence[str]) -> bool:
@@ -309,7 +317,7 @@ def _link_finding(cluster: Cluster, link: Link, filters: Sequence[str], subjects
     kind = "mirror" if link.is_mirror else "source"
     nodes = members_of(cluster, stream) or tuple(sorted(stream.listed_by))
     change = "Create the mirror again with the right filter" if link.is_mirror else "Correct the filter of the source"
-    title = f"{change}, or add its subject to {link.origin.name}. {login(cluster, stream.account)}"
+    title = f"{change}, or add its subject to {link.origin.name}"
     where = f"JSZ, {kind} {link.origin.name}"
     expected = f"a filter within {listing(subjects)}"
     return node_finding(
@@ -318,7 +326,9 @@ def _link_finding(cluster: Cluster, link: Link, filters: Sequence[str], subjects
         subject=subject_of(stream),
         nodes=nodes,
         evidence=(EvidenceEntry(node, where, expected, listing(filters)) for node in nodes[:1]),
-        remedies=Remedy(title, (show("stream", "info", name=stream.name),)),
+        remedies=Remedy(
+            title, (show("stream", "info", name=stream.name),), preconditions=(login(cluster, stream.account),)
+        ),
     )
 
 
@@ -393,14 +403,16 @@ def _unserved_finding(
     else:
         cause = "The routes do not carry its subscription"
         endpoint = "ROUTEZ"
-        remedies.append(Remedy("If nats.config has cluster.permissions, allow the subject there on every node", ()))
+        remedies.append(
+            Remedy("Allow the subject in cluster.permissions on every node", (), condition="nats.config has that block")
+        )
     if stream.state is not None and stream.state.replicas:
         remedies.append(reconnect(cluster, stream, "subscribes"))
     else:
         remedies.append(restart(nodes, "it resubscribes"))
     return node_finding(
         title=f"Stream {stream.name} does not receive its subject {listing(subjects, 2)} on {listing(nodes)}",
-        detail=f"Publishers get no responders, and their messages are not stored. {cause}.",
+        detail=f"Publishers will get no responders, and their messages will not be stored. {cause}.",
         subject=subject_of(stream),
         evidence=(EvidenceEntry(node, endpoint, "a subscription", "none") for node in nodes),
         remedies=remedies,

@@ -57,15 +57,15 @@ def restore_unfinished(cluster: Cluster) -> Iterator[Finding | Gap]:
             continue
         yield cluster_finding(
             title=f"The restore of stream {stream.name} is not finished",
-            detail="The stream accepts no messages, and may have only a part of its data.",
+            detail="The stream will accept no messages until then, and may have only a part of its data.",
             subject=subject_of(stream),
             evidence=(
                 EvidenceEntry(node, "subjects of the stream", "its own subjects", stream.config.shown["subjects.0"])
                 for node in sorted(stream.listed_by or stream.directories)[:1]
             ),
             remedies=Remedy(
-                "Run the same symphony-doctor backup restore again, unless it is still running. It continues where "
-                "it stopped",
+                "Run the same symphony-doctor backup restore again, which continues where it stopped",
                 (show("stream", "info", name=stream.name),),
+                condition="it is not running any more",
             ),
         )

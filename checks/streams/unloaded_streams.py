@@ -117,8 +117,15 @@ def _finding(cluster: Cluster, subject: Subject, nodes: list[str], failures: dic
             if _LACK_OF_ROOM in failure.actual
             else "Correct that error"
         )
-        title = f"{cause}. Only then restart {listing(nodes)}, one node at a time. Do not delete the stream"
-        remedies = (Remedy(title, read_log((node,), 200), restarts_by_hand=tuple(nodes)),)
+        remedies = (
+            Remedy(
+                cause,
+                read_log((node,), 200),
+                restarts_by_hand=tuple(nodes),
+                preconditions=("Do not delete the stream",),
+                follow_ups=(f"Restart {listing(nodes)}, one node at a time",),
+            ),
+        )
     finding = node_finding(
         title=f"Stream {subject.name} of account {account_words(cluster, subject.account or '')} "
         f"is not loaded on {listing(nodes)}",

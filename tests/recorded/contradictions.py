@@ -64,7 +64,7 @@ _ABOUT_ALL = re.compile(
     r"|no server uses|nowhere|exists? only on|only (?:complete )?copy",
     re.IGNORECASE,
 )
-_LOOKS = re.compile(r"(Check|Compare|Find|Look|Read|Show|Wait|Do not|Run symphony-doctor|No intact copy)\b")
+_LOOKS = re.compile(r"(Check|Compare|Find|Look|Read|Show|Wait|Do not|Run `?symphony-doctor)\b")
 """The titles of remedies without steps that change nothing."""
 _HARMLESS = (steps.Wait, steps.Pause, steps.OkToStop)
 _PEERS = {peer_id(name): name for name in (f"node{number}" for number in range(1, 10))}

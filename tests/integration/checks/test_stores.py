@@ -196,7 +196,7 @@ def test_the_remedy_for_a_full_disk_brings_the_node_back(start: Callable[..., La
 
     asyncio.run(control.until(write, within=30))
     (finding,) = [each for each in Doctor(lab).run("both")[1]["findings"] if each["code"] == "JS009"]
-    assert "Then restart Symphony there" in finding["remedies"][0]["title"]
+    assert "Then: Restart Symphony there" in finding["remedies"][0]["title"]
 
     (mounted / "foreign").unlink()
     asyncio.run(lab.restart_node("node2"))

@@ -121,7 +121,7 @@ def test_the_only_copy_of_a_stream_is_searched_for_before_a_restart(lab: Lab) ->
     doctor = Repairer(lab)
     finding = only_root(doctor)
     search, backup, restart, _ = finding["remedies"]
-    assert search["title"].startswith("If the store was moved or unmounted")
+    assert search["title"].startswith("Put the store back")
     assert backup["title"].startswith("Try to back up KV_single")
     assert (restart["risk"], "loses the messages of stream KV_single" in restart["title"]) == ("destructive", True)
     doctor.fix("--restart", "--yes", "--service", lab_service(lab.root))

@@ -149,7 +149,7 @@ def test_dl001_fault_a_reload_has_switched_jetstream_off(start):
     wait(lambda: not list(lab.root.glob("*/storage/jetstream/*/_js_/_meta_")), "the end of the meta group")
 
     (finding,) = (finding for finding in doctor.run("both")[1]["findings"] if finding["code"] == "DL001")
-    assert "First add a jetstream block" in finding["remedies"][0]["title"]
+    assert "Add a jetstream block" in finding["remedies"][0]["title"]
     assert (doctor.fix(*repair).returncode, [node.pid for node in lab.nodes]) == (1, servers)
 
     write_later(former)

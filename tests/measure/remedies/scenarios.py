@@ -74,7 +74,7 @@ _SINGLE_COPIES = frozenset(
         "old-cluster-name",
     }
 )
-_REMEDIES = {"orphan-data": {"AC005": "If the account was deleted"}}
+_REMEDIES = {"orphan-data": {"AC005": "the account was deleted"}}
 _BY_OTHERS = {"slow-consumers": ("SV005",), "duplicate-server-name": ("DL009",)}
 """What only the owners of the clients or of a stream can repair."""
 _INFO = ("extra-replicas", "resolver-interval")
@@ -142,7 +142,7 @@ _DATA = (
     Scenario(
         "copy-completed-by-hand",
         (step(faults.kill, "node3"), step(faults.awaits_copy, "node3")),
-        remedies={"DL002": "Only if you have"},
+        remedies={"DL002": "Remove the marker"},
     ),
     Scenario("started-with-marker", (step(faults.awaits_copy, "node3"),)),
     Scenario("one-machine-replaced", (step(faults.replaced, "node2"),), remedies={"DL003": "Last resort"}),
@@ -176,7 +176,7 @@ _DATA = (
     Scenario(
         "account-deleted",
         (step(faults.forgotten, "bob"),),
-        remedies={"AC005": "If the account was deleted"},
+        remedies={"AC005": "the account was deleted"},
         gone=_ALL_OF_BOB,
     ),
     Scenario(
@@ -241,13 +241,13 @@ _FURTHER = (
     Scenario(
         "deletion-missed",
         (step(faults.deletion_missed, "bob", "node3"),),
-        remedies=dict.fromkeys(("AC005", "AC008"), "If the account was deleted"),
+        remedies=dict.fromkeys(("AC005", "AC008"), "the account was deleted"),
         gone=_ALL_OF_BOB,
     ),
     Scenario(
         "deletion-undone",
         (step(faults.deletion_missed, "bob", "node3"),),
-        remedies={"AC012": "If the account is still needed"},
+        remedies={"AC012": "the account is still needed"},
     ),
     Scenario("signing-key-retired", (faults.signing_key_retired,)),
     Scenario("corrupt-snapshot", (step(faults.corrupt_snapshot, "node2"),)),

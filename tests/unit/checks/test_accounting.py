@@ -129,7 +129,7 @@ def test_co006_fault_the_stream_lost_its_end() -> None:
     """The remedy says that it repeats acknowledged messages."""
     finding = only("CO006", having(stream("LOG", 1, 7), consumer("LOG", Delivery(50, stream_end=7))))
     assert finding.title == "Consumer worker is ahead of stream LOG by 43 messages"
-    assert "also gets the acknowledged messages again" in finding.remedies[0].title
+    assert "also gets the acknowledged messages again" in finding.remedies[0].text
 
 
 def test_co006_near_miss_the_consumer_was_read_after_its_stream() -> None:

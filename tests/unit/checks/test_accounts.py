@@ -14,6 +14,8 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Seen, State
 from symphony_doctor.model.finding import Severity, Subject
 from symphony_doctor.model.identity import Flaw, Located, Tier
+from symphony_doctor.model.reason import Reason
+from symphony_doctor.model.server import Running
 from symphony_doctor.testing import NOW, OPERATOR, SYMPHONY, SYSTEM, USER, changed, healthy, judge, token
 
 from .account_states import everywhere, lacking, with_user
@@ -62,7 +64,7 @@ def test_ac001_fault_names_the_nodes_without_and_with_the_jwt() -> None:
     """The finding names the nodes that lack the JWT, and pushes the copy of one that has it."""
     finding = only("AC001", lacking(lacking(healthy(), "node1"), "node3"))
     assert finding.nodes == ("node1", "node3")
-    assert finding.detail.startswith("Its users cannot log in through node1 and node3")
+    assert finding.detail.endswith("its users may be unable to log in through node1 and node3.")
     assert [entry.actual for entry in finding.evidence] == ["missing", "present", "missing"]
 
 
@@ -396,3 +398,17 @@ def test_a_jwt_of_another_operator_is_invalid_and_not_another_version() -> None:
     cluster = with_user(healthy(), "node2", issuer="O" + "X" * 55, digest="9" * 64)
     assert silent("AC002", cluster)
     assert only("AC003", cluster).nodes == ("node2",)
+
+
+def test_ac001_a_server_that_has_loaded_the_account_goes_on() -> None:
+    """The file matters only for the next start, so the finding claims nothing about logins."""
+    finding = only("AC001", lacking(healthy(), "node2"))
+    assert finding.detail.startswith("The running server still has the account in memory. After a restart,")
+    assert not finding.claims
+
+
+@pytest.mark.parametrize(("is_up", "when"), [(True, "Now or after a restart"), (False, "After the next start")])
+def test_ac001_without_the_report_of_the_server_names_a_risk(is_up: bool, when: str) -> None:  # noqa: FBT001
+    running = Seen(Running(up=is_up, how="INFO"), "")
+    cluster = changed(lacking(healthy(), "node2"), "node2", jetstream=Missing.of(Reason.NOT_GIVEN), running=running)
+    assert only("AC001", cluster).detail.startswith(f"{when}, its users may be unable to log in through node2")

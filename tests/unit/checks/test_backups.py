@@ -193,5 +193,5 @@ def test_without_a_known_backup_the_restore_is_not_the_first_remedy(tmp_path: Pa
     save(tmp_path, 2)
     for cluster in (with_backups(tmp_path, without_bucket()), replace(without_bucket(), backups=NO_BACKUPS)):
         _, restore = lost_bucket(cluster).remedies
-        assert restore.title.startswith("If you have a")
+        assert "backup, if you have one" in restore.title
         assert restore.commands[0].arguments[1:4] == ("backup", "restore", "DIR")

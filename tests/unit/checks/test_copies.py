@@ -627,7 +627,7 @@ def test_no_remedy_replaces_a_whole_copy_by_a_short_one(how: str) -> None:
     remedy = guarded(with_numbers({FIRST: (SHORT, WHOLE, (100, 1, 220))}), STEPS[how], "stream.set-replicas")
     assert remedy.title.startswith("Keep the data of node2")
     assert "220 messages up to 220 on node2" in remedy.text
-    assert "187 messages up to 220 (33 deleted) on node1" in remedy.title
+    assert "187 messages up to 220 (33 deleted) on node1" in remedy.text
     assert (remedy.commands, remedy.action, remedy.refused_action) == ((), None, "stream.set-replicas")
 
 

@@ -155,7 +155,7 @@ def test_dl001_near_miss_streams_of_an_account_that_no_node_knows(tree: Tree) ->
     (finding,) = judge("AC005", tree.cluster()).findings
     assert finding.nodes == ("node2",)
     keep, remove = finding.remedies
-    assert "Do not restart node2" in keep.title
+    assert "Do not restart node2" in keep.text
     assert not any("restart" in line for line in keep.lines)
     assert all(line.startswith("sudo mv -T ") for line in remove.lines if not line.startswith("#"))
 
@@ -185,8 +185,8 @@ def test_dl001_fault_another_system_account_before_the_start(tree: Tree) -> None
 @pytest.mark.parametrize(
     ("old", "new", "words"),
     [
-        ("jetstream {", "jetstream {\n  enabled: false", "add a jetstream block"),
-        ("port:", "prt:", "correct nats.config"),
+        ("jetstream {", "jetstream {\n  enabled: false", "Add a jetstream block"),
+        ("port:", "prt:", "Correct nats.config"),
     ],
 )
 def test_dl001_a_node_that_could_not_take_its_streams_back_is_not_stopped(tree, old, new, words) -> None:
@@ -673,7 +673,7 @@ def test_js013_fault_on_most_nodes_but_not_all(tree: Tree) -> None:
         write_stream(store(tree, name), USER, "GONE", last=10)
     (remedy,) = only("JS013", tree.cluster()).remedies
     assert remedy.commands == ()
-    assert "node3 uses newer stores" in remedy.title
+    assert "node3 uses newer stores" in remedy.text
 
 
 @pytest.mark.parametrize("peers", [("node1",), ("node2",), NODES, ()])
@@ -714,7 +714,7 @@ def test_js013_fault_names_the_single_copies_that_it_did_not_compare(last_sequen
         cluster = changed(cluster, name, store=Seen(used, used.path))
     (remedy,) = only("JS013", cluster).remedies
     assert remedy.title.startswith("Copy these streams")
-    assert ("could not compare ORDERS." in remedy.title) == warns
+    assert ("could not compare ORDERS." in remedy.text) == warns
 
 
 def test_js013_fault_a_server_that_catches_up_is_waited_for() -> None:
@@ -944,7 +944,7 @@ def test_dl001_fault_data_on_several_identities(tree: Tree) -> None:
         "node1 has 1 stream, and users wrote at least 100 messages"
     )
     (remedy,) = finding.remedies
-    assert "ORDERS has messages up to 100 on node1" in remedy.title
+    assert "ORDERS has messages up to 100 on node1" in remedy.text
     assert (remedy.action, remedy.refused_action) == (None, "cluster.join")
     assert remedy.lines[-1].split()[:3] == ["symphony-doctor", "join", str(tree.directory("node2"))]
 

@@ -93,7 +93,8 @@ def test_js008_fault_an_empty_mirror_of_nothing_can_be_deleted() -> None:
     inspection, restore, delete = only("JS008", idle()).remedies
     assert restore.lines[-1].endswith("backup restore DIR --account alice --stream KV_absent --temporary-keys")
     assert inspection.lines[0].startswith("nats stream info ")
-    assert delete.title.startswith("If KV_absent is no longer needed, delete its empty mirror")
+    assert delete.title.startswith("Delete the empty mirror")
+    assert delete.condition == "KV_absent is no longer needed"
     assert delete.lines == (f"nats stream rm {ROLES} -f",)
 
 

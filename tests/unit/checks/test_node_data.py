@@ -8,7 +8,7 @@ from symphony_doctor.checks.remedies.starting import bring_up
 
 from symphony_doctor.api import Cluster, Missing, Reason, Running, Seen
 from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.model.instance import DeniedData, Instance
+from symphony_doctor.model.instance import DeniedData, Instance, Invocation, UnitStart
 from symphony_doctor.model.jetstream import MetaView, Position, StoreLayout, UnusedStore
 from symphony_doctor.model.steps import ChangeOwner, CopyFiles, MakeDirectory, Move, MoveTorn, Pause, Start, Stop, Wait
 from symphony_doctor.safety.gate import Gate, Ground
@@ -145,7 +145,7 @@ def test_no_rebuild_of_a_server_that_has_the_only_copy_open():
 def test_js038_gives_no_empty_reason_if_something_else_than_the_store_prevents_the_rebuild(monkeypatch):
     monkeypatch.setattr("symphony_doctor.steps.rebuild._start_loses_data", lambda *_: True)
     (remedy,) = only("JS038", torn(with_groups(), "node2", without_blocks=[JOBS])).remedies
-    assert remedy.title.startswith("Do not restart node2 yet. Repair the other problems first")
+    assert remedy.text.startswith("Do not restart node2 yet. Then: Repair the other problems")
 
 
 def test_a_rebuild_does_not_wait_for_a_node_that_it_leaves_stopped():
@@ -214,3 +214,14 @@ def test_a_new_store_beside_the_former_one_is_reported_if_its_name_is_misspelt(s
     steps = [step for finding in judge("JS013", cluster).findings for step in finding.remedies[0].procedure]
     moved = [step.path for step in steps if isinstance(step, Move)]
     assert moved == ([former.path, path] if is_reported else [])
+
+
+@pytest.mark.parametrize(
+    ("user", "title"), [("root", "After its next start, node2 cannot use"), ("symphony", "node2 cannot use")]
+)
+def test_a_server_that_runs_as_root_can_still_use_all_of_its_data(user, title):
+    cluster = owned_by_root(with_groups(), "node2", NOW - 10)
+    declared = Invocation("/usr/bin/symphony", "", "/node2", "symphony")
+    start = UnitStart((), "node2", declared, running=replace(declared, user=user))
+    instance = replace(node_of(cluster, "node2").instance.get(), start=start)
+    assert only("JS037", changed(cluster, "node2", instance=Seen(instance, ""))).title.startswith(title)

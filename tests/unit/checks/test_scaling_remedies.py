@@ -59,7 +59,7 @@ def test_a_replica_is_added_again_only_with_the_tier_between(tiers: tuple[int, .
     state = stream_state("orders", USER, ("node1", "node2"))
     cluster = plus(healthy(), replace(state, config=replace(state.config, num_replicas=3)))
     (found,) = only("JS018", limited(cluster, *(Tier(each, -1, -1, -1, -1) for each in tiers))).remedies
-    assert (bool(found.lines), "needs the tier R2" in found.title) == (is_printed, not is_printed)
+    assert (bool(found.lines), "needs the tier R2" in found.text) == (is_printed, not is_printed)
 
 
 @pytest.mark.parametrize(
@@ -105,5 +105,5 @@ def test_the_doctor_scales_what_can_lose_messages_or_stop() -> None:
 )
 def test_what_is_needed_replaces_the_command(settings: dict[str, str], tier: Tier, words: str) -> None:
     found = remedy("orders", settings, tier)
-    assert words in found.title
+    assert words in found.text
     assert found.lines == OWN

@@ -79,6 +79,7 @@ def test_ac008_near_miss_the_jwt_is_refused() -> None:
 def test_ac008_no_resolver_has_the_jwt() -> None:
     finding = only("AC008", forgotten(USER))
     assert finding.title.startswith("No resolver has the JWT of account")
+    assert ("may refuse" in finding.detail, finding.claims) == (True, ())
     assert finding.subject.name == USER
 
 
@@ -89,6 +90,7 @@ def test_ac008_tells_that_the_jwt_has_expired() -> None:
     finding = only("AC008", changed(cluster, "node1", jetstream=Seen(reported, "JSZ")))
     assert finding.title.endswith("(alice) expired 2 hours ago")
     assert "Reissue" in finding.remedies[0].title
+    assert [(claim.kind, claim.accounts) for claim in finding.claims] == [("login-fails", (USER,))]
 
 
 def test_ac008_a_restored_account_needs_a_restart() -> None:

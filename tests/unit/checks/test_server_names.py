@@ -277,7 +277,7 @@ def _without_assignments(cluster: Cluster, *, replicas: int | None) -> Cluster:
 def test_rt004_advises_no_rename_while_a_second_copy_cannot_be_excluded(replicas) -> None:
     (remedy,) = only("RT004", _without_assignments(_with_twins(a="node2"), replicas=replicas)).remedies
 
-    assert remedy.title.startswith("Before you set server_name to node2 on a, find out")
+    assert remedy.preconditions[0].startswith("Do not set server_name to node2 on a yet")
     assert (remedy.action, remedy.commands) == (None, ())
 
 

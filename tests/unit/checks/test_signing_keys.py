@@ -85,7 +85,7 @@ def test_ac009_fault_one_node_has_a_former_operator_jwt() -> None:
     cluster = listing_key("node1", "node2")
     finding = only("AC009", cluster)
     assert finding.nodes == ("node3",)
-    assert "node3 refuses" in finding.detail
+    assert "node3 will refuse" in finding.detail
     assert finding.remedies[0].title.startswith("Edit nats.config on node3: set operator to the value of node1")
     assert silent("AC003", cluster)
     assert silent("AC009", listing_key("node1", "node2", "node3"))
@@ -109,5 +109,6 @@ def test_ac003_fault_accounts_of_another_cluster() -> None:
         )
     finding = only("AC003", rebuilt(cluster, cluster.nodes))
     assert finding.title == "node1, node2 and node3 have 3 accounts of another operator"
-    assert finding.remedies[0].title.startswith("If another cluster uses the same directory: Edit nats.config")
+    assert finding.remedies[0].title.startswith("Edit nats.config")
+    assert finding.remedies[0].condition == "another cluster uses the same directory"
     assert len(finding.remedies[1].commands) == (2 + 3) * len(cluster.nodes)  # a checked directory, and three files

@@ -67,7 +67,7 @@ def test_of_two_damaged_copies_none_is_rebuilt_before_the_intact_one_leads() -> 
 
 def test_without_an_intact_copy_nothing_is_moved() -> None:
     found = remedies("JS025", dict.fromkeys((LEADER, FOLLOWER, THIRD), DAMAGED))
-    assert [(each.title[:14], each.commands) for each in found.values()] == [("No intact copy", ())] * 3
+    assert [("no intact copy" in each.title, each.commands) for each in found.values()] == [(True, ())] * 3
 
 
 def test_a_copy_with_writes_of_its_own_needs_a_confirmation() -> None:

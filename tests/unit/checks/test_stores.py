@@ -266,7 +266,8 @@ def test_js020_fault_after_a_power_failure() -> None:
 def test_js020_a_majority_must_not_meet_a_newer_store() -> None:
     """The third node continued without the others' data: one side would delete the streams of the other."""
     (remedy,) = only("JS020", without_disk("node1", "node2")).remedies
-    assert remedy.title.startswith("Keep these disks. Do not use them while node3 uses newer stores")
+    assert remedy.title.startswith("Keep these disks")
+    assert remedy.preconditions[0].startswith("Do not use them while node3 uses newer stores")
     assert remedy.commands == ()
 
 

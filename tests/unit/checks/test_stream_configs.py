@@ -242,3 +242,12 @@ def test_js010_near_miss_default_of_sources() -> None:
     sources = {"sources.0.name": "ORDERS"}
     assert silent("JS010", on_disk(everywhere(healthy(), **sources), "node2", duplicate_window="120", **sources))
     assert only("JS010", on_disk(everywhere(healthy()), "node2", duplicate_window="120"))
+
+
+@pytest.mark.parametrize(("replicas", "action"), [(1, "stream.resubmit"), (3, None)])
+def test_js010_the_only_replica_gets_its_file_back_without_a_restart(replicas: int, action: str | None) -> None:
+    """A start would ignore the stream."""
+    cluster = with_meta(is_broken=True)
+    streams = (replace(each, config=replace(each.config, num_replicas=replicas)) for each in cluster.streams)
+    findings = judge("JS010", replace(cluster, streams=tuple(streams))).findings
+    assert [finding.remedies[0].action for finding in findings] == [action]

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from symphony_doctor.model.claims import ClaimKind
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Seen, State
-from symphony_doctor.model.finding import EvidenceEntry, Subject
+from symphony_doctor.model.finding import EvidenceEntry, Severity, Subject
 from symphony_doctor.model.jetstream import Replica, StreamDirectory, StreamState
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.model.server import Running
@@ -283,6 +283,7 @@ def test_js004_fault_of_a_stream_and_of_a_mirror() -> None:
     assert [each.subject for each in (jobs, view)] == [Subject("stream", name, USER) for name in ("KV_jobs", "KV_view")]
     assert view.nodes == ("node1", "node2", "node3")
     assert view.evidence[0] == EvidenceEntry("node1", "JSZ", "a leader", "none")
+    assert [(claim.kind, claim.streams) for claim in view.claims] == [("write-fails", ((USER, "KV_view"),))]
 
 
 @pytest.mark.parametrize("nodes", [1, 2, 3, 5])
@@ -349,3 +350,14 @@ def test_js005_fault_none_at_all_and_no_preload_that_names_the_account() -> None
     finding = only("JS005", cluster)
     assert finding.subject == Subject("account", "symphony")
     assert finding.detail.startswith("Symphony needs seven system buckets in the Symphony account:")
+
+
+@pytest.mark.parametrize(("ago", "severity"), [(1.0, Severity.WARNING), (9.9, Severity.WARNING), (10.0, None)])
+def test_js003_is_a_warning_while_the_server_has_just_started(ago: float, severity: Severity | None) -> None:
+    """The leader still reports the replica as it was before the start."""
+    _, member = jobs(healthy())
+    cluster = seen_by_leader(healthy(), "KV_jobs", member, current=False, offline=True)
+    server = replace(cluster.node(member).server.get(), started_at=NOW - ago)
+    finding = only("JS003", changed(cluster, member, server=Seen(server, "VARZ")))
+    assert finding.severity is severity
+    assert finding.detail.endswith(f"{member} has just started.") is (severity is not None)

@@ -113,9 +113,10 @@ def test_a_source_that_is_behind_is_the_last_resort():
         )
 
     search, restart = only("DL008", emptied(with_streams(running(), behind_without_leader), "node2", "node3")).remedies
-    assert search.title.startswith("If the store was moved")
+    assert search.title.startswith("Put the store back")
     assert restart.risk is Risk.DESTRUCTIVE
-    assert "messages of KV_jobs that node1 has not received" in restart.title
+    assert restart.is_last_resort
+    assert "messages of KV_jobs that node1 has not received" in restart.costs[0]
 
 
 @pytest.mark.parametrize(("seconds_behind", "risk"), [(0.1, Risk.DISRUPTIVE), (600, Risk.DESTRUCTIVE)])
@@ -132,12 +133,12 @@ def test_a_follower_of_a_busy_stream_may_be_a_moment_behind(seconds_behind, risk
 def test_a_source_that_could_not_be_compared_needs_a_confirmation():
     cluster = changed(emptied(running(), "node2", "node3"), "node1", jetstream=Missing.of(Reason.NO_CREDENTIALS))
     restart, _ = only("DL008", cluster).remedies
-    assert (restart.risk, "If node1 is behind" in restart.title) == (Risk.DESTRUCTIVE, True)
+    assert (restart.risk, "If node1 is behind" in restart.text) == (Risk.DESTRUCTIVE, True)
 
 
 def test_without_any_store_nothing_is_copied():
     remedies = only("DL008", emptied(running(), "node1", "node2", "node3")).remedies
-    assert remedies[0].title.startswith("If the store was moved")
+    assert remedies[0].title.startswith("Put the store back")
     assert not [step for remedy in remedies for step in remedy.procedure if isinstance(step, CopyFiles)]
 
 
