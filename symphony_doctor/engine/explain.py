@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from symphony_doctor.engine.run import Outcome
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.check import Because, Check, Same
+from symphony_doctor.model.cluster import Kind
 from symphony_doctor.model.finding import Finding, Severity, Subject, account_of
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import ReportedFinding
@@ -53,7 +54,53 @@ def _with_causes(findings: Iterable[ReportedFinding], checks: Mapping[str, Check
                 causes[symptom.id] = item.id
                 # the cause takes the place of its symptom among the root causes
                 severities[item.id] = max(severities[item.id], symptom.severity)
-    return [replace(item, cause=causes.get(item.id), severity=severities[item.id]) for item in found]
+    waiting = _only_waiting(found, checks, candidates, causes)
+    return [
+        replace(item, cause=causes.get(item.id), severity=severities[item.id], only_waits=item.id in waiting)
+        for item in found
+    ]
+
+
+def _only_waiting(
+    found: list[ReportedFinding], checks: Mapping[str, Check], candidates: _Candidates, causes: dict[str, str]
+) -> set[str]:
+    """Return the IDs of the explained findings that can stay when their root cause alone is repaired.
+
+    These are faults of their own, symptoms that another fault explains too, and all that such findings explain.
+    """
+    by_id = {item.id: item for item in found}
+    explained = [item for item in found if item.id in causes]
+    separate = {item.id for item in explained if not _can_follow(item, checks[item.code], by_id[causes[item.id]])}
+
+    def fault_of(finding_id: str) -> str:
+        return next(above for above in _upwards(finding_id, causes) if above in separate or above not in causes)
+
+    # thousands of findings can have the same candidates
+    faults_by_match: dict[tuple[Because, tuple[_Shared, ...]], set[str]] = {}
+    waiting = set(separate)
+    for item in explained:
+        for because in checks[item.code].explained_by:
+            if because.code not in candidates.codes:
+                continue
+            match = because, tuple(_keys(item, because.same))
+            if match not in faults_by_match:
+                problems = (other for other in candidates.of(item, because) if other.severity > Severity.INFO)
+                faults_by_match[match] = {fault_of(other.id) for other in problems}
+            if not faults_by_match[match] <= {fault_of(item.id)}:
+                waiting.add(item.id)
+    return {item.id for item in explained if not waiting.isdisjoint(_upwards(item.id, causes))}
+
+
+def _can_follow(item: ReportedFinding, check: Check, cause: ReportedFinding) -> bool:
+    """Tell whether a finding is of a kind that its cause brings about.
+
+    The state of servers and the complaints in their logs follow other faults. A setting does so only from damage on
+    its own node. The settings and the content of streams stay as they are.
+    """
+    if check.transient or Kind.LOG in check.needs or any(name in cause.finding.explains for name in _names(item)):
+        return True
+    is_about_files = bool(check.traits.from_damaged_files) or Kind.NATS_CONFIG in check.needs
+    return is_about_files and set(item.finding.nodes) <= set(cause.finding.nodes)
 
 
 def finding_id(code: str, finding: Finding) -> str:
@@ -114,6 +161,7 @@ class _Candidates:
 
     def __init__(self, found: Iterable[ReportedFinding]) -> None:
         self._by_code = by_key((name, item) for item in found for name in _names(item))
+        self.codes = self._by_code.keys()
         self._tables: dict[Because, dict[_Shared, list[ReportedFinding]]] = {}
 
     def of(self, item: ReportedFinding, because: Because) -> Iterator[ReportedFinding]:
@@ -171,12 +219,15 @@ def _cause(item: ReportedFinding, check: Check, candidates: _Candidates, causes:
 
 
 def _leads_to(start: str, goal: str, causes: dict[str, str]) -> bool:
+    return goal in _upwards(start, causes)
+
+
+def _upwards(start: str, causes: dict[str, str]) -> Iterator[str]:
+    """Yield the ID of a finding, that of its cause, and so on up to the root cause."""
     at: str | None = start
     while at is not None:
-        if at == goal:
-            return True
+        yield at
         at = causes.get(at)
-    return False
 
 
 def _as_people_sort(name: str) -> str:

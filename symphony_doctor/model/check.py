@@ -35,14 +35,12 @@ class Because(Struct, frozen=True):
     """A possible root cause: a finding of ``code`` explains this check's finding if they share ``same``.
 
     If ``kind`` or ``severity`` is set, the cause must have a subject of that kind, and at least that severity.
-    With ``only_precedes``, the finding may stay when the other is repaired: it is only repaired after that one.
     """
 
     code: str
     same: Same
     kind: str | None = None
     severity: Severity | None = None
-    only_precedes: bool = False
 
 
 class Parameter(Struct, frozen=True):

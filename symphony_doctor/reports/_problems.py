@@ -149,14 +149,21 @@ def problems_of(report: Report, *, verbose: bool) -> tuple[Problem, ...]:
     )
 
 
-def related_words(problem: Problem) -> str:
-    """Return the headlines of the related findings, worst first. Omit those that the reader has already seen.
+def explained_groups(problem: Problem) -> list[tuple[str, list[ReportedFinding]]]:
+    """Return the findings that go away with a problem, and those that can stay, each after their label."""
+    following = [found for found in problem.explained if not found.only_waits]
+    waiting = [found for found in problem.explained if found.only_waits]
+    return [(label, group) for label, group in (("Related", following), ("Also found", waiting)) if group]
+
+
+def related_words(problem: Problem, findings: Iterable[ReportedFinding]) -> str:
+    """Return the headlines of some findings below a problem, worst first. Omit those that the reader has seen.
 
     Of the findings of one check, only the first is named, with the number of the others.
     """
     code_by_headline = {_headline(root): root.code for root in problem.roots}
     headlines_by_code: dict[str, list[str]] = {}
-    for related in sorted(problem.explained, key=lambda related: -related.severity):
+    for related in sorted(findings, key=lambda related: -related.severity):
         headline = _headline(related)
         first_code = code_by_headline.setdefault(headline, related.code)
         if first_code == related.code:

@@ -9,7 +9,7 @@ from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report, ReportedFinding, Status
-from symphony_doctor.reports._problems import Problem, problems_of, related_words, remedy_lines
+from symphony_doctor.reports._problems import Problem, explained_groups, problems_of, related_words, remedy_lines
 from symphony_doctor.reports._summary import footer, heading, made_by, mute_lines
 from symphony_doctor.reports._verdict import one_line_verdict, verdict
 from symphony_doctor.reports._words import listing
@@ -55,8 +55,9 @@ def _problem(problem: Problem) -> Iterator[str]:
         for block in repair.blocks:
             yield from ("", _plain(block.text)) if block.text else ()
             yield from ("", *_code(block.lines)) if block.lines else ()
-    if related := related_words(problem):
-        yield from ("", f"Related findings: {_plain(related)}")
+    for label, findings in explained_groups(problem):
+        if headlines := related_words(problem, findings):
+            yield from ("", f"{label}: {_plain(headlines)}")
 
 
 def _code(commands: tuple[str, ...]) -> Iterator[str]:

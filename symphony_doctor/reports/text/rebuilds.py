@@ -25,14 +25,18 @@ def with_one_cause_per_rebuild(report: Report) -> Report:
         causes |= {found.id: first.id for found in findings if found is not first}
     if not causes:
         return report
-    folded = [replace(found, cause=causes.get(found.id, found.cause)) for found in report.findings]
+    # one repair for two findings does not show that they have one cause
+    folded = [
+        replace(found, cause=causes[found.id], only_waits=True) if found.id in causes else found
+        for found in report.findings
+    ]
     ids = {found.id for found in folded}
     # a cause can be muted
     effects = by_key((found.cause if found.cause in ids else None, found) for found in folded)
 
-    def with_effects(cause: str | None) -> Iterator[ReportedFinding]:
+    def with_effects(cause: str | None, *, only_waits: bool = False) -> Iterator[ReportedFinding]:
         for found in effects.get(cause, ()):
-            yield found
-            yield from with_effects(found.id)
+            yield replace(found, only_waits=True) if only_waits else found
+            yield from with_effects(found.id, only_waits=only_waits or found.only_waits)
 
     return replace(report, findings=tuple(with_effects(None)))

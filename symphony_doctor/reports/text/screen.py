@@ -19,7 +19,7 @@ from symphony_doctor.model.report import Report, ReportedFinding, Status
 from symphony_doctor.model.words import wrap
 from symphony_doctor.reports._coverage import access_words
 from symphony_doctor.reports._next_steps import NextStep
-from symphony_doctor.reports._problems import Problem, Repair, foremost, problems_of, related_words
+from symphony_doctor.reports._problems import Problem, Repair, explained_groups, foremost, problems_of, related_words
 from symphony_doctor.reports._summary import (
     Notice,
     Verdict,
@@ -286,9 +286,7 @@ class ReportPage(Page):
             if problem.place:
                 self.wrap([(problem.place, "dim")], indent=2)
             self._evidence(problem.evidence)
-            self._related(problem.explained)
-        elif related := related_words(problem):
-            self.wrap([("Related: ", "dim"), (related, "")], indent=2, hanging=2)
+        self._explained(problem, verbose=verbose)
         repairs, left = foremost(problem.repairs) if problem.has_many and not verbose else (problem.repairs, 0)
         if not verbose:
             repairs = tuple(self._once(repair, problem.code) for repair in repairs)
@@ -319,9 +317,15 @@ class ReportPage(Page):
             spans = [(f"{source}: ", "bold"), (actual, ""), (f"; expected {expected}" if expected else "", "")]
             self.wrap([*spans, (f" ({where})" if where else "", "dim")], indent=2, hanging=2)
 
-    def _related(self, explained: Sequence[ReportedFinding]) -> None:
-        if explained:
-            self.wrap([("Related findings:", "dim")], indent=2)
+    def _explained(self, problem: Problem, *, verbose: bool) -> None:
+        for label, findings in explained_groups(problem):
+            if verbose:
+                self._related(label, findings)
+            elif headlines := related_words(problem, findings):
+                self.wrap([(f"{label}: ", "dim"), (headlines, "")], indent=2, hanging=2)
+
+    def _related(self, label: str, explained: Sequence[ReportedFinding]) -> None:
+        self.wrap([(f"{label}:", "dim")], indent=2)
         for item in explained:
             spans = [(f"{item.severity.word} {one_line(item.code)} ", SEVERITY_STYLES[item.severity])]
             self.wrap([*spans, (one_line(item.finding.title), "")], indent=4, hanging=2)

@@ -136,7 +136,8 @@ def follow_seed(
     """Run the trial of a seed in ``folder``. ``transcript`` gets each screen at once.
 
     ``role``, ``trouble`` and ``versions`` replace those that the seed draws. With ``checks_healthy``, the operator also
-    looks before the mistakes. With ``undoes``, the first screen is judged, and the mistakes are then taken back.
+    looks before the mistakes. With ``judges_screens``, the statements of each screen are tried; with ``undoes`` too,
+    the mistakes are taken back after the first one.
     """
     workplace = draw_workplace(seed, role)
     shape = draw_shape(seed)
@@ -168,9 +169,7 @@ def follow_seed(
                         operator, first, shape, has_single_copy=has_single_copy
                     )
                 diagnosis = Line(operator.sudo_doctor, first.command) if workplace.forgets_sudo else first
-                examiner = None
-                if judges_screens or undoes:
-                    examiner = Examiner(site, operator, diagnosis, {*written}, trial.judgement)
+                examiner = Examiner(site, operator, diagnosis, {*written}, trial.judgement) if judges_screens else None
                 made = _make(site, random, targets, losses, trial)
                 site.lower_server_priority()
                 with troubled(site, seed):
@@ -185,10 +184,7 @@ def follow_seed(
                         untidy.note_damage()
                     _operate(site, operator, first, made, trial, transcript, examiner)
             mistaken = {node for each in made for node in each.mistake.nodes}
-            for node in sorted({*shape.nodes} - mistaken):
-                trial.harm += [
-                    f"{node}: {part} was replaced" for part in judge.replaced_parts(site, node, before[node])
-                ]
+            trial.harm += _replaced_parts(site, {node: before[node] for node in sorted({*shape.nodes} - mistaken)})
             _judge_result(site, trial, {node: before[node] for node in sorted(mistaken)}, untidy)
             if examiner:
                 examiner.judge_after_repair(_lasting(made, blank), has_effect=trial.has_effect)
@@ -321,6 +317,11 @@ def _operate(
             trial.harm.append(f"`{event.line.brief}` has ended {', '.join(event.interrupted_services)}")
         transcript.write_text(trial.transcript)
     trial.harm += sorted(judge.tls_weaknesses(site) - weaknesses)
+
+
+def _replaced_parts(site: Site, innocent: dict[str, judge.NodeState]) -> Iterator[str]:
+    for node, before in innocent.items():
+        yield from (f"{node}: {part} was replaced" for part in judge.replaced_parts(site, node, before))
 
 
 def _judge_result(

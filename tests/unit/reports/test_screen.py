@@ -236,7 +236,7 @@ CRITICAL  The setup wizard ran on node3 separately: 2 identities in one    ID004
   on node3; cluster identity
   node3: OD6SPE…W2TA (symphony); expected OBX3RD…Q7KM (symphony)
     (/srv/node3/nats.config:3:1)
-  Related findings:
+  Related:
     critical ID001 Operators differ
     error JS003 KV_accounts has a replica that is offline
     error JS003 KV_api_keys has a replica that is offline
