@@ -62,7 +62,8 @@ _ELSEWHERE = "whether a node has a valid JWT"
 def account_jwt_missing(cluster: Cluster, *, spreading_seconds: int = 120) -> Iterator[Finding | Gap]:
     """The JWT of an account is missing on some nodes, or the JWT of the Symphony account on all nodes.
 
-    What it means: users of the account cannot log in through such a node. The node creates no replicas of its streams
+    What it means: a running server keeps the accounts that it has loaded, and asks the other nodes for a missing JWT.
+    If that fails, users of the account cannot log in through the node, and it creates no replicas of their streams
     ('jetstream not enabled for account', err_code 10039).
 
     How it is seen: the file names in each node's resolver directory. Without files, the list that each resolver reports
@@ -297,7 +298,8 @@ def _differing(cluster: Cluster, account: str, tokens: dict[str, Token], paths: 
 def account_jwt_invalid(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A file in a resolver directory is not a valid JWT of its account.
 
-    What it means: the node refuses that account: 'account validation failed'.
+    What it means: the node refuses that account ('account validation failed'), unless its running server has loaded it
+    before. Then it does so from its next start on.
 
     How it is seen: the doctor decodes every file. It checks kind and signature, compares the subject with the file
     name, and the issuer with the operator's keys. A server stores a JWT of another operator without an error. A file

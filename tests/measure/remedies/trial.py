@@ -39,7 +39,7 @@ _ONE_STEP = re.compile(rf"Make .*Do not restart|Do not restart \S+ yet.* Then: M
 """Remedies that only prepare the repair, which a later report has."""
 
 _RUN_AGAIN = re.compile(r"Then run (symphony-doctor again|`[^`]* fix[^`]*`)$")
-_LAST_RESORTS = ("Last resort", "If you have a backup")
+_WITHOUT_BACKUP = "backup, if you have one"
 _GONE_WITHIN = 60.0
 _SAME_WITHIN = 60.0
 _SWEEP = 35.0
@@ -215,10 +215,15 @@ def _show(done: Followed) -> None:
 def _in_order(finding: dict[str, Any], scenario: Scenario) -> list[dict[str, Any]]:
     """Return the remedies of a finding: the one that the scenario is about first, and no last resort but that."""
     wanted = scenario.remedies.get(finding["code"])
-    chosen = [each for each in finding["remedies"] if wanted and each["title"].startswith(wanted)]
-    return chosen + [
-        each for each in finding["remedies"] if each not in chosen and not each["title"].startswith(_LAST_RESORTS)
-    ]
+    chosen = []
+    others = []
+    for remedy in finding["remedies"]:
+        is_last_resort = remedy["parts"]["is_last_resort"]
+        if wanted and (is_last_resort if wanted == "Last resort" else wanted in remedy["title"]):
+            chosen.append(remedy)
+        elif not is_last_resort and _WITHOUT_BACKUP not in remedy["title"]:
+            others.append(remedy)
+    return chosen + others
 
 
 def _judge(lab: Lab, fresh: list[Followed], scenario: Scenario) -> None:
