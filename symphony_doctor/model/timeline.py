@@ -13,9 +13,10 @@ DAY: Final = 86_400.0
 class EventKind(StrEnum):
     """The kind of an event.
 
-    killed: the process ended without a shutdown or a fatal line. left: its peers lost their routes to a node whose own
-    log is missing. cut-off: a running node had no quorum while the others had one. no-quorum: it had none, and the
-    others had none either, or their logs are missing.
+    killed: the process ended without a shutdown or a fatal line. left: the peer in ``detail`` lost its route to a node
+    whose own log is missing. cut-off: a running node had no quorum while a majority had one; one lost route can be
+    enough for that. no-quorum: it had none, and the others had none either, or their logs are missing. returned: the
+    route of left was open again, or the complaints of cut-off ended.
     """
 
     STOPPED = "stopped"

@@ -16,11 +16,11 @@ _WORDS: Final = {
     EventKind.KILLED: "{node} was killed",
     EventKind.OUT_OF_MEMORY: "{node} was killed for lack of memory",
     EventKind.CRASHED: "{node} crashed: {detail}",
-    EventKind.LEFT: "{node} stopped or lost its routes",
-    EventKind.CUT_OFF: "{node} was cut off from the other nodes",
+    EventKind.LEFT: "{node} stopped, or lost its route to {detail}",
+    EventKind.CUT_OFF: "{node} lost the quorum while a majority kept it",
     EventKind.NO_QUORUM: "{node} lost the quorum",
     EventKind.STARTED: "{node} started",
-    EventKind.RETURNED: "{node} was back",
+    EventKind.RETURNED: "{node} had a route to {detail} again",
     EventKind.ROUTE_LOST: "{node} lost its route to {detail}",
     EventKind.ELECTION: "{node} became the meta leader",
     EventKind.RELOADED: "{node} reloaded its configuration",
@@ -37,6 +37,9 @@ def event_words(event: Event) -> str:
     """Return an event as a sentence without its full stop."""
     if event.kind is EventKind.ELECTION and not event.node:
         return "a peer forced new elections"
+    if event.kind is EventKind.RETURNED and not event.detail:
+        # the route that it had lost can still be missing
+        return f"{one_line(event.node)} no longer reported a lost quorum"
     return _WORDS[event.kind].format(node=one_line(event.node), detail=one_line(event.detail)).rstrip(": ")
 
 

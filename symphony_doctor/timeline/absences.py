@@ -193,7 +193,7 @@ def unlogged_periods(histories: Sequence[NodeHistory], witnesses: Witnesses) -> 
         is_last_word = reopened is None and known_until not in ends[witness][:-1]
         if until - entry.at > _AT_ONCE / 10 or is_last_word:
             back_at[node] = until
-            yield Absence(Event(entry.at, EventKind.LEFT, node), until, is_open=until != reopened)
+            yield Absence(Event(entry.at, EventKind.LEFT, node, witness), until, is_open=until != reopened)
 
 
 def stalled_periods(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from operator import attrgetter
 from typing import Final
 
@@ -127,8 +128,9 @@ def _begin_and_end(absence: Absence, draft: _Draft) -> list[Event]:
         return []
     if absence.is_open or kind is EventKind.NO_QUORUM:
         return [absence.cause]
-    end = EventKind.STARTED if kind in DOWN - {EventKind.LEFT} else EventKind.RETURNED
-    return [absence.cause, Event(absence.until, end, absence.node)]
+    if kind in DOWN - {EventKind.LEFT}:
+        return [absence.cause, Event(absence.until, EventKind.STARTED, absence.node)]
+    return [absence.cause, Event(absence.until, EventKind.RETURNED, absence.node, absence.cause.detail)]
 
 
 def _events(histories: Sequence[NodeHistory], witnesses: Witnesses) -> Iterator[Event]:
@@ -183,11 +185,16 @@ def _episodes(drafts: list[_Draft], events: Iterable[Event]) -> Iterator[Episode
             loose.append([event])
     yield from (Episode(each[-1].at, tuple(each)) for each in loose)
     for draft in drafts:
-        ordered = sorted(draft.events, key=attrgetter("at"))
+        # a route can close just before the estimated begin of an absence, which stays first
+        ordered = sorted(draft.events, key=partial(_position, begin=draft.at if draft.absences else 0.0))
         if not ordered or ordered[0].at > draft.at:
             # a peer has forced an election without being absent
             ordered.insert(0, Event(draft.at, EventKind.ELECTION, ""))
         yield Episode(draft.until, tuple(ordered), tuple(draft.absences), tuple(draft.outages))
+
+
+def _position(event: Event, begin: float) -> float:
+    return max(event.at, begin) if event.kind is EventKind.ROUTE_LOST else event.at
 
 
 _FOLLOWING: Final = frozenset({EventKind.ELECTION, EventKind.ROUTE_LOST, EventKind.STARTED, EventKind.REPAIR})
@@ -201,7 +208,11 @@ def _is_explained(event: Event, draft: _Draft) -> bool:
     """Tell whether an event only repeats an absence."""
     if event.kind is EventKind.STARTED:
         return any(each.node == event.node and abs(each.until - event.at) < _SAME for each in draft.absences)
-    return event.kind is EventKind.ROUTE_LOST and bool(draft.absences)
+    # the routes that a node without a quorum has lost tell whether it still reached some peers
+    is_of_cut_off = {(each.cause.kind, each.node == event.node) for each in draft.absences} == {
+        (EventKind.CUT_OFF, True)
+    }
+    return event.kind is EventKind.ROUTE_LOST and bool(draft.absences) and not is_of_cut_off
 
 
 def _with_rolling_restarts(episodes: Iterable[Episode]) -> list[Episode]:

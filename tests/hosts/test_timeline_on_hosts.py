@@ -28,7 +28,7 @@ def test_a_night_with_an_outage(tmp_path: Path) -> None:
         here = lab["node1"]
         alone, together, healthy = (here.doctor(each) for each in ("timeline", "timeline --ssh", "run --wait 2m"))
         print(alone.out, together.out, healthy.out, sep="\n")  # noqa: T201
-        assert "node2 stopped or lost its routes; no writes for " in alone.out.splitlines()[-1]
+        assert "node2 stopped, or lost its route to node1; no writes for " in alone.out.splitlines()[-1]
         assert "No log of node2, node3: use --ssh" in alone.out
         assert "node2 was killed; no writes for " in together.out
         assert (healthy.status, len(healthy.out.splitlines())) == (0, 13)

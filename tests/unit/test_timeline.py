@@ -146,11 +146,37 @@ def test_each_absence_of_a_node_is_an_episode(tmp_path: Path) -> None:
 def test_one_log_alone_does_not_tell_who_was_cut_off(tmp_path: Path) -> None:
     leader = "JetStream cluster new metadata leader: node2/c"
     options = nodes(tmp_path, node1=[(11, STALLED, LEADERLESS), (35, STALLED), (60, leader)])
-    assert story(options) == [("02:00:00", "node1 was cut off from the other nodes; no outage")]
+    assert story(options) == [("02:00:00", "node1 lost the quorum while a majority kept it; no outage")]
     for name in ("node2", "node3"):
         (tmp_path / name / "nats.log").unlink()
     assert story(options) == [("02:00:00", "node1 lost the quorum; no writes through node1 for 60 s")]
     assert [bool(each["reason"]) for each in document(options)["nodes"]] == [False, True, True]
+
+
+def sentences(options: list[str]) -> list[str]:
+    (episode,) = document(options)["episodes"]
+    return [event["text"] for event in episode["events"]]
+
+
+def test_one_lost_route_is_not_told_as_a_partition_nor_a_new_leader_as_its_end(tmp_path: Path) -> None:
+    leader = "JetStream cluster new metadata leader: node1/c"
+    options = nodes(
+        tmp_path,
+        node2=[(-1, closed("node3"))],
+        node3=[(-1, closed("node2")), (11, STALLED, LEADERLESS), (30, leader)],
+    )
+    assert sentences(options) == [
+        "node3 lost the quorum while a majority kept it",
+        "node3 lost its route to node2",
+        "node3 no longer reported a lost quorum",
+        "node1 became the meta leader",
+    ]
+
+
+def test_a_node_without_a_log_is_only_known_to_have_lost_the_route_to_its_witness(tmp_path: Path) -> None:
+    options = nodes(tmp_path, node2=[(0, closed("node3")), (70, opened("node3"))])
+    (tmp_path / "node3" / "nats.log").unlink()
+    assert sentences(options) == ["node3 stopped, or lost its route to node2", "node3 had a route to node2 again"]
 
 
 def test_peers_tell_of_a_node_without_a_log(tmp_path: Path) -> None:
@@ -158,7 +184,7 @@ def test_peers_tell_of_a_node_without_a_log(tmp_path: Path) -> None:
     options = nodes(tmp_path, node1=routes)
     for name in ("node2", "node3"):
         (tmp_path / name / "nats.log").unlink()
-    assert story(options) == [("02:00:00", "node2 stopped or lost its routes; no writes for 65 s")]
+    assert story(options) == [("02:00:00", "node2 stopped, or lost its route to node1; no writes for 65 s")]
 
 
 def test_new_streams_and_a_handover_are_no_outage(tmp_path: Path) -> None:
