@@ -118,7 +118,7 @@ def print_found(found: Sequence[FoundNode], peers: UnaskedPeers, prefix: str = "
         for each in found:
             print_notice(printable(f"  {_shown(each.node)}: {each.why}"))
         for node in peers.nodes:
-            print_notice(printable(f"  {node.place}: a route names its host; --no-ssh leaves it out"))
+            print_notice(printable(f"  {node.place}: a route names its host"))
 
 
 def _ssh_clause(peers: UnaskedPeers, *, has_names: bool) -> str:

@@ -3,20 +3,27 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable
+from collections.abc import Collection
 
+from symphony_doctor.engine.waiting import needs_operator
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.report import Report
-from symphony_doctor.reports.waiting import waiting_lines
+from symphony_doctor.reports.waiting import futile_line, waiting_lines
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.terminal.prose import print_notice, wrapped_prose
 
 
-def tell_waiting(before: Report | None, now: Report, checks: Iterable[Check], left: float, secrets: Secrets) -> None:
+def tell_waiting(before: Report | None, now: Report, checks: Collection[Check], left: float, secrets: Secrets) -> None:
     """Say what is still waited for, with ``left`` seconds to go, where that has changed since ``before``."""
     transient = frozenset(check.code for check in checks if check.transient)
-    for line in waiting_lines(before, now, transient, max(0.0, left)):
+    lasting = frozenset(check.code for check in checks if needs_operator(check))
+    for line in waiting_lines(before, now, transient, lasting, max(0.0, left)):
         print_notice(wrapped_prose(sys.stderr, [secrets.redact(line)]))
+
+
+def tell_futile(report: Report) -> None:
+    """Say why the wait ends before its time."""
+    print_notice(futile_line(report))
 
 
 def tell_interrupted() -> None:

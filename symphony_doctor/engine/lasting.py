@@ -25,20 +25,24 @@ from symphony_doctor.model.report import ReportedFinding, Status
 _MAX_NAMED: Final = 3
 """Unconfirmed findings of one check whose titles a report shows."""
 
-_CONFIGURATION: Final = frozenset({
+CONFIGURATION: Final = frozenset({
     Kind.SYMPHONY_CONFIG, Kind.NATS_CONFIG, Kind.SERVER_NAME, Kind.CLUSTER_NAME, Kind.OPERATOR, Kind.SYSTEM_ACCOUNT,
     Kind.PRELOAD, Kind.JETSTREAM_ENABLED, Kind.ACCOUNT_CLAIMS, Kind.LISTENERS, Kind.VERSION, Kind.ROUTE_TLS,
     Kind.CERTIFICATES, Kind.LOAD_BALANCERS, Kind.CREDENTIALS,
 })  # fmt: skip
 _HISTORY: Final = frozenset({Kind.LOG, Kind.LOST_CLIENTS, Kind.BACKUPS, Kind.PROBE})
-LIVE: Final = frozenset(Kind) - _CONFIGURATION - _HISTORY
+LIVE: Final = frozenset(Kind) - CONFIGURATION - _HISTORY
 """The evidence that can be different a moment later without an operator's action."""
+
+
+def is_built_in(check: Check) -> bool:
+    """Tell whether a check is one of the doctor's own."""
+    return str(getattr(check.function, "__module__", "")).startswith(f"{GROUP}.")
 
 
 def is_confirmed(check: Check) -> bool:
     """Tell whether the findings of a check need a second sample."""
-    is_built_in = str(getattr(check.function, "__module__", "")).startswith(f"{GROUP}.")
-    return check.must_last or (is_built_in and not check.why_one_sample and not LIVE.isdisjoint(check.needs))
+    return check.must_last or (is_built_in(check) and not check.why_one_sample and not LIVE.isdisjoint(check.needs))
 
 
 def suspects(outcomes: Sequence[Outcome]) -> list[ReportedFinding]:

@@ -21,10 +21,11 @@ from symphony_doctor.changes.unfinished_work import abandoned_work
 from symphony_doctor.console.invocation import remember
 from symphony_doctor.console.output import is_ascii, is_colored, is_interactive, write_clean
 from symphony_doctor.console.progress import checking_notice
-from symphony_doctor.console.wait_messages import tell_interrupted, tell_waiting
+from symphony_doctor.console.wait_messages import tell_futile, tell_interrupted, tell_waiting
 from symphony_doctor.engine.diagnose import diagnose, report_of
 from symphony_doctor.engine.ineffective import Ineffective
 from symphony_doctor.engine.summarise import summarise
+from symphony_doctor.engine.waiting import seconds_until_futile, without_repeated_waits
 from symphony_doctor.formats.secrets.document_texts import Form
 from symphony_doctor.model.access import Means
 from symphony_doctor.model.check import Check
@@ -33,6 +34,7 @@ from symphony_doctor.model.report import Report
 from symphony_doctor.polling import now
 from symphony_doctor.reports import FORMATS, FORMS
 from symphony_doctor.reports._words import to_ascii
+from symphony_doctor.reports.waiting import is_unchanged
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.connecting import is_cut_off, is_firewalled
 from symphony_doctor.sources.deadline import pause_after
@@ -44,6 +46,7 @@ from symphony_doctor.terminal.prose import wrapped_for
 from symphony_doctor.workflows.gather import pause_or_stop
 from symphony_doctor.workflows.next_command import credentials_command, with_next_command
 from symphony_doctor.workflows.second_sample import Sampler
+from symphony_doctor.workflows.unasked_peers import without_failed_peers
 
 if TYPE_CHECKING:
     from symphony_doctor.sources.bundle import Origin
@@ -68,7 +71,11 @@ async def diagnose_cluster(
 
     With the directory of a ``journal``, the report names the commands that were interrupted.
     """
+    checks = tuple(checks)
     report, cluster = await diagnose_with_snapshot(request, checks, secrets, confirms=True, **options)
+    while not report.is_interrupted and (smaller := without_failed_peers(request, report, cluster)) is not None:
+        request = smaller
+        report, cluster = await diagnose_with_snapshot(request, checks, secrets, confirms=True, **options | {"wait": 0})
     is_live = request.network and not request.bundles
     if is_live and journal is not None and abandoned_work(journal):
         # this imports all the code that repairs, which a diagnosis rarely needs
@@ -152,6 +159,8 @@ async def diagnose_with_snapshot(
 ) -> tuple[Report, Cluster]:
     """Return a report and the newest sample. With ``wait``, repeat until healthy, for at most so many seconds.
 
+    The wait ends early if only an operator can remove what is left: see ``engine.waiting``.
+
     With ``confirms``, findings about live state need a second sample, unless their check had findings in the previous
     report, ``before``. With ``wait``, the next round serves as that sample. If it is ``stoppable``, Ctrl-C returns the
     report so far, marked as interrupted. ``hosts`` are connections to use again. ``problems`` are messages on checks
@@ -167,16 +176,17 @@ async def diagnose_with_snapshot(
 
     # the pauses are not those of `poll`, because Ctrl-C must end them
     deadline = now() + wait
+    waiting = _Waiting(sampler.checks, secrets)
     while True:
         cpu_time_before = time.process_time()
-        report, cluster = await _diagnose_once(sampler, codes_to_confirm, load_problems)
+        report, cluster = await _diagnose_once(sampler, codes_to_confirm, load_problems, wait)
         if report.is_interrupted:
             tell_interrupted()
             return report, cluster
         if report.is_healthy or now() >= deadline:
             return report, cluster
-        tell_waiting(before, report, sampler.checks, deadline - now(), secrets)
-        before = report
+        if waiting.ends_early(report, cluster, deadline - now()):
+            return report, cluster
         cpu_seconds = time.process_time() - cpu_time_before
         remaining_seconds = max(0.0, deadline - now())
         pause = min(pause_after(cpu_seconds, _PAUSE_SECONDS), remaining_seconds)
@@ -187,8 +197,34 @@ async def diagnose_with_snapshot(
             return replace(report, is_interrupted=True), cluster
 
 
+class _Waiting:
+    """The rounds of one wait that were not healthy."""
+
+    def __init__(self, checks: Collection[Check], secrets: Secrets) -> None:
+        self._checks = checks
+        self._secrets = secrets
+        self._previous: Report | None = None
+        self._told: Report | None = None
+        self._unchanged_since = now()
+
+    def ends_early(self, report: Report, cluster: Cluster, seconds_left: float) -> bool:
+        """Tell whether this round confirms that waiting cannot help. Say so, or else what is still waited for."""
+        patience = seconds_until_futile(report, cluster, self._checks)
+        if self._previous is None or not is_unchanged(self._previous, report):
+            self._unchanged_since = now()
+        elif patience is not None and now() - self._unchanged_since >= patience:
+            tell_futile(report)
+            return True
+        self._previous = report
+        # a wait that the next round will end needs no announcement
+        if patience != 0:
+            tell_waiting(self._told, report, self._checks, seconds_left, self._secrets)
+            self._told = report
+        return False
+
+
 async def _diagnose_once(
-    sampler: Sampler, codes: Collection[str], load_problems: Iterable[str]
+    sampler: Sampler, codes: Collection[str], load_problems: Iterable[str], wait: float
 ) -> tuple[Report, Cluster]:
     """Return one report and the newest sample. Findings with the ``codes`` are confirmed by a second sample."""
     judged = await sampler.judge(codes)
@@ -199,7 +235,7 @@ async def _diagnose_once(
     surroundings = surroundings_of(sampler.request, cluster) if has_findings else None
     with checking_notice(cluster):
         report = report_of(
-            judged.outcomes,
+            without_repeated_waits(judged.outcomes, wait) if wait else judged.outcomes,
             cluster,
             later=judged.later,
             problems=load_problems,

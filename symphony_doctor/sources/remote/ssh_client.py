@@ -68,7 +68,9 @@ async def choose_login(host: SshHost, environment: Mapping[str, str], seconds: f
     try:
         async with asyncio.timeout(seconds):
             # a login as root that cannot succeed would only alarm those who read the host's log
-            users = (None, caller) if await _root_has_key(host, environment) else (caller, None)
+            users: tuple[SudoCaller | None, ...] = (None, caller)
+            if not await _root_has_key(host, environment):
+                users = (caller,) if host.is_unasked else (caller, None)
             errors = b""
             for user in users:
                 words = _words(user, host, environment, "exit 0", (), seconds)
@@ -77,6 +79,8 @@ async def choose_login(host: SshHost, environment: Mapping[str, str], seconds: f
                     _chosen_users[host.url] = user
                     return True
                 errors += printed.lower()
+                if host.is_unasked and not any(words in errors for words in _REJECTED):
+                    break
     except (OSError, TimeoutError):
         return False
     # a host that is down gets another try, but repeated failed logins can get this machine banned

@@ -14,6 +14,7 @@ from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.errors import LabError
 from tests.plugins.recording import Recorder
 from tests.support.diagnosing import Doctor, above_info, roots
+from tests.support.program import doctor
 from tests.support.servers import LAST_PATCHES, MIDDLE, NEWEST, OLDEST, server_of
 
 UNPROVEN = 3
@@ -57,6 +58,8 @@ def test_sv001_fault_two_versions_in_one_cluster(start: Callable[..., Lab]) -> N
         assert roots(report) == [("SV001", "warning", ("node2",), "version")], mode
         assert status == 0
     assert _status_of("SV001", Doctor(lab).run("files")[1]) == "skipped"
+    waited = doctor("run", *Doctor(lab).arguments("both"), "--wait", "5m")
+    assert (waited.err.splitlines()[-1], "--wait" in waited.out) == ("stopped waiting: SV001 needs a repair", False)
 
 
 def _started(start: Callable[..., Lab], nodes: int, server: Path, *, tls: bool) -> Lab:

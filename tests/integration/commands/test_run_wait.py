@@ -66,6 +66,12 @@ def test_a_fault_that_waiting_does_not_repair(lab: Lab) -> None:
     assert process.returncode != 0
 
 
+def test_it_ends_early_if_only_an_operator_can_help(lab: Lab) -> None:
+    asyncio.run(lab.break_("config-drift"))
+    done = subprocess.run(command(lab), capture_output=True, text=True, timeout=400, check=False)
+    assert (done.returncode, done.stderr.splitlines()[-1]) == (1, "stopped waiting: CF008 needs a repair")
+
+
 def test_a_healthy_cluster_is_not_waited_for(lab: Lab) -> None:
     done = subprocess.run(command(lab), capture_output=True, text=True, timeout=120, check=False)
     assert (done.returncode, done.stderr) == (0, "")
