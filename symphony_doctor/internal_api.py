@@ -65,7 +65,7 @@ from symphony_doctor.model.oidc import plain_issuer
 from symphony_doctor.model.restore_points import SECOND_COPIES, UNFINISHED_COPY
 from symphony_doctor.model.server import ClientLoad
 from symphony_doctor.model.shared_host import are_units_of_one_host, last_ports, store_sharers
-from symphony_doctor.model.steps import ChangeOwner, MoveTorn, ScaleStream
+from symphony_doctor.model.steps import ChangeOwner, MoveTorn, Resume, ScaleStream
 from symphony_doctor.model.subjects import covers, overlap, own_subjects, selects_all, stored_subjects, texts
 from symphony_doctor.model.units import unit_of, unit_start
 from symphony_doctor.model.unloaded import missed_streams, unloaded_reservations, unloaded_streams
@@ -221,6 +221,7 @@ __all__ = [
     "MoveTorn",
     "OnlyCopy",
     "RefusedLogin",
+    "Resume",
     "ScaleStream",
     "Share",
     "StoreDamage",

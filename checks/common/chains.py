@@ -50,8 +50,8 @@ def chain_finding(cluster: Cluster, chains: list[IncompleteChain], consequence: 
     else:
         remedies = [_append(chains, issuer)]
         if not is_certain:
-            reissue = f"If {issuer} is a root CA, reissue the certificate with the CA that the cluster trusts instead"
-            remedies.append(Remedy(reissue, ()))
+            reissue = "Reissue the certificate with the CA that the cluster trusts"
+            remedies.append(Remedy(reissue, (), condition=f"{issuer} is a root CA"))
     flaw = "incomplete" if is_certain else "incomplete, or from another CA"
     return node_finding(
         title=f"The certificate {verb(len(nodes), 'chain', 'chains')} of {listing(nodes)} "
@@ -83,9 +83,7 @@ def _is_file_corrected(cluster: Cluster, name: str, chains: list[IncompleteChain
 def _append(chains: list[IncompleteChain], issuer: str) -> Remedy:
     nodes = nodes_of(chains)
     url = chains[0].chain.issuer_url
-    source = (
-        f"Its CA publishes it at {url}, usually as DER" if url else "Get it from the CA that issued the certificate"
-    )
+    source = f"Get it from {url}, usually as DER" if url else "Get it from the CA that issued the certificate"
     steps: list[AnyStep] = []
     for node in nodes:
         files = dict.fromkeys(file for each in chains if each.node == node and (file := _file(each)))
@@ -93,8 +91,9 @@ def _append(chains: list[IncompleteChain], issuer: str) -> Remedy:
         own += (ByHand(heading=f"Append the intermediate certificate to {file}") for file in files or ("that file",))
         steps += (replace(each, node=node) for each in (*own, RESTART, *((WAIT,) if node != nodes[-1] else ())))
     return Remedy(
-        f"Append the intermediate certificate {issuer} in PEM format to cert_file on {listing(nodes)}. {source}. "
-        f"Then restart Symphony there{', one node at a time' if len(nodes) > 1 else ''}",
+        f"Append the intermediate certificate {issuer} in PEM format to cert_file on {listing(nodes)}",
         tuple(steps),
         Risk.DISRUPTIVE,
+        preconditions=(source,),
+        follow_ups=(f"Restart Symphony there{', one node at a time' if len(nodes) > 1 else ''}",),
     )

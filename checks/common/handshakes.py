@@ -13,8 +13,6 @@ from .ongoing_complaints import Complaint
 TLS = "TLS"
 """The first word of ``LogEvent.about`` for a route that fails in the handshake. A second word names the cause."""
 
-_RESTART = "Then restart Symphony there, one node at a time"
-
 
 class HandshakeCause(Struct, frozen=True):
     """Why handshakes fail, as a clause, and what to change."""
@@ -25,18 +23,20 @@ class HandshakeCause(Struct, frozen=True):
     @property
     def remedy(self) -> Remedy:
         """Return the remedy. It has no commands, because a log names the other node only by an address."""
-        return Remedy(f"{self.change}. {_RESTART}, and only if {doctor_command('ok-to-stop', 'NODE')} agrees", ())
+        gate = doctor_command("ok-to-stop", "NODE")
+        restart = f"Restart Symphony there, one node at a time, and only if {gate} agrees"
+        return Remedy(self.change, (), follow_ups=(restart,))
 
 
 _CAUSES = {
     "ip": HandshakeCause(
         "a certificate does not contain the IP address of its node (no IP SAN)",
-        "Reissue the certificates with the IP address of each node as an alternative name. Or use host names from the "
+        "Reissue the certificates with the IP address of each node as an alternative name, or use host names from the "
         "certificates in cluster.routes and cluster.advertise on all nodes",
     ),
     "host": HandshakeCause(
         "a certificate is not valid for the host in its route",
-        "Reissue the certificate of that node with the host of its route as an alternative name. Or use a name from "
+        "Reissue the certificate of that node with the host of its route as an alternative name, or use a name from "
         "the certificate in cluster.routes and cluster.advertise",
     ),
     "cn": HandshakeCause(
@@ -45,7 +45,7 @@ _CAUSES = {
     ),
     "time": HandshakeCause(
         "a certificate has expired or is not valid yet",
-        "Compare the dates in the log line with the clocks of the nodes. Renew the certificate or its CA certificate",
+        "Renew the certificate or its CA certificate, unless the dates in the log line show that a clock is wrong",
     ),
     "role": HandshakeCause(
         "a certificate lacks a key usage",
@@ -53,8 +53,8 @@ _CAUSES = {
     ),
     "ca": HandshakeCause(
         "a certificate chain is incomplete, or from another CA",
-        "Append the intermediate certificate to cert_file of that node. If its certificate is from another root CA, "
-        "reissue it with the CA in ca_file of the other nodes",
+        "Append the intermediate certificate to cert_file of that node, or reissue a certificate of another root CA "
+        "with the CA in ca_file of the other nodes",
     ),
     "rsa": HandshakeCause(
         "a certificate has an insecure signature",

@@ -30,9 +30,10 @@ def renew(certificate: Certificate, nodes: tuple[str, ...]) -> Remedy:
     reissue = f"Reissue the certificate{f' for {names}' if names else ''}"
     order = ", one node at a time" if len(nodes) > 1 else ""
     return Remedy(
-        f"{reissue}. Install it on {listing(nodes)} at the path in nats.config, then restart Symphony there{order}",
+        f"{reissue}, and install it on {listing(nodes)} at the path in nats.config",
         on_each(nodes, Inspect(("grep", "-n", "cert_file", NodePath("nats.config"))), RESTART),
         Risk.DISRUPTIVE,
+        follow_ups=(f"Restart Symphony there{order}",),
     )
 
 

@@ -34,12 +34,13 @@ def _read_again(cluster: Cluster, names: Collection[str], question: str) -> Reme
     """Return the remedy for nodes whose directories were given, with the reason why the first was not read."""
     reasons = [reason for name in names for reason in _failures(node_of(cluster, name))]
     if not reasons:
-        return Remedy(f"Find out why the files of {listing(names)} cannot be read. They show {question}", ())
+        return Remedy(f"Find out why the files of {listing(names)} cannot be read: they show {question}", ())
     why = reasons[0].why.rstrip(".")
     if all(reason.state is State.TIMED_OUT for reason in reasons):
-        title = f"Read the files of {listing(names)} with more time, to see {question}. The last try failed: {why}"
+        title = f"Read the files of {listing(names)} with more time, to see {question} ({why})"
         return Remedy(title, (Doctor("run", ("--timeout", "120s")),))
-    return Remedy(f"Read the files of {listing(names)} again, to see {question}. First resolve this: {why}", ())
+    title = f"Read the files of {listing(names)} again, to see {question}"
+    return Remedy(title, (), preconditions=(f"Resolve this: {why}",))
 
 
 def _failures(node: Node) -> list[Missing]:

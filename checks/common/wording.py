@@ -151,7 +151,7 @@ def account_words(cluster: Cluster, key: str) -> str:
 
 
 def login(cluster: Cluster, key: str) -> str:
-    """Return the last sentence of a remedy that a user of an account must apply."""
+    """Return the precondition of a remedy that a user of an account must apply."""
     return f"Use credentials of account {account_words(cluster, key)}"
 
 

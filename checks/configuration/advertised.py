@@ -75,8 +75,7 @@ def advertise_address(cluster: Cluster) -> Iterator[Finding | Gap]:
         nodes = tuple(entry.source for entry in entries)
         yield node_finding(
             title=f"{listing(nodes)} {verb(len(nodes), 'advertises', 'advertise')} the client address of {other}",
-            detail=f"Clients receive {text} instead of the address of {listing(nodes)}. "
-            f"If {other} fails, they cannot reconnect.",
+            detail=f"It is {text}. If {other} fails, clients that have received it may be unable to reconnect.",
             subject=Subject("setting", "nats.config/client_advertise"),
             evidence=entries,
             remedies=_advertise_own("client_advertise", entries),
@@ -100,7 +99,7 @@ def _same_route_address(cluster: Cluster) -> Iterator[Finding]:
             everyone = listing([entry.source for entry in entries])
             yield node_finding(
                 title=f"{everyone} advertise the same route address: {entries[0].actual}",
-                detail="The other servers receive one address for all of them, and cannot connect to each.",
+                detail="With this cluster.advertise, a server that learns of them from a peer will reach only one.",
                 subject=Subject("setting", "nats.config/cluster.advertise"),
                 evidence=wrong,
                 remedies=_advertise_own("cluster.advertise", wrong),

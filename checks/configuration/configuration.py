@@ -48,11 +48,11 @@ from symphony_doctor.internal_api import (
     is_absent,
     is_written_since_start,
     items_of,
+    nats_models,
     node_finding,
     one_sample,
     remove_byte_order_mark,
     require,
-    with_condition,
 )
 
 from ..common.causes import DIVIDED, STORE_FAILS, of_subject_on_node, on_same_node
@@ -62,8 +62,11 @@ from ..common.terminating import terminating
 from ..common.unread import read_first
 from ..common.wording import listing
 from ..remedies.commands import RESTART, copy_key, edit, restart, set_key
+from ..remedies.identities import ADAPT_COPY
 from ..remedies.lost_machines import replace_machines
 from ..remedies.starting import lacks_store_key
+from ..remedies.unloaded_edits import load_or_revert
+from .deliberate import first_lacking
 from .symphony_not_loaded import symphony_not_loaded
 
 _PLACE = re.compile(r"(?::\d+){1,2}$")
@@ -75,7 +78,7 @@ _ENCODING = re.compile(r"(?P<path>.+?):1:1: .*?(?:(?P<wide>UTF-(?:16|32))$|a byt
 _LACKING = frozenset(
     {State.NOT_ASKED, State.DENIED, State.TIMED_OUT, State.UNREACHABLE, State.INTERRUPTED, State.CONTRADICTORY}
 )
-_WIZARD = "It is a blank machine, and shows the setup wizard"
+_WIZARD = "Symphony shows the setup wizard when it starts without them"
 _NO_WIZARD = "Do not run the wizard there, because it would create a second identity."
 
 _NOT_READ = frozenset({Reason.LINK_NOT_FOLLOWED, Reason.ONLY_DATA})
@@ -125,7 +128,8 @@ def config_unreadable(cluster: Cluster) -> Iterator[Finding | Gap]:
             elif isinstance(evidence.value, NatsConfig) and (first := first_problem(node, evidence.value)):
                 # the message on a missing include has its place already
                 message = first.message.removeprefix(f"{first.where}: ")
-                found = _unreadable(node, name, first.where, f"{first.where}: {message}", is_parsed=True)
+                lacking = _lacking_settings(cluster, node)
+                found = _unreadable(node, name, first.where, f"{first.where}: {message}", is_parsed=True, lacks=lacking)
                 yield replace(found, subject=_subject(node, first)) if first.key else found
             elif name == "nats.config" and node.is_down and (missing := missing_certificates(node)):
                 text = f"The certificate file {missing[0]} does not exist"
@@ -133,6 +137,18 @@ def config_unreadable(cluster: Cluster) -> Iterator[Finding | Gap]:
             elif isinstance(evidence.value, NatsConfig) and evidence.value.unknown and not node.is_up:
                 # a server that runs has accepted the value
                 yield Gap(node.name, evidence.value.unresolved)
+
+
+def _lacking_settings(cluster: Cluster, node: Node) -> str:
+    """List the settings that all intact peers have and a nats.config lacks. Its error may only follow from that."""
+    models = [{setting.path[:2] for setting in model.settings} for _, model in nats_models(cluster, node)]
+    if not models:
+        return ""
+    config = node.nats_config.get()
+    own = {setting.path for setting in config.settings}
+    paths = {first_lacking(path, own) for path in set.intersection(*models)}
+    keys = sorted(".".join(path) for path in paths if path and not path[-1].isdecimal())
+    return listing((key for key in keys if config.lacking(key) is None), most=3)
 
 
 def _is_unknown(evidence: Missing) -> bool:
@@ -161,41 +177,37 @@ def _without_files(cluster: Cluster, node: Node, source: str) -> Finding:
     return replace(
         nats,
         title=f"{node.name} has neither symphony.config nor nats.config",
-        detail=f"{_WIZARD if node.has_process else 'Without them, it shows the setup wizard'}. {_NO_WIZARD}",
+        detail=f"{_WIZARD}. {_NO_WIZARD}",
         evidence=(*symphony.evidence, *nats.evidence),
-        remedies=(
-            *replace_machines(cluster),
-            with_condition(f"If the machine of {node.name} is new:", copy),
-            *nats.remedies,
-        ),
+        remedies=(*replace_machines(cluster), replace(copy, condition=f"the machine of {node.name} is new")),
     )
 
 
-def _unreadable(node: Node, name: str, where: str, why: str, *, is_parsed: bool = False) -> Finding:
+def _unreadable(node: Node, name: str, where: str, why: str, *, is_parsed: bool = False, lacks: str = "") -> Finding:
     # the shell's own words for looking at the file, as the doctor cannot know which of the reasons it is
     path = path_argument(_PLACE.sub("", where) or name)
     place = _PLACE.search(where)
     # an included file is opened by its own path
     file = name if path.endswith(f"/{name}") else path
-    correct: tuple[Remedy, ...] = ()
     if (saved := _ENCODING.match(why)) is not None:
         path = path_argument(saved["path"])
-        correct = (_recode(node, name, path, saved["wide"]),)
+        remedy = _recode(node, name, path, saved["wide"])
     elif place is not None:
         line = place[0].split(":")[1]
-        correct = (edit(file, (node.name,), f"correct line {line}", setting=SettingChange("", line=int(line))),)
+        change = f"check line {line}, restore {lacks} as on the other nodes" if lacks else f"correct line {line}"
+        remedy = edit(file, (node.name,), change, setting=SettingChange("", line=int(line)))
+    else:
+        title = f"Check {name} on {node.name}, and correct its contents or permissions"
+        if is_absent(node.nats_config if name == "nats.config" else node.symphony_config):
+            title = f"Restore {name} on {node.name} from a backup or from your deployment"
+        # the rebuild from the peers comes before this, wherever it is possible
+        remedy = Remedy(title, on_each((node.name,), Inspect(("ls", "-l", NodePath(path)))), is_last_resort=True)
     return node_finding(
         title=f"{node.name} cannot start with its {name}" if is_parsed else f"Cannot read {name} on {node.name}",
-        detail=f"{why}.",
+        detail=f"It lacks {lacks}, which the other nodes have. {why}." if lacks else f"{why}.",
         subject=Subject("file", f"{node.name}/{name}"),
         evidence=EvidenceEntry(node.name, where, f"a readable, valid {name}", why),
-        remedies=(
-            *correct,
-            Remedy(
-                f"Check {name} on {node.name}, and correct its contents or permissions",
-                on_each((node.name,), Inspect(("ls", "-l", NodePath(path)))),
-            ),
-        ),
+        remedies=remedy,
     )
 
 
@@ -204,7 +216,7 @@ def _recode(node: Node, name: str, path: str, encoding: str | None) -> Remedy:
     if encoding is not None:
         return edit(file, (node.name,), f"convert it from {encoding} to UTF-8 without a byte order mark")
     return Remedy(
-        f"Remove the invisible byte order mark from {file} on {node.name}. Then restart Symphony there",
+        f"Remove the invisible byte order mark from {file} on {node.name}, and restart Symphony there",
         on_each((node.name,), remove_byte_order_mark(path), RESTART),
         Risk.DISRUPTIVE,
     )
@@ -251,13 +263,13 @@ def jetstream_disabled(cluster: Cluster) -> Iterator[Finding | Gap]:
         by_itself = configured and node.is_up
         still_on = not configured and isinstance(node.jetstream, Seen) and node.jetstream.value.enabled
         yield node_finding(
-            title=f"JetStream is off on {node.name}",
+            title=f"JetStream is off {'in nats.config ' if still_on else ''}on {node.name}",
             detail=(
                 f"nats.config enables JetStream, but the server of {node.name} disabled it."
                 if by_itself
                 else f"nats.config disables JetStream. The server of {node.name} still runs it until its next start."
                 if still_on
-                else f"{node.name} has no stream replicas and does not count toward the quorum."
+                else f"Without JetStream, {node.name} cannot serve stream replicas or vote for the quorum."
             ),
             evidence=EvidenceEntry(node.name, seen.where, "JetStream on", "JetStream off"),
             remedies=(
@@ -270,7 +282,7 @@ def jetstream_disabled(cluster: Cluster) -> Iterator[Finding | Gap]:
                             ReadLog(grep=("-i", "DISABLED")),
                         ),
                     ),
-                    restart((node.name,), "after you fix the cause, a restart enables JetStream"),
+                    restart((node.name,), "that enables JetStream", condition="you have removed the cause"),
                 )
                 if by_itself
                 else _enable(node, _with_jetstream(cluster, values))
@@ -355,7 +367,7 @@ def setup_incomplete(cluster: Cluster) -> Iterator[Finding | Gap]:
         source = _with_identity(cluster)
         yield node_finding(
             title=f"{node.name} is not set up: its configuration contains no identity",
-            detail=(f"{node.name} still shows the setup wizard and does not count toward the quorum. {_NO_WIZARD}"),
+            detail=f"With this symphony.config and nats.config, Symphony starts the setup wizard. {_NO_WIZARD}",
             evidence=EvidenceEntry(
                 node.name,
                 symphony.where if isinstance(symphony, Seen) else nats.where,
@@ -374,10 +386,10 @@ def _has_identity(symphony: Seen[SymphonyConfig] | Missing, nats: Seen[NatsConfi
 
 def _copy(source: str, node: str) -> Remedy:
     return Remedy(
-        f"Copy symphony.config and nats.config from {source} to {node}. In the copy, set the node's own "
-        f"network.uiport, server_name, ports and cluster block. Then restart Symphony on {node}",
+        f"Copy symphony.config and nats.config from {source} to {node}",
         on_each((node,), CopyConfiguration(source), RESTART),
         Risk.DISRUPTIVE,
+        follow_ups=(ADAPT_COPY, f"Restart Symphony on {node}"),
     )
 
 
@@ -421,7 +433,8 @@ def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     What else it could be: an administrator is editing the file, and will restart the node soon.
 
-    By hand: check the file with `symphony-doctor run --offline --select CF001`. Then restart the node.
+    By hand: if the server refused the edit, or the other nodes contradict it, put the former value back. If the edit is
+    intended, check the file with `symphony-doctor run --offline --select CF001`, and restart the node.
 
     Verify: `symphony-doctor run` shows no CF011.
     """
@@ -432,12 +445,10 @@ def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
         state = effective.file_state(node)
         if state is effective.FileState.LOADED:
             continue
-        pending = [
-            setting for setting in effective.differing_settings(node) if setting.origin is effective.Origin.FORMER_FILE
-        ]
+        pending = effective.pending_settings(node)
         entries = (*_digests(node), *(_difference(node, setting) for setting in pending))
         if refused := _refused_reload(node):
-            yield _with_differences(_not_loaded(node, refused, *entries), pending)
+            yield _with_differences(_not_loaded(cluster, node, refused, entries), pending)
         elif state is effective.FileState.CHANGED and lacks_store_key(node):
             yield _lost_key(node.name, entries[0])
         elif state is effective.FileState.CHANGED or pending:
@@ -483,15 +494,15 @@ def _changed_since(cluster: Cluster, node: Node, entries: tuple[EvidenceEntry, .
         title=f"The server of {node.name} does not use the present nats.config yet",
         detail="The file has changed since the server loaded it. The change has no effect until Symphony restarts.",
         evidence=entries,
-        remedies=first or restart((node.name,), "it then loads nats.config"),
+        remedies=first or load_or_revert(cluster, node, is_refused=False),
     )
 
 
 def _lost_key(node: str, entry: EvidenceEntry) -> Finding:
-    change = "set jetstream.key to the former key again, because the store is encrypted"
+    change = "set jetstream.key to the former key again"
     return node_finding(
         title=f"{node} cannot start with its present nats.config: jetstream.key is missing",
-        detail="The store is encrypted. Without its key, the server refuses to start.",
+        detail="The store is encrypted. Without its key, the next start will fail.",
         evidence=entry,
         remedies=edit("nats.config", (node,), change, setting=SettingChange("jetstream.key")),
         severity=Severity.ERROR,
@@ -509,18 +520,20 @@ def _is_corrected(node: Node, refused: LogEvent) -> bool:
     return refused.last_at is not None and (config.written_at or 0.0) > refused.last_at + 1
 
 
-def _not_loaded(node: Node, refused: LogEvent, *entries: EvidenceEntry) -> Finding:
+def _not_loaded(cluster: Cluster, node: Node, refused: LogEvent, entries: tuple[EvidenceEntry, ...]) -> Finding:
     reason = refused.about
+    is_corrected = _is_corrected(node, refused)
+    remedies: tuple[Remedy, ...]
     if _NEEDS_START in reason:
-        remedy = restart((node.name,), "it then loads nats.config")
-    elif _is_corrected(node, refused):
-        remedy = restart((node.name,), "its files were corrected since, and it then loads them")
+        remedies = load_or_revert(cluster, node, is_refused=not is_corrected)
+    elif is_corrected:
+        remedies = (restart((node.name,), "its files were corrected since, and it then loads them"),)
     else:
-        remedy = edit("nats.config", (node.name,), f"correct the refused setting ({reason})")
+        remedies = (edit("nats.config", (node.name,), "correct the refused setting"),)
     return node_finding(
         title=f"The server of {node.name} refused to reload nats.config",
         detail=(f"Reported by the server: {reason}. " if reason else "")
         + "The former configuration stays in effect until the next start.",
         evidence=(*entries, EvidenceEntry(node.name, refused.where, "Reloaded server configuration", refused.text)),
-        remedies=remedy,
+        remedies=remedies,
     )

@@ -204,9 +204,9 @@ def _file_differs(
     difference = with_true_model(cluster, file, by_majority)
     if unjudged := _with_key_of_unknown_identity(cluster, difference, settings):
         remedy = Remedy(
-            "Do not replace this key yet: it may belong to a separate identity. First let the doctor read nats.config "
-            f"of {listing(unjudged)}",
+            f"Let the doctor read nats.config of {listing(unjudged)}",
             (),
+            preconditions=("Do not replace this key yet: it may belong to a separate identity",),
         )
         return _differs(cluster, file, difference, paths, remedy)
     remedy = _align(file, difference, settings)
@@ -218,7 +218,7 @@ def _file_differs(
         # the key with the right name is a finding too, and one plan repairs both
         return _differs(cluster, file, difference, paths, replace(remedy, is_choice=False))
     if _removes_key(cluster, remedy, settings):
-        remedy = Remedy(f"Find out why only {listing(difference.odd)} has {difference.key}. Do not remove it", ())
+        remedy = Remedy(f"Find out why only {listing(difference.odd)} has {difference.key}, and do not remove it", ())
     return with_directions(cluster, file, _differs(cluster, file, difference, paths, remedy), difference, settings)
 
 
@@ -273,7 +273,7 @@ def _align(file: str, difference: Difference, settings: Settings) -> Remedy:
         # a server cannot read an encrypted store without its key, but encrypts one when it gets a key
         encrypted = [node for node, (_, where) in sorted(difference.values.items()) if where]
         plain = [node for node in difference.values if node not in encrypted]
-        change = f"set {key} to the value of {encrypted[0]}, because its store cannot be read without the key"
+        change = f"set {key} to the value of {encrypted[0]} (its store cannot be read without the key)"
         return edit(file, plain, change, setting=SettingChange(key, "copy", encrypted[0]), is_choice=False)
     if difference.path[:2] == _ORIGINS:
         # users whose address is removed can no longer connect

@@ -190,5 +190,5 @@ def _put_back(key: str, settings: Mapping[str, DroppedSetting]) -> Remedy:
 
 def _keep(settings: Mapping[str, DroppedSetting]) -> Remedy:
     """Return the alternative for an intended edit. It has no command to paste, because it can cut off all clients."""
-    title = f"If the edit is intended, prepare the clients of {listing(settings)}. The `restart` command then loads it"
-    return Remedy(title, (), is_alternative=True)
+    title = f"Prepare the clients of {listing(settings)}, and load the edit with the `restart` command"
+    return Remedy(title, (), is_alternative=True, condition="the edit is intended")

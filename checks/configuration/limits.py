@@ -176,7 +176,7 @@ def _unset(limit: str, nodes: tuple[str, ...], sizes: _Sizes) -> Finding:
     largest = max((seen.value for seen in sizes.values() if seen.value), default=0)
     finding = node_finding(
         title=f"jetstream.{limit} is not set on {listing(nodes)}",
-        detail=f"The server uses 75 % of the {what}, so the limit differs between nodes and changes at each start.",
+        detail=f"A server that starts without it takes 75 % of the {what}, so the limit can differ and change.",
         subject=Subject("setting", f"nats.config/jetstream.{limit}"),
         nodes=nodes,
         evidence=_entries(limit, sizes, f"{limit} in the jetstream block"),
@@ -208,8 +208,9 @@ def _with_computed_limit(
     what = "its memory" if limit == "max_mem" else "the disk space that is free at its start"
     remedies = unset.remedies
     if limit == "max_file" and unset.is_precaution and (size := _fitting_max_file(nodes)):
-        change = f"set max_file in the jetstream block to {size_setting(size)}, if no other program needs that room"
-        remedies = (edit("nats.config", unset.nodes, change, setting=SettingChange(key, "set", size_setting(size))),)
+        change = f"set max_file in the jetstream block to {size_setting(size)}"
+        remedy = edit("nats.config", unset.nodes, change, setting=SettingChange(key, "set", size_setting(size)))
+        remedies = (replace(remedy, condition="no other program needs that room"),)
     return replace(
         unset,
         title=f"{unset.title}, and the computed limit is too small",
@@ -324,11 +325,11 @@ def _shortage(live: JetStream, *, is_file: bool, used: int, most: int, is_stored
     """Tell what a limit below the stored or reserved size means for the node."""
     if is_stored:
         stored = f"The node stores {size_words(used)}, but the limit is {size_words(most)}. It" if used else "The node"
-        return f"{stored} refuses new data, and its replicas fall behind."
+        return f"{stored} will refuse new data, and its replicas will fall behind."
     largest = largest_reservations(live, is_file=is_file)
     return (
-        f"Streams reserve {size_words(used)}, but the limit is {size_words(most)}. The node refuses new streams with a "
-        f"reservation.{f' {largest}.' if largest else ''}"
+        f"Streams reserve {size_words(used)}, but the limit is {size_words(most)}. The node will refuse new streams "
+        f"with a reservation.{f' {largest}.' if largest else ''}"
     )
 
 
@@ -370,7 +371,7 @@ def resolver_type(cluster: Cluster) -> Iterator[Finding | Gap]:
             actual = "no dir"
         yield node_finding(
             title=f"{node} does not have a full account resolver: {actual}",
-            detail=f"{node} does not store account JWTs or share them with the other nodes.",
+            detail="A server that starts with this nats.config will not store or share account JWTs.",
             subject=Subject("setting", f"nats.config/resolver of {node}"),
             evidence=EvidenceEntry(
                 node, resolver.where if resolver is not None else seen.where, "type full, with a dir", actual
@@ -378,7 +379,7 @@ def resolver_type(cluster: Cluster) -> Iterator[Finding | Gap]:
             remedies=copy_key(
                 (node,),
                 'set the resolver block to { type: full, dir: "accounts", allow_delete: true, '
-                'interval: "2m", timeout: "1.9s" }, like the other nodes',
+                'interval: "2m", timeout: "1.9s" }',
                 key="resolver",
                 model=next((name for name, each in sorted(configs.items()) if _is_full(each.value)), None),
             ),

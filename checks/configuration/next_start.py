@@ -30,14 +30,13 @@ from ..remedies.settings import restore_in_file, restore_setting
 
 _IDENTITY = ("operator", "system_account")
 
-_OTHER_IDENTITY = "With another operator or system account it cannot replicate, and it deletes its streams."
+_OTHER_IDENTITY = "With another operator or system account it will not replicate, and will delete its streams."
 _CONSEQUENCES = {
-    "server_name": "With another name it is a new node: it deletes its replicas, and the former name counts as down.",
-    "cluster.name": "The other nodes refuse routes from a server with a different cluster name, and existing streams "
-    "can get no further replicas.",
+    "server_name": "As a new node it will delete its replicas, and the former name will count as down.",
+    "cluster.name": "The other nodes will refuse its routes, and existing streams will get no further replicas.",
     "cluster.tls": "Servers with TLS and servers without TLS refuse each other's routes.",
-    "tls": "Routes use the TLS of the client port, and the other nodes refuse routes without TLS.",
-    "jetstream.store_dir": "Without store_dir it starts with an empty store in a temporary directory.",
+    "tls": "Routes use the TLS of the client port, and the other nodes will refuse routes without TLS.",
+    "jetstream.store_dir": "Without store_dir it will start with an empty store in a temporary directory.",
     "operator": _OTHER_IDENTITY,
     "system_account": _OTHER_IDENTITY,
 }

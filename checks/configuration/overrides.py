@@ -153,4 +153,10 @@ def _remedy(cluster: Cluster, node: Node, setting: effective.EffectiveSetting, t
         if setting.written is None or setting.written.value != usual:
             following = set_key((node.name,), setting.key, usual)
     steps = (ByHand(heading=task), *following.commands)
-    return Remedy(f"{task}. Then: {following.title}", steps, Risk.DISRUPTIVE)
+    return Remedy(
+        task,
+        steps,
+        Risk.DISRUPTIVE,
+        follow_ups=(*following.preconditions, following.title, *following.follow_ups),
+        costs=following.costs,
+    )

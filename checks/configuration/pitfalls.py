@@ -63,7 +63,7 @@ def config_pitfall(cluster: Cluster) -> Iterator[Finding | Gap]:
         first = by_node[nodes[0]]
         yield node_finding(
             title=f"{key} in nats.config has an unintended effect on {listing(nodes)}",
-            detail=f"nats.config contains {first.written}. The server uses {read}.",
+            detail=f"nats.config contains {first.written}. The server reads that as {read}.",
             subject=Subject("setting", f"nats.config/{key}"),
             evidence=(
                 EvidenceEntry(node, pitfall.where, advice, f"{pitfall.written}: the server uses {read}")

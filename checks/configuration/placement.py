@@ -62,7 +62,7 @@ def placement_tags(cluster: Cluster) -> Iterator[Finding | Gap]:
     names = tuple(sorted(tags))
     yield node_finding(
         title=f"Streams cannot have {wanted} replicas: too few different server tags with the prefix {prefix}",
-        detail="With jetstream.unique_tag, each replica needs a node with another tag. New streams and buckets are "
+        detail="With jetstream.unique_tag, each replica needs a node with another tag. New streams and buckets will be "
         "refused: 'server tag not unique'.",
         subject=Subject("setting", "nats.config/jetstream.unique_tag"),
         evidence=(

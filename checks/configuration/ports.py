@@ -158,7 +158,7 @@ def _clash(cluster: Cluster, number: int, ports: dict[str, _Port], used: set[int
     moved = ports[loser]
     finding = node_finding(
         title=f"{listing(nodes)} use the same port {number} on one host ({listing(kinds)})",
-        detail="Only one of them can listen on this port. The node that starts later fails.",
+        detail="Only one of them can listen on this port. The node that starts later will fail.",
         subject=Subject("setting", f"port {number}"),
         evidence=(
             EvidenceEntry(node, port.where, "a unique port", f"{port.what} port {number}")

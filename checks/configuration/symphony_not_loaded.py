@@ -116,9 +116,7 @@ def _newer_files(nodes: list[Node]) -> Finding:
         subject=Subject("file", _FILE),
         evidence=map(_times, nodes),
         remedies=Remedy(
-            f"If you changed a setting, restart Symphony on {listing(names)}",
-            steps,
-            Risk.DISRUPTIVE,
+            f"Restart Symphony on {listing(names)}", steps, Risk.DISRUPTIVE, condition="you changed a setting"
         ),
         severity=Severity.INFO,
     )

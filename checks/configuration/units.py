@@ -75,7 +75,6 @@ def _wrong_unit(node: Node, start: UnitStart, faults: tuple[UnitFault, ...]) -> 
         sentences.append(f"Do not {'start' if node.is_down else 'restart'} {node.name} before you correct the unit.")
     else:
         sentences.append("The unit applies this at each start.")
-    corrections = "; ".join(fault.correction for fault in faults)
     finding = node_finding(
         title=f"The unit of {node.name} {faults[0].problem}",
         detail=" ".join(sentences),
@@ -85,9 +84,13 @@ def _wrong_unit(node: Node, start: UnitStart, faults: tuple[UnitFault, ...]) -> 
             for fault in faults
         ),
         remedies=Remedy(
-            f"Edit {' or '.join(start.files)} on {node.name}: {corrections}. Run `sudo systemctl daemon-reload` there. "
-            f"Then run {doctor_command('fix')}",
+            f"Edit {' or '.join(start.files)} on {node.name}: {faults[0].correction}",
             (Inspect(("systemctl", "cat", "--no-pager", Unit()), node=node.name),),
+            preconditions=tuple(fault.precondition for fault in faults if fault.precondition),
+            follow_ups=(
+                *(f"Also {fault.correction}" for fault in faults[1:]),
+                f"Run `sudo systemctl daemon-reload` there, and then {doctor_command('fix')}",
+            ),
         ),
         severity=None if blocks_start else Severity.WARNING,
     )

@@ -33,8 +33,8 @@ from ..common.causes import on_same_node
 from ..remedies.commands import edit
 
 _IF_EMPTY = {
-    "operator": "With an empty value, the server does not start.",
-    "jetstream.store_dir": "With an empty value, the server starts without its data, in a temporary directory.",
+    "operator": "With an empty value, the next start will fail.",
+    "jetstream.store_dir": "With an empty value, the next start will use an empty temporary directory.",
 }
 
 
@@ -78,11 +78,11 @@ def _findings(node: Node, own: NatsConfig, models: list[NatsConfig]) -> Iterator
     lacking = partial(_lacking, node, own, has_model=bool(models))
     do_peers_have_websocket = bool(models) and all(model.websocket for model in models)
     if do_peers_have_websocket and own.websocket is None and own.lacking("websocket") is None:
-        yield lacking("websocket.port", "Browsers cannot use this node once it runs with this file.")
+        yield lacking("websocket.port", "Browsers will be unable to use a node that starts with this file.")
     if models and own.cluster is None and own.lacking("cluster") is None:
-        yield lacking("cluster", "With this file, the node runs alone and does not replicate.")
+        yield lacking("cluster", "A node that starts with this file will run alone, and will not replicate.")
     elif _lacks_route_port(own) and (models or node.is_down):
-        yield lacking("cluster.listen", "With this file, the node has no port for routes.")
+        yield lacking("cluster.listen", "A node that starts with this file will have no port for routes.")
     unusable = unusable_listeners(node, own, models)
     for setting in own.settings:
         if setting.where in unusable:
@@ -99,7 +99,7 @@ def _cannot_listen(node: Node, file: str, setting: Setting, *, has_model: bool =
     change = f"set {setting.key} as on the other nodes" if has_model else f"correct {setting.key}"
     return node_finding(
         title=f"{node.name} cannot listen on {setting.key} {setting.shown}",
-        detail=f"The node does not start with this value in {file}.",
+        detail=f"A start with this value in {file} will fail.",
         subject=Subject("setting", f"{node.name}/{setting.key}"),
         evidence=EvidenceEntry(node.name, setting.where, "a valid host, and a port from 1024", setting.shown),
         remedies=edit(file, (node.name,), change),

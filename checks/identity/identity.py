@@ -86,7 +86,7 @@ def operator_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
     shown = {node: _operator_words(seen.value) for node, seen in values.items()}
     yield node_finding(
         title=f"The nodes have {len(grouped)} different operators and no common trust root",
-        detail="They cannot replicate data or authenticate each other's accounts (split brain).",
+        detail="Servers that run with different operators do not share data or accounts (split brain).",
         subject=Subject("cluster", "operator"),
         nodes=odd,
         evidence=side_by_side(values, shown, usual(grouped, shown)),
@@ -247,7 +247,7 @@ def identity_rejected(cluster: Cluster) -> Iterator[Finding | Gap]:
         return
     yield node_finding(
         title=f"{listing(rejected)} {verb(len(rejected), 'rejects', 'reject')} the identity of {listing(accepted)}",
-        detail="The nodes cannot authenticate each other's users (split brain).",
+        detail="The same user got different access. The nodes may have separate identities (split brain).",
         subject=Subject("cluster", "login"),
         evidence=(
             EvidenceEntry(name, each.where, "the same access", _REJECTIONS[each.reason])
@@ -255,7 +255,7 @@ def identity_rejected(cluster: Cluster) -> Iterator[Finding | Gap]:
         ),
         remedies=find_out(cluster, names, "which identity has the data")
         if (names := unread(cluster, Kind.NATS_CONFIG))
-        else Remedy("Compare the identities of all nodes. The one to keep depends on their data", ()),
+        else Remedy("Compare the identities of all nodes: the one to keep depends on their data", ()),
     )
 
 
@@ -275,8 +275,9 @@ def _join(cluster: Cluster, primary: str) -> tuple[Remedy, ...]:
         return ()
     return (
         Remedy(
-            f"Use {doctor_command('join')} to give all nodes the identity and data of {primary}. Check its plan first",
+            f"Use {doctor_command('join')} to give all nodes the identity and data of {primary}",
             (Doctor("join", (*places, "--dry-run")),),
+            preconditions=("Check its plan",),
         ),
     )
 

@@ -166,7 +166,7 @@ def jwt_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | G
             yield node_finding(
                 title=f"The JWT of {token.kind} {token_words(token)} {words}",
                 detail=(
-                    "Servers refuse all users of an account whose JWT is not valid. They delete an expired JWT."
+                    "While its JWT is not valid, servers will refuse its users. They delete an expired JWT."
                     if token.kind == "account"
                     else "Servers keep running and report it in their logs, but tools refuse to sign with it."
                 ),
@@ -197,10 +197,10 @@ def _renewal(cluster: Cluster, token: Token, key: str, holding: tuple[str, ...])
     running.sort(key=lambda node: isinstance(node.health, Missing) or node.health.value.ok)
     nodes = tuple(node.name for node in running)
     return Remedy(
-        f"Reissue the account's JWT {how}, save it as {key}.jwt, and push it to all servers"
-        + (". Then restart each node, one at a time" if nodes else ""),
+        f"Reissue the account's JWT {how}, save it as {key}.jwt, and push it to all servers",
         (*push_commands(f"{key}.jwt")[-1:], *restart_commands(nodes, wait=WAIT_UP)),
         Risk.DISRUPTIVE if nodes else Risk.SAFE,
+        follow_ups=("Restart each node, one at a time",) if nodes else (),
     )
 
 
@@ -230,7 +230,7 @@ def _refused_credentials(cluster: Cluster, given: tuple[Located[Token], ...]) ->
         else:
             continue
         change = "Use other credentials, or create new ones"
-        yield _of_user(located, words, "The servers refuse this user.", "a user of this cluster", change)
+        yield _of_user(located, words, "The servers will refuse this user.", "a user of this cluster", change)
 
 
 def _credentials(given: tuple[Located[Token], ...], now: float, soon_days: int) -> Iterator[Finding]:
@@ -241,7 +241,7 @@ def _credentials(given: tuple[Located[Token], ...], now: float, soon_days: int) 
         if said is None or (said[0] is Severity.WARNING and lifetime <= soon_days * DAY):
             continue
         severity, words = said
-        detail = "Outside the validity period, the servers refuse these credentials."
+        detail = "Outside the validity period, the servers will refuse these credentials."
         expected = f"valid for at least {soon_days} days"
         yield _of_user(located, words, detail, expected, "Reissue the credentials", severity)
 

@@ -92,11 +92,11 @@ def _consequence(cluster: Cluster, identity: DataIdentity, not_restarted: list[s
     nodes = [node_of(cluster, name) for name, files in identity.foreign_files.items() if "nats.config" in files]
     refused_accounts = {key.account for node in nodes for key in identity.refused_streams(node)}
     if refused_accounts:
-        effect = f"A server that starts with them refuses the users of {plural(len(refused_accounts), 'account')}"
+        effect = f"A server that starts with them will refuse the users of {plural(len(refused_accounts), 'account')}"
     elif nodes:
-        effect = "With another system_account, the servers form a new meta group and delete the streams"
+        effect = "With another system_account, a start will form a new meta group and delete the streams"
     else:
-        effect = "Symphony cannot log in to its server with these keys"
+        effect = "After a start with these keys, Symphony will be unable to log in to its server"
     if not_restarted:
         return f"Do not restart {listing(not_restarted)}. {effect}."
     return f"{effect}."

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 
+from msgspec.structs import replace
 from symphony_doctor.api import (
     ClientConnection,
     Cluster,
@@ -112,12 +113,12 @@ def _cut(
             f"Raise the idle timeout of the load balancer or firewall at {hosts} to at least {3 * interval:g} s",
         ),
     }[limit]
-    remedies = [Remedy(f"{change}. This shows the connections", (_CLOSED,))]
+    remedies = [Remedy(change, (_CLOSED,))]
     if limit is not Limit.LIFETIME:
         remedies.append(_ping_more_often(cluster, max(1, int((seconds if limit is Limit.IDLE else interval) // 3))))
     return node_finding(
         title=title,
-        detail=f"{cause}. {'Browsers' if first.is_websocket else 'Clients'} miss messages until they reconnect.",
+        detail=f"{cause}. {'Browsers' if first.is_websocket else 'Clients'} may miss messages until they reconnect.",
         subject=Subject("setting", f"{first.name}: {limit.name.lower()}"),
         evidence=(
             EvidenceEntry(node, "CONNZ", "connections that stay open", f"{count} ended after about {seconds} s")
@@ -128,12 +129,13 @@ def _cut(
 
 
 def _ping_more_often(cluster: Cluster, seconds: int) -> Remedy:
-    return edit(
+    remedy = edit(
         "nats.config",
         (node.name for node in cluster.nodes),
-        f'if you cannot change that timeout, set ping_interval: "{seconds}s"',
+        f'set ping_interval: "{seconds}s"',
         setting=SettingChange("ping_interval", "set", f'"{seconds}s"'),
     )
+    return replace(remedy, condition="you cannot change that timeout")
 
 
 @one_sample("it reports past events")
@@ -249,7 +251,9 @@ def _failing(
     else:
         what = "send data that is not NATS"
         cause = f"adds a PROXY protocol header, or uses {'HTTP' if has_tls else 'TLS or HTTP'} toward the nodes"
-    effect = "No client gets through." if severity is Severity.WARNING else "They come as regularly as a health check."
+    effect = f"{counts.total()} attempts ended without a login."
+    if severity is Severity.INFO:
+        effect = "They come as regularly as a health check."
     return node_finding(
         title=f"All connections from {hosts} to {listing(sorted(counts))} {what}",
         detail=f"{effect} If this is a load balancer, it probably {cause}.",
@@ -258,10 +262,13 @@ def _failing(
             EvidenceEntry(node, "CONNZ", "clients that log in", f"{count} attempts without a login")
             for node, count in sorted(counts.items())
         ),
-        remedies=Remedy(
-            f"Let the load balancer at {hosts} forward the NATS port as plain TCP, without the PROXY protocol and "
-            "without ending TLS. If it is a client, correct its port and TLS settings. This shows the attempts",
-            (_CLOSED,),
+        remedies=(
+            Remedy(
+                f"Let the load balancer at {hosts} forward the NATS port as plain TCP, without the PROXY protocol and "
+                "without ending TLS",
+                (_CLOSED,),
+            ),
+            Remedy("Correct its port and TLS settings", (), condition="it is a client", is_alternative=True),
         ),
         severity=severity,
     )

@@ -138,18 +138,17 @@ def change(placed: PoolInFile, where: str, what: str) -> Remedy:
     }
     edit = Edit((file,), SettingChange("", line=int(line) if line.isdecimal() else 0), node=SOURCE)
     if placed.program == LABELS:
-        recreate = (
-            "Then run `docker compose up -d --no-deps SERVICE` for one node at a time, while all others are healthy. "
-            "It recreates the container, which keeps only the data on its volumes"
-        )
-        return Remedy(f"Edit {where}: {what}. {recreate}", (edit,), Risk.DISRUPTIVE)
+        recreate = "Run `docker compose up -d --no-deps SERVICE` for one node at a time, while all others are healthy"
+        cost = "It recreates the container, which keeps only the data on its volumes"
+        return Remedy(f"Edit {where}: {what}", (edit,), Risk.DISRUPTIVE, follow_ups=(recreate,), costs=(cost,))
     test = tests.get(placed.program)
     if test is None:
         # Traefik loads a dynamic configuration as soon as it is written
         return Remedy(f"Edit {where} on the load balancer: {what}", (edit,), Risk.SAFE)
     reload = Run(("systemctl", "reload", placed.program.lower()), as_root=True, node=SOURCE, is_joined=True)
     return Remedy(
-        f"Edit {where} on the load balancer: {what}. Then test and reload",
+        f"Edit {where} on the load balancer: {what}",
         (edit, Run(test, as_root=True, node=SOURCE), reload),
         Risk.SAFE,
+        follow_ups=("Test the file, and reload",),
     )

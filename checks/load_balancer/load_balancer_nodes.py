@@ -165,7 +165,7 @@ def _node_missing(cluster: Cluster, service: Service, together: list[PoolInFile]
         title=f"{name} {' and '.join(said)}",
         detail="A node that is not used receives no clients, even if another node fails."
         if found.lacking or found.vaguely or found.unused
-        else "Clients that are sent to an unknown address fail or time out.",
+        else "Clients that are sent to an unknown address may fail or time out.",
         subject=Subject("setting", first.name if len(together) == 1 else f"{first.path}: {service.value} port"),
         nodes=sorted({*found.lacking, *unused}),
         evidence=entries,

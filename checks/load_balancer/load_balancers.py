@@ -177,7 +177,7 @@ def _no_upgrade(placed: PoolInFile, forwarding: Forwarding, found: tuple[Obstacl
     headers = any("proxy_http_version" not in each.expected for each in found)
     return cluster_finding(
         title=f"{forwarding.title} does not forward WebSocket handshakes",
-        detail="The nodes refuse the requests with 400 Bad Request. The user interface loads but does not connect."
+        detail="The nodes will refuse the requests with 400 Bad Request, and the user interface will not connect."
         if headers
         else "WebSocket needs HTTP/1.1 (RFC 6455). Only some servers also accept HTTP/1.0.",
         subject=Subject("setting", f"{placed.path}: {forwarding.title}"),
@@ -227,7 +227,7 @@ def lb_nats_not_passthrough(cluster: Cluster) -> Iterator[Finding | Gap]:
         expected, what = _AS_TCP[placed.program]
         yield cluster_finding(
             title=f"{placed.pool.title} forwards NATS client ports as HTTP",
-            detail="NATS does not use HTTP, so no client can connect through this load balancer.",
+            detail="NATS does not use HTTP, so connections through this load balancer will fail.",
             subject=Subject("setting", placed.name),
             evidence=(
                 EvidenceEntry(
@@ -245,7 +245,7 @@ def lb_nats_not_passthrough(cluster: Cluster) -> Iterator[Finding | Gap]:
 def _waits_for_tls(placed: PoolInFile, found: list[Forwarding]) -> Finding:
     return cluster_finding(
         title=f"{listing(each.title for each in found)} {verb(len(found), 'does', 'do')} not forward NATS clients",
-        detail="It waits for a TLS handshake, but a NATS client waits for the server first. Connections time out.",
+        detail="It waits for a TLS handshake, but a NATS client waits for the server first. Connections will time out.",
         subject=Subject("setting", f"{placed.name}: TLS"),
         evidence=(
             EvidenceEntry(SOURCE, each.where, "HostSNI(`*`), without tls", "a router that needs TLS") for each in found

@@ -30,8 +30,8 @@ from ..common.settings import setting_of
 from .common import SOURCE, PoolInFile, change, forwardings, pools_of
 
 _CONSEQUENCES = {
-    Service.WEBSOCKET: "Browsers lose their connection and miss updates until they reconnect.",
-    Service.NATS: "Clients lose their connection and miss messages until they reconnect.",
+    Service.WEBSOCKET: "Browsers may lose their connection and miss updates until they reconnect.",
+    Service.NATS: "Clients may lose their connection and miss messages until they reconnect.",
 }
 
 

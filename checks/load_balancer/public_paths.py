@@ -36,9 +36,9 @@ from .path_failures import PORTS, Failure, failure_of
 
 _NODES_FAIL = (*DOWN, *on_same_node("UI001"), *SLOW_SERVER)
 _CONSEQUENCES = {
-    Protocol.HTTP: "Users cannot open Symphony.",
-    Protocol.WEBSOCKET: "The user interface loads but does not connect.",
-    Protocol.NATS: "Extensions and NATS clients cannot connect.",
+    Protocol.HTTP: "Users will be unable to open Symphony at this address.",
+    Protocol.WEBSOCKET: "The user interface will not connect at this address.",
+    Protocol.NATS: "Extensions and NATS clients will fail at this address.",
 }
 _EXPECTED = {Protocol.HTTP: "HTTP 200", Protocol.WEBSOCKET: "HTTP 101 and a greeting", Protocol.NATS: "a greeting"}
 _RELOADED = frozenset({"nginx", "HAProxy", "Caddy"})
@@ -169,14 +169,14 @@ def _broken(cluster: Cluster, path: ClientPath, failure: Failure) -> Finding:
     may_be_nodes = failure.is_unforwarded or passes_error
     failing = tuple(name for name, works in direct.items() if works is False and may_be_nodes)
     actual = path.failure.why if path.failure is not None else failure.symptom
-    detail = _CONSEQUENCES[path.protocol] if not is_partial else "Some clients fail, and others connect."
+    detail = _CONSEQUENCES[path.protocol] if not is_partial else "Some clients will fail, and others connect."
     if failure.is_partial:
         detail = "Only clients with the option to begin with the TLS handshake can connect."
     if working and failure.is_unforwarded:
         detail += f" The {PORTS[path.protocol]} port works without the load balancer on {listing(working)}."
     # one cause breaks all protocols of a host in the same way
     is_shared = failure.is_unforwarded or path.stage in {Stage.TCP, Stage.TLS}
-    log = ". Its error log shows where it connects to" if failure.is_unforwarded else ""
+    log = " (its error log shows where it connects to)" if failure.is_unforwarded else ""
     has_other_cause = bool(failing) or _has_strangers(cluster) or path.protocol is not Protocol.HTTP
     return node_finding(
         title=f"The load balancer at {_name(path)} {failure.symptom}{share}",
@@ -286,7 +286,7 @@ def _incomplete_chain(cluster: Cluster, path: ClientPath) -> Finding | None:
     doubt = "" if is_certain else f" If {issuer.name} is a root CA, add it to the file of --tlsca instead."
     return cluster_finding(
         title=f"The certificate chain of {_name(path)} is {'' if is_certain else 'probably '}incomplete",
-        detail=f"The intermediate certificate is missing. Most clients refuse to connect.{doubt}",
+        detail=f"The intermediate certificate is missing. Most clients will refuse to connect.{doubt}",
         subject=Subject("certificate", f"{path.host} ({SOURCE})"),
         evidence=EvidenceEntry(SOURCE, f"stage {Stage.TLS}", f"a chain with {issuer.name}", certificate.subject),
         remedies=Remedy(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
     Evidence,
@@ -59,9 +60,9 @@ def unexpected(
             continue
         who = "the nodes" if len(refusing) == len(answers) else listing(refusing)
         verb = "does" if len(refusing) == 1 < len(answers) else "do"
-        detail = "The nodes refuse every connection through it."
+        detail = "The nodes will refuse every connection through it."
         if len(refusing) < len(answers):
-            detail = f"Every connection through it to {who} fails."
+            detail = f"Every connection through it to {who} will fail."
         fault = f"{verb} not expect it"
         is_set = any(is_on(node, "proxy_protocol") for node in cluster.nodes if node.name in refusing)
         if wrapper is Wrapper.PROXY and is_set:
@@ -90,10 +91,11 @@ def ended_tls(cluster: Cluster, placed: PoolInFile, forwarding: Forwarding) -> F
     what = _PASS_THROUGH[placed.program]
     if encrypts_again:
         what += f"; {_SWITCHES[placed.program, Wrapper.TLS]}"
+    remedy = change(placed, ending[0].where, what)
     severity = Severity.ERROR
-    detail = "It waits for a TLS handshake, but a NATS client waits for the server first. Connections time out."
+    detail = "It waits for a TLS handshake, but a NATS client waits for the server first. Connections will time out."
     if not any(map(_requires_tls, cluster.nodes)):
-        what += ". The traffic is then not encrypted, unless you set up TLS in nats.config"
+        remedy = replace(remedy, costs=(*remedy.costs, "The traffic is not encrypted, unless nats.config sets up TLS"))
         # the documented way of NATS to run behind a proxy that ends TLS
         is_intended = any(is_on(node, "allow_non_tls") for node in cluster.nodes) and not encrypts_again
         severity = Severity.INFO if is_intended else Severity.WARNING
@@ -104,7 +106,7 @@ def ended_tls(cluster: Cluster, placed: PoolInFile, forwarding: Forwarding) -> F
         detail=detail,
         subject=Subject("setting", f"{placed.path}: {forwarding.title}: TLS termination"),
         evidence=(EvidenceEntry(SOURCE, each.where, "TCP passthrough", "TLS termination") for each in ending),
-        remedies=change(placed, ending[0].where, what),
+        remedies=remedy,
         severity=severity,
     )
 

@@ -135,7 +135,7 @@ def _expired_trust(signer: Signer, places: dict[str, str], _: Severity, words: s
     return cluster_finding(
         title=f"The CA certificate that the doctor trusts {words}",
         detail=f"It is {signer.name}, from --tlsca or the system. The certificates of the nodes have not expired, but "
-        "every client with this CA certificate refuses them.",
+        "every client with this CA certificate will refuse them.",
         subject=Subject("certificate", f"trusted {signer.name}"),
         evidence=(EvidenceEntry(node, where, "a valid CA certificate", words) for node, where in places.items()),
         remedies=Remedy("Replace that CA file with the renewed CA certificate, here and on the clients", ()),
@@ -151,8 +151,9 @@ def _expired_intermediate(signer: Signer, places: dict[str, str], severity: Seve
         evidence=(EvidenceEntry(node, where, "a valid chain", words) for node, where in places.items()),
         remedies=Remedy(
             f"Replace the intermediate certificate in cert_file on {listing(places)} with the renewed one, or "
-            "reissue the certificate. Then restart Symphony there, one node at a time",
+            "reissue the certificate",
             (),
+            follow_ups=("Restart Symphony there, one node at a time",),
             restarts_by_hand=tuple(places),
         ),
         severity=severity,
@@ -202,5 +203,5 @@ def tls_chain(cluster: Cluster) -> Iterator[Finding | Gap]:
         ports = [PORT_NAMES[port] for port in Port if any(each.entry.port is port for each in chains)]
         when = "" if any(each.entry.live for each in chains) else " after the next start"
         yield chain_finding(
-            cluster, chains, f"Clients refuse the {listing(ports)} {verb(len(ports), 'port', 'ports')}{when}."
+            cluster, chains, f"Clients may refuse the {listing(ports)} {verb(len(ports), 'port', 'ports')}{when}."
         )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
+from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
     EvidenceEntry,
@@ -52,8 +53,8 @@ _LIMITS = {
 }
 """By the reason of the server, what exceeds which setting."""
 
-_CLOSED = report("connections", "--state", "closed")
-_FASTER = "Restart the client if it hangs. Otherwise make it read faster, or share its work in a queue group"
+_CLOSED = replace(report("connections", "--state", "closed"), heading="Show these clients")
+_FASTER = "Restart the client if it hangs, or make it read faster, or share its work in a queue group"
 _DAY = 86_400
 
 
@@ -119,7 +120,7 @@ def _lost(cause: _Cause, lost: list[tuple[str, LostClient]]) -> Finding:
     hosts = listing(dict.fromkeys(client.host for _, client in lost), 3)
     nodes = tuple(dict.fromkeys(node for node, _ in lost))
     is_limit = lost[0][1].reason in _LIMITS
-    what = "The servers disconnect them again and again" if is_limit else "They cannot connect"
+    what = "The servers disconnect them again and again" if is_limit else "Their recent logins failed"
     return node_finding(
         title=f"{before}{names}{after}",
         detail=f"{what}. These clients are at {hosts}.",
@@ -129,7 +130,7 @@ def _lost(cause: _Cause, lost: list[tuple[str, LostClient]]) -> Finding:
             EvidenceEntry(node, "CONNZ", "clients that stay connected", f"{_name(client)}: {client.reason}")
             for node, client in lost[:10]
         ),
-        remedies=Remedy(f"{change}. This shows them", (_CLOSED,)),
+        remedies=Remedy(change, (_CLOSED,)),
     )
 
 
@@ -146,7 +147,7 @@ _HANDSHAKES = {
     ),
     "time": (
         "Clients report that the certificate of {} has expired",
-        "Renew the certificate and its intermediate certificate. If both are valid, correct the clocks of the clients",
+        "Renew the certificate and its intermediate one, or correct the clocks of the clients if both are valid",
     ),
     "client ca": (
         "The certificates of clients of {} have an incomplete chain, or are from another CA",
@@ -171,13 +172,15 @@ _HANDSHAKES = {
     ),
     "no TLS": (
         "Clients connect to {} without TLS",
-        "Use tls:// addresses in these clients. A load balancer must forward plain TCP, without the PROXY protocol",
+        "Use tls:// addresses in these clients, and let a load balancer forward plain TCP, without the PROXY protocol",
     ),
     "old version": ("Clients of {} use an old version of TLS", "Update these clients to TLS 1.2 or newer"),
 }
 """By the reason in the log, the title and what to do."""
 
-_APPEND = "If an intermediate CA signed the certificate, append the intermediate certificate to cert_file"
+_APPEND = Remedy(
+    "Append the intermediate certificate to cert_file", (), condition="an intermediate CA signed the certificate"
+)
 
 
 @check(
@@ -227,19 +230,20 @@ def _handshakes(cluster: Cluster, reason: str, failed: dict[str, list[LogEvent]]
         if found.port is Port.CLIENT and isinstance(found.certificate, Seen)
     ]
     issuers = dict.fromkeys(each.issuer for each in certificates)
+    remedies = [Remedy(change, (_CLOSED,))]
     if reason == "untrusted" and any(each.chain and each.chain.may_lack_intermediate for each in certificates):
-        change = f"{_APPEND}. Otherwise {change[0].lower()}{change[1:]}"
+        remedies = [_APPEND, replace(remedies[0], is_alternative=True)]
     signed = f" {listing(issuers)} signed the certificate." if reason == "untrusted" and issuers else ""
     return node_finding(
         title=title.format(listing(nodes)),
-        detail=f"They cannot connect. These clients are at {hosts}.{signed}",
+        detail=f"Their recent TLS handshakes failed. These clients are at {hosts}.{signed}",
         subject=Subject("setting", f"nats.config/tls: {reason}"),
         evidence=(
             EvidenceEntry(node, event.where, "a TLS handshake that succeeds", event.text)
             for node, events in failed.items()
             for event in events[:3]
         ),
-        remedies=Remedy(f"{change}. This shows them", (_CLOSED,)),
+        remedies=remedies,
     )
 
 
@@ -298,9 +302,8 @@ def _denied(client: str, subjects: dict[str, list[tuple[str, LogEvent]]]) -> Fin
         nodes=dict.fromkeys(node for node, _ in events),
         evidence=logged_lines(events[:10], "a permitted subject"),
         remedies=Remedy(
-            "Add the subject to the permissions of the user or of its role, and give the client new credentials. "
-            "This shows the clients with their users",
-            (report("connections"),),
+            "Add the subject to the permissions of the user or of its role, and give the client new credentials",
+            (replace(report("connections"), heading="Show the clients with their users"),),
         ),
     )
 
@@ -349,7 +352,7 @@ def slow_consumers(cluster: Cluster, *, most_per_day: float = 2.0) -> Iterator[F
                 routes = f", including {plural(slow, 'route')} to other servers" if slow else ""
                 evidence.insert(0, EvidenceEntry(node, seen.where, expected, f"{count}{routes}"))
         if what:
-            advice = f"{_FASTER}. This shows each disconnection" if own else "Identify the slow clients in the log"
+            advice = _FASTER if own else "Identify the slow clients in the log"
             yield node_finding(
                 title=f"{node} had {what}" + (f": {listing(dict(own.most_common()), 2)}" if own else ""),
                 detail=f"The server disconnected them because they read too slowly{routes}.",
@@ -426,7 +429,7 @@ def subscription_leak(cluster: Cluster, *, most_subscriptions: float = 10_000) -
                 detail="It probably never unsubscribes. Each subscription uses memory on every server.",
                 subject=Subject("setting", f"subscriptions of {name}", account or None),
                 evidence=(EvidenceEntry(node, "CONNZ", "fewer", f"{it.subscriptions:,}") for node, it in own),
-                remedies=Remedy("Restart the client to free them. Then correct it, so that it unsubscribes", ()),
+                remedies=Remedy("Restart the client to free them, and correct it so that it unsubscribes", ()),
             )
 
 

@@ -97,9 +97,8 @@ def pod_restarting(
         found = ", ".join(filter(None, (pod.waiting, f"{pod.restarts} restarts", exited)))
         if pod.namespace and pod.is_stopped:
             title = f"Pod {pod.name} is stopped for a repair"
-            remedy = Remedy(
-                "Start the pod, unless a repair is still at work on it", (Start(node=node),), Risk.DISRUPTIVE
-            )
+            condition = "no repair is still at work on it"
+            remedy = Remedy("Start the pod", (Start(node=node),), Risk.DISRUPTIVE, condition=condition)
         elif killed:
             limit = f" of {pod.memory_limit}" if pod.memory_limit else ""
             title = f"{what} {pod.name} was killed because it used more memory than its limit{limit}"
@@ -170,12 +169,12 @@ def pod_volume_not_persistent(cluster: Cluster) -> Iterator[Finding | Gap]:
         found = f"volume {mount.name} ({mount.kind})" if mount is not None else "the file system of the container"
         yield node_finding(
             title=f"The JetStream store of {node} is not on a persistent volume",
-            detail=f"If {_kind(pod)} {pod.name} is deleted, all data of this node is lost.",
+            detail=f"If {_kind(pod)} {pod.name} is deleted, the node will lose all its data.",
             evidence=EvidenceEntry(node, path, "a persistent volume", found),
             remedies=Remedy(
-                "Keep the store on a volume (in a Helm chart: persistence). Do not delete the container before its "
-                "streams have replicas on other nodes",
+                "Keep the store on a volume (in a Helm chart: persistence)",
                 (report("jetstream"), describe_container(pod)),
+                preconditions=("Do not delete the container before its streams have replicas on other nodes",),
             ),
         )
 
@@ -183,12 +182,13 @@ def pod_volume_not_persistent(cluster: Cluster) -> Iterator[Finding | Gap]:
 def _store_not_mounted(node: str, path: str) -> Finding:
     return node_finding(
         title=f"The JetStream store of {node} is not on a persistent volume",
-        detail="If its container is deleted, for example by `docker compose down`, all data of this node is lost.",
+        detail="If its container is deleted, for example by `docker compose down`, the node will lose all its data.",
         evidence=EvidenceEntry(node, path, "a volume of the service in the Compose file", "none"),
         remedies=Remedy(
             f"For one node at a time: stop its container, copy {path} out of it (docker cp), mount the copy in "
-            "the Compose file, and start it. Do not delete the container before",
+            "the Compose file, and start it",
             (report("jetstream"),),
+            preconditions=("Do not delete the container before you have the copy",),
             restarts_by_hand=(node,),
         ),
     )
@@ -234,7 +234,7 @@ def pods_on_one_machine(cluster: Cluster) -> Iterator[Finding | Gap]:
         is_zone = kind == "zone"
         yield node_finding(
             title=f"{len(nodes)} of {cluster.size} nodes run {'in' if is_zone else 'on'} {kind} {name}",
-            detail=f"If this {kind} fails or is drained, the cluster has no quorum.",
+            detail=f"If this {kind} fails or is drained, the cluster will lose its quorum.",
             subject=Subject("cluster", name),
             evidence=(EvidenceEntry(node, pods[node].where, f"another {kind}", name) for node in nodes),
             remedies=Remedy(
@@ -278,7 +278,7 @@ def no_disruption_budget(cluster: Cluster) -> Iterator[Finding | Gap]:
     namespace = next(iter(open_pods.values())).value.namespace
     yield node_finding(
         title=f"No PodDisruptionBudget protects {listing([*open_pods])}",
-        detail="An upgrade of the machines can evict several pods at once, and the cluster has no quorum then.",
+        detail="An upgrade of the machines can evict several pods at once, which would cost the quorum.",
         subject=Subject("cluster", namespace),
         evidence=(EvidenceEntry(node, seen.where, "a PodDisruptionBudget", "none") for node, seen in open_pods.items()),
         remedies=Remedy(
@@ -312,7 +312,7 @@ def liveness_needs_quorum(cluster: Cluster) -> Iterator[Finding | Gap]:
             continue
         yield node_finding(
             title=f"The liveness probe of pod {seen.value.name} fails without a quorum",
-            detail=f"Kubernetes kills the node after {probe.seconds} s without a quorum, so it may never return.",
+            detail=f"Kubernetes will kill the node after {probe.seconds} s without a quorum, so it may never return.",
             evidence=EvidenceEntry(node, seen.where, "/api/v1/ping", probe.path),
             remedies=Remedy(
                 "Let the liveness probe ask /api/v1/ping on the UI port in the values of the Helm chart",
@@ -513,7 +513,7 @@ def ingress_backend(cluster: Cluster) -> Iterator[Finding | Gap]:
         show = Inspect(("kubectl", "-n", namespace, "describe", "ingress", *container_name(route.ingress)))
         yield node_finding(
             title=f"Ingress {route.ingress} {what}",
-            detail="No client can connect through this rule.",
+            detail="Connections through this rule will fail.",
             subject=Subject("cluster", f"{route.ingress}/{backend}"),
             nodes=nodes,
             evidence=EvidenceEntry(

@@ -48,7 +48,7 @@ def login_timeouts(
 ) -> Iterator[Finding | Gap]:
     """Clients need longer to log in than the servers wait.
 
-    What it means: these clients get 'Authentication Timeout', and connect only after some attempts or never. A server
+    What it means: these clients get 'Authentication Timeout', and may need several attempts to connect. A server
     waits 2 seconds by default. Browsers on slow networks, and tabs in the background, can need longer.
 
     How it is seen: each server remembers its closed connections (CONNZ). At least least_attempts from one address timed
@@ -76,7 +76,7 @@ def login_timeouts(
     changes = {node.name: [*_timeouts(node, 5 * seconds)] for node in cluster.nodes}
     yield node_finding(
         title=f"Logins from {hosts} time out after {seconds} s",
-        detail=f"{who} get 'Authentication Timeout', and connect only after some attempts or never.",
+        detail=f"{who} get 'Authentication Timeout', and may need several attempts to connect.",
         subject=Subject("setting", "authorization.timeout"),
         evidence=(
             EvidenceEntry(node, "CONNZ", "logins in time", f"{count} ended with Authentication Timeout")

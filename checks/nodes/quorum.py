@@ -5,6 +5,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 from symphony_doctor.api import (
     SYSTEM_BUCKETS,
+    Claim,
+    ClaimKind,
     Cluster,
     Doctor,
     EvidenceEntry,
@@ -34,7 +36,7 @@ from ..common.failure_causes import fatal_line, outdated_fatal_line
 from ..common.route_targets import host_of
 from ..common.streams import PAIR
 from ..common.wording import listing, verb
-from ..remedies.commands import LIST_SERVERS, lost_peers, rescue
+from ..remedies.commands import LIST_SERVERS, rescue
 from ..remedies.lost_machines import give_up_nodes, removal_loss, replace_machines
 from ..remedies.network import dial_failure
 from ..remedies.replacing import form_again, has_no_stream
@@ -94,21 +96,19 @@ def quorum_lost(cluster: Cluster) -> Iterator[Finding | Gap]:
             down,
             f"Quorum is lost: {'' if is_exact else 'at most '}{up} of {quorum.size} {counted} "
             f"{verb(up, 'is', 'are')} up, {quorum.needed} {verb(quorum.needed, 'is', 'are')} needed",
-            f"{_state(cluster, down)}.{still} Writes are refused.",
-            *((_without_quorum(cluster, up),) if up and is_exact and not quorum.remote else ()),
+            f"{_state(cluster, down)}.{still} Replicated streams need a quorum for writes.",
+            *(_without_quorum(cluster, up) if up and is_exact and not quorum.remote else ()),
         )
 
 
-def _without_quorum(cluster: Cluster, up: int) -> Remedy:
+def _without_quorum(cluster: Cluster, up: int) -> tuple[Remedy, ...]:
     """Return what to do if the nodes that are down never come: a new cluster can form without them."""
     there = [node for node in cluster.nodes if node.known_from != ("routes",)]
     unseen = [node.name for node in cluster.nodes if node not in there]
     if not unseen or not has_no_stream(cluster, there):
-        return rescue(up // 2 + 1, lost_peers(cluster))
-    remedy = form_again(there)
-    return replace(
-        remedy, title=f"If {listing(unseen)} {verb(len(unseen), 'does', 'do')} not exist: {remedy.title.lower()}"
-    )
+        return rescue(cluster, up // 2 + 1)
+    condition = f"{listing(unseen)} {verb(len(unseen), 'does', 'do')} not exist"
+    return (replace(form_again(there), condition=condition),)
 
 
 @check(
@@ -146,7 +146,7 @@ def quorum_at_risk(cluster: Cluster) -> Iterator[Finding | Gap]:
             down,
             f"{_state(cluster, down)}: the quorum is at risk",
             f"{quorum.needed} of {quorum.size} {counted} are up, the minimum for a quorum. "
-            "If one more node fails, all writes stop.",
+            "If one more node fails, writes will stop.",
         )
 
 
@@ -249,6 +249,7 @@ def _finding(
     quorum = quorum_of(cluster)
     has_quorum = quorum.votes(quorum.members - {*down}) >= quorum.needed
     lacking = Prediction(cluster).unavailable_without(down) if has_quorum else ()
+    unavailable = tuple((key.account, key.name) for key in lacking)
     if lacking:
         streams = _unavailable(cluster, lacking)
         words.insert(0, f"Unavailable until {listing(down)} {verb(len(down), 'is', 'are')} up: {streams}.")
@@ -286,6 +287,7 @@ def _finding(
             *(EvidenceEntry(node, fatal.where, "no fatal line", fatal.text) for node, fatal in ends.items()),
         ),
         remedies=remedies,
+        claims=(Claim(ClaimKind.WRITE_FAILS, streams=unavailable),) if unavailable else (),
     )
 
 
@@ -324,7 +326,7 @@ def even_cluster(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield node_finding(
         title=f"The cluster has {size} nodes: an even number adds no fault tolerance",
         detail=(
-            "If one of the two nodes fails, the quorum is lost: all writes stop."
+            "If one of the two nodes fails, the quorum will be lost, and writes will stop."
             if size == 2  # noqa: PLR2004 - a special case
             else f"{size} nodes tolerate {plural(tolerates, 'failed node')}, the same as {size - 1} nodes."
         ),
@@ -335,7 +337,7 @@ def even_cluster(cluster: Cluster) -> Iterator[Finding | Gap]:
         ),
         remedies=Remedy(
             f"Add or remove a node, so that the cluster has {size - 1} or {size + 1}"
-            + (". Use symphony-doctor join or remove-node" if tolerates else ""),
+            + (", with symphony-doctor join or remove-node" if tolerates else ""),
             (LIST_SERVERS,),
         ),
     )

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
 from symphony_doctor.api import (
+    Claim,
+    ClaimKind,
     Cluster,
     EvidenceEntry,
     Finding,
@@ -116,12 +119,14 @@ def _finding(cluster: Cluster, subject: Subject, refusals: _Refusals) -> Finding
     detail = f"{known.cause}." if known else "The doctor does not know the cause of this error."
     remedies = [Remedy(known.advice, ())] if known else []
     severity = Severity.ERROR
+    claims: tuple[Claim, ...] = ()
     if _is_account_limit(login):
         account = f"account {account_words(cluster, login.account)}" if login.account else "the doctor's account"
         title = f"{refuse} new clients of {account}: {error}"
     elif login.refusal.reason is Reason.TOO_MANY_CLIENTS:
         title = f"{refuse} new clients: {error}"
         remedies = list(_make_room(refusals, names))
+        claims = (Claim(ClaimKind.LOGIN_FAILS, tuple(names)),)
     elif login.refusal.reason is Reason.IDENTITY_REFUSED:
         title = f"{refuse} a user that a seed in symphony.config has signed"
         detail = "The servers may use another JWT of its account than the files contain, or an auth callout."
@@ -136,6 +141,7 @@ def _finding(cluster: Cluster, subject: Subject, refusals: _Refusals) -> Finding
         evidence=(_evidence(name, by_node[name]) for name in names),
         remedies=remedies or check_log(names, 200, "for the reason"),
         severity=severity,
+        claims=claims,
         is_independent=login.refusal.reason is Reason.TOO_MANY_CLIENTS,
     )
 
@@ -151,7 +157,7 @@ def _make_room(refusals: _Refusals, names: list[str]) -> Iterator[Remedy]:
     if isinstance(node.listeners, Seen) and isinstance(node.listeners.value.client, Seen):
         sockets += ("sport", f":{node.listeners.value.client.value}")
     yield Remedy(
-        "Stop the clients that hold connections which they do not need. This shows their addresses",
-        (Inspect(sockets, is_inside=True, node=node.name),),
+        "Stop the clients that hold connections which they do not need",
+        (Inspect(sockets, heading="Show their addresses", is_inside=True, node=node.name),),
     )
-    yield edit("nats.config", names, "raise max_connections, if all of these clients are needed")
+    yield replace(edit("nats.config", names, "raise max_connections"), condition="all of these clients are needed")

@@ -208,7 +208,7 @@ def _finding(cluster: Cluster, subject: Subject, complaints: list[_Complaint]) -
     if flaw:
         remedies = [Remedy("Update the client that sends this request, or its NATS library", ())]
     if flaw == "field" and not (is_accepted := all(_ignores_fields(it) for it in cluster.nodes if it.name in nodes)):
-        change = "set strict: false in the jetstream block, so that the servers ignore unknown fields"
+        change = "set strict: false in the jetstream block to ignore unknown fields"
         setting = SettingChange("jetstream.strict", "set", "false")
         remedies.append(edit("nats.config", (node.name for node in cluster.nodes), change, setting=setting))
     effect = "The field is ignored" if is_accepted else "The requests fail" if flaw else "No other finding explains it"

@@ -167,7 +167,7 @@ def _longest_fatal_run(log: Log, crashes: list[float]) -> float | None:
 def _crashing(node: str, log: Log, crashes: list[float], now: float) -> Finding:
     return node_finding(
         title=f"{node} crashed or was killed {len(crashes)} times in {minute_words(now - crashes[0])}",
-        detail="Its log contains no shutdown before these starts. The node is missing after each crash.",
+        detail="Its log contains no shutdown before these starts. The node was missing after each crash.",
         evidence=EvidenceEntry(node, log.path, "a shutdown before each start", f"{len(crashes)} starts without one"),
         remedies=Remedy(
             f"Find out what ends the server of {node}",

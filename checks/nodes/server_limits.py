@@ -96,9 +96,7 @@ def _connections(node: str, seen: Seen[Server]) -> Finding:
     is_full = used >= limit
     return node_finding(
         title=f"{node} has {used} of {limit} allowed client connections",
-        detail="The server refuses new clients with 'maximum connections exceeded'."
-        if is_full
-        else "At max_connections, the server refuses new clients.",
+        detail="At max_connections, the server will refuse new clients with 'maximum connections exceeded'.",
         subject=Subject("setting", f"max_connections of {node}"),
         from_settings=("max_connections",),
         evidence=EvidenceEntry(node, seen.where, f"fewer than max_connections {limit}", str(used)),
@@ -107,7 +105,7 @@ def _connections(node: str, seen: Seen[Server]) -> Finding:
                 "Find out which clients hold the connections, with system-account credentials",
                 (report("connections", "--sort", "uptime"),),
             ),
-            edit("nats.config", (node,), "raise max_connections, if all of these clients are needed"),
+            replace(edit("nats.config", (node,), "raise max_connections"), condition="all of these clients are needed"),
         ),
         severity=None if is_full else Severity.WARNING,
     )
@@ -119,7 +117,7 @@ def _replicated(node: str, seen: Seen[Server]) -> Finding:
     return node_finding(
         title=f"{node} has {used} of {limit} allowed replicated streams and consumers",
         detail=("New" if used >= limit else "At the limit, new")
-        + " streams get no replica on this node. With too few nodes below their limit, no stream can be created.",
+        + " streams will get no replica on this node, and may be refused.",
         subject=Subject("setting", f"jetstream.limits.max_ha_assets of {node}"),
         from_settings=("jetstream.limits.max_ha_assets",),
         evidence=EvidenceEntry(node, seen.where, f"fewer than max_ha_assets {limit}", str(used)),
@@ -131,10 +129,10 @@ def _replicated(node: str, seen: Seen[Server]) -> Finding:
 def _files(node: str, event: LogEvent) -> Finding:
     return node_finding(
         title=f"{node} has too many open files",
-        detail="The server cannot open stream files or accept connections.",
+        detail="The server may fail to open stream files or to accept connections.",
         evidence=EvidenceEntry(node, event.where, "a free file descriptor", event.text),
         remedies=Remedy(
-            f"On {node}, set LimitNOFILE=65536 in section [Service] of the Symphony service, then restart it",
+            f"On {node}, set LimitNOFILE=65536 in section [Service] of the Symphony service, and restart it",
             (
                 Inspect(("systemctl", "show", Unit(), "--property=LimitNOFILE"), node=node),
                 Run(("systemctl", "edit", Unit()), as_root=True, node=node),
@@ -242,7 +240,7 @@ def server_stalled(
     """A server stalls for seconds at a time, because it lacks processor time or its disk is slow.
 
     What it means: streams get new leaders again and again, replicas fall behind, and clients time out. If only single
-    requests take seconds, clients that create or look up streams and consumers time out. A restart does not help.
+    requests take seconds, clients that create or look up streams and consumers may time out. A restart does not help.
 
     How it is seen: the log contains 'Readloop processing time', or 'Internal subscription on ... took too long' for
     single requests, at least least_stalls times over least_seconds or longer, and the last time within recent_seconds.
@@ -282,7 +280,7 @@ def server_stalled(
             yield replace(
                 _stalled(each, signs, throttled_percent, is_whole=True),
                 title=f"{each.name} stalled {'for 10 s or more' if is_long else 'briefly'} in the last minutes",
-                detail="Writes through it waited or timed out. Use --watch to see whether it happens again.",
+                detail="Writes through it may have timed out. Use --watch to see whether it happens again.",
                 # one stall does not explain what is wrong with the node minutes later
                 subject=Subject("cluster", f"stall of {each.name}"),
                 severity=Severity.WARNING if is_long else Severity.INFO,
@@ -324,7 +322,7 @@ def memory_limit(cluster: Cluster, *, most_percent: float = 95.0) -> Iterator[Fi
             continue
         yield node_finding(
             title=f"{name} uses {use.percent:.0f} % of its memory limit",
-            detail="At the limit, Linux kills the server. Its replicas are missing until it has started again.",
+            detail="At the limit, Linux will kill the server.",
             evidence=EvidenceEntry(
                 name,
                 seen.where,
@@ -332,7 +330,7 @@ def memory_limit(cluster: Cluster, *, most_percent: float = 95.0) -> Iterator[Fi
                 f"{size_words(use.used)} of {size_words(use.limit)}",
             ),
             remedies=Remedy(
-                f"Raise the memory limit of {name}, and set GOMEMLIMIT to 90 % of it. This shows the limit",
+                f"Raise the memory limit of {name}, and set GOMEMLIMIT to 90 % of it",
                 (_shown_limit(node, "MemoryMax"),),
             ),
         )
@@ -351,16 +349,16 @@ def _stalled(node: Node, signs: list[tuple[str, str]], throttled_percent: float,
     evidence = [EvidenceEntry(name, where, "messages that are processed at once", text) for where, text in signs]
     if not is_whole:
         title = f"{name} takes seconds for single requests"
-        detail = "Clients that create or look up streams and consumers time out. A restart does not help."
+        detail = "Clients that create or look up streams and consumers may time out. A restart does not help."
     else:
         title = f"{name} stalls for seconds at a time"
-        detail = "Streams change their leaders, replicas fall behind, and clients time out. A restart does not help."
+        detail = "Streams may change their leaders, and clients may time out. A restart does not help."
     if isinstance(limit, Seen) and limit.value.percent >= throttled_percent:
         title += ", because of its CPU limit"
         stopped = f"the server is stopped in {limit.value.percent:.0f} % of the time periods"
         evidence.insert(0, EvidenceEntry(name, limit.where, "a sufficient CPU limit", stopped))
         shown = _shown_limit(node, "CPUQuotaPerSecUSec")
-        remedy = Remedy(f"Raise or remove the CPU limit of {name}. This shows it", (shown,))
+        remedy = Remedy(f"Raise or remove the CPU limit of {name}", (shown,))
     else:
         remedy = Remedy(
             f"Find out whether {name} lacks processor time (cpu), or swaps or has a slow disk (io)",

@@ -156,7 +156,7 @@ def changes_not_applied(cluster: Cluster) -> Iterator[Finding | Gap]:
         if waiting := seen.value.stuck_changes:
             yield node_finding(
                 title=f"{name} no longer applies changes to streams and consumers",
-                detail="It does not create replicas of new streams. Reapplying a stream configuration does not help.",
+                detail="It will not create replicas of new streams. Reapplying a stream configuration does not help.",
                 evidence=EvidenceEntry(name, seen.where, "all changes applied", f"{plural(waiting, 'change')} waiting"),
                 remedies=restart((name,), "the server then applies them"),
             )
@@ -229,7 +229,7 @@ def clock_skew(cluster: Cluster, *, most_seconds: float = 1.0) -> Iterator[Findi
     odd, reference = odd_clocks(clocks, most_seconds)
     if not odd:
         return
-    detail = "Each server checks JWTs and certificates by its own clock. With a wrong clock, it refuses valid ones."
+    detail = "Each server checks JWTs and certificates by its own clock. With a wrong clock, it may refuse valid ones."
     severity = None
     if THIS_MACHINE not in odd:
         shown = ", ".join(f"{node} is {_ahead(clocks[node].offset - reference, 'them')}" for node in odd)

@@ -24,10 +24,10 @@ from ..common.wording import listing
 
 _SCOPES = ("openid", "profile", "email", "offline_access")
 _WRONG_PATH = (
-    "Correct the path in oidc.issuer on all nodes, and restart them one by one. Check the name of the realm; "
-    "newer versions of Keycloak have no /auth"
+    "Correct the path in oidc.issuer on all nodes (check the realm; newer versions of Keycloak have no /auth), and "
+    "restart them one by one"
 )
-_NO_LOGIN = "Nobody can log in to Symphony."
+_NO_LOGIN = "Logins to Symphony will fail."
 
 
 @check("PR005", name="oidc-provider", severity=Severity.ERROR, needs=(Kind.PROBE,), affects_requests=RequestEffect.NONE)
@@ -59,7 +59,7 @@ def oidc_provider(cluster: Cluster) -> Iterator[Finding | Gap]:
                 provider,
                 "certificate",
                 "This machine does not trust the certificate of the OIDC provider",
-                f"{failure.why}. Logins fail if the nodes or the browsers do not trust it either.",
+                f"{failure.why}. Logins will fail if the nodes or the browsers do not trust it either.",
                 ("a certificate with its whole chain, of a trusted CA", failure.why),
                 Remedy(
                     "Serve the whole chain at the provider, or install its CA certificate on the nodes",
@@ -90,7 +90,7 @@ def _differences(provider: OidcProvider) -> Iterator[Finding]:
             f"The OIDC provider reports the issuer {reported}; expected {provider.issuer}",
             "Logins can fail: the two differ by a slash at the end." if is_slash else _NO_LOGIN,
             (provider.issuer, reported),
-            _at_provider(provider, _issuer_remedy(provider.issuer, reported)),
+            _issuer_remedies(provider, reported),
             Severity.WARNING if is_slash else None,
         )
     for name, required, offered in (
@@ -112,22 +112,25 @@ def _differences(provider: OidcProvider) -> Iterator[Finding]:
             provider,
             "scopes",
             f"The OIDC provider does not list the {scopes}",
-            f"Symphony requires {listing(_SCOPES)}. Logins fail if the provider rejects one of them.",
+            f"Symphony requires {listing(_SCOPES)}. Logins will fail if the provider rejects one of them.",
             (listing(_SCOPES), listing(provider.scopes) if provider.scopes else "nothing"),
             _at_provider(provider, f"Enable the {scopes} at the provider, for both clients of Symphony"),
             Severity.WARNING,
         )
 
 
-def _issuer_remedy(configured: str, reported: str) -> str:
-    """Return the remedy for another issuer. The configured address works, and the reported one may not."""
-    if configured.split("/")[:3] == reported.split("/")[:3]:
-        value = reported.removeprefix("https://")
-        return f"Set oidc.issuer in symphony.config to {value} on all nodes, and restart them one by one"
-    return (
-        f"Set the provider's public URL to {configured}, or let its proxy pass Host with the port and "
-        "X-Forwarded-Proto. Change oidc.issuer only if users reach the provider at the reported address"
+def _issuer_remedies(provider: OidcProvider, reported: str) -> tuple[Remedy, ...]:
+    """Return the remedies for another issuer. The configured address works, and the reported one may not."""
+    value = reported.removeprefix("https://")
+    adopt = f"Set oidc.issuer in symphony.config to {value} on all nodes, and restart them one by one"
+    if provider.issuer.split("/")[:3] == reported.split("/")[:3]:
+        return (_at_provider(provider, adopt),)
+    correct = (
+        f"Set the provider's public URL to {provider.issuer}, or let its proxy pass Host with the port and "
+        "X-Forwarded-Proto"
     )
+    condition = "users reach the provider at the reported address"
+    return _at_provider(provider, correct), Remedy(adopt, (), condition=condition)
 
 
 def _at_provider(provider: OidcProvider, title: str) -> Remedy:
@@ -140,7 +143,7 @@ def _finding(
     title: str,
     detail: str,
     values: tuple[str, str],
-    remedy: Remedy,
+    remedy: Remedy | tuple[Remedy, ...],
     severity: Severity | None = None,
 ) -> Finding:
     return node_finding(

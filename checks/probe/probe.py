@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from symphony_doctor.api import (
+    Claim,
+    ClaimKind,
     Cluster,
     Doctor,
     EvidenceEntry,
@@ -64,6 +66,8 @@ def probe_login(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from (_gap(each, each.login) for each in results.clients if not (each.login.is_passed or each.login.is_fault))
     if failed := [each for each in results.clients if each.login.is_fault]:
         names = [each.name for each in failed]
+        direct = tuple(each.name for each in failed if not each.is_public)
+        accounts = (results.account,) if results.account else ()
         yield node_finding(
             title=f"Clients cannot log in through {listing(names)}",
             detail=_sentence(failed[0].login, failed[0].name if len(failed) > 1 else ""),
@@ -71,6 +75,7 @@ def probe_login(cluster: Cluster) -> Iterator[Finding | Gap]:
             nodes=_nodes(failed),
             evidence=(_entry(each.name, "login", each.login) for each in failed),
             remedies=_DIAGNOSE,
+            claims=(Claim(ClaimKind.LOGIN_FAILS, direct, accounts),) if direct else (),
         )
 
 

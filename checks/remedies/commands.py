@@ -24,6 +24,7 @@ from symphony_doctor.api import (
     Restart,
     Risk,
     Run,
+    Seen,
     SettingChange,
     Start,
     Stop,
@@ -32,7 +33,7 @@ from symphony_doctor.api import (
     peer_id,
     quorum_of,
 )
-from symphony_doctor.internal_api import action_of_edits
+from symphony_doctor.internal_api import action_of_edits, server_versions
 
 from ..common.wording import listing
 
@@ -130,21 +131,22 @@ def together(*remedies: Remedy) -> tuple[Remedy, ...]:
     """
     if not remedies:
         return ()
-    title = ". ".join(remedy.title for remedy in remedies)
+    first, *others = remedies
+    follow_ups = list(first.follow_ups)
+    for remedy in others:
+        follow_ups += (*remedy.preconditions, remedy.title, *remedy.follow_ups)
+    costs = tuple(dict.fromkeys(chain.from_iterable(remedy.costs for remedy in remedies)))
     commands = tuple(chain.from_iterable(remedy.commands for remedy in remedies))
     highest_risk = max((remedy.risk for remedy in remedies), key=list(Risk).index)
-    return (replace(remedies[0], title=title, commands=commands, risk=highest_risk),)
+    return (replace(first, commands=commands, risk=highest_risk, follow_ups=tuple(follow_ups), costs=costs),)
 
 
-def restart(nodes: Iterable[str], reason: str) -> Remedy:
+def restart(nodes: Iterable[str], reason: str = "", *, condition: str = "") -> Remedy:
     """Return the remedy that restarts Symphony on some nodes, one at a time, so that the others keep the quorum."""
     names = tuple(nodes)
     order = ", one node at a time" if len(names) > 1 else ""
-    return Remedy(
-        f"Restart Symphony on {listing(names, len(names))}{order}: {reason}",
-        restart_commands(names),
-        Risk.DISRUPTIVE,
-    )
+    title = f"Restart Symphony on {listing(names, len(names))}{order}{reason and f': {reason}'}"
+    return Remedy(title, restart_commands(names), Risk.DISRUPTIVE, condition=condition)
 
 
 def restart_commands(nodes: Iterable[str], *, wait: AnyStep = WAIT) -> tuple[AnyStep, ...]:
@@ -182,7 +184,7 @@ def edit(
         steps.append(Restart(node=node))
     order = ", one node at a time" if len(names) > 1 else ""
     edit_title = f"Edit {file} on {listing(names, len(names))}: {change}"
-    title = f"{edit_title}. Then restart Symphony there{order}"
+    title = f"{edit_title}, and restart Symphony there{order}"
     remedy = Remedy(title, tuple(steps), Risk.DISRUPTIVE, without_restart=edit_title)
     return with_action(remedy, is_choice=is_choice)
 
@@ -250,8 +252,7 @@ def reissue(key: str, change: str) -> Remedy:
 def push_account(file: str, key: str, node: str | None) -> Remedy:
     """Return the remedy that pushes the JWT of account ``key`` to every resolver. ``node`` has the file."""
     return Remedy(
-        "Push the account JWT to all servers. By hand, use system-account credentials; the first command forces a "
-        "rewrite",
+        "Push the account JWT to all servers, with system-account credentials (the first command forces a rewrite)",
         tuple(replace(command, node=node) for command in push_commands(file)),
         Risk.SAFE,
         action="account.push",
@@ -266,20 +267,24 @@ def remove_peer(name: str, peer_id: str, label: str) -> Remedy:
     the leader no longer knows the name after a restart.
     """
     return Remedy(
-        f"Remove peer {label} from the meta group, but only if it will never return. Use system-account credentials",
+        f"Remove peer {label} from the meta group, with system-account credentials",
         (peer_removal(label, peer_id),),
         Risk.DESTRUCTIVE,
         action="meta.remove-peer",
         parameters=(("peer", name), ("peer_id", peer_id)),
+        condition="it will never return",
     )
 
 
-def rescue(quorum: int, lost: Iterable[MetaPeer]) -> Remedy:
+def rescue(cluster: Cluster, quorum: int) -> tuple[Remedy, ...]:
     """Return the remedy that forces a quorum among the remaining servers, and removes the permanently lost peers.
 
-    ``quorum`` is the number of votes that the meta group needs from then on.
+    Return nothing if one of these servers is too old for that.
     """
-    peers = tuple(lost)
+    versions = [node.version.value for node in cluster.nodes if node.is_up and isinstance(node.version, Seen)]
+    if not all(version in server_versions.META_RESCUE for version in versions):
+        return ()
+    peers = _lost_peers(cluster)
     names = listing((peer.name for peer in peers), len(peers)) or "the other nodes"
     disks = "its disk" if len(peers) == 1 else "their disks"
     # remove each peer by its id: a server knows the name only if it has had contact with the peer since its start
@@ -287,10 +292,8 @@ def rescue(quorum: int, lost: Iterable[MetaPeer]) -> Remedy:
         replace(peer_removal(peer.peer_id, peer.name), heading=f"Remove {peer.name}", is_prepared=True)
         for peer in peers
     ]
-    return Remedy(
-        f"Last resort, if {names} and {disks} are permanently lost: Force a quorum among the remaining nodes and "
-        "remove the lost peers, with system-account credentials. This needs NATS 2.15 or later. Add new nodes "
-        "before you restart any node",
+    remedy = Remedy(
+        "Force a quorum among the remaining nodes and remove the lost peers, with system-account credentials",
         (
             # a server refuses the rescue while it still believes that it has a leader
             Pause(30, heading="Wait until the server notices that the leader is lost"),
@@ -299,10 +302,15 @@ def rescue(quorum: int, lost: Iterable[MetaPeer]) -> Remedy:
         ),
         Risk.DESTRUCTIVE,
         action="meta.rescue",
+        condition=f"{names} and {disks} are permanently lost",
+        follow_ups=("Add new nodes before you restart any node",),
+        costs=("Writes that have not reached the remaining nodes are lost",),
+        is_last_resort=True,
     )
+    return (remedy,)
 
 
-def lost_peers(cluster: Cluster) -> tuple[MetaPeer, ...]:
+def _lost_peers(cluster: Cluster) -> tuple[MetaPeer, ...]:
     """Return the peers that cannot vote: the nodes that are down, and those that were removed."""
     down = [MetaPeer(peer_id(node.peer_name), node.peer_name) for node in cluster.nodes if node.is_down]
     return (*down, *quorum_of(cluster).removed)

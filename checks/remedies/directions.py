@@ -86,9 +86,9 @@ def spread(cluster: Cluster, file: str, key: str, sources: Collection[str], targ
     remedy = edit(
         file, sorted(targets), f"set {key} to the value of {source}", setting=SettingChange(key, "copy", source)
     )
-    title = f"If the change on {listing(sources)} is right: {remedy.title}"
-    # without_restart is a shorter title that would lack the condition; `fix --value-of` selects by values_of
-    remedy = replace(remedy, title=title, without_restart="", values_of=tuple(sources))
+    # `fix --value-of` selects by values_of
+    condition = f"the change on {listing(sources)} is right"
+    remedy = replace(remedy, condition=condition, without_restart="", values_of=tuple(sources))
     sources_to_restart = [name for name in sources if not has_loaded(cluster, node_of(cluster, name), file)]
     if not sources_to_restart:
         return remedy
@@ -97,7 +97,7 @@ def spread(cluster: Cluster, file: str, key: str, sources: Collection[str], targ
         restarts += (WAIT, replace(RESTART, node=name))
     return replace(
         remedy,
-        title=f"{title}. Restart {listing(sources_to_restart)} too",
+        follow_ups=(f"Restart {listing(sources_to_restart)} too",),
         commands=(*remedy.commands, *restarts),
         parameters=(*remedy.parameters, ("restart", ",".join(sources_to_restart))),
     )

@@ -51,6 +51,7 @@ from .paths import (
 )
 from .procedures import account_label, discard, step
 
+ADAPT_COPY = "In the copy, set the node's own network.uiport, server_name, ports and cluster block"
 _START_WITH_NEW_IDENTITY = replace(PREPARED_START, is_replaced=True)
 
 
@@ -167,12 +168,12 @@ def keep_one(cluster: Cluster, primary: str, foreign: Iterable[str], directories
     commands += [ByHand(heading=heading, discards=discard(node, held_streams(node))) for node in foreign_nodes]
     commands.append(Doctor("join", directories, login_account, heading=heading))
     return Remedy(
-        f"Keep the data of {primary}, and join the other nodes to it. "
-        f"The data of {listing(node.name for node in foreign_nodes)} is moved aside and stays on the disk",
+        f"Keep the data of {primary}, and join the other nodes to it",
         tuple(commands),
         Risk.DISRUPTIVE,
         action="cluster.join",
         parameters=(("primary", primary),),
+        costs=(f"The data of {listing(node.name for node in foreign_nodes)} is moved aside and stays on the disk",),
     )
 
 
@@ -253,8 +254,14 @@ def share_identity(cluster: Cluster, kept: tuple[str, ...], others: Iterable[str
         commands += _start_with_copies(cluster, source, emptied)
     commands += _restore(cluster, source, targets, to_save)
     commands += replicate_restored("Add the replicas", cluster, to_save)
-    title = _sharing_title(source, targets, len(to_save), copies_storage=must_copy_storage)
-    return Remedy(title, tuple(commands), Risk.DISRUPTIVE)
+    order = ", one node at a time" if len(targets) > 1 and not must_copy_storage else ""
+    return Remedy(
+        f"Copy symphony.config and nats.config from {source} to {listing(targets)}{order}",
+        tuple(commands),
+        Risk.DISRUPTIVE,
+        preconditions=(f"Back up {plural(len(to_save), 'stream')} of {listing(targets)}",) if to_save else (),
+        follow_ups=(ADAPT_COPY, f"Copy the storage of {source}") if must_copy_storage else (ADAPT_COPY,),
+    )
 
 
 def _streams_to_save(cluster: Cluster, kept: tuple[str, ...], targets: tuple[str, ...]) -> tuple[StreamKey, ...]:
@@ -264,29 +271,11 @@ def _streams_to_save(cluster: Cluster, kept: tuple[str, ...], targets: tuple[str
     return tuple(sorted(only_on_targets - held_by(cluster, *targets_keeping_store)))
 
 
-def _sharing_title(source: str, targets: tuple[str, ...], backup_count: int, *, copies_storage: bool) -> str:
-    """Return the title of the remedy that gives the ``targets`` the identity of ``source``.
-
-    ``backup_count`` streams are backed up first. With ``copies_storage``, the store of ``source`` is copied too, and
-    the nodes start together.
-    """
-    opening = "Copy"
-    if backup_count:
-        opening = f"Back up {plural(backup_count, 'stream')} of {listing(targets)} first. Then copy"
-    title = f"{opening} symphony.config and nats.config from {source} to {listing(targets)}"
-    if len(targets) > 1 and not copies_storage:
-        title += ", one node at a time"
-    title += ". In the copy, set the node's own network.uiport, server_name, ports and cluster block"
-    if copies_storage:
-        title += f". Then copy the storage of {source}"
-    return title
-
-
 def _read_stores(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
     """Return the remedy that asks for access to some stores. Any of them could have the only copy of the data."""
     return Remedy(
-        f"Run symphony-doctor again once it can read the {verb(len(names), 'store', 'stores')} of {listing(names)}. "
-        "The identity to keep depends on the data there",
+        f"Run symphony-doctor again once it can read the {verb(len(names), 'store', 'stores')} of {listing(names)}: "
+        "the identity to keep depends on the data there",
         tuple(
             Inspect(("ls", "-l", NodePath(storage_of(node_of(cluster, name)))), as_root=True, node=name)
             for name in names

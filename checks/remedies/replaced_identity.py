@@ -55,8 +55,8 @@ def restore_identity(cluster: Cluster, identity: DataIdentity) -> tuple[Remedy, 
     move = move_meta_group(cluster, identity, names) if len(names) == cluster.size else None
     if move is None:
         return (restore,)
-    title = f"If you have changed system_account on purpose: {move.title}"
-    return restore, replace(move, title=title, is_choice=True, is_alternative=True, values_of=names)
+    condition = "you have changed system_account on purpose"
+    return restore, replace(move, condition=condition, is_choice=True, is_alternative=True, values_of=names)
 
 
 def _restore_files(cluster: Cluster, identity: DataIdentity) -> Remedy:
@@ -81,20 +81,19 @@ def _restore_files(cluster: Cluster, identity: DataIdentity) -> Remedy:
     system_account = identity.system_account
     backups = _backups_with_identity(cluster, system_account)
     if not backups or system_account is None or is_mounted:
-        sentences = [f"{goal} from an earlier version of your deployment"]
-        if system_account:
-            sentences += [
-                f"The right files have system_account {system_account}",
-                _about_backups(cluster, is_mounted=is_mounted),
-            ]
-        return Remedy(". ".join(sentences), edits)
+        search = (f"Find files with system_account {system_account}", _about_backups(cluster, is_mounted=is_mounted))
+        title = f"{goal} from an earlier version of your deployment"
+        return Remedy(title, edits, preconditions=search if system_account else ())
     directory = cluster.backups.get().directory
-    secret = "`fix` needs --key FILE for it" if backups[0].needs_key else "`fix` asks for its passphrase"
+    secret = (
+        "its key ready: `fix` needs --key FILE" if backups[0].needs_key else "its passphrase ready: `fix` asks for it"
+    )
     return Remedy(
-        f"{goal} from a backup in {directory}. {secret}",
+        f"{goal} from a backup in {directory}",
         edits,
         action=RESTORE_SAVED_IDENTITY,
         parameters=(("backups", directory),),
+        preconditions=(f"Have {secret}",),
         brings=follow_ups,
     )
 
@@ -102,10 +101,10 @@ def _restore_files(cluster: Cluster, identity: DataIdentity) -> Remedy:
 def _about_backups(cluster: Cluster, *, is_mounted: bool) -> str:
     if is_mounted:
         # `fix` changes no object of Kubernetes
-        return "`backup restore-node` writes those of a backup to an empty directory"
+        return "If a backup has them, write them to an empty directory with `backup restore-node`"
     if isinstance(cluster.backups, Seen):
-        return f"No backup in {cluster.backups.value.directory} has them"
-    return "`fix --backup DIR` takes them from a backup of the doctor"
+        return f"Look elsewhere than in {cluster.backups.value.directory}: no backup there has them"
+    return "If a backup of the doctor has them, use `fix --backup DIR`"
 
 
 def _backups_with_identity(cluster: Cluster, system_account: str | None) -> list[BackupSummary]:
@@ -141,8 +140,8 @@ def move_meta_group(cluster: Cluster, identity: DataIdentity, names: tuple[str, 
         moves += step("2. Rename the directory of the system account", *renaming, node=node.name)
     login_hint = ", with credentials of the new system account"
     return Remedy(
-        f"Stop {name_or_count(names)}, and rename the directory of the former system_account before the next "
-        "start. It contains the state of the meta group",
+        f"Stop {name_or_count(names)}, and rename the directory of the former system_account, which has the state "
+        "of the meta group, before the next start",
         while_stopped(names, *moves, stop="these nodes", start="all nodes", wait=login_hint),
         Risk.DISRUPTIVE,
     )
@@ -160,7 +159,7 @@ def restart_with_own_identity(cluster: Cluster, identity: DataIdentity) -> Remed
     """Return the remedy that restarts the servers that have another identity, without what they have stored for it."""
     names = identity.foreign_servers
     if not identity.foreign_files.keys().isdisjoint(names):
-        return Remedy(f"Restore the files first (ID008). Then `fix` restarts {listing(names)}", ())
+        return Remedy(f"Let `fix` restart {listing(names)}", (), after=("ID008",))
     moves: list[AnyStep] = []
     for name in names:
         if node_moves := tuple(_move_foreign_accounts(node_of(cluster, name), identity)):

@@ -107,7 +107,7 @@ def rejoin(node: Node) -> Remedy:
     It has no restart: only the next report can show which streams a start would delete.
     """
     return Remedy(
-        f"Restore the cluster block in nats.config on {node.name}. Do not restart it yet. Run symphony-doctor again "
-        "with the directories of all nodes: it names the streams that you must save first",
+        f"Restore the cluster block in nats.config on {node.name}, but do not restart it yet",
         on_each((node.name,), edit_file("nats.config")),
+        follow_ups=("Run symphony-doctor again with the directories of all nodes: it names the streams to save first",),
     )

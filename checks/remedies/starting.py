@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from msgspec.structs import replace
 from symphony_doctor.api import (
     AnyStep,
     Aside,
@@ -15,6 +16,7 @@ from symphony_doctor.api import (
     MoveAside,
     Node,
     NodePath,
+    Operation,
     ReadLog,
     Remedy,
     Risk,
@@ -26,6 +28,7 @@ from symphony_doctor.api import (
     on_each,
 )
 from symphony_doctor.internal_api import (
+    Resume,
     StoreDamages,
     aside_base,
     change_owner_like,
@@ -33,6 +36,7 @@ from symphony_doctor.internal_api import (
     hangs,
     has_lost_store,
     items_of,
+    lost_with,
     rebuild,
     refused_system_account,
     runs_without_server,
@@ -49,7 +53,7 @@ _CONFIGURATION = "nats.config"
 
 
 def bring_up(cluster: Cluster, nodes: Iterable[str]) -> tuple[Remedy, ...]:
-    """Return at most one remedy that gets some nodes running again.
+    """Return at most one remedy that gets some nodes running again, and the restart in case a resumption fails.
 
     It skips a node whose configuration, unit, file permissions or shared store prevent a start, because those are
     repaired first. It only waits for a server that still loads its streams.
@@ -75,7 +79,13 @@ def bring_up(cluster: Cluster, nodes: Iterable[str]) -> tuple[Remedy, ...]:
     remedies = list(_start_remedies(cluster, startable))
     if loading:
         remedies.append(wait_until_loaded(loading))
-    return together(*remedies)
+    merged = together(*remedies)
+    steps = merged[0].commands if merged else ()
+    resumed = [step.node for step in steps if isinstance(step, Resume) and step.node]
+    if not resumed:
+        return merged
+    fallback = _restart_hung(resumed, condition=f"{verb(len(resumed), 'it still does', 'they still do')} not respond")
+    return *merged, replace(fallback, is_alternative=True)
 
 
 def _start_remedies(cluster: Cluster, nodes: list[Node]) -> Iterator[Remedy]:
@@ -106,12 +116,27 @@ def _start_remedies(cluster: Cluster, nodes: list[Node]) -> Iterator[Remedy]:
     if without_server:
         yield restart(sorted(without_server, key=in_start_order.index), "Symphony runs, but has not started NATS")
     if hung:
-        reason = "it accepts connections but does not respond"
-        if sum(node.is_up for node in cluster.nodes) < cluster.majority:
-            reason += ". Streams in memory can be lost. If `ps` shows the state T, use `kill -CONT`, as `fix` does"
-        yield restart(hung, reason)
+        yield _revive(cluster, [node for node in others if node.name in hung])
     for node in failed:
         yield start_after_repair(node, fatal_lines[node.name])
+
+
+def _revive(cluster: Cluster, hung: list[Node]) -> Remedy:
+    """Return what `fix` tries first for servers that hang. It resumes them if their memory may be needed."""
+    names = [node.name for node in hung]
+    has_quorum = sum(node.is_up for node in cluster.nodes) >= cluster.majority
+    if has_quorum and not lost_with(cluster, Operation.RESTART, names):
+        return restart(names, "it accepts connections but does not respond")
+    if any(isinstance(node.pod, Seen) for node in hung):
+        return _restart_hung(names, condition="`kill -CONT` does not resume the server")
+    return Remedy(
+        f"Resume Symphony on {listing(names, len(names))}, in case it is suspended (state T in `ps`)",
+        on_each(names, Resume(("systemctl", "kill", "--signal=CONT", Unit()), as_root=True)),
+    )
+
+
+def _restart_hung(names: list[str], *, condition: str) -> Remedy:
+    return replace(restart(names, condition=condition), costs=("Streams in memory can be lost",))
 
 
 def _fatal_lines(nodes: Iterable[Node]) -> dict[str, FatalLine]:
@@ -136,8 +161,8 @@ def wait_until_loaded(nodes: Iterable[str]) -> Remedy:
     """
     names = tuple(nodes)
     return Remedy(
-        f"Wait until {listing(names, len(names))} {verb(len(names), 'has', 'have')} loaded all streams. Do not restart "
-        f"{verb(len(names), 'it', 'them')}",
+        f"Wait until {listing(names, len(names))} {verb(len(names), 'has', 'have')} loaded all streams, and do not "
+        f"restart {verb(len(names), 'it', 'them')}",
         (*read_log(names, 20), Wait(codes="", minutes=60)),
     )
 
@@ -165,10 +190,13 @@ def start(nodes: Iterable[str]) -> Remedy:
 def start_after_repair(node: Node, fatal: FatalLine) -> Remedy:
     """Return the remedy that removes the cause of a fatal log line, and then starts the node."""
     description, commands = preparation(node, fatal)
+    is_meta_group = fatal.reason is FatalReason.SNAPSHOT and isinstance(node.system_account, Seen)
     return Remedy(
-        f"{description}. Then start Symphony on {node.name}",
+        description,
         on_each((node.name,), *commands, START),
         Risk.DISRUPTIVE,
+        preconditions=("Wait until the other nodes have a quorum",) if is_meta_group else (),
+        follow_ups=(f"Start Symphony on {node.name}",),
     )
 
 
@@ -238,7 +266,7 @@ def _store_preparation(node: Node, fatal: FatalLine) -> _Preparation:
         case FatalReason.SNAPSHOT if isinstance(node.system_account, Seen):
             meta = f"{store}/{node.system_account.value}/_js_/_meta_"
             return (
-                f"Wait until the other nodes have a quorum. Then move the damaged meta group state on {name} aside",
+                f"Move the damaged meta group state on {name} aside",
                 (MoveAside(meta, Aside(f"{aside_base(node, store)}.damaged-meta-group")),),
             )
         case FatalReason.ENCRYPTION:
@@ -264,7 +292,7 @@ def _permission_preparation(node: Node, fatal: FatalLine) -> _Preparation:
     description = f"Make the user that runs Symphony the owner of {path} on {node.name}"
     commands: list[AnyStep] = []
     if fatal.may_be_read_only:
-        description += ". If findmnt shows `ro`, make the file system writable instead"
+        description += ", or make the file system writable if findmnt shows `ro`"
         commands.append(Inspect(("findmnt", "--target", NodePath(path))))
 
     # the owner of this path is copied, so the name of the user is not needed

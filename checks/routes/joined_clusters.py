@@ -111,7 +111,7 @@ def _separate(cluster: Cluster, configured: list[tuple[str, ConfiguredRoute]], n
     every = listing(sorted({route.address for _, route in configured}))
     own = f"{every} from cluster.routes on {listing(addresses)}"
     what = own if configured else f"the routes to this cluster on {listing(names)}"
-    return Remedy(f"Remove {what}. Then restart all nodes together", tuple(commands), Risk.DISRUPTIVE)
+    return Remedy(f"Remove {what}", tuple(commands), Risk.DISRUPTIVE, follow_ups=("Restart all nodes together",))
 
 
 def _edits(cluster: Cluster, name: str, addresses: list[str]) -> Iterator[AnyStep]:

@@ -95,13 +95,13 @@ def _missing(cluster: Cluster, node: Node, others: list[Node]) -> Finding:
     # If the other end has lost all its peers, the quorum needs this node.
     may_be_cut_off = not isinstance(other.routes, Seen) and not is_connected(cluster, other)
     if is_alone or not may_be_cut_off:
-        remedies.append(restart((node.name,), "do this if the network works and the route is still missing"))
+        remedies.append(restart((node.name,), condition="the network works and the route is still missing"))
     return node_finding(
         title=(f"{node.name} has no route to any other node" if is_alone else f"{both} have no route to each other")
         + (f": {', '.join(causes)}" if causes else ""),
-        detail="All servers are up, but the streams on this node do not replicate, and it refuses writes."
+        detail="Its server is up, but its streams do not replicate. Writes through it may fail."
         if is_alone
-        else "Both servers are up, but streams led by one of them do not replicate to the other.",
+        else "Both servers are up, but a stream that one of them leads cannot replicate to the other.",
         subject=Subject("route", node.name) if is_alone else _route(node, other),
         nodes=(node.name,) if is_alone else (node.name, other.name),
         evidence=(

@@ -52,18 +52,19 @@ def replaced_node_back(cluster: Cluster) -> Iterator[Finding | Gap]:
                 detail=f"No node has a route to it, it holds no replica, and it has no route to {listing(successors)}.",
                 evidence=EvidenceEntry(node.name, node.configured_routes.where, "a stopped server", "it is connected"),
                 remedies=Remedy(
-                    f"Stop Symphony on {node.name}. {_how_to_stop(cluster, node)}. "
-                    "Then run the doctor again: the stopped server can still count toward the quorum",
+                    _how_to_stop(cluster, node, node.name),
                     (),
+                    condition="it was replaced",
+                    follow_ups=("Run the doctor again: the stopped server can still count toward the quorum",),
                 ),
             )
     yield from _refused_machines(cluster)
 
 
-def _how_to_stop(cluster: Cluster, node: Node | None) -> str:
+def _how_to_stop(cluster: Cluster, node: Node | None, place: str) -> str:
     """Describe the stop in words. The doctor does not control the old machine, so no gate could judge a command."""
     unit = unit_of(node, cluster.nodes)
-    return f"If it was replaced, stop and disable the service {unit} there, and keep it out of the load balancer"
+    return f"Stop Symphony on {place}, disable the service {unit} there, and keep it out of the load balancer"
 
 
 def _successors(cluster: Cluster, node: Node) -> list[str]:
@@ -91,8 +92,8 @@ def _refused_machines(cluster: Cluster) -> Iterator[Finding]:
         machines = listing(sorted({complaint.event.peer for complaint in refused} - {""})) or "an unknown address"
         yield node_finding(
             title=f"A replaced node may be back: routes from {machines} are refused",
-            detail="The password for routes keeps it out. Clients that still reach it write to another cluster.",
+            detail="The password for routes keeps it out. Clients that still reach it would write to another cluster.",
             subject=Subject("cluster", "refused routes"),
             evidence=(complaint.entry("routes from nodes only") for complaint in refused),
-            remedies=Remedy(f"Find the server at {machines}. {_how_to_stop(cluster, None)}", ()),
+            remedies=Remedy(_how_to_stop(cluster, None, machines), (), condition="that machine was replaced"),
         )

@@ -81,11 +81,11 @@ def _incomplete(cluster: Cluster, pair: tuple[RouteEnd, RouteEnd]) -> Finding:
         detail = "The connection of the system account is missing, so streams do not replicate between these nodes."
     elif unrouted:
         names = listing(account_words(cluster, each) for each in unrouted)
-        detail = f"Messages of {names} between these nodes are lost without an error."
+        detail = f"Messages of {names} between these nodes will be dropped without an error."
     else:
         detail = (
-            f"Messages of about {expected - route.connections} in {pool} accounts between these nodes are lost without "
-            "an error."
+            f"Messages of about {expected - route.connections} in {pool} accounts between these nodes will be dropped "
+            "without an error."
         )
     return node_finding(
         title=f"The route between {one.name} and {other.name} has {route.connections} of {expected} connections",
@@ -99,10 +99,10 @@ def _incomplete(cluster: Cluster, pair: tuple[RouteEnd, RouteEnd]) -> Finding:
         ),
         remedies=(
             Remedy(
-                f"Open the route port between {one.name} and {other.name} for new connections. No restart is needed",
+                f"Open the route port between {one.name} and {other.name} for new connections, without a restart",
                 (*port_probes(cluster, other, one), *port_probes(cluster, one, other)),
             ),
-            restart((one.name,), "do this only if both ports are reachable and the connection is still missing"),
+            restart((one.name,), condition="both ports are reachable and the connection is still missing"),
         ),
     )
 
@@ -191,7 +191,7 @@ def _lasts(cluster: Cluster, end: RouteEnd, now: RouteConnection, least_bytes: i
 def _backlog(cluster: Cluster, source: str, target: str, size: int, most: int) -> Finding:
     return node_finding(
         title=f"The route from {source} to {target} has a backlog of {size_words(size, is_short=True)}",
-        detail=f"Messages reach {target} seconds late. They are lost if the server closes the route.",
+        detail=f"Messages reach {target} seconds late. They will be dropped if the server closes the route.",
         subject=Subject("route", f"{source} -> {target}"),
         nodes=(source, target),
         evidence=EvidenceEntry(source, "ROUTEZ", f"less than {most:,} pending bytes", f"{size:,}"),

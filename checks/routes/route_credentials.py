@@ -82,7 +82,8 @@ def route_authorization(cluster: Cluster) -> Iterator[Finding | Gap]:
             return
         yield node_finding(
             title=f"{listing(odd)} {verb(len(odd), 'uses', 'use')} a different user or password for routes",
-            detail=f"The nodes refuse each other's routes because {key} {'differs' if values is asked else 'differ'}.",
+            detail=f"The nodes {'refuse' if refused else 'will refuse'} each other's routes because {key} "
+            f"{'differs' if values is asked else 'differ'}.",
             subject=Subject("cluster", "cluster.authorization"),
             nodes=odd,
             evidence=(

@@ -383,7 +383,7 @@ def _listens_locally(cluster: Cluster, node: Node) -> Finding | None:
             f"It is in the cluster only because it has connected to the others; when they restart, {node.name} can be "
             "missing."
             if connects
-            else "The cluster does not form if other nodes listen in the same way."
+            else "The cluster will not form if other nodes listen in the same way."
         )
         + (f" The /etc/hosts of {node.name} probably gives {host} a loopback address." if is_name else ""),
         evidence=EvidenceEntry(node.name, where, "an address that the other nodes can reach", f"{host}:{port}"),
@@ -400,7 +400,7 @@ def _probe_or_correct(cluster: Cluster, route: ConfiguredRoute, nodes: tuple[str
     if correction := correct_route(cluster, route, nodes):
         return correction, inspection
     first = read_first(cluster, Kind.NATS_CONFIG, "the right address")
-    return *first, replace(inspection, title=f"{inspection.title}. A firewall may block it")
+    return *first, replace(inspection, title=f"{inspection.title}, or a firewall blocks it")
 
 
 def _is_overloaded(cluster: Cluster, route: ConfiguredRoute, probe: Missing) -> bool:

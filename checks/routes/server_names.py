@@ -67,7 +67,7 @@ def server_name(cluster: Cluster) -> Iterator[Finding | Gap]:
         elif clustered and (seen is not None or is_absent(node.server_name)):
             yield node_finding(
                 title=f"{node.name} has no server_name",
-                detail="Without a name the server is a new peer of the meta group after every restart.",
+                detail="Without a name in nats.config, the server will not return as the same peer of the meta group.",
                 evidence=EvidenceEntry(node.name, node.server_name.where, "a unique server_name", "none"),
                 remedies=name_server(cluster, node.name),
             )
@@ -98,7 +98,7 @@ def _duplicates(cluster: Cluster, name: str, nodes: tuple[str, ...], values: dic
 def _duplicate(name: str, nodes: tuple[str, ...], values: dict[str, Seen[str]], remedy: Remedy) -> Finding:
     return node_finding(
         title=f"{listing(nodes)} have the same server_name, {name}",
-        detail="They refuse each other's routes and count as one peer in every Raft group.",
+        detail="Servers that run with one name refuse each other's routes, and count as one peer in every Raft group.",
         subject=Subject("node", name),
         from_settings=("server_name",),
         evidence=(EvidenceEntry(node, values[node].where, "a unique name", name) for node in nodes),
@@ -119,23 +119,25 @@ def _apart(cluster: Cluster, name: str, nodes: tuple[str, ...]) -> Remedy:
     inspection = on_each(nodes, ReadLog(grep=("Name:",)))
     if missing_name := former_name(cluster, nodes[0]):
         return Remedy(
-            f"Decide which of {listing(nodes)} was called {missing_name}. Set server_name to {missing_name} there, and "
-            "restart it. With the wrong choice, a node deletes the streams that only it has",
+            f"Decide which of {listing(nodes)} was called {missing_name}",
             inspection,
+            follow_ups=(f"Set server_name to {missing_name} there, and restart it",),
+            costs=("With the wrong choice, a node deletes the streams that only it has",),
             restarts_by_hand=nodes,
         )
     servers = {each: node_of(cluster, each).server for each in nodes}
     started = {each: server.value.started_at for each, server in servers.items() if isinstance(server, Seen)}
     if len({*started.values()}) < len(nodes):
         return Remedy(
-            f"Find out which of {listing(nodes)} had the name {name} first. Set up the other one as a new node",
+            f"Find out which of {listing(nodes)} had the name {name} first",
             inspection,
+            follow_ups=("Set up the other one as a new node",),
         )
     newest = max(started, key=lambda each: started[each])
     return Remedy(
-        f"Check whether {newest}, which started last, is a copy of the other node. If so, stop it and set it up as a "
-        "new node, with a different server_name and an empty storage/",
+        f"Stop {newest} and set it up as a new node, with a different server_name and an empty storage/",
         inspection,
+        condition=f"{newest}, which started last, is a copy of the other node",
         restarts_by_hand=(newest,),
     )
 

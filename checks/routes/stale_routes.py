@@ -97,7 +97,7 @@ def _moved(cluster: Cluster) -> Iterator[Finding]:
         port = route_port(node_of(cluster, moved))
         yield node_finding(
             title=f"The route of {listing(nodes)} to {moved} is out of date: {address}",
-            detail=f"{moved} now listens on port {port}. If {moved} restarts alone, the others cannot connect to it.",
+            detail=f"{moved} now listens on port {port}. If {moved} restarts alone, the others will not reach it.",
             subject=Subject("route", address),
             evidence=entries,
             remedies=correct_route(cluster, routes[address], nodes)

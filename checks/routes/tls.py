@@ -132,7 +132,7 @@ def _with_client_certificates(
 def _effect(cluster: Cluster, names: tuple[str, ...]) -> str:
     """Return the consequence of a refused certificate. Open routes outlast it."""
     if any(is_connected(cluster, node) for node in cluster.nodes if node.name in names):
-        return f"The routes are still up, but {listing(names)} cannot rejoin the cluster after a restart."
+        return f"The routes are still up, but {listing(names)} will not rejoin the cluster after a restart."
     return f"The servers refuse new routes to and from {listing(names)}."
 
 
@@ -176,9 +176,11 @@ def _one_sided(cluster: Cluster, sides: dict[str, Seen[bool]]) -> Iterator[Findi
         remedies=(
             _enable_tls(cluster, without),
             Remedy(
-                "Alternatively, disable TLS for routes on all nodes. Their traffic is then not encrypted",
+                "Disable TLS for routes on all nodes",
                 (),
                 Risk.DISRUPTIVE,
+                costs=("Their traffic is not encrypted",),
+                is_last_resort=True,
                 restarts_by_hand=tuple(sorted(sides.keys() - set(without))),
             ),
         ),
@@ -209,7 +211,7 @@ def _wrong_host_in_file(cluster: Cluster, routes: _Routes) -> Iterator[Finding]:
             continue
         yield node_finding(
             title=f"The certificate file of {name} is not valid for {node.host}, the host in its route",
-            detail=f"Clients and the other nodes refuse {name} once it has loaded this file.",
+            detail=f"Clients and the other nodes will refuse {name} once it has loaded this file.",
             subject=Subject("file", f"{name}/cert_file"),
             evidence=EvidenceEntry(name, path, f"a certificate valid for {node.host}", "one for other hosts"),
             remedies=Remedy(f"Reissue the certificate of {name} for {node.host}, and install it as {path}", ()),
@@ -277,7 +279,7 @@ def _expired_authorities(trusts: dict[str, RouteTrust], now: float) -> Iterator[
             nodes = tuple(places)
             yield node_finding(
                 title=f"The CA certificate for routes on {listing(nodes)} {words}",
-                detail="Servers refuse all certificates that an expired CA signed. Existing routes stay open.",
+                detail="Once it has expired, servers will refuse new routes. Existing routes stay open.",
                 subject=Subject("certificate", f"{authority.name} {authority.key_id}"),
                 evidence=(
                     EvidenceEntry(node, path, "valid for at least 30 days", f"{authority.name} {words}")
@@ -328,8 +330,8 @@ def _wrong_host(cluster: Cluster, routes: _Routes) -> Iterator[Finding]:
         unread = all(isinstance(each.configured_routes, Missing) for each in cluster.nodes if each.name in targets)
         yield node_finding(
             title=f"The certificate of {owner} is not valid for {host_of(address)}, the host in its route",
-            detail=f"It is valid for {names}. {listing(dialling)} {verb(len(dialling), 'refuses', 'refuse')} it and "
-            f"cannot connect to {address}." + ("" if alone else f" {owner} can still connect to the other nodes."),
+            detail=f"It is valid for {names}. {listing(dialling)} will refuse it on each new "
+            f"connection to {address}." + ("" if alone else f" {owner} can still connect to the other nodes."),
             subject=Subject("route", address),
             nodes=(*targets, *(alone if unread else ())),
             evidence=(
@@ -412,11 +414,11 @@ def _wrong_usage(cluster: Cluster, sides: dict[str, Seen[bool]]) -> Iterator[Fin
 
 def _lacks_usage(nodes: tuple[str, ...], places: dict[str, PortCertificate], role: str, usage: str) -> Finding:
     if role == "server":
-        effect = f"The other nodes cannot connect to {listing(nodes)}."
+        effect = f"New routes to {listing(nodes)} will fail."
     elif len(nodes) == 1:
-        effect = f"{nodes[0]} cannot connect to the other nodes, but they can connect to it."
+        effect = f"New routes from {nodes[0]} will fail, but the other nodes can connect to it."
     else:
-        effect = f"{listing(nodes)} refuse each other's routes."
+        effect = f"{listing(nodes)} will refuse each other's new routes."
     return node_finding(
         title=f"The route {verb(len(nodes), 'certificate', 'certificates')} of {listing(nodes)} "
         f"{verb(len(nodes), 'lacks', 'lack')} the key usage {usage}",
@@ -437,15 +439,16 @@ def _of_routes(node: Node) -> tuple[PortCertificate, ...]:
     return own or tuple(entry for entry in entries if entry.port is Port.CLIENT)
 
 
-def _reissue_for_routes(nodes: tuple[str, ...], places: dict[str, PortCertificate]) -> Remedy:
+def _reissue_for_routes(nodes: tuple[str, ...], places: dict[str, PortCertificate]) -> tuple[Remedy, ...]:
     order = ", one node at a time" if len(nodes) > 1 else ""
-    return Remedy(
+    reissue = Remedy(
         f"Reissue {verb(len(nodes), 'the certificate', 'the certificates')} of {listing(nodes)} with the key usages "
-        f"serverAuth and clientAuth, and restart Symphony there{order}. If your CA does not issue such certificates, "
-        "use a private CA for the tls block of cluster on all nodes",
+        f"serverAuth and clientAuth, and restart Symphony there{order}",
         tuple(replace(each, node=node) for node in nodes for each in (_show_usage(places[node]), RESTART)),
         Risk.DISRUPTIVE,
     )
+    private = "Use a private CA for the tls block of cluster on all nodes"
+    return reissue, Remedy(private, (), condition="your CA does not issue such certificates")
 
 
 def _show_usage(entry: PortCertificate) -> AnyStep:

@@ -45,9 +45,9 @@ class _Need(Struct, frozen=True):
 
 
 _EFFECTS = {
-    "extension pages": "Extension pages stay blank.",
-    "the WebSocket": "The user interface loads but shows no data.",
-    "the login": "Nobody can log in.",
+    "extension pages": "Extension pages will stay blank.",
+    "the WebSocket": "The user interface will load but show no data.",
+    "the login": "Logins in the browser will fail.",
 }
 
 

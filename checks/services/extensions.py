@@ -67,6 +67,6 @@ def extension_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
             evidence=EvidenceEntry("cluster", failure.where, "a response", replace(failure, where="").why),
             remedies=(
                 Remedy(f"{action} extension {extension.name} on its own machine, and check its log", ()),
-                Remedy("If it runs in another account, add credentials of that account with --creds", ()),
+                Remedy("Add credentials of its account with --creds", (), condition="it runs in another account"),
             ),
         )

@@ -136,14 +136,14 @@ def _not_in_certificate(name: Located[str], entries: list[EvidenceEntry]) -> Fin
     nodes = tuple(each.source for each in entries)
     return node_finding(
         title=f"The NATS certificate of {listing(nodes)} is not valid for the external host name {name.value}",
-        detail=f"Extensions that connect to this name refuse the certificate. {_FIXED}",
+        detail=f"Extensions that connect to this name will refuse the certificate. {_FIXED}",
         subject=Subject("cluster", "external host name in the NATS certificate"),
         nodes=nodes,
         evidence=(_origin(name), *entries),
         remedies=Remedy(
-            f"Reissue the certificate of {listing(nodes)} with {name.value} and all its present names. Then "
-            "restart Symphony there, one node at a time",
+            f"Reissue the certificate of {listing(nodes)} with {name.value} and all its present names",
             (),
+            follow_ups=("Restart Symphony there, one node at a time",),
             restarts_by_hand=tuple(nodes),
         ),
     )
@@ -160,6 +160,6 @@ def _not_in_proxy(name: Located[str], sites: dict[str, tuple[str, ...]]) -> Find
             Remedy(
                 f"Add {name.value} to the server names and the certificate of the proxy, and point its DNS there", ()
             ),
-            Remedy(f"Or set SYMPHONY_ADDRESS to a name of the proxy for every extension: {served}", ()),
+            Remedy(f"Set SYMPHONY_ADDRESS to a name of the proxy for every extension: {served}", ()),
         ),
     )

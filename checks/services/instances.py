@@ -135,14 +135,14 @@ def advertised_nats_address(cluster: Cluster) -> Iterator[Finding | Gap]:
         yield node_finding(
             title=f"The NATS address for extensions, {address}, {next(iter(nodes.values()))}",
             detail=f"{listing(nodes)} {verb(len(nodes), 'advertises', 'advertise')} it. Extensions that use it "
-            "cannot connect.",
+            "will fail to connect.",
             subject=Subject("setting", f"advertised NATS address {address}"),
             evidence=(
                 EvidenceEntry(node, f"{answers[node].where}/api/v1/symphonyinfo", "a NATS greeting", f"{address} {why}")
                 for node, why in nodes.items()
             ),
             remedies=Remedy(
-                f"Forward {address} to the NATS client ports of the nodes, as plain TCP. Check the load balancer "
+                f"Forward {address} to the NATS client ports of the nodes, as plain TCP, in the load balancer "
                 "and the DNS record",
                 on_each(tuple(nodes)[:1], probe_address(address)),
             ),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator, Iterable
 
 from msgspec import Struct
+from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
     EvidenceEntry,
@@ -62,7 +63,8 @@ def bootstrap_mode(cluster: Cluster) -> Iterator[Finding | Gap]:
     if not found:
         return
     is_hidden = any((flag := each.value("rbac.bootstrap", bool)) and flag.value for each in found.values())
-    change = "set rbac.admin_group to the OIDC group of your administrators. Your own user must be in that group"
+    change = "set rbac.admin_group to the OIDC group of your administrators"
+    precondition = "Make sure that your own user is in that group"
     yield node_finding(
         title=f"Every user is an administrator: Symphony on {listing(found)} is in bootstrap mode",
         detail="Neither rbac.admin_group nor rbac.admin_subject is set."
@@ -72,7 +74,7 @@ def bootstrap_mode(cluster: Cluster) -> Iterator[Finding | Gap]:
             EvidenceEntry(node, _where(config, "rbac.admin_group"), "an administrator group or subject", "none")
             for node, config in found.items()
         ),
-        remedies=_edit(cluster, found, change, SettingChange("rbac.admin_group")),
+        remedies=_edit(cluster, found, change, SettingChange("rbac.admin_group"), precondition),
         decision="Decide which users are administrators",
     )
 
@@ -86,6 +88,7 @@ class _Doubt(Struct, frozen=True):
     expected: str
     change: str
     value: str = ""
+    precondition: str = ""
 
 
 _NO_VERIFICATION = _Doubt(
@@ -93,9 +96,9 @@ _NO_VERIFICATION = _Doubt(
     "turns off TLS verification of the OIDC provider",
     "Anybody between Symphony and the provider can pose as the provider, and log in as any user.",
     "false",
-    "set oidc.tls_skip_verify to false. First make sure that the node trusts the provider's certificate, or "
-    "nobody can log in",
+    "set oidc.tls_skip_verify to false",
     "false",
+    "Make sure that the node trusts the provider's certificate, or all logins will fail",
 )
 _NO_FLAG = _Doubt(
     "oidc.tls_skip_verify",
@@ -110,12 +113,12 @@ _SCHEME = _Doubt(
     "begins with a scheme",
     "Symphony's reference says that it adds https:// itself, but one of its samples has the scheme too.",
     "HOST/PATH",
-    "if logins fail, remove the scheme from oidc.issuer",
+    "remove the scheme from oidc.issuer if logins fail",
 )
 _NO_ISSUER = _Doubt(
     "oidc.issuer",
     "is not the address of a provider",
-    "Symphony cannot find the OIDC provider, so nobody can log in.",
+    "With this value, Symphony will not find the OIDC provider, and logins will fail.",
     "HOST/PATH",
     "set oidc.issuer to the host and path of the provider, without https://",
 )
@@ -168,15 +171,17 @@ def oidc_doubtful(cluster: Cluster) -> Iterator[Finding | Gap]:
             detail=doubt.consequence,
             subject=Subject("setting", f"{_FILE}/{doubt.key}"),
             evidence=(_entry(node, configs[node], doubt) for node in nodes),
-            remedies=_edit(cluster, nodes, doubt.change, setting),
+            remedies=_edit(cluster, nodes, doubt.change, setting, doubt.precondition),
         )
 
 
-def _edit(cluster: Cluster, nodes: Iterable[str], change: str, setting: SettingChange) -> Remedy:
+def _edit(cluster: Cluster, nodes: Iterable[str], change: str, setting: SettingChange, precondition: str) -> Remedy:
     """Edit the file. It must stay equal on all nodes, also on those whose files were not read."""
     unread = [node.name for node in cluster.nodes if isinstance(node.symphony_config, Missing)]
-    return edit(
-        _FILE, nodes, f"{change}. Make the same change on {listing(unread)}" if unread else change, setting=setting
+    return replace(
+        edit(_FILE, nodes, change, setting=setting),
+        preconditions=(precondition,) if precondition else (),
+        follow_ups=(f"Make the same change on {listing(unread)}",) if unread else (),
     )
 
 

@@ -66,7 +66,7 @@ def no_memory_for_mirrors(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield node_finding(
         title=f"{listing(nodes)} {verb(len(nodes), 'has', 'have')} no memory for the mirrors of users: "
         "jetstream.max_mem is 0",
-        detail="Users read Symphony's state through mirrors in memory, which these servers cannot hold.",
+        detail="Users read Symphony's state through mirrors in memory, which a server with this limit cannot hold.",
         subject=Subject("setting", "nats.config/jetstream.max_mem"),
         evidence=(EvidenceEntry(node, places[node], "a memory limit above 0", "0") for node in nodes),
         remedies=restart(nodes, "nats.config has a limit now, which the server reads at its start")

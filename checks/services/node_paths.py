@@ -83,7 +83,7 @@ def websocket_refuses_browsers(cluster: Cluster) -> Iterator[Finding | Gap]:
         )
         yield node_finding(
             title=f"{listing(refused)} {verb(len(refused), 'refuses', 'refuse')} WebSockets from pages of {origin}",
-            detail="The user interface loads but does not connect.",
+            detail="The user interface will load but not connect.",
             subject=Subject("setting", "nats.config/websocket.allowed_origins"),
             evidence=(
                 EvidenceEntry(name, f"{each.url}, stage {each.stage}", "HTTP 101", "HTTP 403")
@@ -104,7 +104,7 @@ def _demands_certificate(paths: list[ClientPath], public: list[ClientPath]) -> F
     changes = [SettingChange(f"websocket.tls.{key}", "unset") for key in ("verify", "verify_and_map")]
     return node_finding(
         title=f"{listing(nodes)} {verb(len(nodes), 'demands', 'demand')} a client certificate on the WebSocket port",
-        detail="Browsers have none, so the user interface does not connect."
+        detail="Browsers have none, so the user interface will not connect."
         + ("" if is_certain else " If a load balancer presents one, use --url to try it."),
         subject=Subject("setting", "nats.config/websocket.tls.verify"),
         evidence=(
@@ -159,7 +159,7 @@ def advertised_address_fails(cluster: Cluster) -> Iterator[Finding | Gap]:
             change = "set client_advertise to an address at which clients reach this node, or remove it"
             yield node_finding(
                 title=f"{node.name} advertises {address} to clients, which {symptom}",
-                detail=f"Clients that lose their server cannot reconnect to {node.name} at this address.",
+                detail=f"Clients that lose their server will not reach {node.name} at this address.",
                 evidence=EvidenceEntry(node.name, f"connect_urls, stage {path.stage}", "a greeting", symptom),
                 remedies=edit("nats.config", (node.name,), change, setting=SettingChange("client_advertise")),
             )
@@ -185,7 +185,7 @@ def _behind_nat(cluster: Cluster, urls: list[str]) -> Iterator[Finding]:
         change = "set client_advertise to the name and published port of that node's host"
         yield node_finding(
             title=f"{listing(outer)} advertise only internal addresses; clients get {listing(urls, 3)}",
-            detail="They are behind NAT, as in containers. A client that was given one node cannot fail over.",
+            detail="They are behind NAT, as in containers. A client that was given one node may not fail over.",
             subject=Subject("setting", "nats.config/client_advertise"),
             evidence=(EvidenceEntry(name, "connect_urls", hosts, listing(urls)) for name, hosts in outer.items()),
             remedies=edit("nats.config", outer, change, setting=SettingChange("client_advertise")),
@@ -205,7 +205,7 @@ def _bypass(cluster: Cluster) -> Iterator[Finding]:
             nodes = tuple(node.name for node in cluster.nodes)
             yield node_finding(
                 title="The servers hand browsers addresses that bypass the load balancer",
-                detail="A browser that loses its connection tries them in vain, and reconnects later. "
+                detail="A browser that loses its connection will try them in vain first. "
                 "If all clients use the load balancer, set no_advertise: true in the cluster block of nats.config.",
                 subject=Subject("setting", "nats.config/cluster.no_advertise"),
                 nodes=nodes,

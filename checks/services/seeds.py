@@ -87,7 +87,7 @@ def _restrict(found: dict[str, FileAccess]) -> Remedy:
     for node, access in found.items():
         # Symphony may be one of the other users, as with a file of root
         if access.server_user is None:
-            heading = f"Make the user that runs Symphony the owner of {access.path}. Then run chmod o= on it"
+            heading = f"Make the user that runs Symphony the owner of {access.path}, and run chmod o= on it"
             steps.append(ByHand(node=node, heading=heading))
             continue
         new_owner = None if access.server_user in {0, access.owner} else access.server_user

@@ -133,12 +133,12 @@ def _unhealthy(node: Node, seen: Seen[Ui], bad: list[UiAnswer]) -> Finding:
         detail=(
             "The instance is up, but a component that it needs is not."
             if pings
-            else "Users that the load balancer sends to this node get an error."
+            else "Users that the load balancer sends to this node may get an error."
         ),
         evidence=(EvidenceEntry(node.name, f"{seen.value.address}{each.path}", "200", _actual(each)) for each in bad),
         remedies=(restart((node.name,), "its components then connect again"), inspection)
         if pings
-        else (inspection, restart((node.name,), "do this if the log shows no other cause")),
+        else (inspection, restart((node.name,), condition="the log shows no other cause")),
     )
 
 

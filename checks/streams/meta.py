@@ -37,7 +37,7 @@ from ..common.route_targets import address_of, are_connected, host_of, is_loopba
 from ..common.streams import running_meta_stores
 from ..common.unread import read_first
 from ..common.wording import listing, verb
-from ..remedies.commands import CHECK_SERVERS, lost_peers, remove_peer, rescue
+from ..remedies.commands import CHECK_SERVERS, remove_peer, rescue
 from ..remedies.lost_machines import replace_machines
 from ..remedies.replacing import form_again, has_no_stream
 
@@ -137,7 +137,7 @@ def meta_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterator
             *(_try_packets(cluster, without[0]) if len(named) == 1 else ()),
             CHECK_SERVERS,
             # behind a gateway that is down, the other peers may have a leader: a forced quorum would be a second one
-            *((rescue(len(leaders) // 2 + 1, lost_peers(cluster)),) if is_alone and lacks_majority else ()),
+            *(rescue(cluster, len(leaders) // 2 + 1) if is_alone and lacks_majority else ()),
         ),
     )
 

@@ -116,6 +116,11 @@ def differing_settings(node: Node) -> list[EffectiveSetting]:
     return [setting for setting in effective_settings(node).values() if setting.differs and setting.key != ROUTE_TLS]
 
 
+def pending_settings(node: Node) -> list[EffectiveSetting]:
+    """Return the settings that a server still has from a former state of its nats.config."""
+    return [setting for setting in differing_settings(node) if setting.origin is Origin.FORMER_FILE]
+
+
 def file_state(node: Node) -> FileState:
     """Compare nats.config with the configuration that the server has loaded."""
     if not isinstance(node.nats_config, Seen) or not isinstance(node.server, Seen):

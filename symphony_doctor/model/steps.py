@@ -327,6 +327,10 @@ class Inspect(Run, frozen=True):
         return True
 
 
+class Resume(Run, frozen=True):
+    """A program that lets a suspended server go on. `fix` restarts a server that still hangs afterwards."""
+
+
 class ReadLog(RemedyStep, frozen=True):
     """Show the last ``lines`` of Symphony's log, or the lines that ``grep`` finds with these arguments."""
 
@@ -362,7 +366,7 @@ class Verbatim(RemedyStep, frozen=True):
 AnyStep: TypeAlias = (
     Stop | Start | Restart | OkToStop | Move | MoveAside | MakeDirectory | CopyFiles | CopyConfiguration | Edit | Wait
     | Pause | Nats | ScaleStream | Doctor | Run | Inspect | ReadLog | ByHand | Verbatim | DeriveConfiguration
-    | MoveTorn | ChangeOwner
+    | MoveTorn | ChangeOwner | Resume
 )  # fmt: skip
 
 WAIT_HEALTHY: Final = Command(

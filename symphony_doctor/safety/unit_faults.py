@@ -31,6 +31,8 @@ class UnitFault(Struct, frozen=True):
     correction: str
     blocks_start: bool = True
     """the server does not start, or does not return to its cluster with its data"""
+    precondition: str = ""
+    """what must be done before the correction"""
 
 
 def unit_faults(cluster: Cluster, node: Node) -> tuple[UnitFault, ...]:
@@ -120,7 +122,7 @@ class _Review:
             yield UnitFault("User", f"names the user {user}, which is not in /etc/passwd", correction)
         elif owner == _agreed(witness.user for witness in self._witnesses):
             blocks_start = user != "root" and not self._works_with("user")
-            yield UnitFault("User", f"runs Symphony as {user}, but {owner} owns its data", correction, blocks_start)
+            yield UnitFault("User", f"runs Symphony as {user} instead of {owner}", correction, blocks_start)
 
     def _working_directory(self) -> Iterator[UnitFault]:
         directory = self._unit.working_directory
@@ -166,9 +168,10 @@ class _Review:
             has_their_store = _has_relative_data(self._config) and shares_store
             if is_theirs and (self._config is None or has_their_store):
                 correction = f"set WorkingDirectory={own[0]}"
-                if self._works_with("working_directory"):
-                    correction += f". Stop {self._node.name} first, at once: two servers destroy one store"
-                yield UnitFault("WorkingDirectory", f"works in {directory}, with the data of {other.name}", correction)
+                stop = f"Stop {self._node.name} at once: two servers destroy one store"
+                precondition = stop if self._works_with("working_directory") else ""
+                problem = f"works in {directory}, with the data of {other.name}"
+                yield UnitFault("WorkingDirectory", problem, correction, precondition=precondition)
 
     def _depends_on_directory(self) -> bool:
         """Tell whether each peer works in its own data directory. Without peers, the log must show a relative store."""

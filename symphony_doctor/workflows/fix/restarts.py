@@ -16,7 +16,7 @@ from symphony_doctor.model.lookup import hangs, node_of
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.plan import Outcome, PlannedRestart, PlannedStep, Verdict
 from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.model.steps import AnyStep, OkToStop, Wait
+from symphony_doctor.model.steps import AnyStep, OkToStop, Resume, Wait
 from symphony_doctor.model.words import join_names
 from symphony_doctor.operations.processes import resume
 from symphony_doctor.repairs.plan import first_remedy
@@ -104,6 +104,8 @@ def restarts_of(steps: Iterable[AnyStep]) -> dict[str, Operation]:
             break
         if step.operation in {Operation.START, Operation.RESTART} and step.node is not None:
             operations[step.node] = step.operation
+        elif isinstance(step, Resume) and step.node is not None:
+            operations[step.node] = Operation.RESTART  # which begins with the attempt to resume
         elif step.only_reads:
             inspected.add(step.node)
         elif not isinstance(step, Wait | OkToStop):

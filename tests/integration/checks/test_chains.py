@@ -103,7 +103,7 @@ def test_sv016_fault_websocket_port(start: Callable[..., Lab]) -> None:
         connect()
     (found,) = roots(lab, *Doctor(lab).arguments("both"))
     assert (found["code"], found["nodes"]) == ("SV016", ["node2"])
-    assert found["detail"].endswith("Clients refuse the WebSocket port.")
+    assert found["detail"].endswith("Clients may refuse the WebSocket port.")
 
     complete_and_restart(1)
     connect()

@@ -106,6 +106,8 @@ class _Source:
                 title = _argument(call, 0, "title")
                 if isinstance(title, ast.Name) and len(values := _assigned(title, body)) == 1:
                     title = ast.JoinedStr([values[0], title])  # the function can append to it
+                elif isinstance(title, ast.Name) and (later := _first_follow_up(call)):
+                    title = ast.JoinedStr([title, ast.Constant(". Then: "), later])  # only these words are constant
                 yield name if len(changing) == 1 else f"{name}#{number}", _pattern(title)
 
     def _reached(self, module: str, start: ast.AST) -> Iterator[tuple[str, str, ast.AST]]:
@@ -167,6 +169,12 @@ def _argument(call: ast.AST, place: int, name: str) -> ast.AST:
     assert isinstance(call, ast.Call)
     named = [each.value for each in call.keywords if each.arg == name]
     return named[0] if named else call.args[place]
+
+
+def _first_follow_up(remedy: ast.AST) -> ast.expr | None:
+    assert isinstance(remedy, ast.Call)
+    values = (each.value for each in remedy.keywords if each.arg == "follow_ups")
+    return next((value.elts[0] for value in values if isinstance(value, ast.Tuple)), None)
 
 
 def _commands(remedy: ast.AST, body: ast.AST) -> ast.AST:

@@ -359,5 +359,5 @@ _BY_HAND: tuple[tuple[str, Callable[[Lab, dict[str, Any]], None]], ...] = (
     (r"(Issue|Renew|Reissue) the certificate", _issue_certificates),
     (r"(Issue|Renew|Reissue) the account's JWT", _issue_account),
     (r"[Rr]eissue the accounts' JWTs", _issue_accounts),
-    (r"if the network works", _mend_network),
+    (r"If: the network works", _mend_network),
 )

@@ -185,6 +185,7 @@ ELSEWHERE: Mapping[str, str] = {
         "tests/integration/checks/test_accounting.py",
     ),
     **dict.fromkeys(("CF018 restart", "CO008 _finding"), "tests/integration/checks/test_running_settings.py"),
+    "CF011 _revert": "tests/integration/checks/test_running_settings.py",
     "SV014 restart": "tests/integration/checks/test_stuck_changes.py",
     **dict.fromkeys(
         ("LB005 _reload", "LB006 _reload", "LB007 _reload", "UI003 edit", "UI004 edit"),

@@ -211,7 +211,7 @@ _FURTHER = (
     Scenario("stray-file", (step(faults.stray_file, "node2"),), info=True),
     Scenario("jwt-lost-on-all", (step(faults.jwt_lost, "bob"),)),
     Scenario("jwt-of-another-operator", (faults.foreign_jwt,)),
-    Scenario("system-account-changed", (faults.system_account_changed,), remedies={"ID008": "If you have changed"}),
+    Scenario("system-account-changed", (faults.system_account_changed,), remedies={"ID008": "Stop "}),
     Scenario("meta-group-lost", (faults.meta_group_lost,), gone=_MIRRORS),
     Scenario(
         "meta-group-lost-with-a-node-behind",
@@ -258,7 +258,7 @@ _FURTHER = (
     Scenario(
         "two-machines-lost-for-good",
         (step(faults.lost_for_good, "node2", "node3"),),
-        remedies={"QU001": "Last resort"},
+        remedies={"QU001": "Force a quorum"},
     ),
 )
 

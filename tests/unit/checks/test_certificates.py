@@ -78,10 +78,10 @@ def test_sv003_fault_one_finding_a_certificate() -> None:
     assert found(cluster) == [(("node1", "node2", "node3"), Severity.WARNING)]
     finding = judge("SV003", cluster).findings[0]
     assert finding.subject == Subject("certificate", "one")
-    assert finding.remedies[0].title.endswith("restart Symphony there, one node at a time")
+    assert finding.remedies[0].follow_ups == ("Restart Symphony there, one node at a time",)
     finding = judge("SV003", shown(*entries, nodes=("node1", "node2"))).findings[0]
-    assert finding.remedies[0].title.endswith("one node at a time")
-    assert judge("SV003", shown(*entries)).findings[0].remedies[0].title.endswith("then restart Symphony there")
+    assert finding.remedies[0].follow_ups[0].endswith("one node at a time")
+    assert judge("SV003", shown(*entries)).findings[0].remedies[0].follow_ups == ("Restart Symphony there",)
 
 
 def test_sv003_fault_by_the_servers_word() -> None:

@@ -74,7 +74,7 @@ def test_a_public_certificate_needs_no_comparison() -> None:
     public = alone(INTERMEDIATE, is_public=True, issuer_url="http://ca.invalid/i.der")
     finding = only("SV016", presenting(public, public, public))
     assert finding.title == "The certificate chains of node1, node2 and node3 are incomplete"
-    assert ["http://ca.invalid/i.der" in each.title for each in finding.remedies] == [True]
+    assert ["http://ca.invalid/i.der" in each.preconditions[0] for each in finding.remedies] == [True]
 
 
 @pytest.mark.parametrize(("others", "remedies"), [(WHOLE, 1), (DIRECT, 2)])
@@ -86,7 +86,7 @@ def test_clients_that_refuse_an_incomplete_chain_are_not_blamed() -> None:
     line = "[ERR] 10.0.0.7:5 - cid:9 - TLS handshake error: remote error: tls: unknown certificate authority"
     cluster = with_log(presenting(DIRECT, alone(INTERMEDIATE), DIRECT), *((ago, line) for ago in (9, 6, 3)))
     assert list(causes(cluster, "SV011", "SV016").values()) == ["SV016"]
-    assert only("SV011", cluster).remedies[0].title.startswith("If an intermediate CA signed the certificate, append")
+    assert only("SV011", cluster).remedies[0].condition == "an intermediate CA signed the certificate"
 
 
 def is_refused(cluster: Cluster, node: str) -> bool:

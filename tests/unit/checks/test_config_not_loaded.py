@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.api import Cluster, LogEvent, LogKind, Missing, Running, Seen, State, StreamDirectory
+from symphony_doctor.api import Cluster, LogEvent, LogKind, Missing, Running, Seen, Setting, State, StreamDirectory
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.testing import NOW, changed, healthy, installed_checks, judge, log
 
-from .configurations import digests
+from .configurations import digests, with_config
 from .judging import only, silent, skipped
 
 REASON = "config reload not supported for Websocket"
@@ -60,7 +60,39 @@ def test_cf011_refused_reload() -> None:
         finding = only("CF011", cluster)
         assert finding.title == "The server of node2 refused to reload nats.config"
         assert REASON in finding.detail
-        assert finding.remedies[0].title.startswith("Restart Symphony on node2")
+        revert, restart = finding.remedies
+        assert revert.title == "Undo the last edit of nats.config on node2"
+        assert restart.title.startswith("Restart Symphony on node2")
+        assert restart.condition == "the edit is intended"
+
+
+def edited(cluster: Cluster, written: dict[str, str]) -> Cluster:
+    """Let all servers run with max_connections 100, and write a value into the files of some nodes."""
+    for node in cluster.nodes:
+        server = replace(node.server.get(), settings=(("max_connections", "100"),))
+        setting = Setting(("max_connections",), written.get(node.name, "100"), "nats.config:9")
+        config = replace(node.nats_config.get(), settings=(*node.nats_config.get().settings, setting))
+        cluster = changed(cluster, node.name, server=Seen(server, "VARZ"), nats_config=Seen(config, config.path))
+    return cluster
+
+
+@pytest.mark.parametrize(
+    ("written", "first"),
+    [
+        ({"node2": "5"}, "Set max_connections back to 100 in nats.config on node2"),
+        ({"node2": "500"}, "Restart Symphony on node2: it then loads nats.config"),
+        ({"node1": "5", "node2": "5", "node3": "5"}, "Restart Symphony on node2: it then loads nats.config"),
+    ],
+    ids=["against the peers", "a higher limit", "on all nodes"],
+)
+def test_the_first_remedy_does_not_apply_an_edit_that_the_peers_contradict(written, first):
+    cluster = edited(digests("sha256:1", "sha256:2", written_after=60), written)
+    assert only("CF011", cluster).remedies[0].title == first
+
+
+def test_a_file_that_was_put_back_after_a_refused_reload_needs_only_a_restart():
+    cluster = with_config(refused(), "node2", written_at=NOW - 10)
+    assert [remedy.title[:25] for remedy in only("CF011", cluster).remedies] == ["Restart Symphony on node2"]
 
 
 def test_cf011_refused_as_the_file_is_wrong() -> None:

@@ -191,7 +191,7 @@ def test_cf002_fault_each_way_has_its_remedy() -> None:
         cluster, "node2", nats_config=off, jetstream=reported, jetstream_enabled=Seen(value=False, where="nats.config")
     )
     in_the_file = only("CF002", cluster)
-    assert in_the_file.detail == "node2 has no stream replicas and does not count toward the quorum."
+    assert in_the_file.detail == "Without JetStream, node2 cannot serve stream replicas or vote for the quorum."
     assert [remedy.title[:26] for remedy in in_the_file.remedies] == ["Edit nats.config on node2:"]
 
 
@@ -220,9 +220,27 @@ def test_cf001_fault_in_what_the_file_says() -> None:
     config = replace(node.nats_config.value, problems=problems)
     finding = only("CF001", changed(cluster, "node2", nats_config=Seen(config, config.path)))
     assert finding.detail == "n/nats.config:3:1: no number."
-    correct, inspection = finding.remedies
-    assert correct.title == "Edit nats.config on node2: correct line 3. Then restart Symphony there"
-    assert inspection.lines[0] == "ls -l n/nats.config"
+    (correct,) = finding.remedies
+    assert correct.title == "Edit nats.config on node2: correct line 3, and restart Symphony there"
+
+
+@pytest.mark.parametrize(("lacking_on", "is_named"), [(("node2",), True), (("node2", "node3"), False), ((), False)])
+def test_a_refused_file_names_the_setting_that_only_it_lacks(tmp_path, lacking_on, is_named):
+    tree = Tree(tmp_path)
+    for name in {"node1", "node2", "node3"}.difference(lacking_on):
+        tree.edit(name, "nats.config", lambda text: text + "\nmax_payload: 2MB\n")
+    tree.edit("node2", "nats.config", lambda text: text + "\nmax_paylod: 2MB\n")
+    finding = only("CF001", tree.cluster())
+    assert finding.detail.startswith("It lacks max_payload, which the other nodes have.") == is_named
+    assert ("restore max_payload" in finding.remedies[0].title) == is_named
+
+
+def test_a_file_that_does_not_exist_is_restored_and_not_corrected(tmp_path):
+    tree = Tree(tmp_path)
+    (tree.directory("node2") / "nats.config").unlink()
+    (remedy,) = only("CF001", tree.cluster()).remedies
+    assert remedy.title.startswith("Restore nats.config on node2")
+    assert remedy.is_last_resort
 
 
 def test_cf001_fault_in_an_included_file() -> None:
@@ -233,7 +251,7 @@ def test_cf001_fault_in_an_included_file() -> None:
     config = cluster.nodes[1].nats_config.get()
     wrong = replace(config, problems=(ConfigProblem("/n/accounts.conf:7:1", "no number"),))
     remedy = only("CF001", changed(cluster, "node2", nats_config=Seen(wrong, config.path))).remedies[0]
-    assert "Edit /n/accounts.conf on node2: correct line 7." in remedy.title
+    assert "Edit /n/accounts.conf on node2: correct line 7," in remedy.title
     assert remedy.lines[0] == "# Edit /n/accounts.conf line 7"
 
 
@@ -254,7 +272,8 @@ def test_cf001_fault_a_new_machine_gets_the_files_of_another_node(tmp_path: Path
     finding = only("CF001", tree.cluster())
     assert finding.title == "node2 has neither symphony.config nor nats.config"
     remedy = finding.remedies[0]
-    assert remedy.title.startswith("If the machine of node2 is new: Copy symphony.config and nats.config from node1")
+    assert remedy.title.startswith("Copy symphony.config and nats.config from node1")
+    assert remedy.condition == "the machine of node2 is new"
     assert f"ssh node1 sudo cat {tmp_path}/node1/nats.config" in remedy.lines[1]
 
 

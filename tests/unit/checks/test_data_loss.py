@@ -178,7 +178,7 @@ def test_dl001_fault_another_system_account_before_the_start(tree: Tree) -> None
     for name in NODES:
         (store(tree, name) / former).rename(store(tree, name) / other)
     (restore,) = only("DL001", tree.cluster()).remedies
-    assert f"system_account {other}" in restore.title
+    assert f"system_account {other}" in restore.text
     assert not any(" mv " in line for line in restore.lines)
 
 
@@ -207,7 +207,7 @@ def test_dl001_fault_another_system_account_while_the_servers_run() -> None:
         cluster = changed(cluster, node.name, server=Seen(server, "VARZ"), store=Seen(kept, "storage"))
     finding = only("DL001", cluster)
     assert finding.nodes == NODES
-    assert "system_account" in finding.remedies[0].title
+    assert "system_account" in finding.remedies[0].text
 
 
 def test_dl001_fault_a_bucket_made_while_the_node_ran_alone(tree: Tree) -> None:

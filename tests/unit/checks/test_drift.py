@@ -358,7 +358,7 @@ def test_a_key_that_most_nodes_do_not_set_is_removed(tmp_path: Path) -> None:
     edit_json(tree, "node3", extra={"color": "red"})
     cluster = tree.cluster()
     changes = {each.subject.name: each.remedies[0].title.partition(": ")[2] for each in found("CF009", cluster)}
-    end = ". Then restart Symphony there"
+    end = ", and restart Symphony there"
     assert changes == {
         "nats.config/max_payload": f"remove max_payload{end}",
         "nats.config/mqtt.ack_wait": f"remove the mqtt block{end}",

@@ -203,7 +203,7 @@ def test_sv020_near_miss_an_upgrade_changes_nothing():
 def test_a_reload_can_turn_off_what_only_an_option_has_enabled():
     cluster = with_config(with_option(healthy(), "node2", "-js", "jetstream.enabled", "true"), "node2", jetstream=None)
     cluster = changed(cluster, "node2", jetstream_enabled=Seen(value=False, where="JSZ"))
-    assert only("CF002", cluster).title == "JetStream is off on node2"
+    assert only("CF002", cluster).title == "JetStream is off in nats.config on node2"
     assert only("CF002", with_server(cluster, "node2", config_loaded_at=NOW - 9)).title.endswith("after a reload")
 
 

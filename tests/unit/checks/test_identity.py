@@ -68,7 +68,7 @@ def test_id001_fault_copies_in_a_tie_from_the_node_with_the_most_data() -> None:
         cluster = wizard(cluster, node, letter, streams=streams)
     cluster = changed(cluster, "node5", operator=Missing(State.DENIED, "permission denied"), directory="/node5")
     (remedy,) = only("ID001", cluster).remedies
-    assert remedy.title == "Find out why the files of node5 cannot be read. They show which node must change"
+    assert remedy.title == "Find out why the files of node5 cannot be read: they show which node must change"
     remedy = only("ID001", changed(cluster, "node5", running=Seen(Running(up=False, how="refused"), ""))).remedies[0]
     assert remedy.title.startswith("Copy symphony.config and nats.config from node3 to node1 and node2,")
     commands = [each for each in remedy.commands if isinstance(each, Command)]
@@ -133,7 +133,7 @@ def test_data_of_the_other_identity_is_saved_before_and_restored_afterwards() ->
         store=Seen(store, "node2/storage"),
     )
     (remedy,) = only("ID004", cluster).remedies
-    assert remedy.title.startswith("Back up 1 stream of node2 first")
+    assert "Back up 1 stream of node2" in remedy.preconditions
     lines = [" ".join(each.arguments) for each in remedy.commands if isinstance(each, Command)]
     saved = next(at for at, line in enumerate(lines) if line.startswith("nats account backup"))
     copied = next(at for at, line in enumerate(lines) if line.startswith("scp"))

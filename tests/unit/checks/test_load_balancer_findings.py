@@ -63,7 +63,7 @@ def test_what_to_change_is_said_for_each_program(code: str, name: str, subject: 
     remedy = finding.remedies[0]
     where = finding.evidence[0].where
     assert finding.subject == Subject("setting", f"proxy.conf: {subject}")
-    assert remedy.title == f"Edit {where} on the load balancer: {what}. Then test and reload"
+    assert remedy.text == f"Edit {where} on the load balancer: {what}. Then: Test the file, and reload"
     assert remedy.lines[0] == f"# Edit proxy.conf line {where.partition(':')[2]}"
     assert remedy.lines[1].startswith(f"sudo {test}")
     assert remedy.lines[1].endswith(f"&& sudo systemctl reload {name.partition('/')[0]}")

@@ -125,7 +125,7 @@ def test_lb001_says_what_is_wrong_with_an_upstream(servers: tuple[str, ...], tit
     text = http(upstream("ws", *servers, method="ip_hash;"), location("/ws", "http://ws"))
     (found,) = findings("LB001", on_three_hosts(), text)
     assert (found.title, found.subject) == (title, Subject("setting", "proxy.conf: upstream ws"))
-    assert f": {remedy}. Then test and reload" in found.remedies[0].title
+    assert f": {remedy}. Then: Test the file, and reload" in found.remedies[0].text
 
 
 def test_lb001_names_node_address_and_line() -> None:

@@ -64,7 +64,7 @@ def test_cf007_fault_one_node_uses_a_port_twice(host: str | None) -> None:
     assert finding.title == "node2 uses port 4222 twice (client and WebSocket)"
     assert (
         finding.remedies[0].title
-        == "Edit nats.config on node2: set another WebSocket port, such as 4223. Then restart Symphony there"
+        == "Edit nats.config on node2: set another WebSocket port, such as 4223, and restart Symphony there"
     )
 
 
@@ -183,7 +183,7 @@ def test_cf007_a_route_port_is_changed_in_the_routes_of_the_others_too() -> None
     remedy = only("CF007", with_config(cluster, "node3", cluster=block)).remedies[0]
     assert remedy.title == (
         "Edit nats.config on node3: set a route port that no other node on this host uses, such as 6224, "
-        "and change it in the routes of the other nodes. Then restart Symphony there"
+        "and change it in the routes of the other nodes, and restart Symphony there"
     )
 
 
@@ -197,8 +197,8 @@ def test_cf007_ui_ports_of_one_host() -> None:
     assert (finding.subject.name, finding.nodes) == ("port 8080", ("node1", "node2"))
     assert [entry.where for entry in finding.evidence] == ["/node1/symphony.config:2:3", "/node2/symphony.config"]
     assert finding.remedies[0].title == (
-        "Edit symphony.config on node2: set a UI port that no other node on this host uses, such as 8081. "
-        "Then restart Symphony there"
+        "Edit symphony.config on node2: set a UI port that no other node on this host uses, such as 8081, "
+        "and restart Symphony there"
     )
 
 

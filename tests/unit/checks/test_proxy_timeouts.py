@@ -170,7 +170,7 @@ def test_the_severity_of_tls_termination_follows_from_the_nodes() -> None:
     clusters = (configured({}, tls=True), configured({}), configured({"allow_non_tls": "true"}, tls=True))
     found = [each for cluster in clusters for each in findings("LB004", cluster, ENDS_TLS)]
     assert [each.severity for each in found] == [Severity.ERROR, Severity.WARNING, Severity.INFO]
-    assert "then not encrypted" in found[1].remedies[0].title
+    assert "not encrypted" in found[1].remedies[0].costs[0]
 
 
 def test_lb004_near_miss_tls_on_both_sides() -> None:

@@ -9,12 +9,13 @@ from symphony_doctor.changes.restarter import operation_for
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Seen, State
-from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.finding import Risk, Severity
 from symphony_doctor.model.instance import Instance
 from symphony_doctor.model.jetstream import Assignment, MetaStore, MetaView, Replica
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.server import Running
 from symphony_doctor.testing import SYSTEM, USER, changed, healthy, judge
+from symphony_doctor.workflows.fix.restarts import restarts_of
 
 from .judging import jetstream_of, only, silent, skipped, with_log
 
@@ -132,7 +133,7 @@ def test_qu003_near_miss_ghost_in_the_meta_group() -> None:
 @pytest.mark.parametrize(
     ("nodes", "detail"),
     [
-        (2, "If one of the two nodes fails, the quorum is lost: all writes stop."),
+        (2, "If one of the two nodes fails, the quorum will be lost, and writes will stop."),
         (4, "4 nodes tolerate 1 failed node, the same as 3 nodes."),
     ],
 )
@@ -189,6 +190,32 @@ def test_qu001_fault_tells_the_quorum_of_those_that_are_left() -> None:
         ("node4", "up: its server responds"),
         ("node5", "up: its server responds"),
     ]
+
+
+@pytest.mark.parametrize(("version", "offers"), [("2.15.1", [True]), ("2.12.4", [])])
+def test_a_forced_quorum_is_a_last_resort_for_servers_that_support_it(version, offers):
+    cluster = changed(down(healthy(), "node1", "node2"), "node3", version=Seen(version, "VARZ"))
+    remedies = only("QU001", cluster).remedies
+    assert [remedy.is_last_resort for remedy in remedies if remedy.action == "meta.rescue"] == offers
+
+
+def hanging(*names):
+    cluster = down(healthy(), *names)
+    for name in names:
+        cluster = changed(cluster, name, running=Seen(Running(up=False, how="no response", hangs=True), "INFO"))
+    return cluster
+
+
+def test_servers_that_the_quorum_needs_are_resumed_before_any_restart():
+    resume, restart, *_ = only("QU001", hanging("node1", "node2")).remedies
+    assert (resume.risk, resume.lines[0]) == (Risk.SAFE, "sudo systemctl kill --signal=CONT symphony")
+    assert restarts_of(resume.procedure) == {"node1": Operation.RESTART, "node2": Operation.RESTART}
+    assert restart.condition == "they still do not respond"
+    assert "Streams in memory can be lost" in restart.costs
+
+
+def test_a_server_that_hangs_is_restarted_if_that_loses_nothing():
+    assert only("QU002", hanging("node2")).remedies[0].title.startswith("Restart Symphony on node2")
 
 
 def test_qu001_near_miss_nobody_is_left_to_be_rescued() -> None:

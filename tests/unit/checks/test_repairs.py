@@ -44,10 +44,10 @@ def test_a_repair_is_told_what_it_is_for(code: str, cluster: Cluster, action: st
 @pytest.mark.parametrize(
     ("odd", "said"),
     [
-        (("node5",), "node5: copy resolver_preload from node1. Then restart Symphony there"),
+        (("node5",), "node5: copy resolver_preload from node1, and restart Symphony there"),
         (
             ("node4", "node5"),
-            "node4 and node5: copy resolver_preload from node1. Then restart Symphony there, one node at a time",
+            "node4 and node5: copy resolver_preload from node1, and restart Symphony there, one node at a time",
         ),
     ],
 )

@@ -51,7 +51,7 @@ def test_another_identity_on_all_nodes_is_the_only_root_cause_and_has_no_move(tr
     (root,) = diagnose(installed_checks(), cluster).roots
     (remedy,) = root.finding.remedies
     assert (root.code, root.finding.nodes, remedy.action) == ("ID008", NODES, None)
-    assert tree.identity.system.key in remedy.title
+    assert tree.identity.system.key in remedy.preconditions[0]
     assert {step.operation for step in remedy.procedure} == {None}
     assert Gate(cluster).objections(("node1",), Operation.START)
     assert "Restore these files first" in Prediction(cluster).obstacle(needs_quorum=False)

@@ -122,7 +122,9 @@ def test_sv008_near_miss_a_server_that_loads(lines: tuple[tuple[float, str], ...
     assert silent("SV008", cluster)
     finding = only("QU002", cluster)
     assert finding.title == "node2 is still loading: the quorum is at risk"
-    assert [each.title for each in finding.remedies] == ["Wait until node2 has loaded all streams. Do not restart it"]
+    assert [each.title for each in finding.remedies] == [
+        "Wait until node2 has loaded all streams, and do not restart it"
+    ]
 
 
 def test_sv008_near_miss_one_log_of_several_servers() -> None:

@@ -349,7 +349,7 @@ def test_rt003_near_miss_a_route_to_no_node_while_all_have_theirs_hides_no_other
     assert "The route to node2 at" in finding.title
     # the other nodes reach it at that very address
     assert [each.title for each in finding.remedies] == [
-        "Check from node1 whether the port is reachable. A firewall may block it"
+        "Check from node1 whether the port is reachable, or a firewall blocks it"
     ]
 
 

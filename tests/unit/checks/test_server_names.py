@@ -119,7 +119,7 @@ def test_rt004_fault_a_new_node_with_a_copied_store() -> None:
     (remedy,) = only(
         "RT004", changed(cluster, "new", server=Seen(replace(server, started_at=server.started_at + 60), "VARZ"))
     ).remedies
-    assert remedy.title.startswith("Check whether new, which started last,")
+    assert remedy.condition == "new, which started last, is a copy of the other node"
     assert not [each for each in remedy.commands if isinstance(each, Command) and each.operation is not None]
     (remedy,) = only("RT004", cluster).remedies
     assert remedy.title.startswith("Find out which of node1 and new had the name node1 first")

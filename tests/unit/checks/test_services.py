@@ -43,7 +43,7 @@ def test_ui001_says_what_is_wrong(statuses: tuple[int | None, ...], title: str) 
     assert finding.subject == Subject("node", "node2")
     up = statuses[0] == 200
     assert finding.detail.startswith(
-        "The instance is up" if up else "Users that the load balancer sends to this node get"
+        "The instance is up" if up else "Users that the load balancer sends to this node may get"
     )
     assert [entry.where for entry in finding.evidence] == [
         f"node2:8081{path}" for path, status in zip(PATHS, statuses, strict=True) if status != 200

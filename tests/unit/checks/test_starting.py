@@ -99,7 +99,7 @@ def test_the_reason_is_quoted_and_removed_before_the_start(text: str) -> None:
     finding = only("QU002", cluster)
     assert f"The log of node2 ends with: {text}." in finding.detail
     (remedy,) = finding.remedies
-    assert remedy.title.endswith("Then start Symphony on node2")
+    assert remedy.follow_ups == ("Start Symphony on node2",)
     commands = lines(finding).replace("'", "")
     assert commands.index(command) < commands.index("systemctl start symphony")
 
@@ -191,4 +191,4 @@ def test_damaged_states_of_a_majority_are_replaced_by_that_of_the_last_node() ->
     assert finding.remedies[0].title.startswith(
         "Replace the damaged meta group state on node2 and node3 with the state of node1"
     )
-    assert not any("move the damaged" in remedy.title for remedy in finding.remedies)
+    assert not any("move the damaged" in remedy.text.lower() for remedy in finding.remedies)

@@ -89,7 +89,7 @@ def test_sy001_without_the_block_nothing_is_guessed() -> None:
 
 def test_sy001_the_remedy_names_the_nodes_that_were_not_read() -> None:
     cluster = changed(with_settings({"rbac.admin_group": ""}), "node3", symphony_config=Missing.of(Reason.NO_DIRECTORY))
-    assert "Make the same change on node3" in only("SY001", cluster).remedies[0].title
+    assert "Make the same change on node3" in only("SY001", cluster).remedies[0].follow_ups
 
 
 def test_sy002_absent() -> None:

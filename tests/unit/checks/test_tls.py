@@ -144,11 +144,11 @@ def test_rt007_fault_a_certificate_for_servers_alone() -> None:
     """A public CA renewed a certificate without the usage clientAuth: its server cannot dial the others."""
     finding = only("RT007", with_usage(("client",), ("client",)))
     assert finding.title == "The route certificate of node2 lacks the key usage clientAuth"
-    assert finding.detail == "node2 cannot connect to the other nodes, but they can connect to it."
+    assert finding.detail == "New routes from node2 will fail, but the other nodes can connect to it."
     assert "openssl s_client -connect node2:6222" in finding.remedies[0].lines[0]
     finding = only("RT007", with_usage((), ("client",), Port.CLIENT))
     assert finding.detail.endswith("The next start loads the certificate.")
-    assert only("RT007", with_usage(("server",), ())).detail == "The other nodes cannot connect to node2."
+    assert only("RT007", with_usage(("server",), ())).detail == "New routes to node2 will fail."
 
 
 def test_rt007_near_miss_usages_of_other_ports() -> None:
@@ -242,7 +242,7 @@ def test_rt007_fault_says_who_dials_and_is_refused() -> None:
     """Of two nodes one refuses the other's certificate: their route hangs on the direction in which it was dialled."""
     shown = {"node1": certificate("node1"), "node2": certificate("other")}
     assert only("RT007", encrypted(healthy(2), shown)).detail == (
-        "It is valid for other. node1 refuses it and cannot connect to node2:6222. "
+        "It is valid for other. node1 will refuse it on each new connection to node2:6222. "
         "node2 can still connect to the other nodes."
     )
 

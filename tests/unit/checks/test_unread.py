@@ -43,7 +43,7 @@ def test_the_remedy_has_the_reason_of_a_failed_read(reason: Reason, title: str, 
     cluster = changed(healthy(), "node2", server=refused, nats_config=failure, directory="ssh://b/a")
     (remedy,) = only("ID007", cluster).remedies
     assert (remedy.title[: len(title)], remedy.lines) == (title, lines)
-    assert remedy.title.endswith(failure.why.rstrip("."))
+    assert failure.why.rstrip(".") in remedy.text
 
 
 def test_a_store_that_was_read_in_part_is_not_known_to_be_safe() -> None:
