@@ -14,6 +14,7 @@ from symphony_doctor.engine.ineffective import Ineffective, with_earlier_attempt
 from symphony_doctor.engine.lasting import run_lasting
 from symphony_doctor.engine.mute import mute
 from symphony_doctor.engine.overview import overview_of
+from symphony_doctor.engine.pending_edits import with_pending_edits
 from symphony_doctor.engine.rebuilds import with_rebuilds
 from symphony_doctor.engine.run import DEADLINE, Outcome
 from symphony_doctor.engine.safeguard import safeguard
@@ -103,6 +104,7 @@ def report_of(
         reviewed = (with_earlier_attempts(reported, cluster, ineffective) for reported in report.findings)
         report = replace(report, findings=tuple(reviewed))
     report = share_restart(mute(report, selected_checks, judging.mutes))
+    report = replace(report, findings=with_pending_edits(report.findings, cluster))
     renderer = Renderer(cluster, surroundings)
     findings, muted = (
         tuple(each.with_remedies(renderer.remedies(each.finding)) for each in some)

@@ -94,13 +94,14 @@ def _only_waiting(
 def _can_follow(item: ReportedFinding, check: Check, cause: ReportedFinding) -> bool:
     """Tell whether a finding is of a kind that its cause brings about.
 
-    The state of servers and the complaints in their logs follow other faults. A setting does so only from damage on
-    its own node. The settings and the content of streams stay as they are.
+    The state of servers and the complaints in their logs follow other faults. An error in a file does so only from
+    damage on its own node. The settings and the content of streams stay as they are.
     """
     if check.transient or Kind.LOG in check.needs or any(name in cause.finding.explains for name in _names(item)):
         return True
     is_about_files = bool(check.traits.from_damaged_files) or Kind.NATS_CONFIG in check.needs
-    return is_about_files and set(item.finding.nodes) <= set(cause.finding.nodes)
+    is_damage = is_about_files and item.severity >= Severity.ERROR
+    return is_damage and set(item.finding.nodes) <= set(cause.finding.nodes)
 
 
 def finding_id(code: str, finding: Finding) -> str:

@@ -47,6 +47,10 @@ def _nodes(report: Report) -> Fact | None:
     running = [node for node in nodes if node.state is NodeState.UP]
     if not running:
         return None
+    may_have_peers = report.has_unread_config or any(stream.num_replicas > 1 for stream in report.overview.streams)
+    if len(nodes) == 1 and may_have_peers:
+        count = Count("nodes-up", 1, 1, is_partial=True)
+        return Fact(f"{_node_group([nodes[0].name])} is up; its peers are unknown", is_complete=False, count=count)
     text = f"{len(running)} of {len(nodes)} {'is' if len(running) == 1 else 'are'} up"
     if unknown := [node.name for node in nodes if node.state is NodeState.UNKNOWN]:
         text += f"; the state of {_node_group(unknown)} is unknown"

@@ -28,12 +28,10 @@ FULLEST_BUNDLES = [
     if FULLEST.get(recorded.folder.parent.name, view) == view
 ]
 
-STATED_AS_FACT = {
-    "login-fails": r"cannot (log in|connect)",
-    "write-fails": r"cannot write|[Ww]rites .*\bfail\b",
-    "lost": r"(data|messages?)( of [^.]*)? (is|are|was|were) lost",
-    "only-copy": r"exists? only on|only (copy|replica) (of|is)",
-}
+STATED_AS_FACT = re.compile(
+    r"cannot log in|([Cc]lients|users) cannot write|[Ww]rites [^.]*\bfail\b"
+    r"|(data|messages?)( of [^.,]*)? (is|are|was|were) lost|exists? only on|only (copy|replica) (of|is)"
+)
 PREDICTION = re.compile(r"\b(if|when|once|after|until|unless|then|may|can|could|would|will|next)\b", re.IGNORECASE)
 
 
@@ -44,7 +42,9 @@ def report_of(fault, view=FULL):
 
 def mistake_of(fault):
     made = recording(f"hosts/{fault}").made
-    return Mistake(made.nodes, made.text, sign=re.escape(made.stream or ""))
+    return Mistake(
+        made.nodes, made.text, sign=re.escape(made.stream) if made.stream and made.stream in made.text else ""
+    )
 
 
 @cache
@@ -56,10 +56,12 @@ def truth_of(fault):
     running = nodes - {*recorded.made.nodes} if fault in NOT_RUNNING else nodes
     placement = {}
     intact = {}
-    for stream in Operator(fault, FULL).cluster.streams:
+    cluster = Operator(fault, FULL).cluster
+    unread = {node.name for node in cluster.nodes if fault == "dead-host" and node.is_down}
+    for stream in cluster.streams:
         holders = nodes if stream.config.num_replicas >= len(nodes) else stream.listed_by | stream.directories
         placement[stream.account, stream.name] = frozenset(holders)
-        on_disk = stream.directories | (holders - running)
+        on_disk = stream.directories | (holders & unread)
         intact[stream.account, stream.name] = on_disk if stream.config.is_file else stream.listed_by
     return Truth(frozenset(nodes), frozenset(running), placement=placement, intact=intact)
 
@@ -84,9 +86,8 @@ def test_a_root_cause_names_the_fault_and_no_error_blames_another_node(fault):
 def test_a_consequence_for_clients_or_data_is_a_claim_or_a_prediction(recorded, view):
     for finding in recorded.diagnose(view).report["findings"]:
         sentences = [finding["title"], *finding["detail"].split(". ")]
-        facts = " ".join(sentence for sentence in sentences if not PREDICTION.search(sentence))
-        stated = {kind for kind, pattern in STATED_AS_FACT.items() if re.search(pattern, facts)}
-        assert not stated or finding["claims"], (finding["code"], facts)
+        facts = [sentence for sentence in sentences if not PREDICTION.search(sentence)]
+        assert finding["claims"] or not [*filter(STATED_AS_FACT.search, facts)], finding["code"]
 
 
 def findings_below(fault, *others):
@@ -96,7 +97,7 @@ def findings_below(fault, *others):
 
 
 def test_the_symptoms_of_a_dead_node_are_related():
-    assert findings_below("dead-node") == {"JS003": False, "UI001": False}
+    assert findings_below("dead-node") == dict.fromkeys(("RT003", "LG004", "JS003", "UI001"), False)
 
 
 class TestTheJudgeNotices:

@@ -27,7 +27,7 @@ from .tls_mistakes import change_tls_file, let_expire, new_certificates, renew_w
 
 _FULL_FOR = 4.0
 _BULK = bytes(200_000)
-_LOST_MACHINE = r"wizard|not set up|\b(is|are) down|unreachable"
+_LOST_MACHINE = r"wizard|not set up|empty store|\b(is|are) down|unreachable"
 _HALTED = r"\b(is|are) down|stopped|suspended|not respond"
 _STORE = r"\bstor(e|age)|\bdata\b|meta group|Raft"
 

@@ -256,3 +256,15 @@ def test_only_findings_of_a_kind_or_of_a_severity_explain(
     because = Because(ROOT, Same.NODES, kind, severity)
     found = explain(outcomes((ROOT, (), (root,)), (LEAF, (because,), (finding("b", "node1"),))))
     assert (causes(found)[LEAF] == ROOT) is is_folded
+
+
+@pytest.mark.parametrize(
+    ("is_transient", "root_count", "only_waits"), [(True, 1, False), (False, 1, True), (True, 2, True)]
+)
+def test_a_finding_follows_its_cause_only_if_it_is_a_symptom_of_nothing_else(is_transient, root_count, only_waits):
+    roots = [finding(f"node{number}", f"node{number}") for number in range(root_count)]
+    leaf = check(LEAF, saying(finding(STREAM)), explained_by=(Because(ROOT, Same.CLUSTER),))
+    tip = check(TIP, saying(finding(STREAM)), explained_by=(Because(LEAF, Same.SUBJECT),))
+    checks = [check(ROOT, saying(*roots)), replace(leaf, transient=is_transient), replace(tip, transient=True)]
+    found = explain(run(checks, CLUSTER))
+    assert {item.code: item.only_waits for item in found} == {ROOT: False, LEAF: only_waits, TIP: only_waits}
