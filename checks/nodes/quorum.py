@@ -42,7 +42,7 @@ from ..remedies.network import dial_failure
 from ..remedies.replacing import form_again, has_no_stream
 from ..remedies.starting import bring_up, list_loading
 
-_CANNOT_START = on_same_node("JS037", "CF006", "CF007", "CF001", "ID005", "RT004", "K8001", "SV008")
+_CANNOT_START = on_same_node("JS037", "CF006", "CF007", "CF001", "CF015", "ID005", "RT004", "K8001", "SV008")
 """A node whose configuration or pod keeps its server from starting."""
 
 _EXPLAINED = (*(each for each in AT_RISK if each.code != "DL003"), *_CANNOT_START)

@@ -12,7 +12,7 @@ from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.overview import CopyState, NodeState, NodeView, Placement
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.model.report import Report, ReportedFinding, Status
-from symphony_doctor.model.traits import RequestEffect
+from symphony_doctor.model.traits import DamagedFiles, RequestEffect
 from symphony_doctor.reports._problems import root_id
 from symphony_doctor.reports._words import plural
 from symphony_doctor.reports.areas import area_of
@@ -61,8 +61,7 @@ def writes_of(report: Report) -> Writes:
         return Writes(WriteOutcome.FAILS, text, tuple(stopped))
     down = {node.name for node in report.overview.nodes if node.state is NodeState.DOWN}
     if obstacles := _possible_obstacles(findings, down):
-        if all(found.severity is Severity.WARNING and not found.finding.claims for found in obstacles):
-            # a warning neither shows that writes fail, nor leaves it certain that they work
+        if not any(map(_is_sign_of_failure, obstacles)):
             return Writes(WriteOutcome.UNKNOWN)
         return Writes(WriteOutcome.MAY_FAIL, f"{'some ' if writable else ''}clients may be unable to write")
     if not writable or report.is_narrowed or report.is_interrupted or report.results_of(Status.CRASHED):
@@ -108,6 +107,12 @@ def _possible_obstacles(findings: list[ReportedFinding], down: set[str]) -> list
         if not is_about_redundancy and not _spares_writes(found):
             obstacles.append(found)
     return obstacles
+
+
+def _is_sign_of_failure(found: ReportedFinding) -> bool:
+    """Tell whether a finding suggests that writes fail now. A server may not have loaded a mistake in a file yet."""
+    is_about_file = DamagedFiles.WHOLE in found.traits.from_damaged_files
+    return found.severity > Severity.WARNING and not is_about_file
 
 
 def _spares_writes(found: ReportedFinding) -> bool:

@@ -84,6 +84,7 @@ def test_an_area_with_a_fault_on_an_unread_node_has_no_check_mark(fault, area):
         (HEALTHY, "meta-log-ssh", ""),
         ("dead-node", "symphony-seed-any-node", "clients can write to Symphony's buckets"),
         ("r1-bucket", "system-account-ssh", "clients can write"),
+        ("slow-consumers", "system-account-ssh", ""),
         ("quorum-lost", "symphony-seed-any-node", "clients cannot write"),
         ("missing-jwt", "symphony-seed-its-node", "some clients may be unable to write"),
         ("certificate-expired", "symphony-seed-its-node", "some clients may be unable to write"),

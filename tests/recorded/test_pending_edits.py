@@ -15,7 +15,9 @@ def first_remedy(edited_node, file):
     kind = file.replace(".", "_")
     config = getattr(cluster.node(edited_node), kind)
     edited = replace(config, value=replace(config.value, written_at=cluster.observed_at + 10))
-    report = diagnose(checks(), changed(cluster, edited_node, **{kind: edited}))
+    instance = cluster.node(edited_node).instance
+    started = replace(instance, value=replace(instance.value, started_at=cluster.observed_at - 60))
+    report = diagnose(checks(), changed(cluster, edited_node, instance=started, **{kind: edited}))
     (found,) = (root for root in report.roots if root.code == "CF003")
     return found.finding.remedies[0]
 
