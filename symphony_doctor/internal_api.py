@@ -36,7 +36,6 @@ from symphony_doctor.model.finding import (
     Remedy,
     Severity,
     Subject,
-    with_condition,
     with_precondition,
 )
 from symphony_doctor.model.identity import Share
@@ -334,7 +333,6 @@ __all__ = [
     "upgrade_risks",
     "valid_key_paths",
     "voters",
-    "with_condition",
     "with_precondition",
     "with_wrong_name",
     "written_at",

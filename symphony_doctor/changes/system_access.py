@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import AsyncIterator, Collection, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
+from itertools import islice
 from typing import Final, NamedTuple
 
 from msgspec import Struct
@@ -24,7 +25,7 @@ from symphony_doctor.model.command import Operation, doctor_line
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.keys import newest_token, system_account, trusted_signers
-from symphony_doctor.model.lookup import items_of
+from symphony_doctor.model.lookup import by_key, items_of
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
@@ -36,7 +37,7 @@ from symphony_doctor.safety.blind_restart import (
     needs_pause,
     restart_obstacle,
 )
-from symphony_doctor.safety.gate import Gate
+from symphony_doctor.safety.gate import Gate, Ground, causes_of
 from symphony_doctor.safety.lost_machines import is_host_unreachable
 from symphony_doctor.safety.recovery import server_id
 
@@ -160,7 +161,10 @@ def plan_key(
     if without_resolver:
         # streams may lack their replica on that node, and would lose their quorum while another node restarts
         name = without_resolver[0]
-        return Refusal(f"the system account cannot get a key: {name} has no full resolver. Repair CF004 first")
+        return Refusal(
+            f"the system account cannot get a key: {name} has no full resolver. Repair CF004 first",
+            frozenset({("CF004", name)}),
+        )
     return _plan_extra_restart(cluster, access, candidates, lost)
 
 
@@ -175,12 +179,12 @@ def _plan_extra_restart(
     gate = Gate(cluster, is_preview=True)
     cheapest_first = sorted(candidates.values(), key=lambda candidate: _restart_cost(gate, access, candidate.node))
 
-    obstacles = []
+    obstacles = {}
     for node, shell, why_unsuitable in cheapest_first:
         obstacle = why_unsuitable or restart_obstacle(gate, node, operation_for(node))
         if not obstacle:
             return KeyPlan(node.name, is_extra=True, lines=(_ADD_KEY_LINE, *_restart_lines(gate, node, shell)))
-        obstacles.append(obstacle)
+        obstacles[node.name] = obstacle
 
     if lost is not None and needs_pause(cluster, lost):
         for node, shell, why_unsuitable in cheapest_first:
@@ -213,7 +217,7 @@ def _refusal(
     gate: Gate,
     access: RepairAccess,
     candidates: Mapping[str, _Candidate],
-    obstacles: Sequence[str],
+    obstacles: Mapping[str, str],
     lost: Collection[str],
 ) -> Refusal:
     """Explain why no node can restart for the key: the first two obstacles, the nodes that are cut off, and advice.
@@ -222,11 +226,24 @@ def _refusal(
     restarts. ``lost`` nodes never return, so the advice omits them.
     """
     cluster = gate.cluster
-    sentences = ["access to the system account needs one restart of a node", *obstacles[:2]]
+    # the nodes by their reason, without their names in it
+    alike = by_key((reason.replace(name, ""), name) for name, reason in obstacles.items())
+    sentences = ["access to the system account needs one restart of a node"]
+    for first, *others in islice(alike.values(), 2):
+        sentences.append(obstacles[first] + (f"; the same for {join_names(others)}" if others else ""))
     other_nodes = [node for node in cluster.nodes if node.name not in candidates]
     sentences.extend(f"{node.name} is cut off" for node in other_nodes if is_cut_off(cluster, node))
     sentences.append(_refusal_advice(gate, access, candidates, lost))
-    return Refusal(". ".join(sentences))
+    return Refusal(". ".join(sentences), frozenset(_causes(gate, [candidates[name].node for name in obstacles])))
+
+
+def _causes(gate: Gate, nodes: Sequence[Node]) -> Iterator[tuple[str, str]]:
+    """Yield the findings that can report why some nodes must not restart."""
+    for node in nodes:
+        if node.is_down:
+            yield from causes_of(Ground.CONFIGURATION, node.name)
+        for objection in gate.objections((node.name,), operation_for(node)):
+            yield from causes_of(objection.ground, node.name)
 
 
 def _refusal_advice(

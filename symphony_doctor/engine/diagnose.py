@@ -19,6 +19,7 @@ from symphony_doctor.engine.rebuilds import with_rebuilds
 from symphony_doctor.engine.run import DEADLINE, Outcome
 from symphony_doctor.engine.safeguard import safeguard
 from symphony_doctor.engine.timeouts import timeouts_of
+from symphony_doctor.engine.waits import with_waits
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster, Kind, Node
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
@@ -103,7 +104,7 @@ def report_of(
     if ineffective:
         reviewed = (with_earlier_attempts(reported, cluster, ineffective) for reported in report.findings)
         report = replace(report, findings=tuple(reviewed))
-    report = share_restart(mute(report, selected_checks, judging.mutes))
+    report = share_restart(with_waits(mute(report, selected_checks, judging.mutes)))
     report = replace(report, findings=with_pending_edits(report.findings, cluster))
     renderer = Renderer(cluster, surroundings)
     findings, muted = (

@@ -1,23 +1,24 @@
 """Applies the restart safety gate to every remedy that stops a node, including manual restarts.
 
-A restart that the gate refuses is not printed, and the title shows why. Where a restart only pauses some streams, or
-where the doctor cannot tell, a person decides. Any other restart follows ``ok-to-stop``, which asks again when the
-commands are pasted.
+A restart that the gate refuses is not printed, and becomes a blocker of its remedy. Where a restart only pauses some
+streams, or where the doctor cannot tell, a person decides. Any other restart follows ``ok-to-stop``, which asks again
+when the commands are pasted.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from functools import cached_property
+from itertools import islice
 from typing import Final
 
 from msgspec.structs import replace
 
 from symphony_doctor.model.action import PROCEDURE
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import Operation, doctor_command
+from symphony_doctor.model.command import Operation, doctor_command, repair_advice
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.finding import Remedy, Risk
+from symphony_doctor.model.finding import Blocker, Remedy, Risk, with_blocker, withheld
 from symphony_doctor.model.steps import (
     AnyStep,
     ChangeOwner,
@@ -30,15 +31,16 @@ from symphony_doctor.model.steps import (
     Wait,
     on_each,
 )
-from symphony_doctor.model.words import join_names
+from symphony_doctor.model.words import capitalised, join_names, statements
 from symphony_doctor.safety.dropped_settings import dropped_settings
-from symphony_doctor.safety.gate import Gate, Ground, Objection
+from symphony_doctor.safety.gate import Gate, Ground, Objection, causes_of
 from symphony_doctor.safety.next_start import cannot_start
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
 from symphony_doctor.safety.prediction import PossibleLoss
 from symphony_doctor.safety.refusal import danger_words
 from symphony_doctor.safety.rejoining import expired_peers
 from symphony_doctor.safety.stopping import shared_stores
+from symphony_doctor.steps.shared_restart import without_restart
 
 COMING_BACK: Final = frozenset({Ground.CONFIGURATION, Ground.CERTIFICATE})
 
@@ -57,54 +59,51 @@ class Gating:
 
     def remedy(self, remedy: Remedy, repaired: Collection[Ground] = ()) -> Remedy:
         """Return a remedy with the decisions of the gate. ``repaired`` are objections that its own steps remove."""
-        if refusal := self._refused_start(remedy.procedure):
-            return Remedy(f"{refusal}. Then run symphony-doctor again", ())
+        if blocker := self._refused_start(remedy.procedure):
+            return withheld(remedy, blocker)
         if remedy.restarts_by_hand:
             remedy = self._in_words(remedy, repaired)
         if _STOPS.isdisjoint(each.operation for each in remedy.procedure):
             return remedy
         steps = self.steps(remedy.procedure, repaired)
-        refusal = _first_refusal(steps)
-        if not refusal:
+        blocker = _first_blocker(steps)
+        if blocker is None:
             return self._with_losses(replace(remedy, procedure=steps))
         if any(each.operation is Operation.STOP for each in steps):
             # the other steps rely on the stop
-            title = f"{refusal}. Then run symphony-doctor again"
-            return Remedy(title, (), refused_action=remedy.action or PROCEDURE, rebuilds=remedy.rebuilds)
-        edit = remedy.without_restart
-        title = f"{edit}. {refusal}" if edit else f"{refusal}. Then: {remedy.title}"
-        return replace(remedy, title=title, procedure=steps)
+            return replace(withheld(remedy, blocker, remedy.action or PROCEDURE), rebuilds=remedy.rebuilds)
+        return with_blocker(replace(without_restart(remedy), procedure=steps), blocker)
 
     def _in_words(self, remedy: Remedy, repaired: Collection[Ground]) -> Remedy:
-        """Put the decision on the restarts that a remedy only describes into its title."""
+        """Add the decision on the restarts that a remedy only describes."""
         steps = self.steps(on_each(remedy.restarts_by_hand, Restart()), repaired)
-        if refusal := _first_refusal(steps) or self._harmful_next_start(remedy.restarts_by_hand):
-            return replace(remedy, title=f"{refusal}. Then: {remedy.title}", procedure=(), commands=())
-        title = self._with_losses(replace(remedy, procedure=steps)).title
+        if blocker := _first_blocker(steps) or self._harmful_next_start(remedy.restarts_by_hand):
+            return with_blocker(replace(remedy, procedure=(), commands=()), blocker)
+        remedy = replace(remedy, costs=self._with_losses(replace(remedy, procedure=steps)).costs)
         asked = [step.nodes[-1] for step in steps if isinstance(step, OkToStop)]
         if asked:
             question = doctor_command("ok-to-stop", asked[0] if len(asked) == 1 else "NODE")
-            title += f". Before a stop, run {question}"
-        return replace(remedy, title=title)
+            return replace(remedy, preconditions=(*remedy.preconditions, f"Before a stop, run {question}"))
+        return remedy
 
-    def _harmful_next_start(self, names: Iterable[str]) -> str:
+    def _harmful_next_start(self, names: Iterable[str]) -> Blocker | None:
         """Return why the next start of one of some nodes would lose data. For steps, ``safeguard`` decides that."""
         for name in names:
             for objection in self._gate.objections((name,)):
                 if objection.ground is Ground.NEXT_START:
-                    return f"Do not restart {name} yet. {objection.sentence}"
-        return ""
+                    return _blocker(_refusal(Operation.RESTART, (name,), objection))
+        return None
 
-    def _refused_start(self, steps: Iterable[AnyStep]) -> str:
+    def _refused_start(self, steps: Iterable[AnyStep]) -> Blocker | None:
         """Return why a node must not start on the store of another, unless an earlier step changes something."""
         for step in steps:
             if isinstance(step, Start) and step.node is not None:
                 if any(shared_stores(self._cluster, (step.node,))):
                     objection = self._gate.objections((step.node,), Operation.START)[0]
-                    return f"Do not start {step.node} yet. {objection.sentence}"
+                    return _blocker(_refusal(Operation.START, (step.node,), objection))
             elif not step.only_reads and not isinstance(step, Wait):
                 break
-        return ""
+        return None
 
     def steps(self, steps: Iterable[AnyStep], repaired: Collection[Ground] = ()) -> tuple[AnyStep, ...]:
         """Return some steps with the decision of the gate before each one that stops a node."""
@@ -131,7 +130,7 @@ class Gating:
         if self._corrects_edits(steps, step.node or ""):
             yield Ground.EDIT
         if step.operation is Operation.STOP:
-            # the title names the loss, and ``fix`` wants it confirmed; a stopped pod keeps its volumes
+            # the remedy names the loss, and ``fix`` wants it confirmed; a stopped pod keeps its volumes
             yield from (Ground.MEMORY, Ground.VOLUME, *(() if self._gate.has_quorum else (Ground.QUORUM,)))
             own_steps = [each for each in steps if each.node == step.node]
             if any(isinstance(each, Edit | CopyConfiguration | DeriveConfiguration) for each in own_steps):
@@ -172,14 +171,13 @@ class Gating:
         forbidding = (_FORBID_OUTAGE if is_outage else _FORBID) - waived - ({Ground.QUORUM} if is_renamed else set())
         found = self._gate.stopping(names)
         if found.shared_stores and step.operation is Operation.RESTART:
-            # a remedy that repairs another obstacle to the start, such as a certificate, leaves this one
+            # a remedy that repairs another blocker to the start, such as a certificate, leaves this one
             forbidding |= {Ground.CONFIGURATION}
         if found.loses_only_positions:
-            # the title names the loss, and ``fix`` wants it confirmed
+            # the remedy names the loss, and ``fix`` wants it confirmed
             forbidding -= {Ground.MEMORY}
         if against := next((each for each in objections if each.ground in forbidding), None):
-            refusal = f"Do not {step.operation} {step.node} yet. {against.sentence}"
-            return OkToStop(names, refusal=refusal, heading=step.heading)
+            return replace(_refusal(step.operation or Operation.STOP, names, against), heading=step.heading)
         # ok-to-stop would refuse what this remedy is there to do
         is_repair = step.operation is Operation.STOP and not waived.isdisjoint(each.ground for each in objections)
         if is_outage or is_repair or is_renamed or found.dangers or not self._gate.serves(names):
@@ -195,7 +193,7 @@ class Gating:
         return Holdings(self._cluster)
 
     def _with_losses(self, remedy: Remedy) -> Remedy:
-        """Add to the title what only the memory of the stopped nodes holds."""
+        """Add as a cost what only the memory of the stopped nodes holds."""
         steps = ((each.operation, each.node) for each in remedy.procedure if each.operation and each.node)
         risks = self._holdings.lost_in_turn(steps)
         lost = [each.words for each in risks if isinstance(each, OnlyCopy)]
@@ -204,19 +202,29 @@ class Gating:
         # without access to a server every remedy would have the same doubt: the report lists that only once
         answering = {node.name for node in self._cluster.nodes if isinstance(node.jetstream, Seen)}
         doubts = (danger_words(each) for each in risks if isinstance(each, PossibleLoss) and each.node in answering)
-        words = f"This loses {join_names(lost)}" if lost else next(doubts, "")
-        if not words:
-            return remedy
-        title = f"{remedy.title.rstrip('.')}. {words[0].upper()}{words[1:]}"
-        return replace(remedy, title=title, risk=Risk.DESTRUCTIVE if lost else remedy.risk)
+        if lost:
+            return replace(remedy, costs=(*remedy.costs, f"This loses {join_names(lost)}"), risk=Risk.DESTRUCTIVE)
+        return replace(remedy, costs=(*remedy.costs, *map(capitalised, islice(doubts, 1))))
 
 
 def _top_key(key: str) -> str:
     return key.partition(".")[0]
 
 
-def _first_refusal(steps: Iterable[AnyStep]) -> str:
-    return next((step.refusal for step in steps if isinstance(step, OkToStop) and step.refusal), "")
+def _refusal(operation: Operation, names: tuple[str, ...], objection: Objection) -> OkToStop:
+    """Return the decision against an operation on the last of some nodes."""
+    words = f"Do not {operation} {names[-1]} yet: {objection.clause}"
+    if objection.advice not in {"", repair_advice()}:  # the reader has that report
+        words += f". {objection.advice}"
+    return OkToStop(names, refusal=words, causes=causes_of(objection.ground, names[-1]))
+
+
+def _blocker(gate: OkToStop) -> Blocker:
+    return Blocker(statements(gate.refusal), gate.causes)
+
+
+def _first_blocker(steps: Iterable[AnyStep]) -> Blocker | None:
+    return next((_blocker(step) for step in steps if isinstance(step, OkToStop) and step.refusal), None)
 
 
 def _stopped_together(steps: Iterable[AnyStep]) -> list[tuple[str, ...]]:

@@ -81,6 +81,8 @@ def with_earlier_attempts(reported: ReportedFinding, cluster: Cluster, ineffecti
 
     # a later remedy can have a condition that only a person knows
     others = [replace(remedy, is_choice=True) for remedy in finding.remedies if remedy not in tried]
+    if all(remedy.is_last_resort for remedy in others):
+        others = [replace(remedy, is_last_resort=False) for remedy in others]  # nothing else is left
     if finding.nodes and (not others or others[0].risk is Risk.DESTRUCTIVE):
         title = f"Look for the cause in the log of {join_names(finding.nodes)}"
         others.insert(0, Remedy(title, (), procedure=on_each(finding.nodes, ReadLog(200))))
@@ -98,8 +100,17 @@ def _describe(remedy: Remedy) -> str:
 def _only_by_hand(remedy: Remedy) -> Remedy:
     """Return a remedy that `fix` does not apply, and that a person can still repeat."""
     steps = (ByHand(heading="Remove the cause first"), *remedy.procedure)
-    title = f"Only after you have removed the cause, try again: {remedy.title}"
-    return Remedy(title, (), remedy.risk, procedure=steps)
+    return Remedy(
+        remedy.title,
+        (),
+        remedy.risk,
+        procedure=steps,
+        condition="you have removed the cause why it did not help",
+        preconditions=remedy.preconditions,
+        after=remedy.after,
+        follow_ups=remedy.follow_ups,
+        costs=remedy.costs,
+    )
 
 
 def _last_error(node: Node) -> str:

@@ -14,7 +14,7 @@ from symphony_doctor.engine.gating import COMING_BACK, Gating
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.copies import Copies
-from symphony_doctor.model.finding import Remedy, Risk, with_condition, with_precondition
+from symphony_doctor.model.finding import Blocker, Remedy, Risk, with_precondition, withheld
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.lost_machines import peers_to_start_first
@@ -54,8 +54,8 @@ def _with_true_premises(remedy: Remedy, cluster: Cluster) -> Remedy:
     """Withhold a remedy that needs something which the evidence shows to be missing."""
     premises = check_premises(cluster, remedy.procedure)
     if premises.false_premise:
-        title = f"This repair is not possible, because {premises.false_premise}: {remedy.title}"
-        return Remedy(title, (), refused_action=remedy.action)
+        reason = f"This repair is not possible while {premises.false_premise}"
+        return withheld(remedy, Blocker((reason,), premises.causes), remedy.action)
     return replace(remedy, procedure=premises.steps)
 
 
@@ -83,8 +83,8 @@ def _with_data_started_first(remedy: Remedy, cluster: Cluster) -> Remedy:
         node = cluster.node(name)
         holders = peers_to_start_first(cluster, node) if node is not None else []
         if away := [holder for holder in holders if holder not in started]:
-            words = f"Do not start {name} before the return of {join_names(away)}: it has no data, and could outvote"
-            return with_condition(f"{words} the copies there. Then:", remedy)
+            reason = "it has no data, and could outvote the copies there"
+            return with_precondition(remedy, f"Do not start {name} before the return of {join_names(away)}: {reason}")
         started.add(name)
     return remedy
 
@@ -95,8 +95,10 @@ def _checked(remedy: Remedy, prediction: Prediction, procedures: Mapping[str, st
         loss = next(iter(forecast.risks), None)
         if isinstance(loss, Loss):
             name = loss.node if loss.node in prediction.node_names else prediction.peer_name(loss.node)
-            code = procedures.get(name) or procedures.get(loss.node)
-            return Remedy(refusal(operation, replace(loss, node=name), code), (), refused_action=remedy.action)
+            code = procedures.get(name) or procedures.get(loss.node, "")
+            # these words stay beside the code: `why` shows one finding alone
+            title = refusal(operation, replace(loss, node=name))
+            return Remedy(title, (), refused_action=remedy.action, after=(code,) if code else ())
         if loss is not None:
             return with_precondition(remedy, *preconditions(operation, forecast))
     return remedy

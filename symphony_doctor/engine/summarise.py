@@ -154,8 +154,8 @@ def _remedies(members: Sequence[ReportedFinding]) -> Iterator[Remedy]:
     example = next(filter(_has_shared_restart, findings), findings[0])
     for remedy in example.remedies:
         is_shared = all(_alone(remedy) in map(_alone, finding.remedies) for finding in findings)
-        note = f". This is for {example.subject.name}; each related finding has its own remedy"
-        yield remedy if is_shared else replace(remedy, title=remedy.title + note)
+        rest = f"Apply the remedy of each related finding: this one is only for {example.subject.name}"
+        yield remedy if is_shared else replace(remedy, follow_ups=(*remedy.follow_ups, rest))
 
 
 def _alone(remedy: Remedy) -> Remedy:
@@ -173,13 +173,16 @@ def _all_requests(members: Sequence[ReportedFinding]) -> Remedy | None:
     remedies = list(dict.fromkeys(requests.values()))
     if not remedies or len(set(firsts.values())) == 1 or len(remedies) > _MAX_REQUESTS:
         return None
-    title = ". ".join(dict.fromkeys(remedy.title for remedy in remedies))
+    title, *follow_ups = dict.fromkeys(line for remedy in remedies for line in (remedy.title, *remedy.follow_ups))
     if len(requests) < len(members):
         names = first_few((subject.name for subject in requests), _MAX_NAMED)
-        title += f". This is for {names}; then diagnose again"
+        follow_ups.append(f"Diagnose again: this is only for {names}")
     return replace(
         remedies[0],
         title=title,
+        preconditions=tuple(dict.fromkeys(line for remedy in remedies for line in remedy.preconditions)),
+        follow_ups=tuple(follow_ups),
+        costs=tuple(dict.fromkeys(line for remedy in remedies for line in remedy.costs)),
         commands=tuple(command for remedy in remedies for command in remedy.commands),
         procedure=tuple(step for remedy in remedies for step in remedy.procedure),
         risk=max((remedy.risk for remedy in remedies), key=list(Risk).index),

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.finding import Remedy, Risk, Severity
@@ -38,16 +40,18 @@ def _remedy(cluster: Cluster, node: Node, findings: Sequence[ReportedFinding]) -
         return None  # the certificate is good, and the finding names the missing intermediate certificate
     repair = tls_repair_of(cluster, node)
     if any(damaged.file == NATS for damaged in damage_of(cluster, node)):
-        is_about_tls = repair.sources or repair.instruction or any(found.code == "RT007" for found in findings)
+        is_about_tls = repair.sources or repair.tasks or any(found.code == "RT007" for found in findings)
         return rebuild(cluster, node) if is_about_tls and tls_nodes(cluster) else None
     if repair.sources:
         return rebuild(cluster, node)
-    if not repair.instruction:
+    if not repair.tasks:
         return _restart_for_new_files(cluster, node)
     if any(peer.directory is None for peer in cluster.nodes) and "://" not in (node.directory or ""):
         title = f"Read the files of the other nodes, to see whether they have the TLS files that {node.name} needs"
         return Remedy(title, (Doctor("run", ("--ssh",)),))
-    return Remedy(f"{_instructions(cluster)}. Then run {doctor_command('fix')}", ())
+    # the tasks of all nodes, because one finding can concern several of them
+    title, *tasks = (task for other in cluster.nodes for task in tls_repair_of(cluster, other).tasks)
+    return Remedy(title, (), follow_ups=(*tasks, f"Run {doctor_command('fix')}"))
 
 
 def _restart_for_new_files(cluster: Cluster, node: Node) -> Remedy | None:
@@ -62,11 +66,6 @@ def _restart_for_new_files(cluster: Cluster, node: Node) -> Remedy | None:
     return Remedy(title, (Restart(node=node.name),), Risk.DISRUPTIVE)
 
 
-def _instructions(cluster: Cluster) -> str:
-    """Return the instructions for all nodes, because one finding can concern several of them."""
-    return ". ".join(filter(None, (tls_repair_of(cluster, node).instruction for node in cluster.nodes)))
-
-
 def _renewal_of_all(cluster: Cluster) -> Remedy | None:
     """Return the procedure for so many expired certificates that the doctor cannot restart the nodes itself."""
     expired = [node for node in cluster.nodes if presents_expired(node, cluster.observed_at)]
@@ -75,24 +74,23 @@ def _renewal_of_all(cluster: Cluster) -> Remedy | None:
     if len(expired) <= 1 or (can_rejoin and len(expired) < cluster.majority):
         return None
     names = [node.name for node in expired]
+    restart = "together, because one alone cannot rejoin"
+    costs: tuple[str, ...] = ("Writes fail during such a restart, and streams in memory lose their messages",)
     if can_rejoin:
-        title = f"Restart {join_names(names)} one at a time, before any other node. A reload works too"
-    else:
-        title = (
-            "Restart these nodes together, because one alone cannot rejoin. Writes fail meanwhile, and streams in "
-            "memory lose their messages. A reload keeps them"
-        )
-    title += ': see "After the expiry" in docs/certificates.md'
-    tasks = [task for node in expired if (task := _renewal_of(node, cluster.observed_at))]
-    if tasks:
-        title = f"{'. '.join(dict.fromkeys(tasks))}. Restart nothing until all nodes have their new files. {title}"
+        restart = "one at a time, before any other node"
+        costs = ()
+    tasks = list(dict.fromkeys(task for node in expired if (task := _renewal_of(node, cluster.observed_at))))
+    preconditions = ("Restart nothing until all nodes have their new files",) if tasks else ()
+    title, *follow_ups = (*tasks, f"Reload NATS on {join_names(names)} if Symphony can, else restart them {restart}")
+    remedy = Remedy(title, (), preconditions=preconditions, follow_ups=tuple(follow_ups), costs=costs)
     if any(node.directory is None for node in expired):
-        return Remedy(title, ())  # only their files show whether they can start again
+        return remedy  # only their files show whether they can start again
     if can_rejoin:
-        return Remedy(title, (), Risk.DISRUPTIVE)  # `ok-to-stop` cannot log in to a majority
+        return replace(remedy, risk=Risk.DISRUPTIVE)  # `ok-to-stop` cannot log in to a majority
     # the doctor cannot log in to see what the outage costs, so `fix` must not decide on it
     check = ByHand(heading="Make sure that all nodes have their new certificates")
-    return Remedy(title, (check, *on_each(names, Stop()), *on_each(names, Start()), Wait(minutes=3)), Risk.DISRUPTIVE)
+    steps = (check, *on_each(names, Stop()), *on_each(names, Start()), Wait(minutes=3))
+    return replace(remedy, commands=steps, risk=Risk.DISRUPTIVE)
 
 
 def _renewal_of(node: Node, now: float) -> str:

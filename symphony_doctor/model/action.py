@@ -10,7 +10,7 @@ from msgspec import Struct
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command, Operation
 from symphony_doctor.model.earlier_arguments import Version1Arguments
-from symphony_doctor.model.finding import Risk
+from symphony_doctor.model.finding import Causes, Risk
 from symphony_doctor.model.steps import AnyStep
 
 PROCEDURE: Final = "nodes.procedure"
@@ -120,6 +120,8 @@ class Refusal(Struct, frozen=True):
 
     reason: str
     """a sentence for the user on why the repair is declined, followed by the next thing to do"""
+    causes: Causes = frozenset()
+    """the findings that can report this reason; a report that has one of them names it instead"""
 
 
 class NodeControl(Protocol):

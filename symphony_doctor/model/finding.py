@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from enum import IntEnum, StrEnum
+from typing import TypeAlias
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -76,6 +77,17 @@ class CommandHost(Struct, frozen=True):
     has_pseudonyms: bool = False
 
 
+Causes: TypeAlias = frozenset[tuple[str, str]]
+"""The findings that can report a blocker: pairs of the code of a check and a node, which is empty for any node."""
+
+
+class Blocker(Struct, frozen=True):
+    """A reason why a remedy cannot be applied yet. Reports show its ``lines`` unless they have one of its causes."""
+
+    lines: tuple[str, ...]
+    causes: Causes = frozenset()
+
+
 class Remedy(Struct, frozen=True):
     """A way to repair: its steps, and the action with which the doctor can do it.
 
@@ -84,7 +96,7 @@ class Remedy(Struct, frozen=True):
 
     A check passes its steps as ``commands``. The engine moves them to ``procedure``, and puts the ``Command`` values
     that print them in their place. ``parameters`` are the arguments of the action, by name; they contain no secret.
-    ``refused_action`` is an action that would destroy data now; the title then has the reason.
+    ``refused_action`` is an action that would destroy data now; the title or a blocker then has the reason.
     """
 
     title: str
@@ -128,6 +140,8 @@ class Remedy(Struct, frozen=True):
     """what the action loses or interrupts"""
     is_last_resort: bool = False
     """screens show it only with -v, unless no other remedy is left"""
+    blockers: tuple[Blocker, ...] = ()
+    """set by the engine, which also has their lines among the preconditions"""
 
     @property
     def parts(self) -> tuple[tuple[str, str], ...]:
@@ -178,10 +192,15 @@ def with_precondition(remedy: Remedy, *preconditions: str) -> Remedy:
     return replace(remedy, preconditions=(*preconditions, *remedy.preconditions))
 
 
-def with_condition(words: str, remedy: Remedy) -> Remedy:
-    """Put words before the title of a remedy, also where it is shown without its restart."""
-    short = remedy.without_restart and f"{words} {remedy.without_restart}"
-    return replace(remedy, title=f"{words} {remedy.title}", without_restart=short)
+def with_blocker(remedy: Remedy, blocker: Blocker) -> Remedy:
+    """Return a remedy that must wait, with the reason as its first preconditions."""
+    return replace(with_precondition(remedy, *blocker.lines), blockers=(blocker, *remedy.blockers))
+
+
+def withheld(remedy: Remedy, blocker: Blocker, refused_action: str | None = None) -> Remedy:
+    """Return only the words of a remedy whose steps neither `fix` nor a person may take yet."""
+    words = Remedy(remedy.title, (), condition=remedy.condition, refused_action=refused_action)
+    return with_blocker(words, blocker)
 
 
 class Finding(Struct, frozen=True):

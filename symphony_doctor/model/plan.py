@@ -9,6 +9,7 @@ from typing import Final
 from msgspec import Struct
 
 from symphony_doctor.model.action import Step
+from symphony_doctor.model.finding import Causes
 from symphony_doctor.model.steps import Aside
 
 UNNUMBERED: Final = "STEP"
@@ -82,6 +83,7 @@ class DeclinedStep(Struct, frozen=True):
     problem: str
     action: str
     reason: str
+    causes: Causes = frozenset()
 
 
 class Plan(Struct, frozen=True):

@@ -116,6 +116,8 @@ class OkToStop(RemedyStep, frozen=True):
     """why the gate does not agree now, if a person may go on anyway"""
     refusal: str = ""
     """why the next step is not printed"""
+    causes: frozenset[tuple[str, str]] = frozenset()
+    """the codes and nodes of the findings that can report that reason"""
 
 
 class Move(RemedyStep, frozen=True):

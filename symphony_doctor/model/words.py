@@ -7,11 +7,23 @@ from collections.abc import Iterable
 
 from symphony_doctor.model.command import NO_BREAK, find_program, with_unbroken_commands
 
+_SENTENCE_END = re.compile(r"\.\s+")
+
 
 def join_names(names: Iterable[str]) -> str:
     """Join names as a sentence does: ``a, b and c``."""
     every = list(names)
     return " and ".join(filter(None, [", ".join(every[:-1]), *every[-1:]]))
+
+
+def statements(prose: str) -> tuple[str, ...]:
+    """Split a message into its sentences, each without its full stop."""
+    return tuple(_SENTENCE_END.split(prose.rstrip(".")))
+
+
+def capitalised(text: str) -> str:
+    """Return a text that begins with a capital letter."""
+    return text[:1].upper() + text[1:]
 
 
 def plural(count: int, word: str) -> str:

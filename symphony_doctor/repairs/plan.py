@@ -14,7 +14,7 @@ from symphony_doctor.model.command import Operation
 from symphony_doctor.model.container_files import is_in_container, why_unchangeable
 from symphony_doctor.model.copy_comparison import without_numbers
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.finding import Remedy, Risk
+from symphony_doctor.model.finding import Causes, Remedy, Risk
 from symphony_doctor.model.keys import push_cost
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.offers import node_options
@@ -166,11 +166,9 @@ def _number_steps(plan_name: str, repairs: Iterable[_Repair]) -> tuple[PlannedSt
     return tuple(numbered)
 
 
-def decline(reported: ReportedFinding, reason: str, action: str = "") -> DeclinedStep:
+def decline(reported: ReportedFinding, reason: str, action: str = "", causes: Causes = frozenset()) -> DeclinedStep:
     """Return the entry of a plan that explains why a finding is not repaired."""
-    return DeclinedStep(
-        finding=reported.id, code=reported.code, problem=reported.finding.title, action=action, reason=reason
-    )
+    return DeclinedStep(reported.id, reported.code, reported.finding.title, action, reason, causes)
 
 
 def decline_step(planned: PlannedStep, reason: str) -> DeclinedStep:
@@ -311,13 +309,14 @@ def repair_of(
     refusals: list[DeclinedStep] = []
     for remedy in proposals(reported, extra.get("value_of", "")):
         if remedy.refused_action is not None:
-            # the check has found that the action would destroy data, as its title explains; no other remedy is tried
-            refusals.append(decline(reported, remedy.text, remedy.refused_action))
+            # the check has found that the action would destroy data, and says why; no other remedy is tried
+            reason = ". ".join(remedy.blockers[0].lines) if remedy.blockers else remedy.text
+            refusals.append(decline(reported, reason, remedy.refused_action))
             break
         steps = steps_of(remedy, cluster, actions, repair_access, extra, prediction)
         if not isinstance(steps, Refusal):
             return steps
-        refusals.append(decline(reported, steps.reason, remedy.action or PROCEDURE))
+        refusals.append(decline(reported, steps.reason, remedy.action or PROCEDURE, steps.causes))
 
     for refusal in refusals:
         if refusal.action != PROCEDURE:

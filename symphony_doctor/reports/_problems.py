@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -10,14 +10,15 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.blocks import Block, block_lines
-from symphony_doctor.model.finding import CommandHost, EvidenceEntry, Remedy, Risk, Severity, Subject
+from symphony_doctor.model.finding import CommandHost, EvidenceEntry, Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import Doctor, OkToStop, Wait
-from symphony_doctor.reports._words import listing, paragraphs, plural, shorten
+from symphony_doctor.reports._alike import differences, named, names_of, on_all, one_sentence, pattern, with_others
+from symphony_doctor.reports._words import listing, paragraphs, shorten
 
 _ALIKE: Final = 3
-"""From so many root findings of one check on, they are shown as one problem with its cases."""
+"""From so many root findings of one check on, they are shown as one problem. Two must be equal for that."""
 
 _MAX_CASES: Final = 8
 _MAX_EVIDENCE: Final = 6
@@ -85,8 +86,8 @@ def _frame(blocks: tuple[Block, ...]) -> tuple[Block | str, ...]:
 class Problem(Struct, frozen=True):
     """One or more root findings of one check, and the findings that they explain, as harmless text.
 
-    ``cases`` are the titles where there is more than one finding, ``more_cases`` the number of those
-    that are not listed. ``roots`` are the root findings as they were reported.
+    ``title`` states the first finding, and those that equal it but for names. ``cases`` state the others in the same
+    way, and ``more_cases`` is the number of findings that are not listed. ``roots`` are the reported root findings.
     """
 
     severity: Severity
@@ -103,13 +104,18 @@ class Problem(Struct, frozen=True):
 
     @property
     def headline(self) -> str:
-        """Return the title of the first root finding, with the number of the others."""
-        return with_others(one_line(self.roots[0].finding.title), len(self.roots) - 1)
+        """Return the title, with the number of the root findings that it does not state."""
+        return with_others(self.title, len(self.roots) - len(_equal_titles(self.roots)[0]))
 
     @property
     def has_many(self) -> bool:
         """Tell whether its repairs are those of many findings."""
-        return bool(self.cases) or self.roots[0].is_summary
+        return len(self.roots) > 1 or self.roots[0].is_summary
+
+    @property
+    def is_data_at_risk(self) -> bool:
+        """Tell whether it is of the family that comes before all others."""
+        return self.code.startswith("DL")
 
     @property
     def is_note(self) -> bool:
@@ -129,10 +135,11 @@ def problems_of(report: Report, *, verbose: bool) -> tuple[Problem, ...]:
     trees = by_key((root_id(item, by_id), item) for item in report.findings)
     roots = [item for item in by_id.values() if item.id in trees]
     groups = by_key(((root.severity, root.code), root) for root in roots)
+    joined = {key for key, alike in groups.items() if len(alike) >= _ALIKE or _are_equal(alike)}
     units: list[list[ReportedFinding]] = []
     for root in roots:
         alike = groups[root.severity, root.code]
-        if verbose or len(alike) < _ALIKE:
+        if verbose or (root.severity, root.code) not in joined:
             units.append([root])
         elif alike[0] is root:
             units.append(alike)
@@ -147,6 +154,18 @@ def problems_of(report: Report, *, verbose: bool) -> tuple[Problem, ...]:
         )
         for unit in units
     )
+
+
+def _are_equal(roots: Sequence[ReportedFinding]) -> bool:
+    """Tell whether findings differ only in names, and their details also in values."""
+    details = {pattern(root.finding.detail, names_of(root.finding), without_values=True) for root in roots}
+    return len(details) == len(_equal_titles(roots)) == 1
+
+
+def _equal_titles(roots: Sequence[ReportedFinding]) -> list[list[str]]:
+    """Return the titles of findings, in groups that differ only in names."""
+    titles = ((one_line(root.finding.title), names_of(root.finding)) for root in roots)
+    return list(by_key((pattern(title, names), title) for title, names in titles).values())
 
 
 def explained_groups(problem: Problem) -> list[tuple[str, list[ReportedFinding]]]:
@@ -179,11 +198,6 @@ def related_words(problem: Problem, findings: Iterable[ReportedFinding]) -> str:
 def _headline(reported: ReportedFinding) -> str:
     """Return the title of a finding up to its first colon."""
     return one_line(reported.finding.title).partition(": ")[0]
-
-
-def with_others(title: str, count: int) -> str:
-    """Return a title that also stands for ``count`` other findings of its check."""
-    return f"{title} ({count} more like it)" if count else title
 
 
 _MAX_RELATED: Final = 3
@@ -236,20 +250,20 @@ def _problem(
     single = len(roots) == 1
     summaries = {root.id for root in roots if root.is_summary}
     summarised = [item for item in explained if item.cause in summaries]
+    groups = _equal_titles(roots)
+    title, *cases = map(one_sentence, groups[:_MAX_CASES])
     return Problem(
         severity=first.severity,
         code=one_line(first.code),
-        title=one_line(first.finding.title)
-        if single
-        else f"{plural(len(roots), 'finding')} of the check {one_line(first.name)}",
-        cases=() if single else tuple(one_line(root.finding.title) for root in roots[:_MAX_CASES]),
-        more_cases=max(0, len(roots) - _MAX_CASES),
+        title=title,
+        cases=tuple(cases),
+        more_cases=sum(map(len, groups[_MAX_CASES:])),
         place=place_of(nodes, (first.finding.subject,) if single else (), everywhere, full=most is None),
         # of cases with different details the first one's says what it means
         details=details if single or len(details) == 1 else details[:1],
         evidence=shown,
         explained=explained,
-        repairs=repairs_of(each.finding.remedies for each in (*roots, *summarised) if not each.is_summary),
+        repairs=repairs_of(each.finding for each in (*roots, *summarised) if not each.is_summary),
         roots=tuple(roots),
     )
 
@@ -267,30 +281,108 @@ def _foremost(evidence: tuple[EvidenceEntry, ...], concerned: set[str], most: in
     return tuple(evidence[index] for index in sorted(ranked[:most]))
 
 
-def repairs_of(every: Iterable[tuple[Remedy, ...]]) -> tuple[Repair, ...]:
-    """Return the remedies of some findings; those with one title become one with the commands of all."""
-    alike: dict[tuple[str, Risk, CommandHost | None], dict[Remedy, None]] = {}
-    first: set[tuple[str, Risk, CommandHost | None]] = set()
-    for remedies in every:
-        first.update((remedy.text, remedy.risk, remedy.fix_host) for remedy in remedies[:1])
-        for remedy in remedies:
-            alike.setdefault((remedy.text, remedy.risk, remedy.fix_host), {})[remedy] = None
+class _Shared(Struct):
+    """Remedies with the same words, and the findings that have them."""
+
+    remedies: dict[Remedy, None]
+    findings: list[Finding]
+    is_first: bool = False
+
+    @property
+    def remedy(self) -> Remedy:
+        return next(iter(self.remedies))
+
+    @property
+    def alone(self) -> Remedy:
+        """Return the remedy as it is before findings share their restarts."""
+        return self.remedy.alone or self.remedy
+
+    @property
+    def action(self) -> str:
+        """Return the title without a restart that findings share."""
+        return self.remedy.title if self.remedy.without_restart else self.alone.title
+
+    @property
+    def names(self) -> set[str]:
+        return set().union(*map(names_of, self.findings))
+
+    def kind(self) -> tuple[object, ...]:
+        """Return all that equal remedies have in common. Destructive ones may differ only in names."""
+        remedy = self.alone
+        title = pattern(one_line(self.action), self.names, without_values=remedy.risk is not Risk.DESTRUCTIVE)
+        parts = tuple((label, pattern(words, self.names)) for label, words in remedy.parts)
+        return title, parts, remedy.risk, self.remedy.alone is None, self.remedy.fix_host, self.is_first
+
+
+def repairs_of(findings: Iterable[Finding]) -> tuple[Repair, ...]:
+    """Return the remedies of some findings. Equal ones become one, with the commands of all."""
+    by_words: dict[tuple[str, Risk, CommandHost | None], _Shared] = {}
+    for finding in findings:
+        for position, remedy in enumerate(finding.remedies):
+            shared = by_words.setdefault((remedy.text, remedy.risk, remedy.fix_host), _Shared({}, []))
+            shared.remedies[remedy] = None
+            shared.findings.append(finding)
+            shared.is_first |= position == 0
+    groups = by_key((shared.kind(), shared) for shared in by_words.values()).values()
+    # two remedies of one finding are alternatives, however much they resemble each other
     return tuple(
-        Repair(
-            title=one_line(next(iter(remedies)).title),
-            parts=parts_of(next(iter(remedies))),
-            is_last_resort=all(remedy.is_last_resort for remedy in remedies),
-            caution="" if risk is Risk.SAFE else str(risk),
-            fix_commands=tuple(dict.fromkeys(each.fix_command for each in remedies if each.fix_command)),
-            by_hand=tuple(dict.fromkeys(filter(None, map(by_hand, remedies)))),
-            is_first=(text, risk, host) in first,
-            fix_lead=_lead(host),
-            is_alternative=any(remedy.is_alternative for remedy in remedies),
-            calls_doctor=any(map(_calls_doctor, remedies)),
-            only_diagnoses=all(map(_only_diagnoses, remedies)),
-        )
-        for (text, risk, host), remedies in alike.items()
+        _repair(members)
+        for group in groups
+        for members in ([[shared] for shared in group] if _has_alternatives(group) else [group])
     )
+
+
+def _has_alternatives(group: Sequence[_Shared]) -> bool:
+    subjects = [subject for shared in group for subject in {finding.subject for finding in shared.findings}]
+    return len(set(subjects)) < len(subjects)
+
+
+def _repair(group: Sequence[_Shared]) -> Repair:
+    remedies = [remedy for shared in group for remedy in shared.remedies]
+    words = _one_remedy(group)
+    return Repair(
+        title=one_line(words.title),
+        parts=parts_of(words),
+        caution="" if words.risk is Risk.SAFE else str(words.risk),
+        fix_commands=tuple(dict.fromkeys(remedy.fix_command for remedy in remedies if remedy.fix_command)),
+        by_hand=tuple(dict.fromkeys(filter(None, map(by_hand, remedies)))),
+        is_first=group[0].is_first,
+        fix_lead=_lead(words.fix_host),
+        is_alternative=any(remedy.is_alternative for remedy in remedies),
+        is_last_resort=all(remedy.is_last_resort for remedy in remedies),
+        calls_doctor=any(map(_calls_doctor, remedies)),
+        only_diagnoses=all(map(_only_diagnoses, remedies)),
+    )
+
+
+def _one_remedy(group: Sequence[_Shared]) -> Remedy:
+    """Return the words for remedies that differ only in names and values."""
+    first = group[0].remedy
+    if len(group) == 1:
+        return first
+    if first.alone is not None:
+        last = group[-1].remedy  # it has the restart that they share
+        if not last.without_restart and last.procedure:
+            return last
+        first = replace(first, follow_ups=last.follow_ups, risk=last.risk)
+    titles = [one_line(shared.action) for shared in group]
+    # a list of nodes must not suggest that they may stop together
+    is_edit = first.risk is Risk.SAFE or (first.alone is not None and bool(first.without_restart))
+    parts = {
+        (shared.remedy if first.alone is None else replace(shared.remedy, follow_ups=())).parts for shared in group
+    }
+    if is_edit and len(parts) == 1 and (title := on_all(titles)):
+        return replace(first, title=title)
+    others = named([finding.subject.name for shared in group[1:] for finding in shared.findings])
+    names = set().union(*(shared.names for shared in group))
+    has_own_values = any(not names.issuperset(words) for words in differences(titles))
+    same = f"The same for {others}{', with the values that -v shows' if has_own_values else ''}"
+    return replace(first, follow_ups=(same, *first.follow_ups) if first.alone else (*first.follow_ups, same))
+
+
+def usual_repairs(repairs: Iterable[Repair]) -> tuple[Repair, ...]:
+    """Return the repairs without the last resorts, unless nothing else is left for a finding."""
+    return tuple(repair for repair in repairs if repair.is_first or not repair.is_last_resort)
 
 
 def parts_of(remedy: Remedy) -> tuple[tuple[str, str], ...]:

@@ -5,11 +5,20 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
+from msgspec.structs import replace
+
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report, ReportedFinding, Status
-from symphony_doctor.reports._problems import Problem, explained_groups, problems_of, related_words, remedy_lines
+from symphony_doctor.reports._problems import (
+    Problem,
+    explained_groups,
+    problems_of,
+    related_words,
+    remedy_lines,
+    usual_repairs,
+)
 from symphony_doctor.reports._summary import footer, heading, made_by, mute_lines
 from symphony_doctor.reports._verdict import one_line_verdict, verdict
 from symphony_doctor.reports._words import listing
@@ -29,7 +38,7 @@ def to_markdown(report: Report, *, verbosity: int = 0) -> str:
         headers, *rest = (f"| {' | '.join(_plain(cell.strip()) for cell in row)} |" for row in rows)
         lines += ["", headers, f"|---|{'--:|' * (len(rows[0]) - 1)}", *rest, "", LEGEND]
     for problem in problems_of(report, verbose=verbose):
-        lines += ["", *_problem(problem)]
+        lines += ["", *_problem(problem if verbose else replace(problem, repairs=usual_repairs(problem.repairs)))]
     lines += ["", "## Coverage", ""]
     lines += [f"- {_plain(each.label)}: {_plain(each.text)}" for each in footer(report, verbose=verbose)]
     return "\n".join(lines) + "\n"
@@ -38,8 +47,8 @@ def to_markdown(report: Report, *, verbosity: int = 0) -> str:
 def _problem(problem: Problem) -> Iterator[str]:
     yield f"## {problem.severity.word.upper()} {_plain(problem.code)} {_plain(problem.title)}"
     yield ""
-    yield from (f"- {_plain(case)}" for case in problem.cases)
     yield from (_plain(each) + "  " for each in (problem.place, *problem.details) if each)
+    yield from (f"- Also: {_plain(case)}" for case in problem.cases)
     if problem.evidence:
         yield from ("", "| source | expected | actual | where |", "|---|---|---|---|")
         for each in problem.evidence:

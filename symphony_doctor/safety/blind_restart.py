@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from msgspec.structs import replace
-
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
@@ -79,8 +77,7 @@ def restart_obstacle(gate: Gate, node: Node, operation: Operation, *, pauses: bo
         return f"{name} must not {operation} now: no other node has the files of {streams[0]}"
     consent = consent_to_restart(cluster, node, pauses=pauses)
     if objections := gate.without_consent((name,), operation, consent):
-        reason = replace(objections[0], advice="").sentence
-        return f"{name} must not {operation} now. {reason}"
+        return f"{name} must not {operation} now: {objections[0].clause}"
     return ""
 
 

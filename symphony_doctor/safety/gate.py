@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Sequence
 from enum import Enum, auto
 from typing import Final
@@ -13,6 +14,7 @@ from msgspec import Struct
 
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation, repair_advice
+from symphony_doctor.model.finding import Causes
 from symphony_doctor.model.lookup import is_last_peer
 from symphony_doctor.model.quorum import absent_members, quorum_of
 from symphony_doctor.model.shared_host import have_same_store_path, store_sharers
@@ -23,6 +25,9 @@ from symphony_doctor.safety.only_copies import PlacedConsumer
 from symphony_doctor.safety.prediction import Danger, Loss, Prediction
 from symphony_doctor.safety.refusal import danger_words
 from symphony_doctor.safety.stopping import StoppedStream, Stopping, shared_stores, stopping
+
+_COMMON_START: Final = re.compile("^(The|Data|Unknown)\\b(?!-)")
+"""The first words of objections that are not names."""
 
 _SCALING_ADVICE: Final = "Scale them to more replicas first, or wait until their replicas are in sync"
 
@@ -67,6 +72,24 @@ class Ground(Enum):
     UNKNOWN = auto()
 
 
+NODE_DOWN: Final[Causes] = frozenset((code, "") for code in ("QU001", "QU002", "QU004"))
+
+_CHECKS: Final = {
+    Ground.NEXT_START: ("DL001", "DL002", "DL003", "DL004", "DL005", "DL007", "DL008", "ID008", "CF014", "JS038"),
+    Ground.CONFIGURATION: ("CF001", "CF006", "CF007", "CF015", "CF016", "ID005", "JS014", "JS037"),
+    Ground.EDIT: ("CF014", "CF019"),
+    Ground.CERTIFICATE: ("RT007", "SV003", "SV016"),
+}
+"""The checks that report the reason for an objection as a finding on its node."""
+
+
+def causes_of(ground: Ground, node: str) -> Causes:
+    """Return the findings that can report why a node must not stop or start."""
+    if ground is Ground.QUORUM:
+        return NODE_DOWN | {("JS007", "")}
+    return frozenset((code, node) for code in _CHECKS.get(ground, ()))
+
+
 class Objection(Struct, frozen=True):
     """A reason not to stop nodes, the streams or consumers that it concerns, and what to do first."""
 
@@ -80,8 +103,16 @@ class Objection(Struct, frozen=True):
     @property
     def sentence(self) -> str:
         """Return the reason with a few items and the advice, without a full stop."""
-        reason = f"{self.text}: {first_few(self.items, 3)}" if self.items else self.text
-        return f"{reason}. {self.advice}" if self.advice else reason
+        return f"{self._reason}. {self.advice}" if self.advice else self._reason
+
+    @property
+    def clause(self) -> str:
+        """Return the reason without the advice, to follow a colon."""
+        return _COMMON_START.sub(lambda start: start[0].lower(), self._reason.removeprefix("Quorum: "))
+
+    @property
+    def _reason(self) -> str:
+        return f"{self.text}: {first_few(self.items, 3)}" if self.items else self.text
 
 
 class Consent(Struct, frozen=True):
@@ -282,7 +313,7 @@ def objections(effects: Stopping) -> Iterator[Objection]:
     if not effects.keeps_quorum and not effects.is_blind:
         counts = f"{plural(effects.peers_left, 'node')} would remain up, {effects.peers_needed} are needed"
         yield Objection(
-            Ground.QUORUM, f"Quorum: {counts}. All writes would stop", advice="Start the nodes that are down first"
+            Ground.QUORUM, f"Quorum: {counts}, so all writes would stop", advice="Start the nodes that are down first"
         )
     elif not effects.keeps_quorum:
         # is_blind: the quorum depends on nodes whose state is unknown
@@ -313,9 +344,7 @@ def _obstacles_to_return(effects: Stopping) -> Iterator[Objection]:
             Ground.CERTIFICATE, f"{node} could not rejoin the cluster: {certificate_flaw}", advice=repair_advice()
         )
     for node in effects.loading:
-        yield Objection(
-            Ground.LOADING, f"{node} is still loading its streams. If you stop it, the next start begins again"
-        )
+        yield Objection(Ground.LOADING, f"{node} is still loading its streams, and after a stop it begins again")
     for node, stream in effects.older_copies:
         text = f"{node} has an older copy of {stream}, which could lead and drop the newer messages"
         yield Objection(Ground.LOADING, text, advice="Let the other nodes load the stream first")

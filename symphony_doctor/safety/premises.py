@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing, Seen
+from symphony_doctor.model.finding import Causes
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.jetstream import unlisted_accounts
 from symphony_doctor.model.steps import (
@@ -35,6 +36,8 @@ from symphony_doctor.safety.node_store import has_vanished_store
 from symphony_doctor.safety.unit_faults import unit_obstacle
 
 _STREAM_DIRECTORY: Final = re.compile(r"/([^/]+)/streams/([^/]+)")
+_CHECKS_OF_FILES: Final = ("CF001", "DL008", "ID008", "ID009", "JS038")
+"""The checks that report missing or foreign files of a node."""
 
 
 class Premises(Struct, frozen=True):
@@ -42,6 +45,7 @@ class Premises(Struct, frozen=True):
 
     steps: tuple[AnyStep, ...]
     false_premise: str = ""
+    causes: Causes = frozenset()
 
 
 def check_premises(cluster: Cluster, steps: Iterable[AnyStep]) -> Premises:
@@ -58,12 +62,15 @@ def check_premises(cluster: Cluster, steps: Iterable[AnyStep]) -> Premises:
         node = None if input_node_name in changed_nodes else cluster.node(input_node_name or "")
         if isinstance(step, MoveAside) and node is not None and _is_absent(node, step.path):
             continue
-        false_premise = _false_leader(cluster, step, changed_nodes) or _wrong_unit(cluster, step)
+        if wrong_unit := _wrong_unit(cluster, step):
+            return Premises((), wrong_unit, frozenset({("CF016", step.node or "")}))
+        false_premise = _false_leader(cluster, step, changed_nodes)
         false_premise = false_premise or _wrong_identity(cluster, identity, step, needed_steps)
         if not false_premise and node is not None:
             false_premise = _false_premise(node, step)
         if false_premise:
-            return Premises(steps=(), false_premise=false_premise)
+            causes = frozenset((code, input_node_name or "") for code in _CHECKS_OF_FILES)
+            return Premises(steps=(), false_premise=false_premise, causes=causes)
         needed_steps.append(step)
         if isinstance(step, CopyFiles):
             changed_nodes.add(step.to)

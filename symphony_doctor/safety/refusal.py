@@ -31,12 +31,9 @@ def operations(steps: Iterable[AnyStep]) -> dict[Operation, tuple[str, ...]]:
     return {operation: tuple(dict.fromkeys(names)) for operation, names in nodes_by_operation.items()}
 
 
-def refusal(operation: Operation, loss: Loss, code: str | None = None) -> str:
-    """Return the message that refuses a step, with the ``code`` of the check that has the safe procedure."""
-    message = f"Do not {operation} {loss.node} yet: {danger_words(loss)}"
-    if code:
-        message += f". See {code} for the safe procedure"
-    return message
+def refusal(operation: Operation, loss: Loss) -> str:
+    """Return the message that refuses a step."""
+    return f"Do not {operation} {loss.node} yet: {danger_words(loss)}"
 
 
 def objection(operation: Operation, forecast: Forecast) -> str:

@@ -17,13 +17,18 @@ _ADDRESSES_OF_ONE_HOST: Final = 2
 
 
 class TlsRepair(Struct, frozen=True):
-    """The copies that repair the TLS files of a node, or else the ``instruction`` for a person.
+    """The copies that repair the TLS files of a node, or else the ``tasks`` for a person.
 
     ``sources`` has a node for each setting whose file changes. It is the node itself if only the owner is wrong.
     """
 
     sources: dict[str, str]
-    instruction: str = ""
+    tasks: tuple[str, ...] = ()
+
+    @property
+    def instruction(self) -> str:
+        """Return the tasks as the text of an error."""
+        return ". ".join(self.tasks)
 
 
 def tls_repair(node: TlsNode, peers: Sequence[TlsNode], now: float) -> TlsRepair:
@@ -33,12 +38,12 @@ def tls_repair(node: TlsNode, peers: Sequence[TlsNode], now: float) -> TlsRepair
     if flaw := _pair_flaw(node, peers, now):
         source = _sharing_peer(node, peers, now)
         if source is None:
-            return TlsRepair({}, _certificate_instruction(node, peers, flaw))
+            return TlsRepair({}, _certificate_tasks(node, peers, flaw))
         sources |= {CERTIFICATE: source.name, KEY: source.name}
     if files.authority is not None and (files.authority.is_lost or _rejects_peers(node, peers)):
         holders = _consistent(peers) or [peer for peer in peers if peer.files.trust.accepts(files.trust)]
         if not holders:
-            return TlsRepair({}, f"Install the certificate of your CA on {node.name} as {files.authority.path}")
+            return TlsRepair({}, (f"Install the certificate of your CA on {node.name} as {files.authority.path}",))
         # during a change of the CA, only the longest file accepts all nodes
         sources[AUTHORITY] = max(holders, key=lambda peer: len(peer.files.trust.accepted)).name
     return TlsRepair(sources)
@@ -144,7 +149,7 @@ def _have_one_certificate(first: TlsNode, second: TlsNode) -> bool:
     return first.files.content.digest == second.files.content.digest
 
 
-def _certificate_instruction(node: TlsNode, peers: Sequence[TlsNode], flaw: str) -> str:
+def _certificate_tasks(node: TlsNode, peers: Sequence[TlsNode], flaw: str) -> tuple[str, ...]:
     files = node.files
     is_new = files.certificate.condition is files.key.condition is Condition.ABSENT
     task = f"Issue a certificate for {node.name}" if is_new else f"Reissue the certificate of {node.name}: {flaw}"
@@ -152,8 +157,9 @@ def _certificate_instruction(node: TlsNode, peers: Sequence[TlsNode], flaw: str)
     issuers = [peer.files.content.issuer for peer in _consistent(peers) if peer.files.content]
     issuer = f", and signed by {issuers[0]}" if issuers else ""
     return (
-        f"{task}. It must be valid for {names} as server and client{issuer}. "
-        f"Install it on {node.name} as {files.certificate.path}, and its key as {files.key.path}"
+        task,
+        f"It must be valid for {names} as server and client{issuer}",
+        f"Install it on {node.name} as {files.certificate.path}, and its key as {files.key.path}",
     )
 
 

@@ -43,16 +43,20 @@ def rebuild(cluster: Cluster, node: Node) -> Remedy | None:
     late_owners = owners_after_stop(node) if start is not None and start.changes_user else ()
     # the files come last, so that an interrupted rebuild is offered again instead of a plain start
     steps: list[AnyStep] = [*data.owners, Stop(node=node.name), *late_owners, *data.steps, *files.steps]
-    title = _title(node, files, data)
-    if earlier := peers_to_start_first(cluster, node):
-        title += f". Start it only after {join_names(earlier)}"
-    else:
+    earlier = peers_to_start_first(cluster, node)
+    if not earlier:
         steps.append(Start(node=node.name, is_prepared=True))
     # no wait would end while this node or another one stays down
     if not earlier and not any(other.is_down for other in cluster.nodes if other is not node):
         steps.append(Wait(heading=f"Wait until {node.name} is healthy"))
-    title = ". ".join(filter(None, (title, files.loss, _lost_with_disk(cluster, node))))
-    return Remedy(title, tuple(steps), Risk.DESTRUCTIVE if files.loss else Risk.DISRUPTIVE, rebuilds=node.name)
+    return Remedy(
+        _title(node, files, data),
+        tuple(steps),
+        Risk.DESTRUCTIVE if files.loss else Risk.DISRUPTIVE,
+        rebuilds=node.name,
+        follow_ups=(f"Start it only after {join_names(earlier)}",) if earlier else (),
+        costs=tuple(filter(None, (files.loss, _lost_with_disk(cluster, node)))),
+    )
 
 
 def _keeps_running(cluster: Cluster, node: Node) -> bool:
@@ -76,8 +80,8 @@ def _title(node: Node, files: Part, data: Part) -> str:
     names = join_names([*files.names, *data.names])
     if not names:
         return f"{owner_repair(node).title}, and {'start' if node.is_down else 'restart'} {node.name}"
-    title = f"Rebuild {names} of {node.name} from its peers"
-    return f"{owner_repair(node).title}. {title}" if data.owners else title
+    owner = ", and give its data to the user that runs Symphony" if data.owners else ""
+    return f"Rebuild {names} of {node.name} from its peers{owner}"
 
 
 def _start_loses_data(cluster: Cluster, node: Node, files: Part, data: Part) -> bool:

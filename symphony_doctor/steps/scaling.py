@@ -37,7 +37,7 @@ class Scalings:
                 return replace(remedy, title=f"Do not scale the stream yet: {obstacle}", commands=())
         for step in scalings:
             if hazard := self._hazard(step):
-                return replace(remedy, title=f"{step.goal} with the doctor. By hand, {hazard}", commands=())
+                return replace(remedy, title=f"{step.goal} with the doctor: by hand, {hazard}", commands=())
         return None
 
     def resolved(self, steps: Iterable[AnyStep]) -> Iterator[AnyStep]:

@@ -11,7 +11,7 @@ from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import AnyStep, Edit, Goal, OkToStop, Restart, Wait
 from symphony_doctor.model.words import join_names
 
-_LATER: Final = "The last change of this report includes the restart"
+_LATER: Final = "Restart only once, with the last change of this report"
 
 _Restarts = dict[str | None, tuple[AnyStep, ...]]
 """The restart of each node, after its gate."""
@@ -80,9 +80,13 @@ def _edits(remedy: Remedy) -> tuple[AnyStep, ...]:
     return tuple(step for step in remedy.procedure if isinstance(step, Edit))
 
 
+def without_restart(remedy: Remedy, *follow_ups: str) -> Remedy:
+    """Return a remedy whose words end before the restart after its edit, with other ``follow_ups`` in its place."""
+    return replace(remedy, title=remedy.without_restart or remedy.title, follow_ups=(*follow_ups, *remedy.follow_ups))
+
+
 def _without(remedy: Remedy) -> Remedy:
-    title = f"{remedy.without_restart or remedy.title}. {_LATER}"
-    return replace(remedy, title=title, procedure=_edits(remedy), risk=Risk.SAFE)
+    return replace(without_restart(remedy, _LATER), procedure=_edits(remedy), risk=Risk.SAFE)
 
 
 def _with_all(remedy: Remedy, restarts: _Restarts) -> Remedy:
@@ -94,9 +98,7 @@ def _with_all(remedy: Remedy, restarts: _Restarts) -> Remedy:
             in_turn.append(Wait())
         in_turn += restart
     if remedy.without_restart:
-        title = f"{remedy.without_restart}. Then restart Symphony on {where}{order}"
-    elif _restarts(remedy).keys() == restarts.keys():
-        title = remedy.title
-    else:  # its title does not apply to the other nodes
-        title = f"Restart Symphony on {where}{order}. This also completes the changes above"
-    return replace(remedy, title=title, procedure=(*_edits(remedy), *in_turn))
+        remedy = without_restart(remedy, f"Restart Symphony on {where}{order}")
+    elif _restarts(remedy).keys() != restarts.keys():  # its title does not apply to the other nodes
+        remedy = replace(remedy, title=f"Restart Symphony on {where}{order}, which also completes the changes above")
+    return replace(remedy, procedure=(*_edits(remedy), *in_turn))

@@ -15,7 +15,7 @@ from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.reports._next_steps import NextStep
-from symphony_doctor.reports._problems import Problem, problems_of
+from symphony_doctor.reports._problems import Problem, problems_of, usual_repairs
 from symphony_doctor.reports.text.page import Span, cut
 from symphony_doctor.reports.text.recap import ROWS
 from symphony_doctor.reports.text.screen import ReportPage
@@ -252,7 +252,7 @@ def _with_first_repair(problem: Problem, *, is_short: bool) -> Problem:
         repair = replace(repair, by_hand=())
     elif is_short and repair.by_hand:
         repair = replace(repair, title=f"{repair.title} (-v shows the steps)", by_hand=())
-    alternatives = [other for other in problem.repairs[1:] if other.is_alternative]
+    alternatives = [other for other in usual_repairs(problem.repairs[1:]) if other.is_alternative]
     return replace(problem, repairs=(repair, *alternatives))
 
 

@@ -240,7 +240,7 @@ def _remedy_for_machine(machine: _Machine, remedy: Remedy, code: str, cluster: C
     if remedy.action is not None and not remedy.commands:
         arguments = adapt((PROGRAM, "fix", "--select", code, *machine.collection.options))
         fix = Command(arguments, node=machine.host.name)
-        return replace(remedy, title=f"{remedy.title}. The command shows the plan or the obstacle", commands=(fix,))
+        return replace(remedy, commands=(fix,))
 
     # If other commands name their node, one without a node would be labelled "this machine". That is wrong for the
     # reader of a bundle, so name the collecting machine.

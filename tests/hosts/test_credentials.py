@@ -114,7 +114,7 @@ def test_no_restart_while_another_node_is_down(lab: HostLab) -> None:
     before = system_jwts(lab)
     asyncio.run(lab.stop_node("node3"))
     done = lab["node1"].doctor("credentials --yes")
-    assert (done.status, "All writes would stop" in done.err) == (1, True)
+    assert (done.status, "all writes would stop" in done.err) == (1, True)
     assert (system_jwts(lab), lab.node("node1").pid is not None) == (before, True)
 
 

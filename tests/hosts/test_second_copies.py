@@ -67,7 +67,7 @@ def rename_by_hand(site, screen):
     assert (stopping.status, "second copy" in " ".join(stopping.out.split())) == (1, True), stopping.out
     site.systemctl("node3", "stop")
     stopped = here.doctor("run --ssh --timeout 30s").out
-    assert "Do not start node3 yet" in stopped
+    assert "Do not start node3 yet" in " ".join(stopped.split())
 
     printed_commands = re.findall(r"^ +sudo (.*)", screen, re.MULTILINE)
     site["node3"].sh("\n".join(printed_commands))

@@ -128,7 +128,7 @@ def test_no_host_key_is_added_even_if_the_configuration_allows_it(lab: HostLab) 
 
 
 def test_the_password_for_this_host_goes_to_no_other(lab: HostLab) -> None:
-    operator = user_with_sudo(lab, login=Login(sudo_password="secret"))  # noqa: S106 - of the lab
+    operator = user_with_sudo(lab, login=Login(sudo_password="secret"))
     done = operator.type("symphony-doctor run --sudo", answers={"password for": "secret"})
     assert (done.status, done.out.count("password for"), FAILING in done.out) == (0, 1, True), done.out
 

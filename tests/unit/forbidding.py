@@ -94,7 +94,7 @@ def pod_without_volume(name: str) -> Cluster:
 
 
 STATES: dict[Callable[[str], Cluster], str] = {
-    another_node_is_down: "All writes would stop",
+    another_node_is_down: "all writes would stop",
     only_copy_in_memory: "memory stream ONLY",
     broken_configuration: "could not start again",
     chain_without_intermediate: "would reject its certificate",

@@ -86,7 +86,7 @@ def test_findings_that_share_their_restarts_share_their_command() -> None:
 
 def test_a_refused_repair_without_a_way_by_hand_has_the_reason() -> None:
     remedy = Remedy("Scale", (), action="stream.resubmit", parameters=(("account", "A"), ("stream", "S")))
-    assert "stream S was not found" in offered(healthy(), remedy).findings[0].finding.remedies[0].title
+    assert "stream S was not found" in offered(healthy(), remedy).findings[0].finding.remedies[0].text
 
 
 def test_each_of_two_findings_has_its_own_command_and_many_share_one() -> None:

@@ -204,7 +204,7 @@ def test_a_remedy_says_what_its_restart_loses(node: str, messages: int, *, loses
     cluster = holding(healthy(), stream("MEM", ("node2",), 1, messages, storage="memory"))
     remedy = with_procedure(Remedy("Restart it", (service(STOP, node), service(START, node)), Risk.DISRUPTIVE))
     shown = Gating(cluster).remedy(remedy)
-    assert shown.title == "Restart it" + (". This loses the messages of memory stream MEM" if loses else "")
+    assert shown.text == "Restart it" + (". Cost: This loses the messages of memory stream MEM" if loses else "")
     steps = procedure.plan(parameters_of(remedy), cluster)
     assert isinstance(steps, tuple)
     assert ("loses the messages of memory stream MEM" in steps[0].changes) is loses

@@ -13,6 +13,7 @@ from symphony_doctor.model.jetstream import MetaView
 from symphony_doctor.model.keys import trusted_signers
 from symphony_doctor.model.lookup import account_name, meta_view
 from symphony_doctor.repairs.action_requests import ActionRequests
+from symphony_doctor.safety.gate import NODE_DOWN
 from symphony_doctor.sources.remote.host import split_location
 
 SETTLE_SECONDS = 30.0
@@ -21,7 +22,7 @@ SETTLE_SECONDS = 30.0
 DIAGNOSE_AGAIN = "Diagnose the cluster again"
 """The next step after a refusal because the finding is out of date."""
 
-NOT_ALL_UP = Refusal("a node that is not up may have another JWT of the account. Start all nodes first")
+NOT_ALL_UP = Refusal("a node that is not up may have another JWT of the account. Start all nodes first", NODE_DOWN)
 
 
 def account_label(cluster: Cluster, key: str) -> str:

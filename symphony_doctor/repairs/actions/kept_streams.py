@@ -15,7 +15,7 @@ from symphony_doctor.model.lookup import node_of
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.words import join_names
 from symphony_doctor.repairs.step_io import StepIO
-from symphony_doctor.safety.gate import Gate
+from symphony_doctor.safety.gate import NODE_DOWN, Gate
 from symphony_doctor.safety.next_start import cannot_start, lacks_jetstream
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
 from symphony_doctor.safety.prediction import Danger, Loss, Prediction
@@ -28,7 +28,7 @@ _RESTORE_CHANGES: Final = (
     "a kept copy is removed once the cluster has its data",
     "accounts without credentials get a temporary signing key",
 )
-_NO_QUORUM: Final = Refusal("the meta group has no quorum. Start the nodes that are down first")
+_NO_QUORUM: Final = Refusal("the meta group has no quorum. Start the nodes that are down first", NODE_DOWN)
 
 
 def _nodes_with_points(cluster: Cluster) -> list[Node]:
@@ -59,7 +59,10 @@ def _plan_restore(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | 
     if not Gate(cluster).has_quorum:
         return _NO_QUORUM
     if holders := Prediction(cluster).unassigned:
-        return Refusal(f"the store of {join_names(sorted(holders))} can have a more complete copy. Repair DL001 first")
+        return Refusal(
+            f"the store of {join_names(sorted(holders))} can have a more complete copy. Repair DL001 first",
+            frozenset({("DL001", "")}),
+        )
     return (Step(restore.name, (), restore.title, _where(cluster), _RESTORE_CHANGES, Risk.DISRUPTIVE),)
 
 

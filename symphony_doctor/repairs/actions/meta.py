@@ -27,6 +27,7 @@ from symphony_doctor.repairs.actions._shared import (
     running_nodes,
     split_names,
 )
+from symphony_doctor.safety.gate import NODE_DOWN
 from symphony_doctor.safety.only_copies import Holdings
 from symphony_doctor.safety.prediction import Prediction
 
@@ -62,7 +63,9 @@ def _plan_remove(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
         return (removal_step(name, peer_id, system, quorum_of(cluster).size),)
     leader_views = [view for node, view in views_by_node.items() if view.leader == _server_name(cluster, node)]
     if len(leader_views) != 1:
-        return Refusal("no single meta leader confirms that the peer is offline. Start the nodes that are down")
+        return Refusal(
+            "no single meta leader confirms that the peer is offline. Start the nodes that are down", NODE_DOWN
+        )
     leader_view = leader_views[0]
     matching = [replica for replica in leader_view.replicas if _is_peer(replica.name, name, peer_id)]
     if not matching:

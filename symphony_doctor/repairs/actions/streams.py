@@ -21,6 +21,7 @@ from symphony_doctor.model.retention import setting
 from symphony_doctor.model.scaling_mark import mark_in, mark_of
 from symphony_doctor.repairs.actions._shared import DIAGNOSE_AGAIN, SETTLE_SECONDS, client_of, running_nodes
 from symphony_doctor.repairs.actions._streams import find_stream, stream_info, stream_step
+from symphony_doctor.safety.gate import NODE_DOWN
 from symphony_doctor.safety.scaling import is_staged, needs_hold, stream_obstacle
 
 _MAX_REPLICAS = 5
@@ -63,11 +64,16 @@ def _plan_scaling(
     """
     running = len(running_nodes(cluster))
     if running < wanted:
-        return Refusal(f"{wanted} replicas need {wanted} servers, but only {running} are up. Start the others first")
+        return Refusal(
+            f"{wanted} replicas need {wanted} servers, but only {running} are up. Start the others first", NODE_DOWN
+        )
     replicas = stream.state.replicas if stream.state else ()
     behind = [replica.name for replica in replicas if replica.offline or not replica.current]
     if behind:
-        return Refusal(f"the replica on {', '.join(behind)} is not current. Wait until it is, or repair JS003 first")
+        return Refusal(
+            f"the replica on {', '.join(behind)} is not current. Wait until it is, or repair JS003 first",
+            frozenset({("JS003", "")}),
+        )
     effects = _scaling_effects(stream, cluster) if wanted > old_count else ()
     if isinstance(effects, Refusal):
         return effects
@@ -263,7 +269,7 @@ async def _apply_refill(step: Step, action_io: ActionIO) -> str:
 def _refusal_while_down(stream: Stream, cluster: Cluster) -> Refusal | None:
     """Return a refusal if a node with a replica of a stream is down."""
     down = [node.name for node in cluster.nodes if node.is_down and _has_replica_on(stream, node.peer_name)]
-    return Refusal(f"{', '.join(down)} is down. Start it first") if down else None
+    return Refusal(f"{', '.join(down)} is down. Start it first", NODE_DOWN) if down else None
 
 
 def _has_replica_on(stream: Stream, server: str) -> bool:

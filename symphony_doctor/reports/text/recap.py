@@ -17,9 +17,6 @@ from symphony_doctor.reports.text.shortening import is_covered
 ROWS: Final = 23
 """Rows of a terminal of 24 that stay visible above the prompt."""
 
-DATA_AT_RISK: Final = "DL"
-"""Findings of this family come before all others."""
-
 _MAX_REMEDY_ROWS: Final = 9
 _LABEL: Final = len("CRITICAL  ")
 
@@ -27,7 +24,7 @@ _LABEL: Final = len("CRITICAL  ")
 def add_recap(page: Page, report: Report, next_steps: Sequence[NextStep], rows: int) -> None:
     """Add at most so many rows. The root causes that do not fit are counted."""
     problems = [each for each in problems_of(report, verbose=False) if not each.is_note]
-    problems.sort(key=lambda each: not each.code.startswith(DATA_AT_RISK))
+    problems.sort(key=lambda each: not each.is_data_at_risk)
     lines = [(each.severity, each.severity.word.upper(), each.headline, each.code) for each in problems]
     lines += [(Severity.ERROR, "ACCESS", text, "") for text in access_problems(report)]
     remedy = _first_remedy(problems[0], next_steps, page.width) if problems else Page(page.width)
@@ -64,7 +61,7 @@ def _first_remedy(problem: Problem, next_steps: Sequence[NextStep], width: int) 
         return head
     is_offered = any(is_covered(each, next_steps) for each in repairs)
     # a remedy for data at risk can forbid a restart, so its words stay in view
-    if is_offered and not problem.code.startswith(DATA_AT_RISK):
+    if is_offered and not problem.is_data_at_risk:
         return head
     head.blank()
     head.remedy("Next", repair)

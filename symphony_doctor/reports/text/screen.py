@@ -36,7 +36,7 @@ from symphony_doctor.reports.areas import Area, State, areas_of, check_counts, m
 from symphony_doctor.reports.probed import FAILED, LEGEND, NOT_MADE, UNKNOWN, matrix, probe_lines
 from symphony_doctor.reports.text.page import SEVERITY_STYLES, Page, cut
 from symphony_doctor.reports.text.rebuilds import with_one_cause_per_rebuild
-from symphony_doctor.reports.text.recap import DATA_AT_RISK, ROWS, add_recap
+from symphony_doctor.reports.text.recap import ROWS, add_recap
 from symphony_doctor.reports.text.shortening import Omitted, shortened
 from symphony_doctor.reports.timeouts import timeout_lines
 
@@ -56,6 +56,7 @@ _CELL_STYLES: Final = {FAILED: "bold red", UNKNOWN: "bold yellow", NOT_MADE: "di
 _AREA_NAME_WIDTH = 15
 _AREA_TEXT_COLUMN = 20
 _CELL = 6
+_FEW_FAULTS = 2
 _SHORTEST_NAME = 12
 
 
@@ -88,20 +89,23 @@ def to_screen(
 def _fitting_body(
     report: Report, problems: Sequence[Problem], next_steps: Sequence[NextStep], width: int, rows: int
 ) -> ReportPage:
-    """Return the most detailed body with at most so many rows. Only a single fault gives up its context for that."""
+    """Return the most detailed body with at most so many rows. Only a few faults give up their context for that."""
     fault_count = sum(not problem.is_note for problem in problems)
-    levels = list(Omitted) if fault_count == 1 else [Omitted.NOTHING, Omitted.MANUAL_STEPS]
+    usual = Omitted.FALLBACKS if fault_count == 1 else Omitted.MANUAL_STEPS
+    # a pipe has no height, and its reader cannot add -v
+    most = max(Omitted) if report.is_interactive and 0 < fault_count <= _FEW_FAULTS else usual
     if fault_count:
         # the remedy of a note would distract from the repair
         problems = [replace(problem, repairs=()) if problem.is_note else problem for problem in problems]
-    page = ReportPage(width)
     areas = _relevant_areas(report)
-    for omitted in levels:
-        shown = [problem if problem.is_note else shortened(problem, next_steps, omitted) for problem in problems]
-        page = _body(report, shown, _remaining_areas(areas, omitted), width, verbosity=0)
-        if page.rows() <= rows:
-            break
-    return page
+    pages = {}
+    for omitted in Omitted:
+        if omitted <= most:
+            shown = shortened(problems, next_steps, omitted)
+            pages[omitted] = _body(report, shown, _remaining_areas(areas, omitted), width, verbosity=0)
+            if pages[omitted].rows() <= rows:
+                return pages[omitted]
+    return pages[usual]  # it scrolls in any case
 
 
 def _body(report: Report, problems: Sequence[Problem], areas: Sequence[Area], width: int, verbosity: int) -> ReportPage:
@@ -117,7 +121,7 @@ def _body(report: Report, problems: Sequence[Problem], areas: Sequence[Area], wi
     for text in access_problems(report):
         page.begin_problem()
         page.wrap([("ACCESS  ", SEVERITY_STYLES[Severity.ERROR]), (text, "bold")], hanging=8)
-    at_risk = [problem for problem in problems if problem.code.startswith(DATA_AT_RISK) and not problem.is_note]
+    at_risk = [problem for problem in problems if problem.is_data_at_risk and not problem.is_note]
     page.problems(at_risk, verbose=verbose)
     _add_outline(page, report, areas, is_first=page.height == start, verbose=verbose)
     if verbose and report.overview.nodes:
@@ -276,12 +280,12 @@ class ReportPage(Page):
         self.wrap(
             [(label, SEVERITY_STYLES[problem.severity]), (problem.title, "bold")], hanging=len(label), end=problem.code
         )
-        for case in problem.cases:
-            self.wrap([(f"- {case}", "")], indent=2, hanging=2)
-        if problem.more_cases:
-            self.wrap([(f"and {problem.more_cases} more (-v lists them)", "")], indent=2)
         for detail in problem.details:
             self.wrap([(detail, "")], indent=2)
+        for case in problem.cases:
+            self.wrap([("Also: ", "bold"), (case, "")], indent=2, hanging=2)
+        if problem.more_cases:
+            self.wrap([(f"and {problem.more_cases} more (-v lists them)", "")], indent=2)
         if verbose:
             if problem.place:
                 self.wrap([(problem.place, "dim")], indent=2)

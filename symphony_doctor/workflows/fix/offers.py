@@ -12,14 +12,16 @@ from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.engine.isolation import log_traceback
 from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import BUILT_IN_ACTIONS, BUILT_IN_ORIGIN
+from symphony_doctor.engine.waits import with_waits
 from symphony_doctor.model.action import PROCEDURE
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.finding import Remedy, Severity
+from symphony_doctor.model.finding import Blocker, Remedy, Severity, with_blocker
 from symphony_doctor.model.lookup import by_key
-from symphony_doctor.model.plan import Permit, PlannedRestart
+from symphony_doctor.model.plan import DeclinedStep, Permit, PlannedRestart
 from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.model.words import statements
 from symphony_doctor.repairs.plan import is_choice
 from symphony_doctor.sources.nats.credentials import by_account
 from symphony_doctor.sources.request import Request
@@ -63,7 +65,9 @@ def with_fix_commands(
     common_options = (*_verify_options(cluster, request), *given.service_options, *_lost_options(given), *options)
     sample_size = _sample_size(cluster)
 
-    offered_by_id = {root.id: _with_obstacle(root, obstacles[root.id]) for root in report.roots if root.id in obstacles}
+    offered_by_id = {
+        root.id: _with_failed_rehearsal(root, obstacles[root.id]) for root in report.roots if root.id in obstacles
+    }
     # the plans that a `fix` without --select would apply too
     default_plans: list[WholePlan] = []
     for selection, findings in _selections(report, obstacles, max_choices=sample_size):
@@ -80,6 +84,7 @@ def with_fix_commands(
         command = ("symphony-doctor", "fix", "--select", _with_follow_ups(selection, sample), *flags, *common_options)
         offered_by_id.update(_offers(findings, sample, whole_plan, repaired_ids, command))
     report = replace(report, findings=tuple(offered_by_id.get(reported.id, reported) for reported in report.findings))
+    report = with_waits(report)
 
     if not default_plans or request.verification is not None:
         return report
@@ -208,7 +213,7 @@ def _offers(
     action_by_id = {planned.finding: planned.step.action for planned in whole_plan.plan.steps}
     repaired = [reported for reported in sample if reported.id in repaired_ids]
     action_by_kind = {_kind(reported): action_by_id.get(reported.id) for reported in repaired}
-    reasons = {declined.finding: declined.reason for declined in whole_plan.plan.declined}
+    refusals = {declined.finding: declined for declined in whole_plan.plan.declined}
     sampled_ids = {reported.id for reported in sample}
 
     offered = {}
@@ -218,8 +223,8 @@ def _offers(
         if reported.id in repaired_ids or resembles_repaired:
             action = action_by_id.get(reported.id, action_of_kind)
             offered[reported.id] = _with_command(reported, action, command)
-        elif reported.id in reasons:
-            remedies = [_with_refusal(remedy, reasons[reported.id]) for remedy in reported.finding.remedies]
+        elif reported.id in refusals:
+            remedies = [_with_refusal(remedy, refusals[reported.id]) for remedy in reported.finding.remedies]
             offered[reported.id] = reported.with_remedies(remedies)
     return offered
 
@@ -240,24 +245,26 @@ def _with_command(reported: ReportedFinding, action: str | None, command: tuple[
     return reported.with_remedies(offer if remedy is chosen else remedy for remedy in remedies)
 
 
-def _with_refusal(remedy: Remedy, reason: str) -> Remedy:
-    """Add the planner's reason to the title of a remedy that only the doctor can apply.
+def _with_refusal(remedy: Remedy, declined: DeclinedStep) -> Remedy:
+    """Add the planner's reason as an obstacle to a remedy that only the doctor can apply.
 
-    Such a remedy has no manual commands. Any other is returned unchanged, as is one whose title has the reason already.
+    Such a remedy has no manual commands. Any other is returned unchanged, as is one that has the reason already.
     """
     is_for_doctor = remedy.action or remedy.needs_system_account
-    if not is_for_doctor or remedy.commands or reason in remedy.title:
+    if not is_for_doctor or remedy.commands or declined.reason in remedy.text:
         return remedy
-    return replace(remedy, title=f"{remedy.title}. The doctor cannot do this yet: {reason}")
+    return with_blocker(
+        remedy, Blocker(statements(f"The doctor cannot do this yet: {declined.reason}"), declined.causes)
+    )
 
 
-def _with_obstacle(reported: ReportedFinding, reason: str) -> ReportedFinding:
+def _with_failed_rehearsal(reported: ReportedFinding, reason: str) -> ReportedFinding:
     """Name an obstacle in the first remedy of a finding, before its manual steps, which may fail as well."""
     first, *others = sorted(reported.finding.remedies, key=lambda remedy: not remedy.rebuilds)
-    title = f"The repair is not possible yet: {reason}. After that, diagnose again for this repair: {first.title}"
+    obstacle = Blocker(statements(f"The repair is not possible yet: {reason}"))
     if reported.join_arguments and not first.rebuilds:
         first = replace(first, commands=(), procedure=())  # its only step is the refused command
-    return reported.with_remedies((replace(first, title=title), *others))
+    return reported.with_remedies((with_blocker(first, obstacle), *others))
 
 
 def _permits_for_all(report: Report, plans: Sequence[WholePlan], planner: Planner) -> frozenset[Permit]:

@@ -20,6 +20,7 @@ from symphony_doctor.engine.gating import COMING_BACK
 from symphony_doctor.model.action import Action, Refusal
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
+from symphony_doctor.model.finding import Causes
 from symphony_doctor.model.keys import has_system_key, system_account
 from symphony_doctor.model.plan import DeclinedStep, Permit, Plan, PlannedRestart, PlannedStep
 from symphony_doctor.model.report import Report, ReportedFinding
@@ -198,7 +199,7 @@ class Planner:
         blocked = [reported for reported in report.roots if reported.id in blocked_ids]
         # take the refusals of the full plan, whose reasons hold even with the key; then add those for the missing key
         reduced_plan = reduced_plan.with_declined(full_plan.plan.declined)
-        return decline_findings(reduced_plan, blocked, key.reason)
+        return decline_findings(reduced_plan, blocked, key.reason, key.causes)
 
     @property
     def later_permits(self) -> frozenset[Permit]:
@@ -541,8 +542,10 @@ def _repairs_node(planned: PlannedStep) -> bool:
     return bool(planned.step.rebuilds) or _only_changes_owner(planned)
 
 
-def decline_findings(whole_plan: WholePlan, findings: Iterable[ReportedFinding], reason: str) -> WholePlan:
+def decline_findings(
+    whole_plan: WholePlan, findings: Iterable[ReportedFinding], reason: str, causes: Causes = frozenset()
+) -> WholePlan:
     """Return a plan that lists some findings as not repaired. The ``reason`` replaces their earlier reasons."""
-    refusals = {reported.id: decline(reported, reason) for reported in findings}
+    refusals = {reported.id: decline(reported, reason, causes=causes) for reported in findings}
     other_refusals = [refusal for refusal in whole_plan.plan.declined if refusal.finding not in refusals]
     return whole_plan.with_declined([*other_refusals, *refusals.values()])

@@ -88,15 +88,15 @@ async def _with_next_remedies(
     session: ChangeSession, progress: Progress, report: Report, chosen: Sequence[Check]
 ) -> Report:
     """Write the remedies that did not help to the journal, and return a report that has the next ones."""
-    titles = {}
+    texts = {}
     for reported, remedy in ineffective_remedies(progress.rounds, report):
         record_ineffective(session.journal, reported.id, remedy.title, attempt_key(reported, remedy, session.cluster))
-        titles[reported.id] = reported.finding.remedies[0].title
-    if not titles:
+        texts[reported.id] = reported.finding.remedies[0].text
+    if not texts:
         return report
     report, _ = await session.diagnose(chosen, 0.0)
     for reported in report.roots:
-        if reported.id in titles and all(remedy.title != titles[reported.id] for remedy in reported.finding.remedies):
+        if reported.id in texts and all(remedy.text != texts[reported.id] for remedy in reported.finding.remedies):
             progress.attempted_ids.discard(reported.id)  # so that its next remedy gets a command
     return report
 

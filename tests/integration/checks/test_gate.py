@@ -116,8 +116,8 @@ def test_every_stop_in_words_is_declared_and_obeys_the_gate(tmp_path_factory) ->
             for node in NODES.intersection(remedy.restarts_by_hand):
                 for state in forbidding.STATES.keys() - (COMING_BACK if checks[code].repairs_start else set()):
                     shown = printed(checks[code], remedy, state(node))
-                    assert (shown.title[:14], shown.lines) == ("Do not restart", ()), (code, shown.title)
-                assert "ok-to-stop" in printed(checks[code], remedy, healthy()).title
+                    assert ("Do not restart" in shown.text, shown.lines) == (True, ()), (code, shown.text)
+                assert "ok-to-stop" in printed(checks[code], remedy, healthy()).text
                 crossed.add(code)
     assert sorted(undeclared) == []
     assert {"SV001", "SY006", "JS040"} <= crossed
@@ -126,5 +126,5 @@ def test_every_stop_in_words_is_declared_and_obeys_the_gate(tmp_path_factory) ->
 def test_no_start_is_printed_on_the_store_of_another_node() -> None:
     start = Remedy("Start node2", (Start(node="node2"),))
     shown = printed(installed_checks()[0], start, forbidding.shared_store("node2"))
-    assert (shown.title.startswith("Do not start node2 yet"), shown.lines) == (True, ())
+    assert (shown.preconditions[0].startswith("Do not start node2 yet"), shown.lines) == (True, ())
     assert printed(installed_checks()[0], start, healthy()).lines

@@ -14,7 +14,7 @@ _OFFER = re.compile(
 
 The purge of a mirror (JS029) is offered on a condition, which the archive of the untidy data does not meet.
 """
-_AFTER_WORK = re.compile(r"Then\s+run\s+`([^`\n]*?symphony[-_]doctor[)\"']*) (fix[^`\n]*)`")
+_AFTER_WORK = re.compile(r"Then(?:\s+run|:\s+Run)\s+`([^`\n]*?symphony[-_]doctor[)\"']*) (fix[^`\n]*)`")
 """The command that follows the work of a person. It is no offer before that work is done."""
 _LABEL = re.compile(r".*: ")
 _SHELL_ERROR = re.compile(r"\A(?:bash|sudo|env): (?!unable to resolve host).*")

@@ -72,13 +72,13 @@ def let_expire(site: Site, random: Random, node: str) -> Mistake:
         site.reload(name)
     instruction = new_certificates(site, nodes)
     if instruction is not None and len(nodes) > 1:
-        patterns = (*instruction.patterns, "After the expiry")
+        patterns = (*instruction.patterns, "Reload NATS on .* if Symphony can")
         instruction = Instruction("renews and reloads all nodes", patterns, partial(_renew_after_expiry, site))
     return Mistake(nodes, "let the certificate expire", _SIGN, instruction=instruction)
 
 
 def _renew_after_expiry(site: Site) -> None:
-    """Follow docs/certificates.md, in the way that keeps the streams in memory."""
+    """Follow the remedy, in the way that keeps the streams in memory."""
     site.renew_certificates(site.shape.nodes)
     for node in site.shape.nodes:
         site.reload(node)

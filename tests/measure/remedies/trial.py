@@ -35,10 +35,10 @@ _ROUNDS = 5
 """Reports whose remedies change something, followed one after the other: a repaired cause can uncover another one."""
 
 _KEEP = "Keep these directories"
-_ONE_STEP = re.compile(rf"Make .*Do not restart|Do not restart \S+ yet.* Then: Make |{_KEEP}")
+_ONE_STEP = re.compile(rf"Make .*(Do not restart|After: )|{_KEEP}")
 """Remedies that only prepare the repair, which a later report has."""
 
-_RUN_AGAIN = re.compile(r"Then run (symphony-doctor again|`[^`]* fix[^`]*`)$")
+_RUN_AGAIN = re.compile(r"Then(?: run|: Run) (symphony-doctor again|`[^`]* fix[^`]*`)$")
 _WITHOUT_BACKUP = "backup, if you have one"
 _GONE_WITHIN = 60.0
 _SAME_WITHIN = 60.0

@@ -247,4 +247,4 @@ def test_no_upgrade_is_advised_for_a_node_whose_next_start_loses_data():
     name = replace(cluster.node("node2").nats_config.get().server_name, value="east")
     renamed = with_config(cluster, "node2", server_name=name, written_at=NOW - 5)
     (found,) = diagnose([check for check in installed_checks() if check.code == "SV001"], renamed).findings
-    assert found.finding.remedies[0].title.startswith("Do not restart node2 yet")
+    assert found.finding.remedies[0].preconditions[0].startswith("Do not restart node2 yet")

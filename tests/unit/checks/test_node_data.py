@@ -155,7 +155,7 @@ def test_a_rebuild_does_not_wait_for_a_node_that_it_leaves_stopped():
     for name in ("node1", "node3"):
         cluster = changed(cluster, name, routes=Seen((), "ROUTEZ"))
     remedy = rebuild(cluster, node_of(cluster, "node2"))
-    assert "Start it only after node1 and node3" in remedy.title
+    assert "Start it only after node1 and node3" in remedy.follow_ups
     assert not any(isinstance(step, Start | Wait) for step in remedy.commands)
 
 
@@ -182,7 +182,7 @@ def test_the_printed_start_of_an_empty_node_waits_for_those_with_data(down, is_e
     starts = [each for each in remedies if any(isinstance(it, Start) and it.node == "node2" for it in each.procedure)]
     assert starts
     assert all([it.node for it in each.procedure if isinstance(it, Start)][-1] == "node2" for each in starts)
-    conditions = {each.title.partition(":")[0] if "outvote" in each.title else "" for each in starts}
+    conditions = {each.preconditions[0].partition(":")[0] if "outvote" in each.text else "" for each in starts}
     assert conditions == {f"Do not start node2 before the return of {awaited}" if awaited else ""}
 
 

@@ -75,5 +75,5 @@ def test_the_report_withholds_the_remedy_of_any_check():
         yield Finding("Wrong place", "", Subject("node", "node2"), ("node2",), (), (Remedy("Move it", (MOVE,)),))
 
     (remedy,) = diagnose([move_the_store], without(store=STORE)).findings[0].finding.remedies
-    assert remedy.title == f"This repair is not possible, because {STORE} does not exist on node2: Move it"
+    assert remedy.text == f"Move it. First: This repair is not possible while {STORE} does not exist on node2"
     assert remedy.lines == ()

@@ -110,7 +110,7 @@ def test_a_remedy_with_an_action_has_commands_only_if_they_are_safe(
         assert printed_counts(remedy) == counts
     else:
         assert remedy.lines == ()
-        assert "with the doctor. By hand, " in remedy.title
+        assert "with the doctor: by hand, " in remedy.title
 
 
 @every_version

@@ -43,7 +43,7 @@ def remedies_of(cluster: Cluster, code: str) -> tuple[Remedy, ...]:
 def test_nobody_is_told_to_start_the_empty_nodes() -> None:
     first = remedies_of(two_down(NO_STORE), "QU001")[0]
     assert first.title.startswith("Do not start node1 yet: nodes with empty stores would outvote")
-    assert first.title.endswith("See DL002 for the safe procedure")
+    assert first.after == ("DL002",)
     assert first.commands == ()
 
 

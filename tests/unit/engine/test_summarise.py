@@ -99,8 +99,8 @@ def test_the_single_findings_stay_and_follow_their_summary() -> None:
     summary, *rest = summarise(report).findings
     assert rest == [replace(each, cause=each.cause or summary.id) for each in report.findings]
     assert summary.id == summarise(report_of(9)).findings[0].id
-    assert [each.title for each in summary.finding.remedies] == [
-        "Check it. This is for s0; each related finding has its own remedy",
+    assert [each.text for each in summary.finding.remedies] == [
+        "Check it. Then: Apply the remedy of each related finding: this one is only for s0",
         "Ask",
     ]
 
@@ -157,7 +157,7 @@ def test_a_summary_has_the_requests_for_all_streams() -> None:
 
 def test_the_requests_of_a_summary_come_before_a_restart() -> None:
     (remedy,) = summary_of(Remedy("Restart", (Restart(node="node3"),)), step_down("s1"), step_down("s2"))
-    assert remedy.title.endswith("; then diagnose again")
+    assert remedy.follow_ups[-1].startswith("Diagnose again: this is only for ")
     assert [step.name for step in remedy.procedure] in (["s1", "s2"], ["s2", "s1"])
 
 

@@ -55,7 +55,7 @@ def test_the_headline_of_similar_findings_names_the_first() -> None:
     buckets = scenes.one_replica("a", "b", "c")
     read = page.read(builder.report(*buckets))
 
-    assert page.texts(read, "//h1") == [f"✖ {buckets[0].finding.title} (2 more like it)"]
+    assert page.texts(read, "//h1") == [f"✖ {buckets[0].finding.title}; the same for streams KV_b and KV_c"]
 
 
 def test_other_root_causes_link_to_their_cards() -> None:

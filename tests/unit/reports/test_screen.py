@@ -197,10 +197,8 @@ symphony: 3 nodes                                           2026-01-02 03:04 UTC
   ✓ Configuration   the files are valid on 3 nodes
   ✓ Routes          no problem found
 
-ERROR  3 findings of the check replicas-too-low                            JS001
-  - Stream KV_a has 1 replica; expected 3
-  - Stream KV_b has 1 replica; expected 3
-  - Stream KV_c has 1 replica; expected 3
+ERROR  Stream KV_a has 1 replica; expected 3; the same for streams KV_b    JS001
+       and KV_c
   If node1 fails, the data of the stream is lost.
 
   Fix: Scale the stream, with credentials of alice

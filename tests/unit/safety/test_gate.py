@@ -56,8 +56,8 @@ def test_all_give_the_same_objection(state, words: str) -> None:
     assert words in "\n".join(stopping_lines(stopping(cluster, ("node2",)), 3))
     assert words in obstacle(Gate(cluster), "node2", Operation.RESTART)
     remedy = printed(cluster, *EDIT_AND_RESTART)
-    assert remedy.title.startswith("Do. Do not restart node2 yet. ")
-    assert words in remedy.title
+    assert remedy.text.startswith("Do. First: Do not restart node2 yet: ")
+    assert words in remedy.preconditions[0]
     assert remedy.lines == ("# Edit nats.config",)
 
 
@@ -136,7 +136,7 @@ def test_a_procedure_is_withheld_whole_unless_it_stops_the_cluster_on_purpose() 
     cluster = forbidding.another_node_is_down("node2")
     one = printed(cluster, Stop(node="node2"), Start(node="node2", is_prepared=True))
     assert (one.lines, one.refused_action) == ((), "nodes.procedure")
-    assert one.title.startswith("Do not stop node2 yet. Quorum")
+    assert one.preconditions[0].startswith("Do not stop node2 yet: 1 node would remain up")
     names = ("node1", "node2", "node3")
     every = printed(
         cluster, *(Stop(node=each) for each in names), *(Start(node=each, is_prepared=True) for each in names)
@@ -156,7 +156,7 @@ def test_a_procedure_is_withheld_whole_unless_it_stops_the_cluster_on_purpose() 
 def test_the_last_node_of_a_cluster_is_not_restarted(meta, is_refused) -> None:
     jetstream = replace(healthy(1).node("node1").jetstream.get(), meta=meta)
     remedy = printed(changed(healthy(1), "node1", jetstream=Seen(jetstream, "JSZ")), Restart(node="node1"))
-    assert ("node1 is the last node of its cluster" in remedy.title) == is_refused
+    assert ("node1 is the last node of its cluster" in remedy.text) == is_refused
     assert (RESTART not in remedy.lines) == is_refused
 
 
@@ -188,7 +188,7 @@ def test_the_restart_of_a_majority_that_hangs_names_the_streams_in_memory() -> N
     loss = "the messages of memory stream TASKS (unless a running replica keeps them)"
     assert [objection.items for objection in Gate(cluster).objections(("node2",))] == [(loss,)]
     remedy = printed(cluster, Restart(node="node2"))
-    assert (remedy.title, remedy.risk) == (f"Do it. This loses {loss}", Risk.DESTRUCTIVE)
+    assert (remedy.text, remedy.risk) == (f"Do it. Cost: This loses {loss}", Risk.DESTRUCTIVE)
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject, with_condition
+from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject, with_precondition
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import Edit, Move, Nats, OkToStop, Restart, on_each
 from symphony_doctor.steps.earlier_commands import with_procedure
@@ -38,12 +38,12 @@ def shared(*remedies: Remedy, causes: tuple[str | None, ...] = ()) -> list[Remed
 
 def test_one_restart_of_each_node_comes_with_the_last_change() -> None:
     first, last = shared(edit("nats.config", "node1", "node2"), edit("symphony.config", "node2"))
-    assert first.title == (
-        "Edit nats.config on node1 and node2: change it. The last change of this report includes the restart"
+    assert first.text == (
+        "Edit nats.config on node1 and node2: change it. Then: Restart only once, with the last change of this report"
     )
     assert (first.risk, first.lines) == (Risk.SAFE, ("# Edit nats.config",))
-    assert last.title == (
-        "Edit symphony.config on node2: change it. Then restart Symphony on node1 and node2, one node at a time"
+    assert last.text == (
+        "Edit symphony.config on node2: change it. Then: Restart Symphony on node1 and node2, one node at a time"
     )
     assert last.lines == (
         "# on node2",
@@ -67,8 +67,8 @@ def test_a_restart_alone_takes_part() -> None:
     assert first.lines == ()
     assert last.lines[-1] == "sudo systemctl restart symphony"
     last = shared(edit("nats.config", "node2"), restart)[1]
-    assert last.title == (
-        "Restart Symphony on node2 and node1, one node at a time. This also completes the changes above"
+    assert last.text == (
+        "Restart Symphony on node2 and node1, one node at a time, which also completes the changes above"
     )
 
 
@@ -94,12 +94,12 @@ def test_a_shared_restart_keeps_its_gate_and_a_refused_one_is_not_shared() -> No
 
 
 def test_a_condition_stays_before_an_edit() -> None:
-    remedy = with_condition("Check the store first. Then:", edit("nats.config", "node1"))
-    assert [each.title.partition(" Edit")[0] for each in shared(remedy, remedy)] == ["Check the store first. Then:"] * 2
+    remedy = with_precondition(edit("nats.config", "node1"), "Check the store")
+    assert [each.preconditions for each in shared(remedy, remedy)] == [("Check the store",)] * 2
 
 
 def test_no_restart_moves_behind_a_change_that_can_need_its_node() -> None:
     scale = Remedy("Scale", (Nats(("stream", "edit"), "ORDERS", ("--replicas", "3")),))
     first, _, last = shared(edit("nats.config", "node2"), scale, edit("nats.config", "node3"))
     assert "sudo systemctl restart symphony" in first.lines
-    assert "node2" not in last.title
+    assert "node2" not in last.text
