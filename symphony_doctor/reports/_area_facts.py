@@ -61,7 +61,7 @@ def _nodes(report: Report) -> Fact | None:
 
 
 def _configuration(report: Report) -> Fact | None:
-    if _nodes_agree(report, "CF001", "CF008", "CF009"):
+    if _nodes_agree(report, "CF001", "CF008", "CF009", "RT001", "RT004"):
         return Fact("the files of all nodes are valid, and agree")
     return _local_fact(report, "CF001", "the files are valid")
 

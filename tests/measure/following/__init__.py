@@ -91,5 +91,29 @@ healthy, each node is restarted, and the cluster must recover.
   changed symphony.config always has an effect, because the stand-in ignores most of it.
 - not done: Anything else, such as an offered line that the shell cannot run.
 
+Each screen is also judged for what it states (`examiner.py`). The doctor writes the JSON of the same diagnosis beside
+it. `truth.py` looks at the processes, the disks and the servers, and logs in and writes through each node, while the
+diagnosis runs. A statement is a FALSE CLAIM only if a second look contradicts it too.
+
+| statement | true if |
+|---|---|
+| the state of a node | its server runs and is not suspended, or the opposite |
+| a count in a row | it is possible by the servers and the disks; a count that says it is partial may be lower |
+| clients can or cannot write, or log in | each attempt that it covers has that result |
+| clients may be unable to write | a write fails, or there is an error |
+| data is lost | no node has the directory that the stream had, or the server that kept it in memory |
+| only some nodes have data | they still have it, no other node has, and they are not all nodes |
+| an error as root cause | it is on a node with a mistake, or the diagnosis before the mistakes had it |
+| Related | the diagnosis before the mistakes lacks it, and so does one after its mistake was taken back |
+| a first remedy | it restarts no server that has yet to load a mistake, unless it corrects that or says to wait |
+
+The causes are right if no error is invented, and the first screen has a root cause for each mistake with an effect.
+Its title or detail must name the file, the setting or the process, on a node of the mistake. A note is no root cause.
+
+With `--undo`, nobody follows the first screen. The named mistakes are taken back one at a time (`undoing.py`), and the
+related findings of each must go within 75 s. A replaced machine cannot be taken back. A mistake that was not named has
+an effect if it has left damaged files or another symphony.config, or if clients fail, also after a restart of its
+nodes. Without `--undo`, the repair takes all mistakes back together, and all count as effective if one is.
+
 Keys of accounts and names of Raft groups differ in each cluster, so a seed can draw another path in a second run.
 """
