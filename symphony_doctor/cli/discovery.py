@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import chain
+from itertools import chain, product
 from pathlib import Path
 from typing import Final
 
@@ -103,22 +103,24 @@ def discover(wanted: LoginOptions, *, offline: bool, seconds: float) -> tuple[Fo
 
 
 def print_found(found: Sequence[FoundNode], peers: UnaskedPeers, prefix: str = "Found") -> None:
-    """Say in one line which nodes were found, and which hosts are read unasked. With ``-v``, add how and where."""
+    """Say in one line which nodes were found, and which hosts are read unasked. With ``-v``, say how each was found."""
     if not found:
         return
     nodes = [each.node for each in found]
-    count = plural(len(nodes), "node")
-    named = f"node {_shown(nodes[0])}" if len(nodes) == 1 else f"nodes {join_names(x.name or x.place for x in nodes)}"
-    lines = [
-        f"{prefix} {here}{_ssh_clause(peers, has_names=has_names)}"
-        for here, has_names in ((named, True), (named, False), (count, False))
+    names = join_names(node.name or node.place for node in nodes)
+    # a single directory is named however long it is, because the doctor has chosen it
+    subjects = [f"node {_shown(nodes[0])}"] if len(nodes) == 1 else [f"nodes {names}", plural(len(nodes), "node")]
+    wordings = [
+        f"{prefix} {subject}{_ssh_clause(peers, has_names=has_names)}"
+        for subject, has_names in product(subjects, (True, False))
     ]
-    print_notice(printable(next((line for line in lines if len(line) <= _COLUMNS), lines[-1])))
+    lines = [next((line for line in wordings if len(line) <= _COLUMNS), wordings[-1])]
     if is_verbose():
-        for each in found:
-            print_notice(printable(f"  {_shown(each.node)}: {each.why}"))
-        for node in peers.nodes:
-            print_notice(printable(f"  {node.place}: a route names its host"))
+        details = [f"{prefix} node {_shown(each.node)}: {each.why}" for each in found]
+        details += (f"{prefix} node {node.place}: a route names its host" for node in peers.nodes)
+        lines = [*lines, *details] if peers.nodes or peers.unread else details
+    for line in lines:
+        print_notice(printable(line))
 
 
 def _ssh_clause(peers: UnaskedPeers, *, has_names: bool) -> str:

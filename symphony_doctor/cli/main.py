@@ -70,8 +70,8 @@ FAILED = 4
 _EXAMPLES = """\
 Diagnose and repair a Symphony cluster.
 
-  sudo symphony-doctor run          diagnose the node on this host
-  symphony-doctor run --ssh --sudo  diagnose it and the other nodes
+  sudo symphony-doctor run          diagnose this node and those that SSH reaches
+  symphony-doctor run --ssh --sudo  diagnose all nodes, also in a script
   symphony-doctor run --node ssh://node1 --sudo
                                     diagnose all nodes from a jump host
   symphony-doctor why ERROR         find the cause of an error that a user saw

@@ -284,8 +284,8 @@ def command(
 
     \b
     Examples:
-      sudo symphony-doctor run                       # the node on this host
-      symphony-doctor run --ssh --sudo               # and the other nodes
+      sudo symphony-doctor run                       # this node, and those that SSH reaches
+      symphony-doctor run --ssh --sudo               # all nodes, also in a script
       symphony-doctor run --node ssh://node1 --sudo  # from a jump host
       symphony-doctor run --server nats://node1:4222 --creds system.creds
       symphony-doctor run --ssh --sudo --format html --output report.html

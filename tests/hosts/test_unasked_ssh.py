@@ -184,8 +184,8 @@ def test_a_wait_reads_the_other_nodes_and_a_watch_does_not(lab: HostLab) -> None
 def test_verbose_says_how_each_node_was_found(lab: HostLab) -> None:
     assert at_terminal(root(lab), "run -v").out.splitlines()[:3] == [
         READING,
-        "  /opt/symphony: named in ExecStart of symphony.service",
-        "  ssh://node2.example.com/opt/symphony: a route names its host",
+        f"{FOUND}: named in ExecStart of symphony.service",
+        "Found node ssh://node2.example.com/opt/symphony: a route names its host",
     ]
 
 

@@ -70,7 +70,7 @@ RUN_BY = {
     # these two need the files of a release: see packaging/README.md
     "integration/commands/test_image.py": {"test_the_image_diagnoses_a_cluster_without_privileges": r"^docker "},
     "hosts/test_installation.py": {"test_the_file_and_the_package_work_on_a_node": r"^(scp|ssh|sudo apt) "},
-    "hosts/test_readme.py": {"test_the_first_run_leads_to_the_repair": r"^symphony-doctor fix --sudo --ssh$"},
+    "hosts/test_readme.py": {"test_the_first_run_leads_to_the_repair": r"^symphony-doctor fix --ssh --sudo$"},
     "hosts/test_why_on_hosts.py": {"test_from_the_complaint_to_the_repair": r"^symphony-doctor why "},
     "hosts/test_probe_on_hosts.py": {"test_all_nodes_are_probed_from_one_host": r"^symphony-doctor probe\b"},
     "hosts/test_documented_commands.py": {

@@ -78,7 +78,7 @@ def test_the_command_lines_of_a_page_can_be_given(page: str) -> None:
 
 
 def test_command_lines_are_found_in_blocks_in_sentences_and_within_other_commands() -> None:
-    assert {"symphony-doctor demo", "symphony-doctor fix --sudo --ssh"} <= set(invocations(block_lines("README.md")))
+    assert {"symphony-doctor demo", "symphony-doctor fix --ssh --sudo"} <= set(invocations(block_lines("README.md")))
     assert "symphony-doctor run --help" in inline_lines("docs/options.md")
     assert any("--replace" in line and "--temporary-keys" in line for line in block_lines("docs/restore.md"))
 

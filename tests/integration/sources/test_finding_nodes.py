@@ -141,7 +141,7 @@ def test_local(origin_machine: Path, tmp_path: Path) -> None:
     done = run(tmp_path, "--local", "--node", home / "symphony", "--offline", HOME=str(home))
     assert (done.status, done.err) == (0, "")
     done = doctor("bundle", "collect", "--local", "--offline", environment={"HOME": str(home)}, directory=tmp_path)
-    assert (done.status, done.err.splitlines()[0]) == (0, expected.strip())
+    assert (done.status, done.err.splitlines()[0]) == (0, f"--local: node {home}/symphony")
 
 
 def test_nothing_is_found(tmp_path: Path) -> None:
@@ -218,3 +218,12 @@ def test_what_this_user_may_not_see(origin: Path, tmp_path: Path) -> None:
         assert f"{home}/symphony: permission denied; run as its owner or as root" in done.err
     finally:
         (home / "symphony").chmod(0o700)
+
+
+def test_without_verbose_one_line_names_all_nodes(lab: Lab, tmp_path: Path) -> None:
+    as_containers(lab, tmp_path, published=("client",))
+    found, searched = (
+        doctor("run", "--offline", *options, environment=NO_CONTEXT, directory=tmp_path).err
+        for options in ((), ("--docker",))
+    )
+    assert (found, searched) == ("Found nodes node1, node2 and node3\n", "--docker: nodes node1, node2 and node3\n")

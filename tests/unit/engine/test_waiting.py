@@ -82,7 +82,7 @@ def test_the_check_of_a_user_is_waited_for() -> None:
     ],
 )
 def test_a_wait_offers_another_only_after_a_change_or_if_a_longer_one_can_help(
-    code: str, steps: tuple[Stop | Wait, ...], is_kept: bool
+    code: str, steps: tuple[Stop | Wait, ...], *, is_kept: bool
 ) -> None:
     (check,) = (check for check in CHECKS if check.code == code)
     finding = builder.found(code, "x", "X", remedies=(Remedy("Wait", steps),)).finding
