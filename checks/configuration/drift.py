@@ -281,7 +281,7 @@ def _align(file: str, difference: Difference, settings: Settings) -> Remedy:
         change = f"set {key} to one list that has every address that users open"
         return edit(file, difference.values, change, setting=SettingChange(key))
     if model is None:
-        return edit(file, odd, f"choose the correct value of {key}, and set it on all nodes")
+        return edit(file, odd, f"choose the correct value of {key} for all nodes")
     usual = {each.path for each in settings[model]}
     # a list is copied or removed as a whole
     path = tuple(takewhile(lambda name: not name.isdecimal(), difference.path))

@@ -358,7 +358,7 @@ def _wrong_host(cluster: Cluster, routes: _Routes) -> Iterator[Finding]:
                 edit(
                     "nats.config",
                     dialling,
-                    f"change the host of {address} in cluster.routes to a name in the certificate instead",
+                    f"change the host of {address} in cluster.routes to a name in the certificate",
                 ),
             ),
         )

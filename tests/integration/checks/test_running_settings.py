@@ -131,6 +131,23 @@ def test_cf018_fault_an_option_replaces_a_name(start_detached, option, symptom):
     assert findings(lab, "CF018", symptom) == []
 
 
+def test_an_edit_that_a_reload_refused_is_put_back_and_not_loaded(start_detached):
+    lab = start_detached(server=server_of(OLDEST), mirror_replicas=3)
+    time.sleep(1)  # the doctor reads the time of a file in whole seconds
+    edit_nats_config(lab, "node2", "max_file: 1GB", "max_file: 100MB")
+    assert lab.node_state("node2").process.send(signal.SIGHUP)
+    time.sleep(3)
+
+    (found,) = findings(lab, "CF011")
+    revert, load = found["remedies"]
+    assert found["title"] == "The server of node2 refused to reload nats.config"
+    assert revert["title"].startswith("Set jetstream.max_file back to 1")
+    assert load["title"].endswith("If: the edit is intended")
+
+    repair(lab, "--select", found["id"])
+    assert findings(lab, "CF003", "CF011") == []
+
+
 def test_a_restart_that_did_not_help_is_not_repeated(start_detached):
     """Each start rewrites nats.config afterwards, as a configuration manager can."""
     lab = start_detached(mirror_replicas=3)

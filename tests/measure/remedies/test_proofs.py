@@ -47,7 +47,7 @@ def test_every_proof_is_of_a_remedy_and_has_its_scenario() -> None:
         ("JS001", "Once node2 is up: Scale to 3 replicas, with credentials of account bob (A…B)", "JS001 _to_replicas"),
         (
             "QU001",
-            "First make sure that it is not empty. Then: Start Symphony on node2 and check its log",
+            "Start Symphony on node2 and check its log. First: Make sure that it is not empty",
             "QU001 start",
         ),
     ],
