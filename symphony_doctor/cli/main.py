@@ -70,7 +70,7 @@ FAILED = 4
 _EXAMPLES = """\
 Diagnose and repair a Symphony cluster.
 
-  sudo symphony-doctor run          diagnose this node and those that SSH reaches
+  sudo symphony-doctor run          diagnose this node and those SSH reaches
   symphony-doctor run --ssh --sudo  diagnose all nodes, also in a script
   symphony-doctor run --node ssh://node1 --sudo
                                     diagnose all nodes from a jump host

@@ -75,7 +75,8 @@ async def diagnose_cluster(
     report, cluster = await diagnose_with_snapshot(request, checks, secrets, confirms=True, **options)
     while not report.is_interrupted and (smaller := without_failed_peers(request, report, cluster)) is not None:
         request = smaller
-        report, cluster = await diagnose_with_snapshot(request, checks, secrets, confirms=True, **options | {"wait": 0})
+        options["wait"] = 0.0
+        report, cluster = await diagnose_with_snapshot(request, checks, secrets, confirms=True, **options)
     is_live = request.network and not request.bundles
     if is_live and journal is not None and abandoned_work(journal):
         # this imports all the code that repairs, which a diagnosis rarely needs

@@ -11,8 +11,23 @@ import pytest
 from symphony_doctor.workflows import diagnose
 
 
-@pytest.mark.parametrize(("healthy_from", "ends_at"), [(float("inf"), 4.5), (2.0, 2.0), (0.0, 0.0)])
-def test_it_ends_when_the_cluster_is_healthy_or_the_time_is_over(healthy_from: float, ends_at: float) -> None:
+NEVER = float("inf")
+
+
+@pytest.mark.parametrize(
+    ("healthy_from", "patience", "changes_until", "ends_at"),
+    [
+        (NEVER, None, 0, 4.5),
+        (2.0, None, 0, 2.0),
+        (0.0, None, 0, 0.0),
+        (NEVER, 0.0, 0, 1.0),
+        (NEVER, 3.0, 0, 3.0),
+        (NEVER, 3.0, 1, 4.0),
+    ],
+)
+def test_it_ends_when_the_cluster_is_healthy_the_time_is_over_or_waiting_is_futile(
+    healthy_from: float, patience: float | None, changes_until: float, ends_at: float
+) -> None:
     pauses: list[float] = []
 
     async def pause(seconds: float) -> bool:
@@ -30,7 +45,10 @@ def test_it_ends_when_the_cluster_is_healthy_or_the_time_is_over(healthy_from: f
         time=SimpleNamespace(process_time=lambda: 0.0),
         pause_or_stop=pause,
         _diagnose_once=diagnose_once,
+        seconds_until_futile=lambda *_: patience,
+        is_unchanged=lambda *_: sum(pauses) > changes_until,
         tell_waiting=mock.Mock(),
+        tell_futile=mock.Mock(),
     ):
         asyncio.run(diagnose.diagnose_with_snapshot(mock.Mock(), (), mock.Mock(), wait=4.5, stoppable=True))
     assert sum(pauses) == ends_at
