@@ -103,7 +103,7 @@ def discover(wanted: LoginOptions, *, offline: bool, seconds: float) -> tuple[Fo
 
 
 def print_found(found: Sequence[FoundNode], peers: UnaskedPeers, prefix: str = "Found") -> None:
-    """Say in one line which nodes were found, and which hosts are read unasked. With ``-v``, say how each was found."""
+    """Print one line with the nodes found, and the hosts that are read unasked. With ``-v``, add how each was found."""
     if not found:
         return
     nodes = [each.node for each in found]

@@ -160,7 +160,7 @@ async def diagnose_with_snapshot(
 ) -> tuple[Report, Cluster]:
     """Return a report and the newest sample. With ``wait``, repeat until healthy, for at most so many seconds.
 
-    The wait ends early if only an operator can remove what is left: see ``engine.waiting``.
+    The wait ends early if only an operator can remove the remaining problems: see ``engine.waiting``.
 
     With ``confirms``, findings about live state need a second sample, unless their check had findings in the previous
     report, ``before``. With ``wait``, the next round serves as that sample. If it is ``stoppable``, Ctrl-C returns the
@@ -209,7 +209,7 @@ class _Waiting:
         self._unchanged_since = now()
 
     def ends_early(self, report: Report, cluster: Cluster, seconds_left: float) -> bool:
-        """Tell whether this round confirms that waiting cannot help. Say so, or else what is still waited for."""
+        """Tell whether this round confirms that waiting cannot help. Print that, or else the remaining problems."""
         patience = seconds_until_futile(report, cluster, self._checks)
         if self._previous is None or not is_unchanged(self._previous, report):
             self._unchanged_since = now()

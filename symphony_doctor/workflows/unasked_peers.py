@@ -18,7 +18,7 @@ _FAILURES: Final = SLOW_READS | {Reason.NO_CONNECTION, Reason.REMOTE_PERMISSION_
 
 
 def without_failed_peers(request: Request, report: Report, cluster: Cluster) -> Request | None:
-    """Return the request without the unasked peers that could not be read in full, and say so; else ``None``."""
+    """Return the request without the unasked peers that could not be read in full, or ``None``. Print their hosts."""
     hosts = {
         node.place: node.host.host
         for node in request.directories

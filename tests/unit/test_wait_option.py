@@ -10,7 +10,6 @@ import pytest
 
 from symphony_doctor.workflows import diagnose
 
-
 NEVER = float("inf")
 
 
