@@ -65,7 +65,9 @@ from ..remedies.backups import back_up_stream, restore_stream
 from ..remedies.commands import nats, option, restart, restart_commands
 from ..remedies.replicas import refill
 from ..remedies.scaling import can_replicate, resubmit, set_replicas
+from .data_loss_recreated import recreated_on
 from .data_loss_wording import claim_on
+from .former_cluster import streams_by_former_name
 
 
 @one_sample("only an operator changes a setting")
@@ -93,9 +95,8 @@ def replicas_too_low(cluster: Cluster) -> Iterator[Finding | Gap]:
     By hand: scale the stream with the nats command line only if the report prints that command. Otherwise use
     `symphony-doctor fix`. The servers do not check that the data fits: every replica counts against the limits of the
     account and of its node. Interest streams, mirrors and streams with sources can lose messages or stop when they are
-    scaled by hand, and so can other streams before NATS 2.15. If the servers answer 'no suitable peers for placement',
-    cluster.name may have been changed after the stream was created: stop all nodes, restore the former name, and start
-    them.
+    scaled by hand, and so can other streams before NATS 2.15. A stream that came back empty (DL010) is scaled only
+    if you select its finding.
 
     Verify: `nats stream info STREAM` shows the replicas, all of them current.
     """
@@ -111,6 +112,8 @@ def replicas_too_low(cluster: Cluster) -> Iterator[Finding | Gap]:
             low.append(stream)
         else:
             yield _single_by_rule(cluster, stream)
+    recreated = {key for node in cluster.nodes for key in recreated_on(node)}
+    misplaced = {key for keys in streams_by_former_name(cluster).values() for key in keys}
     for stream, verdict in zip(low, preflight_scaling(cluster, ((each, wanted) for each in low)), strict=True):
         had = stream.config.num_replicas
         awaited = sorted(down | off) if cluster.size - len(down | off) < wanted else []
@@ -126,10 +129,14 @@ def replicas_too_low(cluster: Cluster) -> Iterator[Finding | Gap]:
             detail, claims = _single_replica_risk(stream, holders)
         elif had == PAIR:
             detail = TWO_REPLICAS
-        if awaited:
-            is_up = f"{listing(awaited)} {verb(len(awaited), 'is', 'are')} up"
-            condition = is_up if down.issuperset(awaited) else f"JetStream runs on {listing(awaited)}"
-            scale = with_precondition(scale, f"Wait until {condition}")
+        if _key(stream) in recreated:
+            # with more replicas, no evidence of the loss is left
+            detail = f"{stream.name} lost its only replica, and came back empty. More replicas would hide that."
+            scale = replace(scale, after=("DL010",), is_choice=True)
+            claims = ()
+        if _key(stream) in misplaced:
+            scale = Remedy(scale.title, (), after=(*scale.after, "JS041"))
+        scale = _when_ready(scale, awaited, down)
         yield node_finding(
             title=f"Stream {stream.name} has {plural(had, 'replica')}; expected {wanted}",
             detail=detail,
@@ -139,6 +146,15 @@ def replicas_too_low(cluster: Cluster) -> Iterator[Finding | Gap]:
             remedies=scale,
             claims=claims,
         )
+
+
+def _when_ready(scale: Remedy, awaited: list[str], down: set[str]) -> Remedy:
+    """Let a remedy wait for the ``awaited`` nodes, which are ``down`` or run without JetStream."""
+    if not awaited:
+        return scale
+    is_up = f"{listing(awaited)} {verb(len(awaited), 'is', 'are')} up"
+    condition = is_up if down.issuperset(awaited) else f"JetStream runs on {listing(awaited)}"
+    return with_precondition(scale, f"Wait until {condition}")
 
 
 def _single_replica_risk(stream: Stream, holders: tuple[str, ...]) -> tuple[str, tuple[Claim, ...]]:

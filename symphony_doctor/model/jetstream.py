@@ -130,6 +130,10 @@ class Assignment(Struct, frozen=True):
     raft_group: str = ""
     narrow_consumers: tuple[ConsumerAssignment, ...] = ()
     """durable consumers with one or two replicas, which stop when one node stops"""
+    cluster: str = ""
+    """the name of the cluster in which servers look for its replicas; empty if unknown"""
+    created_at: float = 0.0
+    """Unix seconds; 0 if it has several replicas, or if unknown"""
 
 
 class MetaStore(Struct, frozen=True):
@@ -236,6 +240,10 @@ class Store(Struct, frozen=True):
     """the store that an unfinished copy has moved aside, if some of its streams must come back"""
     is_resolver_fixed: bool = False
     """the node's directory of account JWTs is known to be a symbolic link or a mount point"""
+    began_at: float = 0.0
+    """when its server first joined the meta group, in Unix seconds. It is read only for streams with one replica"""
+    recreated: tuple[Position, ...] = ()
+    """the streams with one replica that are older than the store and came back empty, each with its first message"""
 
 
 class Replica(Struct, frozen=True, gc=False):

@@ -18,6 +18,7 @@ import msgspec
 from msgspec import Struct
 
 from symphony_doctor.formats.nats import highway_hash, s2
+from symphony_doctor.model.jetstream import Assignment
 from symphony_doctor.model.raft import peer_id
 
 GROUP: Final = "_meta_"
@@ -50,6 +51,11 @@ def first_meta_state(
     snapshot = struct.pack("<QQI", _TERM, _INDEX, len(peers)) + peers + data
     snapshot += highway_hash.checksum(hashlib.sha256(GROUP.encode()).digest(), snapshot)
     return {"peers.idx": peers, "tav.idx": struct.pack("<Q", _TERM), f"snapshots/snap.{_TERM}.{_INDEX}": snapshot}
+
+
+def is_adopted(assignment: Assignment) -> bool:
+    """Tell whether a stream still has the Raft group that ``first_meta_state`` gave it."""
+    return assignment.raft_group.endswith(f"-{_token(assignment.account, assignment.stream)}")
 
 
 def _assignment(assets: StreamAssets, cluster: str, peer: str) -> dict[str, Any]:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from datetime import datetime
 from enum import IntEnum
 from sys import intern
 from typing import Final, NamedTuple, TypeAlias
@@ -74,6 +75,7 @@ class _Client(Struct):
 class _Group(Struct):
     peers: tuple[str, ...] | None = ()
     name: str = ""
+    cluster: str = ""
 
 
 class _Config(Struct):
@@ -103,6 +105,26 @@ class _Stream(Struct):
     client: _Client | None = None
     group: _Group | None = None
     Consumers: tuple[_Consumer, ...] | None = ()
+    created: str = ""
+
+
+class _GroupMeta(Struct):
+    Created: str = ""
+
+
+def created_at(meta: bytes) -> float:
+    """Return when a Raft group was created on a server, from its meta.inf. 0 if that is encrypted or corrupt."""
+    try:
+        return _seconds(msgspec.json.decode(meta, type=_GroupMeta).Created)
+    except NOT_JSON:
+        return 0.0
+
+
+def _seconds(timestamp: str) -> float:
+    try:
+        return max(0.0, datetime.fromisoformat(timestamp).timestamp())
+    except (ValueError, OverflowError):
+        return 0.0
 
 
 def parse_peers(data: bytes) -> tuple[int, tuple[str, ...]]:
@@ -290,6 +312,8 @@ def _assignment(stream: _Stream, read_config: ReadConfig | None) -> Assignment:
         config=read_config(bytes(stream.stream), config.name, account) if read_config is not None else None,
         raft_group=stream.group.name if stream.group else "",
         narrow_consumers=tuple(_narrow(stream.Consumers or ())),
+        cluster=intern(stream.group.cluster) if stream.group else "",
+        created_at=_seconds(stream.created) if len(peers) == 1 else 0.0,
     )
 
 

@@ -30,6 +30,7 @@ from symphony_doctor.model.reason import Reason
 from symphony_doctor.model.unloaded import missed_streams
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import MAX_ENTRIES, FileSystem, UnreachedError
+from symphony_doctor.sources.node.recreated_streams import single_replicas, with_recreated
 from symphony_doctor.sources.node.store import LARGEST_BLOCK, META_LIMIT, SAMPLE, block_names, unused_store
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.observation import NodeFiles, Observation, RouteProbe, ServerAnswers
@@ -47,7 +48,10 @@ _APPLIED_WITHIN: Final = 0.3
 
 
 def is_needed(files: Iterable[NodeFiles], observations: Sequence[Observation]) -> bool:
-    """Tell whether a server does not answer for its store or follows no leader, or a stream on disk is not served."""
+    """Tell whether a server does not answer for its store or follows no leader, or a stream on disk is not served.
+
+    A file stream with one replica counts too: only the stores show that it was lost, and came back empty.
+    """
     nodes = list(files)
     answered = [
         each.jetstream.value
@@ -63,7 +67,9 @@ def is_needed(files: Iterable[NodeFiles], observations: Sequence[Observation]) -
             len(nodes) == len(answered) == 1 and answered[0].meta is None and not any(map(_is_clustered, nodes))
         )
     if any(replica.offline for meta in metas for replica in meta.replicas) or any(
-        not stream.raft_group and stream.config.is_file for each in answered for stream in each.streams
+        stream.config.is_file and (not stream.raft_group or stream.config.num_replicas == 1)
+        for each in answered
+        for stream in each.streams
     ):
         return True
     if unloaded_in(observations):
@@ -156,7 +162,15 @@ async def with_states(
     rivals = [node for node in found.values() if isinstance(node.store, Seen) and _holds_more(node, known)]
     if is_stopped and len(rivals) > 1:
         await add(rivals, partial(_with_own_positions, known))
+    assignments = _newest_assignments(found.values())
+    holders = [node for node in found.values() if _meta(node) is not None and single_replicas(node, assignments)]
+    await add(holders, partial(with_recreated, assignments))
     return list(found.values())
+
+
+def _newest_assignments(nodes: Iterable[NodeFiles]) -> tuple[Assignment, ...]:
+    metas = [meta for node in nodes if (meta := _meta(node)) is not None and meta.assignments is not None]
+    return max(metas, key=lambda each: each.index).assignments or () if metas else ()
 
 
 async def _reconciled(
@@ -169,7 +183,7 @@ async def _reconciled(
     server has not applied that yet.
     """
     metas = [meta for node in nodes.values() if (meta := _meta(node)) is not None and meta.assignments is not None]
-    assigned = max(metas, key=lambda each: each.index).assignments or () if metas else ()
+    assigned = _newest_assignments(nodes.values())
     known = {(each.account, each.stream) for each in assigned}
 
     async def reconciled(node: NodeFiles) -> NodeFiles:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -13,6 +14,7 @@ import pytest
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
+from symphony_doctor.model import timing
 from tests.support.diagnosing import Doctor
 from tests.support.fixing import Repairer
 from tests.support.program import call, lab_service
@@ -21,7 +23,7 @@ pytestmark = pytest.mark.cluster
 
 Report = dict[str, Any]
 NODES = ("node1", "node2", "node3")
-AT_RISK = {"DL001", "DL002", "DL003", "DL004", "DL005", "DL006", "DL008", "JS013"}
+AT_RISK = {"DL001", "DL002", "DL003", "DL004", "DL005", "DL006", "DL008", "DL010", "JS013"}
 
 
 def finding(report: Report, code: str) -> dict[str, Any]:
@@ -216,3 +218,21 @@ def test_a_restart_of_all_nodes_puts_nothing_at_risk(start: Callable[..., Lab]) 
     asyncio.run(lab.wait_healthy())
     _, report = Doctor(lab).run("both")
     assert AT_RISK.isdisjoint(each["code"] for each in report["findings"])
+
+
+def test_dl010_fault_the_store_with_an_only_replica_was_lost(start: Callable[..., Lab]) -> None:
+    lab = start()
+    holder = asyncio.run(make_single(lab, "KV_single"))
+    stop(lab, holder)
+    time.sleep(2 * timing.CLOCK_TOLERANCE)
+    shutil.rmtree(store(lab, holder))
+    asyncio.run(common.start_all(lab, (holder,)))
+
+    async def is_back() -> str | None:
+        return None if list(store(lab, holder).glob("*/streams/KV_single/msgs/1.blk")) else "KV_single is missing"
+
+    asyncio.run(control.until(is_back, within=60))
+    _, report = Doctor(lab).run("both")
+    lost = finding(report, "DL010")
+    assert lost["nodes"] == [holder]
+    assert "KV_single" in lost["detail"]

@@ -1,0 +1,104 @@
+"""Streams that belong to a former name of the cluster (JS041)."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Cluster,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Remedy,
+    Risk,
+    Seen,
+    Severity,
+    StreamKey,
+    Subject,
+    check,
+    has_gateways,
+    plural,
+)
+from symphony_doctor.internal_api import assignments_in, gaps_of, meta_logs, node_finding, one_sample
+
+from ..common.causes import DIVIDED
+from ..common.wording import listing, verb
+from .data_loss_wording import distinct_streams, stream_evidence, stream_names
+
+
+@one_sample("only an operator changes a setting")
+@check(
+    "JS041",
+    name="cluster-renamed",
+    severity=Severity.WARNING,
+    needs=(Kind.CLUSTER_NAME,),
+    explained_by=DIVIDED,
+)
+def cluster_renamed(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The cluster was renamed, and older streams still belong to its former name.
+
+    What it means: the streams work, but the servers look for new replicas only in a cluster with the former name. They
+    refuse to scale such a stream up ('no suitable peers for placement', 10005), and cannot replace a removed peer.
+
+    How it is seen: the log of the meta group has another cluster for a stream than the name that all nodes have. The
+    doctor reads that log if a stream has one replica, a node is down, or it has no access to the system account.
+
+    What else it could be: nothing, unless gateways lead to a cluster with that name. The check is then silent.
+
+    By hand: stop all nodes, set cluster.name back on each, and start them. Nodes with different names refuse each
+    other, so a rolling restart does not work. To keep the new name, back up, delete and restore the older streams.
+
+    Verify: `nats stream edit STREAM --replicas 3` succeeds.
+    """
+    yield from gaps_of(cluster, Kind.CLUSTER_NAME)
+    by_name = streams_by_former_name(cluster)
+    if not by_name:
+        return
+    former = max(sorted(by_name), key=lambda name: len(by_name[name]))
+    streams = distinct_streams(by_name.values())
+    newer = _assigned_clusters(cluster).keys() - {*by_name[former]}
+    costs = ["Clients have no service while the nodes are down"]
+    if newer:
+        costs.append(f"The same problem then affects {stream_names(sorted(newer))}")
+    yield node_finding(
+        title=f"The cluster was renamed: {plural(len(streams), 'stream')} still "
+        f"{verb(len(streams), 'belongs', 'belong')} to {listing(sorted(by_name))}",
+        detail=f"The servers will refuse more replicas for {stream_names(streams)}, "
+        "with 'no suitable peers for placement'.",
+        subject=Subject("cluster", "former name"),
+        nodes=[node.name for node in cluster.nodes],
+        evidence=stream_evidence("cluster", "the state of the meta group", "the current cluster.name", streams),
+        remedies=(
+            Remedy(
+                f"Set cluster.name back to {former} in nats.config on all nodes",
+                (),
+                Risk.DISRUPTIVE,
+                preconditions=("Stop all nodes",),
+                follow_ups=("Start all nodes",),
+                costs=tuple(costs),
+            ),
+            Remedy(
+                "Back up, delete and restore these streams", (), Risk.DESTRUCTIVE, condition="the new name must stay"
+            ),
+        ),
+    )
+
+
+def streams_by_former_name(cluster: Cluster) -> dict[str, list[StreamKey]]:
+    """Return the streams that are assigned to another cluster name than all nodes have, by that name."""
+    names = {node.cluster_name.value if isinstance(node.cluster_name, Seen) else None for node in cluster.nodes}
+    by_name: dict[str, list[StreamKey]] = {}
+    if len(names - {None}) != 1 or has_gateways(cluster):
+        return by_name
+    # a changed file has no effect before the next start
+    running = {node.greeting.value.cluster for node in cluster.nodes if isinstance(node.greeting, Seen)}
+    for key, name in _assigned_clusters(cluster).items():
+        if name not in names and name not in running:
+            by_name.setdefault(name, []).append(key)
+    return by_name
+
+
+def _assigned_clusters(cluster: Cluster) -> dict[StreamKey, str]:
+    """Return the cluster of each stream, from the newest log of the meta group."""
+    newest = max((meta for _, meta in meta_logs(cluster)), key=lambda meta: meta.index, default=None)
+    assignments = assignments_in(newest) if newest is not None else {}
+    return {key: assignment.cluster for key, assignment in assignments.items() if assignment.cluster}
