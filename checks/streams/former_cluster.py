@@ -17,6 +17,7 @@ from symphony_doctor.api import (
     check,
     has_gateways,
     plural,
+    replicas_wanted,
 )
 from symphony_doctor.internal_api import assignments_in, gaps_of, meta_logs, node_finding, one_sample
 
@@ -38,6 +39,7 @@ def cluster_renamed(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     What it means: the streams work, but the servers look for new replicas only in a cluster with the former name. They
     refuse to scale such a stream up ('no suitable peers for placement', 10005), and cannot replace a removed peer.
+    It is an error if one of these streams has too few replicas.
 
     How it is seen: the log of the meta group has another cluster for a stream than the name that all nodes have. The
     doctor reads that log if a stream has one replica, a node is down, or it has no access to the system account.
@@ -56,6 +58,8 @@ def cluster_renamed(cluster: Cluster) -> Iterator[Finding | Gap]:
     former = max(sorted(by_name), key=lambda name: len(by_name[name]))
     streams = distinct_streams(by_name.values())
     newer = _assigned_clusters(cluster).keys() - {*by_name[former]}
+    configs = (stream.config for key in streams if (stream := cluster.stream(key.account, key.name)) is not None)
+    blocks_repair = any(config.is_file and config.num_replicas < replicas_wanted(cluster.size) for config in configs)
     costs = ["Clients have no service while the nodes are down"]
     if newer:
         costs.append(f"The same problem then affects {stream_names(sorted(newer))}")
@@ -80,6 +84,7 @@ def cluster_renamed(cluster: Cluster) -> Iterator[Finding | Gap]:
                 "Back up, delete and restore these streams", (), Risk.DESTRUCTIVE, condition="the new name must stay"
             ),
         ),
+        severity=Severity.ERROR if blocks_repair else None,
     )
 
 

@@ -38,4 +38,4 @@ def test_every_stop_has_passed_the_gate(recorded) -> None:
 def test_giving_up_most_replicas_of_a_stream_names_that_stream() -> None:
     bundle = recording("checks/js004_fault_two_of_three_members_down").bundle("JS004-found")
     (root,) = diagnose(installed_checks(), cluster_of(read_bundle(bundle).snapshot)).roots
-    assert "stream KV_three (unless a running replica keeps them)" in root.finding.remedies[-1].title
+    assert "stream KV_three (unless a running replica keeps them)" in root.finding.remedies[-1].costs[0]

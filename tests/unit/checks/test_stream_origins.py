@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.api import Claim, ClaimKind, Risk, Seen
+from symphony_doctor.api import Claim, ClaimKind, Risk, Seen, Severity
 from symphony_doctor.formats.nats.first_meta_state import Asset, StreamAssets, first_meta_state
 from symphony_doctor.model.backups import Backups, StreamBackup
 from symphony_doctor.testing import USER, judge
@@ -125,6 +125,7 @@ def test_js041_fault(tmp_path: Path) -> None:
     cluster = with_single_replica(tmp_path, written=CREATED, cluster="former").cluster()
     finding = only("JS041", cluster)
     assert finding.title == "The cluster was renamed: 1 stream still belongs to former"
+    assert finding.severity is Severity.ERROR
     assert finding.remedies[0].title == "Set cluster.name back to former in nats.config on all nodes"
     (scale,) = only("JS001", cluster).remedies
     assert (scale.action, scale.after) == (None, ("JS041",))
