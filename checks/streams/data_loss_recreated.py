@@ -72,10 +72,10 @@ def _finding(cluster: Cluster, node: Node, streams: tuple[StreamKey, ...]) -> Fi
     store = node.store.get()
     began = time_words(store.began_at)
     has_copies = bool(store.unused or store.restore_points or store.replaced or store.unmounted)
-    fate = "are not in it" if has_copies else "are lost"
+    outcome = "are not in it" if has_copies else "are lost"
     return node_finding(
         title=f"{node.name} lost the only replica of {plural(len(streams), 'stream')}, which came back empty",
-        detail=f"Its store is new since {began}. Any earlier messages of {stream_names(streams)} {fate}.",
+        detail=f"Its store is new since {began}. Any earlier messages of {stream_names(streams)} {outcome}.",
         nodes=(node.name,),
         evidence=stream_evidence(node.name, store.path, f"messages from before {began}", streams),
         remedies=(
@@ -98,7 +98,7 @@ def _restore(cluster: Cluster, node: Node, streams: tuple[StreamKey, ...]) -> Re
         backups = cluster.backups.value
         earlier = tuple(backup for backup in backups.streams if backup.started_at < store.began_at)
         cluster = replace(cluster, backups=replace(cluster.backups, value=replace(backups, streams=earlier)))
-    written = [StreamKey(each.account, each.stream) for each in store.recreated if each.last_sequence]
-    restore = restore_from_backup(cluster, streams, replaces=bool(written))
-    costs = (f"The messages that {stream_names(written)} received since the loss",) if written else ()
+    in_use = [StreamKey(each.account, each.stream) for each in store.recreated if each.last_sequence]
+    restore = restore_from_backup(cluster, streams, replaces=bool(in_use))
+    costs = (f"The messages that {stream_names(in_use)} received since the loss",) if in_use else ()
     return replace(restore, costs=(*restore.costs, *costs))

@@ -221,6 +221,7 @@ def test_a_restart_of_all_nodes_puts_nothing_at_risk(start: Callable[..., Lab]) 
 
 
 def test_dl010_fault_the_store_with_an_only_replica_was_lost(start: Callable[..., Lab]) -> None:
+    """A node starts without its store, and its server creates the stream again."""
     lab = start()
     holder = asyncio.run(make_single(lab, "KV_single"))
     stop(lab, holder)
@@ -236,3 +237,17 @@ def test_dl010_fault_the_store_with_an_only_replica_was_lost(start: Callable[...
     lost = finding(report, "DL010")
     assert lost["nodes"] == [holder]
     assert "KV_single" in lost["detail"]
+
+
+def test_js041_fault_all_nodes_get_another_cluster_name(start: Callable[..., Lab]) -> None:
+    """The streams keep the former name, and the one with a single replica cannot be scaled."""
+    lab = start()
+    asyncio.run(make_single(lab, "KV_single"))
+    stop(lab, *NODES)
+    for name in NODES:
+        common.edit_nats_config(lab, name, "name: symphony-cluster", "name: symphony-prod")
+    asyncio.run(common.start_all(lab, NODES))
+    asyncio.run(lab.wait_healthy())
+    _, report = Doctor(lab).run("both")
+    renamed = finding(report, "JS041")
+    assert (renamed["severity"], renamed["title"].endswith("to symphony-cluster")) == ("error", True)

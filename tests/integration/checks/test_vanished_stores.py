@@ -131,4 +131,4 @@ def test_the_only_copy_of_a_stream_is_searched_for_before_a_restart(lab: Lab) ->
     asyncio.run(lab.stop_node(holder))
     time.sleep(timing.ELECTION)
     asyncio.run(lab.start_node(holder))
-    assert doctor.until_healthy() == ["JS001"]
+    assert doctor.until_healthy() == ["DL010", "JS001"]

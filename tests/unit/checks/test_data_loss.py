@@ -446,6 +446,7 @@ def test_dl003_near_miss_the_only_known_node_has_lost_its_routes(misspelling: st
 
 
 def test_dl003_near_miss_a_stopped_node_shares_a_stream_with_removed_ones(tree: Tree) -> None:
+    """The stopped node returns with its copy."""
     lose_meta_group(tree, "node1")
     write_meta_group(
         store(tree, "node1"),

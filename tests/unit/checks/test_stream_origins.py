@@ -13,9 +13,9 @@ from msgspec.structs import replace
 from symphony_doctor.api import Claim, ClaimKind, Risk, Seen, Severity
 from symphony_doctor.formats.nats.first_meta_state import Asset, StreamAssets, first_meta_state
 from symphony_doctor.model.backups import Backups, StreamBackup
-from symphony_doctor.testing import USER, judge
+from symphony_doctor.testing import USER, healthy, judge
 
-from .judging import only
+from .judging import only, silent
 from .meta_groups import assignment, record, write_meta_group, write_stream
 from .node_data import NODES, store
 from .trees import Tree
@@ -61,6 +61,7 @@ def with_single_replica(
 
 
 def test_dl010_fault_the_stream_is_still_empty(tmp_path: Path) -> None:
+    """The stream is older than its store, and has never had a message there."""
     cluster = with_single_replica(tmp_path).cluster()
     finding = only("DL010", cluster)
     assert finding.title == "node2 lost the only replica of 1 stream, which came back empty"
@@ -74,6 +75,7 @@ def test_dl010_fault_the_stream_is_still_empty(tmp_path: Path) -> None:
 
 
 def test_dl010_fault_clients_have_written_since(tmp_path: Path) -> None:
+    """The first message is newer than the store, and a restore replaces it."""
     cluster = with_single_replica(tmp_path, {"1.blk": record(1, b"new", at=BEGAN + 5)}).cluster()
     restore = only("DL010", cluster).remedies[0]
     assert (restore.risk, restore.costs) == (Risk.DESTRUCTIVE, ("The messages that ORDERS received since the loss",))
@@ -84,6 +86,11 @@ def test_dl010_restores_only_a_backup_from_before_the_loss(saved_at: float, dire
     backups = Backups("/backups", streams=(StreamBackup(USER, "ORDERS", "", "/backups/one", saved_at),))
     cluster = replace(with_single_replica(tmp_path).cluster(), backups=Seen(backups, "/backups"))
     assert only("DL010", cluster).remedies[0].lines[0].split()[3] == directory
+
+
+def test_dl010_absent() -> None:
+    """No stream is older than its store."""
+    assert silent("DL010", healthy())
 
 
 NEAR_MISSES = {
@@ -99,6 +106,7 @@ NEAR_MISSES = {
 
 @pytest.mark.parametrize("case", NEAR_MISSES)
 def test_dl010_near_miss(case: str, tmp_path: Path) -> None:
+    """A stream that is new, purged, moved or filled by another one has lost nothing."""
     cluster = with_single_replica(tmp_path, **NEAR_MISSES[case]).cluster()
     assert judge("DL010", cluster).findings == ()
     assert not only("JS001", cluster).remedies[0].is_choice
@@ -116,12 +124,14 @@ def test_dl010_near_miss_join_has_adopted_the_stream(tmp_path: Path) -> None:
 
 
 def test_dl010_near_miss_an_encrypted_store(tmp_path: Path) -> None:
+    """The age of the store is unknown."""
     tree = with_single_replica(tmp_path)
     (meta_group(tree, "node2") / "meta.inf").write_bytes(bytes(range(256)))
     assert judge("DL010", tree.cluster()).findings == ()
 
 
 def test_js041_fault(tmp_path: Path) -> None:
+    """The meta group assigns a stream to another cluster name than all nodes have."""
     cluster = with_single_replica(tmp_path, written=CREATED, cluster="former").cluster()
     finding = only("JS041", cluster)
     assert finding.title == "The cluster was renamed: 1 stream still belongs to former"
@@ -132,12 +142,14 @@ def test_js041_fault(tmp_path: Path) -> None:
 
 
 def test_js041_absent(tmp_path: Path) -> None:
+    """The streams belong to the name of the cluster."""
     cluster = with_single_replica(tmp_path, cluster="symphony-cluster").cluster()
     assert cluster.nodes[0].cluster_name.get() == "symphony-cluster"
     assert judge("JS041", cluster).findings == ()
 
 
 def test_js041_near_miss_one_node_has_another_name(tmp_path: Path) -> None:
+    """The cluster was not renamed: one file differs."""
     tree = with_single_replica(tmp_path, cluster="symphony-cluster")
     tree.edit("node1", "nats.config", lambda text: text.replace("symphony-cluster", "other"))
     assert judge("JS041", tree.cluster()).findings == ()
