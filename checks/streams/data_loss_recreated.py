@@ -98,7 +98,7 @@ def _restore(cluster: Cluster, node: Node, streams: tuple[StreamKey, ...]) -> Re
         backups = cluster.backups.value
         earlier = tuple(backup for backup in backups.streams if backup.started_at < store.began_at)
         cluster = replace(cluster, backups=replace(cluster.backups, value=replace(backups, streams=earlier)))
-    in_use = [StreamKey(each.account, each.stream) for each in store.recreated if each.last_sequence]
+    in_use = [StreamKey(first.account, first.stream) for first in store.recreated if first.last_sequence]
     restore = restore_from_backup(cluster, streams, replaces=bool(in_use))
     costs = (f"The messages that {stream_names(in_use)} received since the loss",) if in_use else ()
     return replace(restore, costs=(*restore.costs, *costs))
