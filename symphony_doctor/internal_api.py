@@ -36,6 +36,7 @@ from symphony_doctor.model.finding import (
     Remedy,
     Severity,
     Subject,
+    advised,
     with_precondition,
 )
 from symphony_doctor.model.identity import Share
@@ -229,6 +230,7 @@ __all__ = [
     "UnitStart",
     "VanishedStores",
     "action_of_edits",
+    "advised",
     "are_units_of_one_host",
     "aside_base",
     "assignments_in",

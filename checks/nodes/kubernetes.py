@@ -533,7 +533,7 @@ def _ingress_fault(node: Node, route: IngressRoute) -> tuple[str, str] | None:
     client = node.listeners.value.client
     websocket = node.listeners.value.websocket
     if isinstance(client, Seen) and client.value == route.port:
-        change = "Use the WebSocket port in this rule. For NATS clients, use a Service of type LoadBalancer"
+        change = "Use the WebSocket port in this rule, and a Service of type LoadBalancer for NATS clients"
         return "forwards HTTP to the NATS client port", change
     is_plain = isinstance(node.nats_config, Seen) and not node.nats_config.value.has_websocket_tls
     if route.uses_tls and is_plain and isinstance(websocket, Seen) and websocket.value == route.port:

@@ -26,7 +26,7 @@ from symphony_doctor.api import (
     is_account_key,
     on_each,
 )
-from symphony_doctor.internal_api import by_key, exact_error, node_finding
+from symphony_doctor.internal_api import advised, by_key, exact_error, node_finding
 
 from ..common.causes import DIVIDED, LESS_REDUNDANT, REJECTED, SLOW_SERVER, anywhere, of_same_account, on_same_node
 from ..common.handshakes import TLS, handshake_cause
@@ -287,7 +287,7 @@ def log_route_errors(
                 *(follow_moved_node(cluster) if dials else ()),
                 *(_end_stale_dials(cluster, found) if reason == "account" else ()),
                 *((cause.remedy,) if cause else dials.values()),
-                *((Remedy(known.advice, ()),) if known else ()),
+                *((advised(known.advice),) if known else ()),
                 Remedy("List the routes of each server, with system-account credentials", (LIST_SERVERS,)),
                 check_log(nodes, 500),
             ),

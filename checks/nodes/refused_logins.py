@@ -22,7 +22,7 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
-from symphony_doctor.internal_api import RefusedLogin, by_key, exact_error, gaps_of, node_finding, one_sample
+from symphony_doctor.internal_api import RefusedLogin, advised, by_key, exact_error, gaps_of, node_finding, one_sample
 
 from ..common.causes import DIVIDED, REJECTED, SLOW_SERVER, anywhere, on_same_node
 from ..common.wording import account_words, by_server_name, listing, verb
@@ -117,7 +117,7 @@ def _finding(cluster: Cluster, subject: Subject, refusals: _Refusals) -> Finding
     error = login.refusal.detail
     known = exact_error(error)
     detail = f"{known.cause}." if known else "The doctor does not know the cause of this error."
-    remedies = [Remedy(known.advice, ())] if known else []
+    remedies = [advised(known.advice)] if known else []
     severity = Severity.ERROR
     claims: tuple[Claim, ...] = ()
     if _is_account_limit(login):

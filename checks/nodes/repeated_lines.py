@@ -26,7 +26,7 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
-from symphony_doctor.internal_api import exact_error, node_finding, server_versions
+from symphony_doctor.internal_api import advised, exact_error, node_finding, server_versions
 
 from ..common.causes import DIVIDED, LESS_REDUNDANT, REJECTED, SLOW_SERVER, STORE_OUTDATED, anywhere, on_same_node
 from ..common.ongoing_complaints import current_logs, duration, end_of
@@ -236,7 +236,7 @@ def _with_cause(finding: Finding, complaint: _Complaint) -> Finding:
     return replace(
         finding,
         detail=f"{known.cause}. The log of {complaint.node} contains this line {_frequency(complaint)}.",
-        remedies=(Remedy(known.advice, ()), *finding.remedies),
+        remedies=(advised(known.advice), *finding.remedies),
         explains=symptoms,
     )
 

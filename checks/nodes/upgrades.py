@@ -9,13 +9,12 @@ from symphony_doctor.api import (
     Gap,
     Iterator,
     Kind,
-    Remedy,
     RequestEffect,
     Severity,
     Subject,
     check,
 )
-from symphony_doctor.internal_api import gaps_of, node_finding, one_sample, upgrade_risks
+from symphony_doctor.internal_api import advised, gaps_of, node_finding, one_sample, upgrade_risks
 
 
 @one_sample("it is a note on a later upgrade")
@@ -52,5 +51,5 @@ def upgrade_defaults(cluster: Cluster) -> Iterator[Finding | Gap]:
             subject=Subject("setting", default.key),
             nodes=risk.nodes,
             evidence=(EvidenceEntry(risk.nodes[0], default.key, expected, affected) for affected in risk.affected),
-            remedies=Remedy(default.advice, ()),
+            remedies=advised(default.advice),
         )

@@ -245,8 +245,8 @@ def push_commands(file: str) -> tuple[AnyStep, ...]:
 
 def reissue(key: str, change: str) -> Remedy:
     """Return the remedy in which the operator reissues the JWT of account ``key`` with a ``change``, and pushes it."""
-    title = f"Reissue the account's JWT with {change}, save it as {key}.jwt, and push it to all servers"
-    return Remedy(title, push_commands(f"{key}.jwt"))
+    push = f"Save it as {key}.jwt, and push it to all servers"
+    return Remedy(f"Reissue the account's JWT with {change}", push_commands(f"{key}.jwt"), follow_ups=(push,))
 
 
 def push_account(file: str, key: str, node: str | None) -> Remedy:

@@ -110,6 +110,7 @@ def _only_by_hand(remedy: Remedy) -> Remedy:
         after=remedy.after,
         follow_ups=remedy.follow_ups,
         costs=remedy.costs,
+        notes=remedy.notes,
     )
 
 

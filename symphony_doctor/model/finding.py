@@ -13,6 +13,7 @@ from symphony_doctor.model.claims import Claim
 from symphony_doctor.model.command import Command, lines_by_node, paste_lines, shell_line
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.steps import AnyStep
+from symphony_doctor.model.words import statements
 
 
 class Severity(IntEnum):
@@ -140,6 +141,8 @@ class Remedy(Struct, frozen=True):
     """what the action loses or interrupts"""
     is_last_resort: bool = False
     """screens show it only with -v, unless no other remedy is left"""
+    notes: tuple[str, ...] = ()
+    """hints that belong to the action, such as the name of a setting in another place"""
     blockers: tuple[Blocker, ...] = ()
     """set by the engine, which also has their lines among the preconditions"""
 
@@ -152,6 +155,7 @@ class Remedy(Struct, frozen=True):
             *(("First", precondition) for precondition in self.preconditions),
             *(("Then", follow_up) for follow_up in self.follow_ups),
             *(("Cost", cost) for cost in self.costs),
+            *(("Note", note) for note in self.notes),
         )
 
     @property
@@ -190,6 +194,13 @@ class Remedy(Struct, frozen=True):
 def with_precondition(remedy: Remedy, *preconditions: str) -> Remedy:
     """Return a remedy with further preconditions, before those that it has."""
     return replace(remedy, preconditions=(*preconditions, *remedy.preconditions))
+
+
+def advised(advice: str) -> Remedy:
+    """Return a remedy without steps for advice in prose. Its first sentence is the action."""
+    title, *rest = statements(advice)
+    warnings = tuple(line for line in rest if line.startswith("Do not "))
+    return Remedy(title, (), preconditions=warnings, notes=tuple(line for line in rest if line not in warnings))
 
 
 def with_blocker(remedy: Remedy, blocker: Blocker) -> Remedy:

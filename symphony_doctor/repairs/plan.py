@@ -218,8 +218,8 @@ def is_same_step(confirmed: Step, fresh: Step) -> bool:
 
     A decision between copies of a stream shows their numbers of messages. It stays valid while clients write.
     """
-    has_same_words = without_numbers(str(confirmed.lines)) == without_numbers(str(fresh.lines))
-    return has_same_words and replace(fresh, title=confirmed.title, parts=confirmed.parts) == confirmed
+    has_seen_all = set(map(without_numbers, fresh.lines)) <= set(map(without_numbers, confirmed.lines))
+    return has_seen_all and replace(fresh, title=confirmed.title, parts=confirmed.parts) == confirmed
 
 
 def first_remedy(reported: ReportedFinding) -> Remedy | None:

@@ -282,7 +282,7 @@ def _foremost(evidence: tuple[EvidenceEntry, ...], concerned: set[str], most: in
 
 
 class _Shared(Struct):
-    """Remedies with the same words, and the findings that have them."""
+    """Remedies with the same words but for their costs, and the findings that have them."""
 
     remedies: dict[Remedy, None]
     findings: list[Finding]
@@ -290,7 +290,9 @@ class _Shared(Struct):
 
     @property
     def remedy(self) -> Remedy:
-        return next(iter(self.remedies))
+        """Return the first remedy, with the costs of all."""
+        costs = dict.fromkeys(cost for remedy in self.remedies for cost in remedy.costs)
+        return replace(next(iter(self.remedies)), costs=tuple(costs))
 
     @property
     def alone(self) -> Remedy:
@@ -309,8 +311,10 @@ class _Shared(Struct):
     def kind(self) -> tuple[object, ...]:
         """Return all that equal remedies have in common. Destructive ones may differ only in names."""
         remedy = self.alone
-        title = pattern(one_line(self.action), self.names, without_values=remedy.risk is not Risk.DESTRUCTIVE)
-        parts = tuple((label, pattern(words, self.names)) for label, words in remedy.parts)
+        names = self.names
+        title = pattern(one_line(self.action), names, without_values=remedy.risk is not Risk.DESTRUCTIVE)
+        own_parts = replace(remedy, costs=self.remedy.costs).parts
+        parts = tuple((label, pattern(words, names)) for label, words in own_parts)
         return title, parts, remedy.risk, self.remedy.alone is None, self.remedy.fix_host, self.is_first
 
 
@@ -319,7 +323,9 @@ def repairs_of(findings: Iterable[Finding]) -> tuple[Repair, ...]:
     by_words: dict[tuple[str, Risk, CommandHost | None], _Shared] = {}
     for finding in findings:
         for position, remedy in enumerate(finding.remedies):
-            shared = by_words.setdefault((remedy.text, remedy.risk, remedy.fix_host), _Shared({}, []))
+            shared = by_words.setdefault(
+                (replace(remedy, costs=()).text, remedy.risk, remedy.fix_host), _Shared({}, [])
+            )
             shared.remedies[remedy] = None
             shared.findings.append(finding)
             shared.is_first |= position == 0

@@ -13,7 +13,7 @@ from symphony_doctor.formats.nats.known_errors import KnownError
 from symphony_doctor.model.check import is_of_family
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
-from symphony_doctor.model.finding import Finding, Remedy, Severity, Subject, account_of
+from symphony_doctor.model.finding import Finding, Severity, Subject, account_of, advised
 from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.lookup import account_name, items_of
 from symphony_doctor.model.report import Report, ReportedFinding
@@ -60,7 +60,7 @@ def failed(title: str, fix: str, detail: str = "", node: str = "", *, is_sure: b
         subject=Subject("request", title),
         nodes=(node,) if node else (),
         evidence=(),
-        remedies=(Remedy(fix, ()),),
+        remedies=(advised(fix),),
     )
     cause = ReportedFinding(
         id="",

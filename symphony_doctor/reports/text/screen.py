@@ -5,7 +5,7 @@ A pipe gets the same lines without colours. Everything from the cluster has pass
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import zip_longest
 from typing import Final
 
@@ -98,19 +98,36 @@ def _fitting_body(
         # the remedy of a note would distract from the repair
         problems = [replace(problem, repairs=()) if problem.is_note else problem for problem in problems]
     areas = _relevant_areas(report)
-    pages = {}
-    for omitted in Omitted:
-        if omitted <= most:
-            shown = shortened(problems, next_steps, omitted)
-            pages[omitted] = _body(report, shown, _remaining_areas(areas, omitted), width, verbosity=0)
-            if pages[omitted].rows() <= rows:
-                return pages[omitted]
-    return pages[usual]  # it scrolls in any case
+
+    def without(omitted: Collection[Omitted]) -> ReportPage:
+        shown = shortened(problems, next_steps, omitted)
+        return _body(report, shown, _remaining_areas(areas, omitted), width, 0, is_dense=Omitted.SPACING in omitted)
+
+    omitted: set[Omitted] = set()
+    while (page := without(omitted)).rows() > rows:
+        if most in omitted:  # it scrolls in any case
+            return page if most is usual else without({part for part in omitted if part <= usual})
+        omitted.add(Omitted(len(omitted) + 1))
+    # the last part can have made room for some that were given up before it
+    for part in sorted((part for part in omitted if part > Omitted.FALLBACKS), reverse=True)[1:]:
+        if (longer := without(omitted - {part})).rows() <= rows:
+            page = longer
+            omitted.remove(part)
+    return page
 
 
-def _body(report: Report, problems: Sequence[Problem], areas: Sequence[Area], width: int, verbosity: int) -> ReportPage:
+def _body(
+    report: Report,
+    problems: Sequence[Problem],
+    areas: Sequence[Area],
+    width: int,
+    verbosity: int,
+    *,
+    is_dense: bool = False,
+) -> ReportPage:
     """Return all that stands above the verdict."""
     page = ReportPage(width)
+    page.is_dense = is_dense
     verbose = verbosity > 0
     page.pair((heading(report), "bold"), (f"{clock(report.generated_at)[:16]} UTC", "dim"))
     if words := access_words(report):
@@ -167,10 +184,10 @@ def _relevant_areas(report: Report) -> list[Area]:
     return areas
 
 
-def _remaining_areas(areas: list[Area], omitted: Omitted) -> list[Area]:
-    if omitted >= Omitted.ALL_AREAS:
+def _remaining_areas(areas: list[Area], omitted: Collection[Omitted]) -> list[Area]:
+    if Omitted.ALL_AREAS in omitted:
         return []
-    if omitted >= Omitted.PASSED_AREAS:
+    if Omitted.PASSED_AREAS in omitted:
         areas = [area for area in areas if area.state is not State.PASSED]
     return areas
 
@@ -201,6 +218,8 @@ class ReportPage(Page):
 
     first_problem: int | None = None
     """the line in which the first problem begins"""
+    is_dense = False
+    """no empty line stands above a remedy"""
 
     def __init__(self, width: int) -> None:
         """Begin an empty page."""
@@ -304,7 +323,10 @@ class ReportPage(Page):
         if is_long and repair in self._code_by_repair:
             title = f"The same as for {self._code_by_repair[repair]} above"
             return replace(repair, title=title, parts=(), fix_commands=(), by_hand=())
-        self._code_by_repair[repair] = code
+        words = replace(repair, fix_commands=(), by_hand=(), is_folded=False)
+        if len(repair.parts) > 1 and words in self._code_by_repair:
+            return replace(repair, title=f"The same as for {self._code_by_repair[words]} above", parts=())
+        self._code_by_repair[repair] = self._code_by_repair[words] = code
         return repair
 
     def _evidence(self, evidence: Iterable[EvidenceEntry]) -> None:
@@ -335,7 +357,7 @@ class ReportPage(Page):
             self.wrap([*spans, (one_line(item.finding.title), "")], indent=4, hanging=2)
 
     def _repairs(self, repairs: Sequence[Repair], *, verbose: bool) -> None:
-        if repairs:
+        if repairs and not self.is_dense:
             self.blank()
         # those for the case that the first ones do not help come last, without their commands
         ordered = sorted(repairs, key=lambda repair: not repair.is_first)
