@@ -91,7 +91,7 @@ def obstacle(config: Mapping[str, Any], state: Mapping[str, Any], version: str) 
     drops_messages = config.get("retention", "limits") != "limits" or (state["last_seq"] and not state["messages"])
     if config.get("sources") and drops_messages and version not in SOURCE_POSITIONS:
         return (
-            "before nats-server 2.15, a new leader finds its position in a source by the messages that it still has, "
+            "before nats-server 2.15, a new leader finds its position in a source by its messages, "
             "so this stream would receive messages twice. Upgrade the servers first"
         )
     return hold_obstacle(config, state) if needs_hold(config, version) else ""

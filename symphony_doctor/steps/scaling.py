@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Remedy
 from symphony_doctor.model.steps import AnyStep, ByHand, Nats, ScaleStream
+from symphony_doctor.model.words import statements
 from symphony_doctor.safety.plain_scaling import PlainScaling
 from symphony_doctor.steps.stream_edit import edit_stream
 
@@ -34,7 +35,8 @@ class Scalings:
         scalings = [step for step in remedy.procedure if isinstance(step, ScaleStream) and step.goal]
         for step in scalings:
             if obstacle := self._plain.obstacle(step):
-                return replace(remedy, title=f"Do not scale the stream yet: {obstacle}", commands=())
+                title, *tasks = statements(f"Do not scale the stream yet: {obstacle}")
+                return replace(remedy, title=title, preconditions=(*tasks, *remedy.preconditions), commands=())
         for step in scalings:
             if hazard := self._hazard(step):
                 return replace(remedy, title=f"{step.goal} with the doctor: by hand, {hazard}", commands=())

@@ -34,7 +34,7 @@ INSTRUCTIONS = {
     "certificate-expired": r"SV003 .*Reissue the certificate for node2\.example\.com",
     "certificate-expiring": r"SV003 .*Reissue the certificate for node2\.example\.com",
     "too-few-files": r"too many open files .*node2[,:] set LimitNOFILE=",
-    "orphan-data": r"node2 has orphaned data .*AC005 .*If the account is still needed",
+    "orphan-data": r"node2 has orphaned data .*AC005 .*If: the account is still needed",
     "bucket-nearly-full": r"KV_ext_small .*JS009 .*Raise the limit",
     "reserved-memory": r"max_mem.*JS009 .*streams that use the most space",
     "stalled-mirror": r"JS008 .*Create KV_ext_absent or restore it",
