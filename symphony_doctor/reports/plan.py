@@ -129,7 +129,7 @@ def left_text(report: Report, *, is_shown: bool = False, width: int | None = Non
     lines = []
     for item in report.roots:
         finding = item.finding
-        needed = (finding.decision,) if finding.decision else ()
+        needed: tuple[str, ...] = (finding.decision,) if finding.decision else ()
         if finding.remedies and not (needed or is_shown):
             needed = described(finding.remedies[0])
         if item.severity > Severity.INFO and (needed or not is_shown):
