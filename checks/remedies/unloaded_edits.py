@@ -46,7 +46,7 @@ def _is_used_by_all_peers(cluster: Cluster, node: Node, setting: effective.Effec
 
 def _revert(node: Node, settings: list[effective.EffectiveSetting]) -> Remedy:
     """Return the remedy that puts the values in use back into the file. It needs no restart."""
-    changes = [_former_value(setting) for setting in settings] or [None]
+    changes: list[SettingChange | None] = [_former_value(setting) for setting in settings] or [None]
     edits = tuple(Edit(("nats.config",), change, node=node.name) for change in changes)
     values = listing((f"{setting.key} back to {setting.shown[0]}" for setting in settings), most=2)
     title = f"Set {values} in nats.config" if settings else "Undo the last edit of nats.config"

@@ -24,7 +24,7 @@ from symphony_doctor.api import (
     check,
     plural,
 )
-from symphony_doctor.internal_api import gaps_of, node_finding
+from symphony_doctor.internal_api import doctor_command, gaps_of, node_finding
 
 from ..common.causes import anywhere
 from ..common.wording import listing, verb
@@ -139,8 +139,8 @@ def _lost(cluster: Cluster, lost: _StreamsByPlace) -> Finding:
 
 
 def _merge(*, condition: str = "", follow_ups: tuple[str, ...]) -> Remedy:
-    title = "Publish the missing messages again; `symphony-doctor checks explain DL009` shows how to read the copy"
-    return Remedy(title, (), condition=condition, follow_ups=follow_ups)
+    note = f"{doctor_command('checks explain DL009')} shows how to read the copy"
+    return Remedy("Publish the missing messages again", (), condition=condition, follow_ups=follow_ups, notes=(note,))
 
 
 def _has_messages(cluster: Cluster, key: StreamKey) -> bool:

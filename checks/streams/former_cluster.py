@@ -19,14 +19,13 @@ from symphony_doctor.api import (
     plural,
     replicas_wanted,
 )
-from symphony_doctor.internal_api import assignments_in, gaps_of, meta_logs, node_finding, one_sample
+from symphony_doctor.internal_api import assignments_in, gaps_of, meta_logs, node_finding
 
 from ..common.causes import DIVIDED
 from ..common.wording import listing, verb
 from .data_loss_wording import distinct_streams, stream_evidence, stream_names
 
 
-@one_sample("only an operator changes a setting")
 @check(
     "JS041",
     name="cluster-renamed",

@@ -51,6 +51,7 @@ class PartsV1(Struct, frozen=True):
     preconditions: list[str]
     follow_ups: list[str]
     costs: list[str]
+    notes: list[str]
     is_last_resort: bool
 
 
@@ -124,6 +125,7 @@ def parts_v1(remedy: Remedy) -> PartsV1:
         preconditions=writable_all(remedy.preconditions),
         follow_ups=writable_all(remedy.follow_ups),
         costs=writable_all(remedy.costs),
+        notes=writable_all(remedy.notes),
         is_last_resort=remedy.is_last_resort,
     )
 

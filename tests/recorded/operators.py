@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.engine.summarise import summarise
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.host import SshHost, split_location
 from symphony_doctor.sources.request import Request
@@ -17,6 +18,7 @@ from symphony_doctor.workflows.fix.execution import all_actions
 from symphony_doctor.workflows.fix.offers import with_fix_commands
 from symphony_doctor.workflows.fix.planner import Planner
 from symphony_doctor.workflows.gather import observe
+from symphony_doctor.workflows.next_command import with_next_command
 from tests.support.recordings import recording, recordings
 
 VIEWS = [
@@ -57,3 +59,12 @@ class Operator:
         findings = tuple(each for each in report.findings if {each.id, each.code} & {*selection.split(",")})
         planner = Planner(self.cluster, self.request, RepairOptions(), all_actions((), print), self.services)
         return planner.plan("p", replace(report, findings=findings), frozenset(permits), restarting=findings)
+
+
+def report_of(fault, view="symphony-seed-any-node"):
+    """Return the report of `run` on a recorded fault, with the commands that it offers."""
+    operator = Operator(fault, view)
+    options = ("--ssh",) if view.endswith("ssh") else ()
+    request = replace(operator.request, options=options)
+    report = with_next_command(operator.report, operator.cluster, request)
+    return summarise(with_fix_commands(report, operator.cluster, request, options, operator.services))

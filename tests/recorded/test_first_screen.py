@@ -5,33 +5,22 @@ import re
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.engine.summarise import summarise
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.plan import Permit
 from symphony_doctor.reports._writes import writes_of
 from symphony_doctor.reports.interactive import for_terminal
 from symphony_doctor.reports.nagios import to_nagios
 from symphony_doctor.reports.text.screen import to_screen
-from symphony_doctor.workflows.fix.offers import with_fix_commands
-from symphony_doctor.workflows.next_command import with_next_command
 from tests.measure.following.screens import Screen
 from tests.unit.reports import builder
 
-from .operators import VIEWS, Operator
+from .operators import VIEWS, report_of
 
 HEALTHY = "../healthy/hosts"
 
 
 def write_status(report):
     return writes_of(report).text
-
-
-def report_of(fault, view="symphony-seed-any-node"):
-    operator = Operator(fault, view)
-    options = ("--ssh",) if view.endswith("ssh") else ()
-    request = replace(operator.request, options=options)
-    report = with_next_command(operator.report, operator.cluster, request)
-    return summarise(with_fix_commands(report, operator.cluster, request, options, operator.services))
 
 
 @pytest.mark.quick_cases(12)

@@ -10,7 +10,7 @@ from symphony_doctor.reports.interactive import for_terminal
 from symphony_doctor.reports.text.screen import to_screen
 from tests.support.recordings import recordings
 
-from .test_first_screen import report_of
+from .operators import report_of
 
 FAULTS = [
     (f"../{each}", name)

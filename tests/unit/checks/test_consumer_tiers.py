@@ -44,4 +44,4 @@ def test_a_full_tier_other_than_that_of_the_stream_is_a_warning() -> None:
 def test_a_newer_server_counts_each_tier_by_itself() -> None:
     assert silent("AC007", tiered("2.14.6", 3, 3, 1))
     assert "consumers in tier R3" in only("AC007", tiered("2.14.6", 3, 3, 3)).remedies[0].title
-    assert "consumers in tier R1," in only("AC007", tiered("2.14.6", 3, 1, 1)).remedies[0].title
+    assert only("AC007", tiered("2.14.6", 3, 1, 1)).remedies[0].title.endswith("consumers in tier R1")

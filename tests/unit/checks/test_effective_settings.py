@@ -237,7 +237,7 @@ def test_a_node_that_blocks_a_stream_can_be_started_or_given_up(size, command):
     assert start.title.startswith("Start Symphony on node2")
     assert give_up.is_alternative
     assert give_up.lines[0].startswith(f"symphony-doctor {command} ")
-    assert "up loses" in give_up.title or "up can lose" in give_up.title
+    assert give_up.costs[0].startswith(("Giving it up loses", "Giving it up can lose"))
     assert remedies(healthy(size)) == (start,)
 
 

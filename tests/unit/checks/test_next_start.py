@@ -85,7 +85,8 @@ def test_no_other_finding_recommends_the_restart() -> None:
     others = [each for each in report.findings if each.code != "CF014"]
     assert [each.code for each in others] == ["CF011"]
     assert [remedy.title for remedy in others[0].finding.remedies] == [
-        "Do not restart node2 yet: it would leave the cluster, because its nats.config was changed"
+        "Set cluster.name back to c in nats.config on node2",
+        "Do not restart node2 yet: it would leave the cluster, because its nats.config was changed",
     ]
 
 

@@ -265,7 +265,7 @@ def test_a_copy_is_offered_only_if_it_has_room(tree: Tree, relocate: Relocate, s
 
     (reported,) = (found for found in report.roots if found.code == "DL002")
     assert reported.is_offered is is_offered
-    assert ("first make room" in reported.finding.remedies[0].title) is not is_offered
+    assert ("make room" in reported.finding.remedies[0].text.lower()) is not is_offered
     assert content(home(tree, "node3")) == before
 
 

@@ -77,7 +77,7 @@ def test_the_keys_and_their_order_are_the_contract() -> None:
 
     assert list(document) == [
         "schema", "doctor", "generated_at", "cluster", "summary", "checks", "findings", "problems", "unseen",
-        "access", "next_command",
+        "access", "next_command", "statements",
     ]  # fmt: skip
     assert document["schema"] == "symphony-doctor/report/v1"
     assert document["doctor"] == {"version": "0.1.0"}
@@ -131,9 +131,22 @@ def test_the_keys_and_their_order_are_the_contract() -> None:
                     "blocks": [{"text": "", "lines": list(builder.account_missing().finding.remedies[0].lines)}],
                     "fix_command": None,
                     "fix_host": None,
+                    "parts": {
+                        "action": "Push the account JWT to all resolvers, with system-account credentials",
+                        "condition": None,
+                        "after": [],
+                        "preconditions": [],
+                        "follow_ups": [],
+                        "costs": [],
+                        "notes": [],
+                        "is_last_resort": False,
+                    },
+                    "changes": [],
                 }
             ],
             "docs": "docs/rules.md#ac001",
+            "only_waits": False,
+            "claims": [],
         }
     ]
 
