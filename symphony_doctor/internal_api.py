@@ -31,12 +31,14 @@ from symphony_doctor.model.file_times import (
     written_by_own_clock,
 )
 from symphony_doctor.model.finding import (
+    Blocker,
     EvidenceEntry,
     Finding,
     Remedy,
     Severity,
     Subject,
     advised,
+    with_blocker,
     with_precondition,
 )
 from symphony_doctor.model.identity import Share
@@ -81,6 +83,7 @@ from symphony_doctor.safety.file_damage import (
     unusable_listeners,
     valid_key_paths,
 )
+from symphony_doctor.safety.gate import NODE_DOWN
 from symphony_doctor.safety.lost_machines import (
     can_take_store_of,
     has_lost_store,
@@ -201,6 +204,7 @@ __all__ = [
     "INTERNAL_CLIENT_CLOSED",
     "MIN_FAULT_TOLERANT",
     "NEW_CREDENTIALS",
+    "NODE_DOWN",
     "OWN_NAME",
     "QUOTA",
     "RESTORE_IDENTITY",
@@ -209,6 +213,7 @@ __all__ = [
     "SECOND_COPIES",
     "SLOW_CLIENT",
     "UNFINISHED_COPY",
+    "Blocker",
     "ChangeOwner",
     "ClientLoad",
     "CopySamples",
@@ -335,6 +340,7 @@ __all__ = [
     "upgrade_risks",
     "valid_key_paths",
     "voters",
+    "with_blocker",
     "with_precondition",
     "with_wrong_name",
     "written_at",

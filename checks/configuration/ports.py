@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from itertools import combinations
 
 from msgspec import Struct
@@ -40,6 +41,9 @@ from ..common.causes import on_same_node
 from ..common.route_targets import host_of
 from ..common.wording import listing
 from ..remedies.commands import edit, set_key
+
+_MISSPELLED_ADDRESS = re.compile(r"(?!(\d+\.){3}\d+$)[\d.]+")
+"""Digits and dots that are not an IP address. No host has it."""
 
 _KEYS = {"client": "port", "WebSocket": "websocket.port"}
 
@@ -156,9 +160,10 @@ def _clash(cluster: Cluster, number: int, ports: dict[str, _Port], used: set[int
     loser = max(nodes, key=lambda node: (former[node] > 0, not node_of(cluster, node).is_up, node))
     free = former[loser] or _free(number, used)
     moved = ports[loser]
+    files = sorted({"symphony.config, as network.uiport" if kind == "UI" else "nats.config" for kind in kinds})
     finding = node_finding(
         title=f"{listing(nodes)} use the same port {number} on one host ({listing(kinds)})",
-        detail="Only one of them can listen on this port. The node that starts later will fail.",
+        detail=f"It is set in {listing(files)}. Only one node can listen on it, and the one that starts later fails.",
         subject=Subject("setting", f"port {number}"),
         evidence=(
             EvidenceEntry(node, port.where, "a unique port", f"{port.what} port {number}")
@@ -219,4 +224,5 @@ def _route_hosts(cluster: Cluster, name: str) -> frozenset[str]:
 def _listen_hosts(config: NatsConfig) -> frozenset[str]:
     """Return the addresses that a node listens on for others."""
     listeners = (config.client, config.cluster.listen if config.cluster else None)
-    return frozenset(each.host for each in listeners if each is not None and each.host) - LOOPBACK_HOSTS
+    hosts = frozenset(each.host for each in listeners if each is not None and each.host) - LOOPBACK_HOSTS
+    return frozenset(host for host in hosts if not _MISSPELLED_ADDRESS.fullmatch(host))

@@ -35,12 +35,15 @@ from ..common.causes import on_same_node
 from ..common.wording import listing
 
 _OF_WRONG_START = (
-    "QU002", "QU004", "RT001", "RT003", "RT006", "JS015", "JS018", "JS037", "UI001", "LG004", "SV008", "CF011",
+    "QU002", "QU004", "RT001", "RT003", "RT006", "JS015", "JS018", "UI001", "LG004", "SV008", "CF011",
 )  # fmt: skip
 """The findings that end with a start by a correct unit."""
 
 _OF_WRONG_UNIT = (*_OF_WRONG_START, "RT004", "DL003", "DL004", "JS013", "CF014")
 """Also those whose own remedies apply once the unit is correct."""
+
+_OF_DIRECTIVE = {"WorkingDirectory": "JS014", "User": "JS037"}
+"""A shared store, and data of another owner, follow only from these directives."""
 
 
 @check("CF016", name="unit-wrong", severity=Severity.ERROR, needs=())
@@ -94,8 +97,8 @@ def _wrong_unit(node: Node, start: UnitStart, faults: tuple[UnitFault, ...]) -> 
         ),
         severity=None if blocks_start else Severity.WARNING,
     )
-    shared_store = ("JS014",) if any(fault.directive == "WorkingDirectory" for fault in faults) else ()
-    return replace(finding, explains=(*_OF_WRONG_UNIT, *shared_store)) if blocks_start else finding
+    of_directives = (_OF_DIRECTIVE[fault.directive] for fault in faults if fault.directive in _OF_DIRECTIVE)
+    return replace(finding, explains=(*_OF_WRONG_UNIT, *of_directives)) if blocks_start else finding
 
 
 @check(
@@ -138,7 +141,7 @@ def unit_not_used(cluster: Cluster) -> Iterator[Finding]:
             evidence=EvidenceEntry(node.name, start.files[0], "a server that this unit has started", detail),
             remedies=_start_by_unit(node),
         )
-        yield replace(finding, explains=_OF_WRONG_START)
+        yield replace(finding, explains=(*_OF_WRONG_START, _OF_DIRECTIVE["User"]))
 
 
 def _changes(start: UnitStart) -> Iterator[str]:

@@ -96,7 +96,7 @@ def _consequence(cluster: Cluster, identity: DataIdentity, not_restarted: list[s
     elif nodes:
         effect = "With another system_account, a start will form a new meta group and delete the streams"
     else:
-        effect = "After a start with these keys, Symphony will be unable to log in to its server"
+        effect = "An instance that starts with these keys cannot log in to its server"
     if not_restarted:
         return f"Do not restart {listing(not_restarted)}. {effect}."
     return f"{effect}."

@@ -31,6 +31,8 @@ from symphony_doctor.api import (
     unlisted_accounts,
 )
 from symphony_doctor.internal_api import (
+    NODE_DOWN,
+    Blocker,
     StoreDamages,
     gaps_of,
     is_absent,
@@ -41,6 +43,7 @@ from symphony_doctor.internal_api import (
     read_at,
     rebuild,
     retention,
+    with_blocker,
     with_precondition,
 )
 
@@ -152,9 +155,11 @@ def _when_ready(scale: Remedy, awaited: list[str], down: set[str]) -> Remedy:
     """Let a remedy wait for the ``awaited`` nodes, which are ``down`` or run without JetStream."""
     if not awaited:
         return scale
-    is_up = f"{listing(awaited)} {verb(len(awaited), 'is', 'are')} up"
-    condition = is_up if down.issuperset(awaited) else f"JetStream runs on {listing(awaited)}"
-    return with_precondition(scale, f"Wait until {condition}")
+    if down.issuperset(awaited):
+        blocker = Blocker((f"Wait until {listing(awaited)} {verb(len(awaited), 'is', 'are')} up",), NODE_DOWN)
+    else:
+        blocker = Blocker((f"Wait until JetStream runs on {listing(awaited)}",), frozenset({("CF002", "")}))
+    return with_blocker(scale, blocker)
 
 
 def _single_replica_risk(stream: Stream, holders: tuple[str, ...]) -> tuple[str, tuple[Claim, ...]]:

@@ -2,43 +2,52 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from typing import TypeAlias
 
 from msgspec.structs import replace
 
-from symphony_doctor.model.finding import Blocker, Remedy, Severity
-from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.model.finding import Remedy, Severity
+from symphony_doctor.model.report import Report, ReportedFinding, root_id
+
+_RootCodes: TypeAlias = dict[tuple[str, str], set[str]]
+"""The codes of root causes, by the code and the node of each finding that they are or explain."""
 
 
 def with_waits(report: Report) -> Report:
     """Replace the words on each blocker by the codes of the root causes that report it.
 
-    The words stay if no such finding is in the report, as after a mute. A finding that waits itself is never named, so
-    no two wait for each other.
+    A finding that reports a blocker can follow from another one, which is then named. The words stay if no such finding
+    is in the report, as after a mute. A finding that can wait itself is never named, so no two wait for each other.
     """
-    causes = [found for found in report.roots if found.severity >= Severity.ERROR and not _waits(found)]
+    root_codes = _root_codes(report)
     findings = (
-        found.with_remedies(_naming(remedy, found, causes) for remedy in found.finding.remedies)
+        found.with_remedies(_naming(remedy, found, root_codes) for remedy in found.finding.remedies)
         for found in report.findings
     )
     return replace(report, findings=tuple(findings))
 
 
+def _root_codes(report: Report) -> _RootCodes:
+    by_id = {found.id: found for found in report.findings}
+    codes: _RootCodes = {}
+    for found in report.findings:
+        root = by_id[root_id(found, by_id)]
+        if root.severity >= Severity.ERROR and not found.only_waits and not _waits(root):
+            for node in ("", *found.finding.nodes):
+                codes.setdefault((found.code, node), set()).add(root.code)
+    return codes
+
+
 def _waits(found: ReportedFinding) -> bool:
-    return any(remedy.blockers or remedy.after for remedy in found.finding.remedies[:1])
+    firsts = found.finding.remedies[:1]
+    return any(remedy.after or any(blocker.causes for blocker in remedy.blockers) for remedy in firsts)
 
 
-def _naming(remedy: Remedy, own: ReportedFinding, causes: list[ReportedFinding]) -> Remedy:
+def _naming(remedy: Remedy, own: ReportedFinding, root_codes: _RootCodes) -> Remedy:
     if own.code in remedy.after:
         remedy = replace(remedy, after=tuple(code for code in remedy.after if code != own.code))
     for blocker in remedy.blockers:
-        if codes := [code for code in _codes(blocker, causes) if code != own.code]:
+        if codes := {code for cause in blocker.causes for code in root_codes.get(cause, ())} - {own.code}:
             others = tuple(line for line in remedy.preconditions if line not in blocker.lines)
-            remedy = replace(remedy, after=tuple(dict.fromkeys((*remedy.after, *codes))), preconditions=others)
+            remedy = replace(remedy, after=tuple(dict.fromkeys((*remedy.after, *sorted(codes)))), preconditions=others)
     return remedy
-
-
-def _codes(blocker: Blocker, causes: list[ReportedFinding]) -> Iterator[str]:
-    for found in causes:
-        if any((found.code, node) in blocker.causes for node in ("", *found.finding.nodes)):
-            yield found.code

@@ -92,6 +92,19 @@ class ReportedFinding(Struct, frozen=True):
         )
 
 
+def root_id(item: ReportedFinding, by_id: dict[str, ReportedFinding]) -> str:
+    """Return the ID of the root cause of a finding, which can be the finding itself."""
+    seen: list[str] = []
+    at = item
+    while at.cause is not None and at.cause in by_id:
+        if at.id in seen:
+            # causes in a circle explain nothing: the first by name stands for all of them
+            return min(seen[seen.index(at.id) :])
+        seen.append(at.id)
+        at = by_id[at.cause]
+    return at.id
+
+
 class NodeCoverage(Struct, frozen=True):
     """The sources of a node's evidence (``files``, ``nats``, ``account``, ``info``), and the missing evidence."""
 

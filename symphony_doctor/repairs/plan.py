@@ -22,6 +22,7 @@ from symphony_doctor.model.plan import DeclinedStep, Plan, PlannedStep
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import AnyStep, Edit
 from symphony_doctor.repairs.actions.procedure import is_procedure, parameters_of
+from symphony_doctor.safety.gate import NODE_DOWN, OTHER_IDENTITY
 from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.safety.preflight import Change, preflight
 from symphony_doctor.safety.refusal import objection, operations
@@ -343,9 +344,10 @@ def steps_of(
         return Refusal(f"unknown action {remedy.action}")
     prediction = prediction or Prediction(cluster)
     obstacle = prediction.obstacle(needs_quorum=action.needs_quorum, repairs_identity=action.repairs_identity)
-    if not obstacle and not remedy.action:
-        obstacle = _container_obstacle(remedy, cluster)
     if obstacle:
+        is_about_identity = prediction.obstacle(needs_quorum=False, repairs_identity=action.repairs_identity)
+        return Refusal(obstacle, OTHER_IDENTITY if is_about_identity else NODE_DOWN)
+    if not remedy.action and (obstacle := _container_obstacle(remedy, cluster)):
         return Refusal(obstacle)
 
     parameters = dict(remedy.parameters) if remedy.action else parameters_of(remedy)

@@ -12,7 +12,7 @@ from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.blocks import Block, block_lines
 from symphony_doctor.model.finding import CommandHost, EvidenceEntry, Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.lookup import by_key
-from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.model.report import Report, ReportedFinding, root_id
 from symphony_doctor.model.steps import Doctor, OkToStop, Wait
 from symphony_doctor.reports._alike import differences, named, names_of, on_all, one_sentence, pattern, with_others
 from symphony_doctor.reports._words import listing, paragraphs, shorten
@@ -223,18 +223,6 @@ def place_of(
     return "; ".join(parts)
 
 
-def root_id(item: ReportedFinding, by_id: dict[str, ReportedFinding]) -> str:
-    seen: list[str] = []
-    at = item
-    while at.cause is not None and at.cause in by_id:
-        if at.id in seen:
-            # causes in a circle explain nothing: the first by name stands for all of them
-            return min(seen[seen.index(at.id) :])
-        seen.append(at.id)
-        at = by_id[at.cause]
-    return at.id
-
-
 def _problem(
     roots: list[ReportedFinding],
     explained: tuple[ReportedFinding, ...],
@@ -339,8 +327,8 @@ def repairs_of(findings: Iterable[Finding]) -> tuple[Repair, ...]:
 
 
 def _has_alternatives(group: Sequence[_Shared]) -> bool:
-    subjects = [subject for shared in group for subject in {finding.subject for finding in shared.findings}]
-    return len(set(subjects)) < len(subjects)
+    places = [place for shared in group for place in {(finding.subject, finding.nodes) for finding in shared.findings}]
+    return len(set(places)) < len(places)
 
 
 def _repair(group: Sequence[_Shared]) -> Repair:
@@ -379,11 +367,19 @@ def _one_remedy(group: Sequence[_Shared]) -> Remedy:
     }
     if is_edit and len(parts) == 1 and (title := on_all(titles)):
         return replace(first, title=title)
-    others = named([finding.subject.name for shared in group[1:] for finding in shared.findings])
+    others = named(_other_objects(group))
     names = set().union(*(shared.names for shared in group))
     has_own_values = any(not names.issuperset(words) for words in differences(titles))
     same = f"The same for {others}{', with the values that -v shows' if has_own_values else ''}"
     return replace(first, follow_ups=(same, *first.follow_ups) if first.alone else (*first.follow_ups, same))
+
+
+def _other_objects(group: Sequence[_Shared]) -> list[str]:
+    """Return the objects of all remedies but the first. If they have one object, return their nodes."""
+    others = [finding for shared in group[1:] for finding in shared.findings]
+    if {finding.subject for finding in others} <= {finding.subject for finding in group[0].findings}:
+        return [node for finding in others for node in finding.nodes]
+    return [finding.subject.name for finding in others]
 
 
 def usual_repairs(repairs: Iterable[Repair]) -> tuple[Repair, ...]:

@@ -11,14 +11,16 @@ from symphony_doctor.model.check import is_of_family
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.overview import CopyState, NodeState, NodeView, Placement
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
-from symphony_doctor.model.report import Report, ReportedFinding, Status
+from symphony_doctor.model.report import Report, ReportedFinding, Status, root_id
 from symphony_doctor.model.traits import DamagedFiles, RequestEffect
-from symphony_doctor.reports._problems import root_id
 from symphony_doctor.reports._words import plural
 from symphony_doctor.reports.areas import area_of
 
 _ABOUT_REDUNDANCY: Final = frozenset({"QU002", "QU004", "JS001", "JS003", "JS007"})
 """The checks of lost nodes and replicas. The leaders of the streams show whether such a loss stops writes."""
+
+_ABOUT_JWT_FILES: Final = frozenset({"AC001", "AC003"})
+"""A running server keeps its accounts in memory."""
 
 _RESPONDING: Final = frozenset({CopyState.LEADER, CopyState.REPLICA, CopyState.LAGGING})
 
@@ -111,8 +113,8 @@ def _possible_obstacles(findings: list[ReportedFinding], down: set[str]) -> list
 
 def _is_sign_of_failure(found: ReportedFinding) -> bool:
     """Tell whether a finding suggests that writes fail now. A server may not have loaded a mistake in a file yet."""
-    is_about_file = DamagedFiles.WHOLE in found.traits.from_damaged_files
-    return found.severity > Severity.WARNING and not is_about_file
+    is_about_file = DamagedFiles.SETTINGS in found.traits.from_damaged_files or found.code in _ABOUT_JWT_FILES
+    return found.severity > Severity.WARNING and (bool(found.finding.claims) or not is_about_file)
 
 
 def _spares_writes(found: ReportedFinding) -> bool:

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterable
 from enum import StrEnum
 from functools import cache
+from pathlib import PurePosixPath
 from typing import Final
 
 from msgspec import Struct
@@ -201,7 +202,9 @@ def _without_node(missing: Missing) -> str:
         return missing.why
     if missing.reason in _WITHOUT_NODE and not missing.detail:
         return _WITHOUT_NODE[missing.reason].format(options=node_options("--ssh, --node"))
-    return replace(missing, where="").why
+    # the name of a file is the same on all nodes, unlike its path or an address
+    file = PurePosixPath(missing.where).name if missing.reason is Reason.NOT_FOUND else ""
+    return replace(missing, where=file).why
 
 
 def _finding_text(name: str, findings: list[ReportedFinding], report: Report) -> str:

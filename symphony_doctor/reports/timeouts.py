@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from symphony_doctor.formats.printable import one_line
-from symphony_doctor.model.evidence import Reason
+from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report
 from symphony_doctor.reports._words import listing
@@ -12,10 +12,17 @@ from symphony_doctor.reports._words import listing
 def timeout_lines(report: Report) -> list[str]:
     """Return each timeout once, after the nodes that had it."""
     lines = []
-    for why, nodes in by_key((one_line(gap.missing.why), gap.node) for gap in report.timeouts).items():
-        names = listing(filter(None, nodes))
+    for gaps in by_key((_kind(gap.missing), gap) for gap in report.timeouts).values():
+        reasons = {one_line(gap.missing.why) for gap in gaps}
+        why = reasons.pop() if len(reasons) == 1 else "their logs could not be read in time"
+        names = listing(gap.node for gap in gaps if gap.node)
         lines.append(f"{names}: {why}" if names else why)
     return lines
+
+
+def _kind(missing: Missing) -> Reason | str:
+    """Return what timeouts on one line have in common. The nodes of one host have logs with different names."""
+    return Reason.LOG_TIMED_OUT if missing.reason is Reason.LOG_TIMED_OUT else one_line(missing.why)
 
 
 def timeout_words(report: Report) -> str:

@@ -73,6 +73,7 @@ class Ground(Enum):
 
 
 NODE_DOWN: Final[Causes] = frozenset((code, "") for code in ("QU001", "QU002", "QU004"))
+OTHER_IDENTITY: Final[Causes] = frozenset((code, "") for code in ("ID001", "ID002", "ID003", "ID008"))
 
 _CHECKS: Final = {
     Ground.NEXT_START: ("DL001", "DL002", "DL003", "DL004", "DL005", "DL007", "DL008", "ID008", "CF014", "JS038"),

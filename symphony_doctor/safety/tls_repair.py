@@ -155,10 +155,10 @@ def _certificate_tasks(node: TlsNode, peers: Sequence[TlsNode], flaw: str) -> tu
     task = f"Issue a certificate for {node.name}" if is_new else f"Reissue the certificate of {node.name}: {flaw}"
     names = join_names(needed_names(node, peers)) or "the host of its route"
     issuers = [peer.files.content.issuer for peer in _consistent(peers) if peer.files.content]
-    issuer = f", and signed by {issuers[0]}" if issuers else ""
+    issuer = f", and have it signed by {issuers[0]}" if issuers else ""
     return (
         task,
-        f"It must be valid for {names} as server and client{issuer}",
+        f"Make it valid for {names} as server and client{issuer}",
         f"Install it on {node.name} as {files.certificate.path}, and its key as {files.key.path}",
     )
 

@@ -20,8 +20,7 @@ from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.finding import Remedy, Severity
 from symphony_doctor.model.judging import Threshold
 from symphony_doctor.model.log import Log
-from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.reports._problems import root_id
+from symphony_doctor.model.report import Report, ReportedFinding, root_id
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.files.file_system import LogFiles
 from symphony_doctor.sources.nats.credentials import Credentials

@@ -261,7 +261,8 @@ def _with_refusal(remedy: Remedy, declined: DeclinedStep) -> Remedy:
 def _with_failed_rehearsal(reported: ReportedFinding, reason: str) -> ReportedFinding:
     """Name an obstacle in the first remedy of a finding, before its manual steps, which may fail as well."""
     first, *others = sorted(reported.finding.remedies, key=lambda remedy: not remedy.rebuilds)
-    obstacle = Blocker(statements(f"The repair is not possible yet: {reason}"))
+    # a reason is a clause, or else the sentences that tell a person what to do
+    obstacle = Blocker(statements(reason if reason[:1].isupper() else f"The repair is not possible yet: {reason}"))
     if reported.join_arguments and not first.rebuilds:
         first = replace(first, commands=(), procedure=())  # its only step is the refused command
     return reported.with_remedies((with_blocker(first, obstacle), *others))

@@ -108,12 +108,14 @@ diagnosis runs. A statement is a FALSE CLAIM only if a second look contradicts i
 | a first remedy | it restarts no server that has yet to load a mistake, unless it corrects that or says to wait |
 
 The causes are right if no error is invented, and the first screen has a root cause for each mistake with an effect.
-Its title or detail must name the file, the setting or the process, on a node of the mistake. A note is no root cause.
+Its title or detail must name the file, the setting or the process, on a node of the mistake. A note is no root cause,
+and neither is a finding that the cluster had before.
 
 With `--undo`, nobody follows the first screen. The named mistakes are taken back one at a time (`undoing.py`), and the
 related findings of each must go within 75 s. A replaced machine cannot be taken back. A mistake that was not named has
 an effect if it has left damaged files or another symphony.config, or if clients fail, also after a restart of its
-nodes. Without `--undo`, the repair takes all mistakes back together, and all count as effective if one is.
+nodes. A dropped key that had its documented default makes no other symphony.config. Without `--undo`, the repair takes
+all mistakes back together, and all count as effective if one is.
 
 Keys of accounts and names of Raft groups differ in each cluster, so a seed can draw another path in a second run.
 """

@@ -25,6 +25,14 @@ from .undoing import MadeMistake, can_undo, undo
 _GOES_WITHIN = 75.0
 """Seconds; a mirror takes up to 40 to find its origin, and a complaint in a log counts for a while."""
 _RECOVERS_WITHIN = 60.0
+_DOCUMENTED_DEFAULTS = {
+    "symphony.config naming.product": "Cirata Symphony",
+    "symphony.config naming.short": "Symphony",
+    "symphony.config naming.byline": "The data orchestration foundation for enterprise AI",
+    "symphony.config naming.support_contact": "support@cirata.com",
+    "symphony.config rbac.groups_claim": "groups",
+}
+"""Symphony's documentation gives these values to keys that are absent, so a file without them means the same."""
 
 
 @dataclass
@@ -97,11 +105,11 @@ class Examiner:
     def judge_by_undoing(self, made: Sequence[MadeMistake]) -> None:
         """Take back the named mistakes one at a time, and then find out whether the others have an effect."""
         assert self._first is not None, "the first command has written no report"
-        report, truth = self._first
+        report, _ = self._first
         left = list(made)
         named = [each for each in reversed(made) if self._is_named(each.mistake)]
         for each in named:
-            roots = causes.causes_of(each.mistake, report, truth)
+            roots = self._causes_of(each.mistake)
             has_related = any(causes.related_to(root, report) for root in roots)
             is_needed = has_related or len(named) < len(made) or each is not named[-1]
             if not is_needed or not can_undo(self._site, each.mistake):
@@ -129,8 +137,13 @@ class Examiner:
                 found.update(causes.harmful_remedies(report, mistake, self._unrestarted & {*mistake.nodes}, truth))
 
     def _is_named(self, mistake: Mistake) -> bool:
+        return bool(self._causes_of(mistake))
+
+    def _causes_of(self, mistake: Mistake) -> list[causes.Finding]:
+        """Return the root causes that name a mistake. One that the cluster had before does so only by chance."""
         assert self._first is not None
-        return bool(causes.causes_of(mistake, *self._first))
+        earlier = {finding["title"] for finding in self._before["findings"]}
+        return [root for root in causes.causes_of(mistake, *self._first) if root["title"] not in earlier]
 
     def _await_end_of_related(self, roots: Sequence[causes.Finding], report: Report) -> None:
         deadline = time.monotonic() + _GOES_WITHIN
@@ -146,7 +159,13 @@ class Examiner:
         site = self._site
         nodes = sorted({node for mistake in mistakes for node in mistake.nodes})
         for node in nodes:
-            settings = judge.effective_changes(self._states[node], judge.state_of(site, node))
+            before, now = self._states[node], judge.state_of(site, node)
+            dropped_defaults = {
+                key
+                for key, default in _DOCUMENTED_DEFAULTS.items()
+                if before.settings.get(key) == default and key not in now.settings
+            }
+            settings = set(judge.effective_changes(before, now)) - dropped_defaults
             # the stand-in ignores most of symphony.config, but Symphony does not
             if judge.damaged_files(site, node) or any("symphony.config" in setting for setting in settings):
                 return True

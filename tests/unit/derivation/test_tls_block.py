@@ -66,5 +66,5 @@ def test_the_block_is_restored(tree, nodes, old, new):
 def test_a_lost_certificate_is_left_to_a_person(tree, fault):
     FAULTS[fault](tree.directory("node2") / "tls")
     (remedy,) = set(remedies(tree))
-    assert "It must be valid for node2.example.com" in remedy.text
+    assert "Make it valid for node2.example.com" in remedy.text
     assert not remedy.procedure

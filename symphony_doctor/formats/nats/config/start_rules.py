@@ -259,7 +259,7 @@ def _system_account(
     kind = str(scalar(resolver.get("type", fold_case=False))).upper() if isinstance(resolver, Map) else ""
     if text and named is not None:
         if of_operators and text not in of_operators:
-            reason = "system_account: the JWT of the operator contains a different system account"
+            reason = f"system_account: the JWT of the operator contains a different system account, {min(of_operators)}"
             yield Problem(named.position, reason, key="system_account")
             return
     elif not operators[0].system_account and kind in {"FULL", "CACHE"}:
