@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from symphony_doctor.api import (
     Cluster,
+    Edit,
     Finding,
     Gap,
     Iterator,
@@ -11,11 +12,16 @@ from symphony_doctor.api import (
     Remedy,
     Risk,
     Seen,
+    SettingChange,
     Severity,
+    Start,
+    Stop,
     StreamKey,
     Subject,
+    Wait,
     check,
     has_gateways,
+    on_each,
     plural,
     replicas_wanted,
 )
@@ -59,6 +65,7 @@ def cluster_renamed(cluster: Cluster) -> Iterator[Finding | Gap]:
     newer = _assigned_clusters(cluster).keys() - {*by_name[former]}
     configs = (stream.config for key in streams if (stream := cluster.stream(key.account, key.name)) is not None)
     blocks_repair = any(config.is_file and config.num_replicas < replicas_wanted(cluster.size) for config in configs)
+    names = [node.name for node in cluster.nodes]
     costs = ["Clients have no service while the nodes are down"]
     if newer:
         costs.append(f"The same problem then affects {stream_names(sorted(newer))}")
@@ -68,15 +75,18 @@ def cluster_renamed(cluster: Cluster) -> Iterator[Finding | Gap]:
         detail=f"The servers will refuse more replicas for {stream_names(streams)}, "
         "with 'no suitable peers for placement'.",
         subject=Subject("cluster", "former name"),
-        nodes=[node.name for node in cluster.nodes],
+        nodes=names,
         evidence=stream_evidence("cluster", "the state of the meta group", "the current cluster.name", streams),
         remedies=(
             Remedy(
-                f"Set cluster.name back to {former} in nats.config on all nodes",
-                (),
+                f"Set cluster.name back to {former} in nats.config on all nodes, while all are stopped",
+                (
+                    *on_each(names, Stop()),
+                    *on_each(names, Edit(("nats.config",), SettingChange("cluster.name"))),
+                    *on_each(names, Start()),
+                    Wait(minutes=3),
+                ),
                 Risk.DISRUPTIVE,
-                preconditions=("Stop all nodes",),
-                follow_ups=("Start all nodes",),
                 costs=tuple(costs),
             ),
             Remedy(

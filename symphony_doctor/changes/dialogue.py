@@ -106,7 +106,7 @@ class Dialogue(Struct, frozen=True):
     def agrees_to_loss(self, title: str, name: str, *parts: str) -> bool:
         """Let a person confirm a loss by typing the name of the affected object. ``--yes`` never confirms that.
 
-        Each of the ``parts`` gets a line of its own below the title.
+        Each of the ``parts`` gets a separate line below the title.
         """
         if not self.can_ask:
             return False

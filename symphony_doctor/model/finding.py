@@ -93,7 +93,7 @@ class Remedy(Struct, frozen=True):
     """A way to repair: its steps, and the action with which the doctor can do it.
 
     ``title`` is the action alone. What surrounds it is in ``condition``, ``preconditions``, ``after``, ``follow_ups``
-    and ``costs``. Each text is one statement without a final full stop, and gets a line of its own.
+    and ``costs``. Each text is one statement without a final full stop, and gets a separate line.
 
     A check passes its steps as ``commands``. The engine moves them to ``procedure``, and puts the ``Command`` values
     that print them in their place. ``parameters`` are the arguments of the action, by name; they contain no secret.
@@ -209,7 +209,7 @@ def with_blocker(remedy: Remedy, blocker: Blocker) -> Remedy:
 
 
 def withheld(remedy: Remedy, blocker: Blocker, refused_action: str | None = None) -> Remedy:
-    """Return only the words of a remedy whose steps neither `fix` nor a person may take yet."""
+    """Return a remedy without its steps, which neither `fix` nor a person may take yet."""
     words = Remedy(remedy.title, (), condition=remedy.condition, refused_action=refused_action)
     return with_blocker(words, blocker)
 

@@ -27,7 +27,7 @@ from symphony_doctor.safety.refusal import danger_words
 from symphony_doctor.safety.stopping import StoppedStream, Stopping, shared_stores, stopping
 
 _COMMON_START: Final = re.compile("^(The|Data|Unknown)\\b(?!-)")
-"""The first words of objections that are not names."""
+"""The start of an objection that does not begin with a name."""
 
 _SCALING_ADVICE: Final = "Scale them to more replicas first, or wait until their replicas are in sync"
 

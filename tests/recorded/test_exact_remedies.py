@@ -34,13 +34,13 @@ BY_HAND = (
     "with a later expiry", "add a route to node", "the address of each other node", "address that users open",
     "an address at which clients reach", "as in a backup", "the key that encrypted", "Restore the cluster block",
     # no node has the former content
-    "from an earlier version", "add a jetstream block",
+    "from an earlier version", "Add a jetstream block", "Undo the last edit",
     # a part of the identity is never copied alone
     "from a node with a valid copy",
     # the rebuild of the node, which is the next remedy, derives the value
     "as on the other nodes",
     # `fix` completes a deletion that a resolver shows; the other decisions on such an account are manual
-    "If the account is still needed",
+    "If: the account is still needed",
 )  # fmt: skip
 
 
@@ -65,7 +65,7 @@ def test_an_exact_edit_or_jwt_request_can_be_planned(recorded: Recording, name: 
     for remedy in filter(changes_file_or_jwt, remedies):
         if remedy.action is None:
             assert not any(each.change.operation for each in remedy.procedure if isinstance(each, Edit) and each.change)
-            assert not is_read or any(each in remedy.title for each in BY_HAND), remedy.title
+            assert not is_read or any(each in remedy.text for each in BY_HAND), remedy.text
         elif is_read:
             steps = ACTIONS[remedy.action].plan(dict(remedy.parameters), cluster)
             assert not isinstance(steps, Refusal), steps.reason

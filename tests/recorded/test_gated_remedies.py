@@ -16,6 +16,11 @@ from tests.support.recordings import recording, recordings
 RECORDINGS = [recorded for folder in ("lab", "hosts", "healthy", "checks") for recorded in recordings(folder)]
 
 
+def is_withheld(remedy) -> bool:
+    """Tell whether the gate has refused a remedy, and left it no command."""
+    return bool(remedy.blockers) and not remedy.commands
+
+
 @pytest.mark.quick_cases(10)
 @pytest.mark.parametrize("recorded", RECORDINGS, ids=str)
 def test_every_stop_has_passed_the_gate(recorded) -> None:
@@ -24,7 +29,7 @@ def test_every_stop_has_passed_the_gate(recorded) -> None:
         gate = Gate(cluster, is_preview=True)
         for found in diagnose(installed_checks(), cluster).findings:
             for remedy in found.finding.remedies:
-                if found.code in NOT_A_MEMBER or remedy.title.startswith("Do not "):
+                if found.code in NOT_A_MEMBER or remedy.title.startswith("Do not ") or is_withheld(remedy):
                     continue
                 assert remedy.restarts_by_hand or not stops_in_words(remedy), (name, found.code, remedy.title)
                 operations = [command for command in remedy.commands if getattr(command, "operation", None)]

@@ -39,14 +39,18 @@ _STOPPING = re.compile(r"(?i)(^|[.:,] |\b(then|and|or) )(restart|stop|upgrade|do
 
 
 def stops_in_words(remedy) -> bool:
-    """Tell whether the title of a remedy orders the stop of a node, while none of its steps stands for that."""
+    """Tell whether the words of a remedy order the stop of a node, while none of its steps stands for that."""
+    blocking = {line for blocker in remedy.blockers for line in blocker.lines}
+    tasks = ". ".join(
+        line for line in (remedy.title, *remedy.preconditions, *remedy.follow_ups) if line not in blocking
+    )
     # it names no node and asks the gate itself, or a later remedy has its restart
-    if ("ok-to-stop" in remedy.title and not remedy.restarts_by_hand) or remedy.alone:
+    if ("ok-to-stop" in tasks and not remedy.restarts_by_hand) or remedy.alone:
         return False
     for step in remedy.procedure or remedy.commands:
         if step.operation in {Operation.STOP, Operation.RESTART} or getattr(step, "command", "") in {"restart", "join"}:
             return False
-    return _STOPPING.search(_OF_OTHERS.sub("", _FORBIDDING.sub("", remedy.title))) is not None
+    return _STOPPING.search(_OF_OTHERS.sub("", _FORBIDDING.sub("", tasks))) is not None
 
 
 def shape_of(outcome: Outcome) -> Shape:

@@ -68,7 +68,7 @@ def test_no_restart_is_printed_that_the_gate_forbids(state, remedies: list) -> N
                 assert f"symphony-doctor ok-to-stop {node}" in shown.lines or not shown.lines, original.code
             else:
                 assert node not in ends(shown, Operation.RESTART), (original.code, shown.lines)
-                assert "Do not " in shown.title, (original.code, shown.title)
+                assert "Do not " in shown.text, (original.code, shown.text)
             crossed.add(original.code)
     assert len(crossed) > 30
     assert {"CF008", "CF011", "AC006", "ID003", "RT007", "JS002"} <= crossed
@@ -85,7 +85,7 @@ def test_no_procedure_stops_a_node_that_the_gate_forbids(state, remedies: list) 
                 isinstance(each, Edit | CopyConfiguration) and each.node == node for each in remedy.commands
             )
             if state is forbidding.only_copy_in_memory:
-                assert not shown.lines or (shown.risk is Risk.DESTRUCTIVE and "memory stream ONLY" in shown.title)
+                assert not shown.lines or (shown.risk is Risk.DESTRUCTIVE and "memory stream ONLY" in shown.text)
             elif (state in COMING_BACK and not is_edited) or (
                 len(stopped) == 1
                 and state in {forbidding.another_node_is_down, forbidding.still_loading}

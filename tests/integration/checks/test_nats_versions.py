@@ -112,7 +112,8 @@ def pastes(cluster: Cluster, account: str, system: str, store: str) -> Iterator[
     for push in push_commands(f"{store}/a.jwt"):
         yield Paste((push,), says='"code":200')
     yield Paste((peer_removal("absent", "absent"),), says="absent", is_refused=True)
-    yield Paste((rescue(2, ()).commands[1],), says='"error"')
+    # without nodes, no version speaks against the remedy
+    yield Paste((rescue(replace(cluster, nodes=()), 2)[0].commands[1],), says='"error"')
     yield Paste((Nats(("req", "$JS.API.ACCOUNT.PURGE.ABSENT", ""), is_system=True),), says="account_purge_response")
     yield Paste((Nats(("req", "--replies", "0", "--raw", "$SYS.REQ.CLAIMS.LIST", ""), is_system=True),), says=account)
     for rediagnose in (
