@@ -197,8 +197,9 @@ def _unreadable(node: Node, name: str, where: str, why: str, *, is_parsed: bool 
         change = f"check line {line}, restore {lacks} as on the other nodes" if lacks else f"correct line {line}"
         remedy = edit(file, (node.name,), change, setting=SettingChange("", line=int(line)))
     else:
+        evidence = node.nats_config if name == "nats.config" else node.symphony_config
         title = f"Check {name} on {node.name}, and correct its contents or permissions"
-        if is_absent(node.nats_config if name == "nats.config" else node.symphony_config):
+        if is_absent(evidence) or (isinstance(evidence, Missing) and evidence.state is State.UNREADABLE):
             title = f"Restore {name} on {node.name} from a backup or from your deployment"
         # the rebuild from the peers comes before this, wherever it is possible
         remedy = Remedy(title, on_each((node.name,), Inspect(("ls", "-l", NodePath(path)))), is_last_resort=True)

@@ -77,13 +77,14 @@ def jwt_invalid(cluster: Cluster) -> Iterator[Finding | Gap]:
     for (file, what), entries in sorted(flaws.items()):
         nodes = tuple(sorted({entry.source for entry in entries}))
         jwt = "the operator JWT" if what == "operator" else f"the JWT of {short_key(what)}"
+        source = "an earlier version of the file" if len(nodes) == cluster.size else "a node with a valid copy"
         yield node_finding(
             title=f"{jwt[0].upper()}{jwt[1:]} in {file} is not valid on {listing(nodes)}",
             detail=f"On {entries[0].source} it {entries[0].actual}.",
             subject=Subject("setting", f"{file}/{what}"),
             nodes=nodes,
             evidence=entries,
-            remedies=edit(file, nodes, f"copy {jwt} from a node with a valid copy"),
+            remedies=edit(file, nodes, f"copy {jwt} from {source}"),
         )
 
 

@@ -176,7 +176,7 @@ def route_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
             detail, severity = _consequence(cluster, node, node_of(cluster, other), groups)
             yield node_finding(
                 title=f"The configuration of {node.name} lists no route to {other}",
-                detail=detail,
+                detail=f"It is missing in cluster.routes. {detail}",
                 subject=Subject("route", f"{node.name} -> {other}"),
                 evidence=EvidenceEntry(node.name, values[node.name].where, f"a route to {address or other}", listed),
                 remedies=_add_route(node.name, other, address),

@@ -43,7 +43,7 @@ from symphony_doctor.internal_api import (
 from ..common.causes import on_same_node
 from ..common.unread import find_out, unread
 from ..common.wording import listing, verb
-from ..remedies.commands import PREPARED_START
+from ..remedies.commands import PREPARED_START, edit
 from ..remedies.lost_machines import give_up_nodes, replace_machines
 from ..remedies.replicas import bring_back
 from ..remedies.restoring import restore_from_backup
@@ -121,6 +121,9 @@ def _unreachable_findings(cluster: Cluster, prediction: Prediction, restart_seco
         are_all_renamed = all(holder in renamed_by_peer_name for holder in holders)
         if are_all_renamed and on_any_disk.isdisjoint(streams):
             deleted += streams
+        elif are_all_renamed and not unread(cluster, Kind.STORE):
+            servers = [renamed_by_peer_name[holder] for holder in holders]
+            yield _of_former_names(holders, tuple(sorted(streams)), sorted(servers))
         else:
             yield _only_copy_finding(cluster, holders, tuple(sorted(streams)), renamed_by_peer_name)
     if deleted:
@@ -159,6 +162,23 @@ def _only_copy_finding(
         evidence=stream_evidence(holders[0], "the state of the meta group", "a copy on a running node", streams),
         remedies=remedies,
         claims=() if nodes_to_read else (claim_on(ClaimKind.ONLY_COPY, streams, holders),),
+    )
+
+
+def _of_former_names(
+    holders: tuple[str, ...], streams: tuple[StreamKey, ...], servers: list[_RenamedServer]
+) -> Finding:
+    """Return the finding on streams that are still on the disks of some servers, which run under new names."""
+    nodes = tuple(server.node for server in servers)
+    return node_finding(
+        title=f"{plural(len(streams), 'stream')} {verb(len(streams), 'belongs', 'belong')} to the former server_name "
+        f"of {listing(nodes)}",
+        detail=f"Do not replace or remove {listing(nodes)}. Under a new name, a server with JetStream deletes its "
+        f"copies of {stream_names(streams)}.",
+        subject=Subject("node", ", ".join(holders)),
+        nodes=nodes,
+        evidence=stream_evidence(nodes[0], "the state of the meta group", "assigned to this server name", streams),
+        remedies=edit("nats.config", nodes, f"set server_name back to {listing(each.former_name for each in servers)}"),
     )
 
 
@@ -230,15 +250,15 @@ def _replace_holders(cluster: Cluster, holders: tuple[str, ...]) -> tuple[Remedy
 def _renamed_servers(cluster: Cluster, prediction: Prediction) -> dict[str, _RenamedServer]:
     """Return the running servers that may have had another name, by the name of the peer that they were then.
 
-    The candidates for a former name are the server names in the node's log, and the name of its directory. A peer id is
-    a hash of the server name, so a candidate counts if it gives another id than the node has.
+    The candidates for a former name are the server names in the node's log, and the names of the node and of its
+    directory. A peer id is a hash of the server name, so a candidate counts if it gives another id than the node has.
     """
     renamed = {}
     for node in cluster.nodes:
         if not node.is_up and not node.has_process:
             continue
         directory_name = (node.directory or "").rpartition("/")[2]
-        candidates = {directory_name}
+        candidates = {directory_name, node.name}
         for log in items_of(node.log):
             candidates.update(log.former_names)
         for name in sorted(candidates - {""}):

@@ -29,6 +29,7 @@ from symphony_doctor.assemble.cluster import build_cluster
 from symphony_doctor.assemble.foreign import (
     foreign_answers,
     foreign_servers,
+    stored_peers,
     without_foreign_addresses,
     without_foreign_routes,
 )
@@ -107,8 +108,9 @@ def assemble(observations: Iterable[Observation], observed_at: float, scope: Sco
     read = [each for each in files if not is_unread_host(each)]
     members, routes, doubles = members_of(read)
     members, left = with_unread_hosts(members, routes, unread)
-    # a route may name a host that is not a node's
-    if further := [each for each in left if not each.is_presumed]:
+    # a route may name a host that is not a node's, but its store then has other peers
+    _, own_peers = stored_peers(each for each in files if not each.is_presumed)
+    if further := [each for each in left if not each.is_presumed or own_peers & stored_peers((each,))[1]]:
         members, routes, doubles = members_of([*read, *further])
         members, _ = with_unread_hosts(members, routes, (each for each in unread if each not in left))
     members = with_ui(members, (each for each in every if isinstance(each, UiAnswers)))

@@ -11,7 +11,7 @@ from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import AnyStep, Edit, Goal, OkToStop, Restart, Wait
 from symphony_doctor.model.words import join_names
 
-_LATER: Final = "Restart only once, with the last change of this report"
+_LATER: Final = "Restart only once, after the changes below"
 
 _Restarts = dict[str | None, tuple[AnyStep, ...]]
 """The restart of each node, after its gate."""

@@ -75,7 +75,7 @@ def test_an_area_with_a_fault_on_an_unread_node_has_no_check_mark(fault, area):
         ("r1-bucket", "system-account-ssh", "clients can write"),
         ("slow-consumers", "system-account-ssh", ""),
         ("quorum-lost", "symphony-seed-any-node", "clients cannot write"),
-        ("missing-jwt", "symphony-seed-its-node", "some clients may be unable to write"),
+        ("missing-jwt", "symphony-seed-its-node", ""),
         ("certificate-expired", "symphony-seed-its-node", "some clients may be unable to write"),
         ("certificate-expiring", "symphony-seed-its-node", "clients can write to Symphony's buckets"),
     ],
@@ -93,7 +93,7 @@ def test_a_fault_on_a_node_that_is_down_costs_no_further_writes(node, may_stop_w
 
 
 def test_a_mute_or_a_selection_does_not_make_writes_work():
-    report = report_of("missing-jwt", "symphony-seed-its-node")
+    report = report_of("certificate-expired", "symphony-seed-its-node")
     assert report.count(Severity.ERROR)
     assert "unable" in write_status(replace(report, findings=(), muted=report.findings))
     assert write_status(replace(report, findings=(), is_narrowed=True)) == ""

@@ -105,7 +105,7 @@ diagnosis runs. A statement is a FALSE CLAIM only if a second look contradicts i
 | only some nodes have data | they still have it, no other node has, and they are not all nodes |
 | an error as root cause | it is on a node with a mistake, or the diagnosis before the mistakes had it |
 | Related | the diagnosis before the mistakes lacks it, and so does one after its mistake was taken back |
-| a first remedy | it restarts no server that has yet to load a mistake, unless it corrects that or says to wait |
+| a first remedy | it restarts no server that has yet to load a mistake, unless it corrects or reviews that, or waits |
 
 The causes are right if no error is invented, and the first screen has a root cause for each mistake with an effect.
 Its title or detail must name the file, the setting or the process, on a node of the mistake. A note is no root cause,

@@ -102,10 +102,11 @@ def _has_to_wait(remedy: Mapping[str, Any]) -> bool:
 
 def _corrects(remedy: Mapping[str, Any], mistake: Mistake, node: str, truth: Truth) -> bool:
     edits = [change for change in _changes_on(node, remedy, truth) if change["operation"] == "edit"]
-    if edits and mistake.file != UNIT:
-        return any(_covers(edit, mistake) for edit in edits)
     # a person does what the words ask for
-    tasks = [remedy["parts"]["action"], *remedy["parts"]["preconditions"]]
+    tasks = remedy["parts"]["preconditions"]
+    if edits and mistake.file != UNIT:
+        return any(_covers(edit, mistake) for edit in edits) or any(f"edit of {mistake.file}" in task for task in tasks)
+    tasks = [remedy["parts"]["action"], *tasks]
     return any(re.search(mistake.sign, task) for task in tasks if not re.match("(Res|S)tart", task))
 
 

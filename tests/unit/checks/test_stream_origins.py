@@ -136,7 +136,10 @@ def test_js041_fault(tmp_path: Path) -> None:
     finding = only("JS041", cluster)
     assert finding.title == "The cluster was renamed: 1 stream still belongs to former"
     assert finding.severity is Severity.ERROR
-    assert finding.remedies[0].title == "Set cluster.name back to former in nats.config on all nodes"
+    assert (
+        finding.remedies[0].title
+        == "Set cluster.name back to former in nats.config on all nodes, while all are stopped"
+    )
     (scale,) = only("JS001", cluster).remedies
     assert (scale.action, scale.after) == (None, ("JS041",))
 

@@ -40,7 +40,7 @@ ERROR  Account alice (AAJH7V…NQ5Z) is missing on node3                     AC0
   Fix: Push the account JWT to all resolvers, with system-account credentials
     nats req --replies 0 '$SYS.REQ.CLAIMS.UPDATE' --force-stdin < /srv/node1/accounts/AAJH7VSM2NBEDGBZQWU3RZXKPTXYRNLCXZYQ4GDTVZ4S3JVY2WGVNQ5Z.jwt
 
-The cluster has 1 error. Clients may be unable to write.
+The cluster has 1 error.
 """  # noqa: E501 - a command is on one line
     )
 
@@ -324,7 +324,7 @@ def test_credentials_that_one_node_accepts_are_no_problem_of_the_access() -> Non
         (scenes.healthy(), "symphony (3 nodes): Healthy: no problem was found"),
         (
             builder.report(builder.account_missing()),
-            ("symphony (3 nodes): The cluster has 1 error. Clients may be unable to write - AC001 "
+            ("symphony (3 nodes): The cluster has 1 error - AC001 "
              "Account alice (AAJH7V…NQ5Z) is missing on node3"),
         ),
     ],

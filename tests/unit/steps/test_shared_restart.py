@@ -39,7 +39,7 @@ def shared(*remedies: Remedy, causes: tuple[str | None, ...] = ()) -> list[Remed
 def test_one_restart_of_each_node_comes_with_the_last_change() -> None:
     first, last = shared(edit("nats.config", "node1", "node2"), edit("symphony.config", "node2"))
     assert first.text == (
-        "Edit nats.config on node1 and node2: change it. Then: Restart only once, with the last change of this report"
+        "Edit nats.config on node1 and node2: change it. Then: Restart only once, after the changes below"
     )
     assert (first.risk, first.lines) == (Risk.SAFE, ("# Edit nats.config",))
     assert last.text == (
