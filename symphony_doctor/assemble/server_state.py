@@ -90,8 +90,8 @@ def server_state_of(
     for minutes: where its addresses are silent, it must be among those ``heard`` by way of their routes; see
     ``unreachable_servers`` and ``fading_servers``.
     Down: its unit or container has no process; or neither its client address nor its route address responds, while
-    some server of the cluster does; or no server has a route to it and its address is not known. A server that hangs
-    is down. Where no server of the cluster responds, see ``_by_closed_ports``.
+    some server of the cluster does; or no server has a route to it, and neither its address nor a process is known.
+    A server that hangs is down. Where no server of the cluster responds, see ``_by_closed_ports``.
     """
     if (responding := _responding(node)) is not None:
         return responding
@@ -121,8 +121,14 @@ def server_state_of(
         return _by_closed_ports(node, silent, route_probes)
     if silent:
         return Seen(Running(up=False, how=silent[0].why, hangs=hung), silent[0].where)
-    if nobody_asked:
-        return scope.no_greeting
+    return scope.no_greeting if nobody_asked else _without_route(node)
+
+
+def _without_route(node: Node) -> Evidence[Running]:
+    """Tell whether a server is down to which no other has a route, and whose address is unknown."""
+    if node.has_process:
+        # it may run alone, on ports that no usable file names
+        return Missing.of(Reason.NO_CONNECTION, detail="its process runs, but its address is unknown")
     return Seen(Running(up=False, how="no server has a route to it"), "ROUTEZ")
 
 

@@ -88,6 +88,9 @@ def _only_waiting(
                 faults_by_match[match] = {fault_of(other.id) for other in problems}
             if not faults_by_match[match] <= {fault_of(item.id)}:
                 waiting.add(item.id)
+    for item in found:
+        symptoms = (symptom for symptom in candidates.symptoms_of(item) if symptom.id in causes)
+        waiting.update(symptom.id for symptom in symptoms if fault_of(symptom.id) != fault_of(item.id))
     return {item.id for item in explained if not waiting.isdisjoint(_upwards(item.id, causes))}
 
 

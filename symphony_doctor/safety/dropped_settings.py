@@ -97,7 +97,7 @@ def _dropped_from_symphony_config(cluster: Cluster, node: Node) -> Iterator[Drop
     file = node.symphony_config
     if isinstance(file, Missing) or not file.value.settings:
         is_unusable = isinstance(file, Seen) or file.state in {State.ABSENT, State.UNREADABLE}
-        if is_unusable and node.has_process:
+        if is_unusable and (node.has_process or isinstance(node.pod, Seen)):
             yield DroppedSetting(_SYMPHONY, _SYMPHONY, "", "", file.where, _SYMPHONY)
         return
     if file.value.was_repaired or not is_written_since_start(cluster, node, _SYMPHONY):

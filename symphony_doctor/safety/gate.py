@@ -78,7 +78,7 @@ OTHER_IDENTITY: Final[Causes] = frozenset((code, "") for code in ("ID001", "ID00
 _CHECKS: Final = {
     Ground.NEXT_START: ("DL001", "DL002", "DL003", "DL004", "DL005", "DL007", "DL008", "ID008", "CF014", "JS038"),
     Ground.CONFIGURATION: ("CF001", "CF006", "CF007", "CF015", "CF016", "ID005", "JS014", "JS037"),
-    Ground.EDIT: ("CF014", "CF019"),
+    Ground.EDIT: ("CF001", "CF014", "CF019"),
     Ground.CERTIFICATE: ("RT007", "SV003", "SV016"),
 }
 """The checks that report the reason for an objection as a finding on its node."""
