@@ -110,6 +110,25 @@ def test_generated_mistakes_are_repaired(seed, role, tmp_path):
     assert trial.written
 
 
+ONCE_MISSTATED = {
+    173103: "two nodes are out, and no stream is at risk",
+    173106: "a server has refused the edit that a restart would load",
+    173115: "only some streams can be examined",
+    173117: "a warning is older than the missing file",
+    173126: "one of two nodes that are down has a wrong unit",
+    310005: "all nodes run alone, with empty files",
+    310052: "a wrong unit, and data of root on the same node",
+}
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize("seed", ONCE_MISSTATED, ids=ONCE_MISSTATED.get)
+def test_the_first_screen_is_true_and_has_the_causes(seed, tmp_path):
+    trial = follow_seed(seed, tmp_path, tmp_path / "screens.log", judges_screens=True, undoes=True)
+    assert trial.judgement.first_report["findings"]
+    assert trial.judgement.lines == [], trial.explanation
+
+
 INTERRUPTED = {
     101038: "a machine is replaced beside a node that has just restarted",
     101048: "a machine is wiped during an upgrade from NATS 2.10",

@@ -507,6 +507,15 @@ def test_dl003_fault_the_server_gets_another_name() -> None:
     assert not Prediction(cluster).forecast(Operation.RESTART, ["node3"]).is_safe
 
 
+def test_dl003_fault_a_server_runs_under_another_name_and_still_has_its_streams() -> None:
+    """Its former peer is no lost machine, so nothing may offer to remove that."""
+    cluster = holding(known_streams(healthy(), single("node3")), "node3", "ORDERS")
+    finding = only("DL003", changed(cluster, "node3", server_name=Seen("NAMELESS", "INFO")))
+    assert (finding.title, finding.nodes) == ("1 stream belongs to the former server_name of node3", ("node3",))
+    (remedy,) = finding.remedies
+    assert remedy.title.startswith("Edit nats.config on node3: set server_name back to node3")
+
+
 @pytest.mark.parametrize(("holder", "is_safe"), [("node1", True), ("node2", False)])
 def test_a_node_gets_its_own_name_back_where_its_namesake_has_the_data(holder: str, is_safe: bool) -> None:  # noqa: FBT001
     """node2 runs as node1: what belongs to that name is on the disk of node1, unless it was made on node2."""

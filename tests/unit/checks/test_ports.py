@@ -240,3 +240,11 @@ def test_limits_are_warnings_and_ports_are_errors() -> None:
     cluster = with_config(local(stopped()), "node2", client=Listen(None, 4222, "n:2:1"))
     assert judge("CF007", cluster).check.severity is Severity.ERROR
     assert judge("CF003", cluster).check.severity is Severity.WARNING
+
+
+@pytest.mark.parametrize(("host", "is_one_host"), [("10.0.0.1", True), ("0.0.0.", False)])
+def test_cf007_a_misspelled_address_is_no_common_host(host: str, *, is_one_host: bool) -> None:
+    cluster = stopped()
+    for name in ("node1", "node2"):
+        cluster = with_config(cluster, name, client=Listen(host, 4222, "n:2:1"))
+    assert bool(judge("CF007", cluster).findings) is is_one_host

@@ -61,3 +61,8 @@ def test_a_running_server_must_not_restart_into_the_store_of_its_neighbor():
 def test_a_running_server_must_not_restart_into_an_old_copy():
     finding = only("CF016", edited_to("/srv/old", ["/srv/data"] * 3))
     assert finding.title == "The unit of node2 works in /srv/old, but its data is in /srv/data"
+
+
+def test_a_wrong_program_does_not_explain_data_of_another_owner():
+    assert "JS037" not in only("CF016", with_unit(absent_paths=(COMMAND.program,))).explains
+    assert "JS037" in only("CF017", with_unit(outside_process=99)).explains

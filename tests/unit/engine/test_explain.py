@@ -268,3 +268,12 @@ def test_a_finding_follows_its_cause_only_if_it_is_a_symptom_of_nothing_else(is_
     checks = [check(ROOT, saying(*roots)), replace(leaf, transient=is_transient), replace(tip, transient=True)]
     found = explain(run(checks, CLUSTER))
     assert {item.code: item.only_waits for item in found} == {ROOT: False, LEAF: only_waits, TIP: only_waits}
+
+
+@pytest.mark.parametrize(("node", "only_waits"), [("node2", True), ("node3", False)])
+def test_a_symptom_that_a_second_fault_claims_can_stay(node, only_waits):
+    leaf = check(LEAF, saying(finding(STREAM, "node2")), explained_by=(Because(ROOT, Same.CLUSTER),))
+    second = check(TIP, saying(replace(finding("unit", node), explains=(LEAF,))))
+    found = explain(run([check(ROOT, saying(finding())), replace(leaf, transient=True), second], CLUSTER))
+    assert causes(found)[LEAF] == ROOT
+    assert [item.only_waits for item in found if item.code == LEAF] == [only_waits]

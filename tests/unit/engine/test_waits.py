@@ -1,6 +1,7 @@
 """A remedy that waits for another finding names it, and keeps its reason where no finding has that."""
 
 import pytest
+from msgspec.structs import replace
 
 from symphony_doctor.engine.waits import with_waits
 from symphony_doctor.model.finding import Blocker, Remedy, Severity, advised, with_blocker
@@ -39,3 +40,9 @@ def test_the_warning_stays_where_no_finding_covers_it(others) -> None:
 def test_advice_in_prose_has_its_warning_first() -> None:
     remedy = advised("Stop it. Do not rename it. Its log has the line")
     assert (remedy.title, *remedy.parts) == ("Stop it", ("First", "Do not rename it"), ("Note", "Its log has the line"))
+
+
+def test_a_finding_that_follows_from_another_one_names_its_root_cause() -> None:
+    root = builder.found("CF001", "config-unreadable", "Cannot read", nodes=("node2",))
+    assert remedy_beside(root, certificate(cause=root)).parts == (("After", "CF001"),)
+    assert remedy_beside(root, replace(certificate(cause=root), only_waits=True)).parts == (("First", WARNING),)

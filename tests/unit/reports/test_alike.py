@@ -1,10 +1,13 @@
 """Equal findings have one sentence and one remedy, and last resorts need -v."""
 
 import pytest
+from msgspec.structs import replace
 
-from symphony_doctor.model.finding import Remedy, Risk, Subject
+from symphony_doctor.model.evidence import Missing, Reason
+from symphony_doctor.model.finding import Gap, Remedy, Risk, Subject
 from symphony_doctor.reports._problems import problems_of
 from symphony_doctor.reports.text.screen import to_screen
+from symphony_doctor.reports.timeouts import timeout_lines
 
 from . import builder
 
@@ -58,3 +61,20 @@ def test_a_last_resort_needs_verbose_unless_nothing_else_is_left() -> None:
     assert force.title not in to_screen(report)
     assert force.title in to_screen(report, verbosity=1)
     assert force.title in to_screen(builder.report(on("node1", "Down", force)))
+
+
+def test_findings_on_one_subject_have_one_remedy_for_their_nodes() -> None:
+    def of_setting(node: str):
+        remedy = Remedy(f"Correct line 29 on {node}", (), Risk.DISRUPTIVE)
+        found = builder.found("XX001", "x", f"{node} cannot start", nodes=(node,), remedies=(remedy,))
+        return replace(found, id=f"{found.id}-{node}")
+
+    (problem,) = problems(*map(of_setting, ("node1", "node2", "node3")))
+    (repair,) = problem.repairs
+    assert repair.parts == (("Then", "The same for node2 and node3"),)
+
+
+def test_logs_that_time_out_share_a_line() -> None:
+    timeouts = tuple(Gap(node, Missing.of(Reason.LOG_TIMED_OUT, detail=f"unit {node}")) for node in ("node1", "node2"))
+    report = replace(builder.report(), timeouts=timeouts)
+    assert timeout_lines(report) == ["node1, node2: their logs could not be read in time"]
