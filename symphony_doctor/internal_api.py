@@ -10,6 +10,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, Evidence, Gap, Kind, Missing, Node, Seen, known
+from symphony_doctor.derivation.spelling import misspelt_symphony_keys
 from symphony_doctor.formats.host_port import host_port
 from symphony_doctor.formats.logs.messages import is_refused_login
 from symphony_doctor.formats.nats.known_errors import KnownError, exact_error
@@ -292,6 +293,7 @@ __all__ = [
     "meta_peers",
     "meta_view",
     "missed_streams",
+    "misspelt_symphony_keys",
     "name_of",
     "nats_models",
     "node_finding",

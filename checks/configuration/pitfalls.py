@@ -1,4 +1,4 @@
-"""nats.config says one thing and the server reads another."""
+"""Settings that are valid, but do not have the intended effect."""
 
 from __future__ import annotations
 
@@ -16,8 +16,9 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
+    known,
 )
-from symphony_doctor.internal_api import node_finding, require
+from symphony_doctor.internal_api import misspelt_symphony_keys, node_finding, require
 
 from ..common.causes import on_same_node
 from ..common.wording import listing
@@ -33,14 +34,15 @@ from ..remedies.commands import DURATION, edit, set_key
     from_damaged_files=DamagedFiles.SETTINGS,
 )
 def config_pitfall(cluster: Cluster) -> Iterator[Finding | Gap]:
-    """nats.config contains a value that the server interprets in an unexpected way.
+    """nats.config contains a value that the server interprets in an unexpected way, or a key is misspelled.
 
     What it means: the server starts without a warning, but with an unintended setting.
 
     How it is seen: the doctor parses nats.config like the server. Without quotes, an interval of 2m is 2,000,000
     seconds. If a key is set twice, the last value counts; if two keys differ only in case, the result is random. The
     server ignores keys of the resolver block that are unknown or not in lower case. Without server_name, a server is a
-    new peer after every start. Sizes such as 10G are not reported.
+    new peer after every start. Sizes such as 10G are not reported. In symphony.config, a key on all nodes nearly equals
+    a documented one that is absent.
 
     What else it could be: a file that no server uses.
 
@@ -70,6 +72,21 @@ def config_pitfall(cluster: Cluster) -> Iterator[Finding | Gap]:
                 for node, pitfall in by_node.items()
             ),
             remedies=_quoted(nodes, key, advice, first),
+        )
+    yield from _misspelled_everywhere(cluster)
+
+
+def _misspelled_everywhere(cluster: Cluster) -> Iterator[Finding]:
+    """Report the keys of symphony.config that all files misspell. CF008 reports those in which files differ."""
+    configs, _ = known(cluster, lambda node: node.symphony_config)
+    misspelled = [set(misspelt_symphony_keys(seen.value)) for seen in configs.values()]
+    for key, meant in sorted(set.intersection(*misspelled)) if configs and len(configs) == cluster.size else ():
+        yield node_finding(
+            title=f"{key} in symphony.config looks like a misspelling of {meant}",
+            detail=f"The files of {listing(configs)} lack {meant}. Symphony may ignore the key that they have.",
+            subject=Subject("setting", f"symphony.config/{key}"),
+            evidence=(EvidenceEntry(node, seen.where, meant, key) for node, seen in configs.items()),
+            remedies=edit("symphony.config", configs, f"rename {key} to {meant}", setting=SettingChange(key)),
         )
 
 

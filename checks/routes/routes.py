@@ -81,7 +81,8 @@ def cluster_name_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: the log contains 'Cluster ready', and ROUTEZ of the node lists all others.
     """
     values = yield from require(cluster, lambda node: node.cluster_name)
-    names = {node: seen.value for node, seen in values.items()}
+    # a file with an empty name lets no server start, which CF001 reports
+    names = {node: seen.value for node, seen in values.items() if seen.value}
     without = [node for node in cluster.nodes if is_absent(node.cluster_name)]
     if not names or (len(set(names.values())) == 1 and not without):
         return
@@ -116,7 +117,7 @@ def _written(cluster: Cluster) -> str | None:
     """Return the name that stands in the nats.config of every node; ``None`` where there is no such name."""
     blocks = [node.nats_config.value.cluster if isinstance(node.nats_config, Seen) else None for node in cluster.nodes]
     names = {block.name.value if block is not None and block.name is not None else None for block in blocks}
-    return names.pop() if len(names) == 1 else None
+    return (names.pop() or None) if len(names) == 1 else None
 
 
 def _name_cluster(cluster: Cluster, nodes: list[str], name: str | None) -> Remedy:

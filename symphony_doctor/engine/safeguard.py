@@ -17,11 +17,13 @@ from symphony_doctor.model.copies import Copies
 from symphony_doctor.model.finding import Blocker, Remedy, Risk, with_precondition, withheld
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.words import join_names
+from symphony_doctor.safety.gate import Ground, causes_of
 from symphony_doctor.safety.lost_machines import peers_to_start_first
 from symphony_doctor.safety.prediction import Loss, Prediction
 from symphony_doctor.safety.premises import check_premises
 from symphony_doctor.safety.refusal import copy_preconditions, copy_refusal, operations, preconditions, refusal
 from symphony_doctor.steps.earlier_commands import with_procedure
+from symphony_doctor.steps.shared_restart import without_restart
 
 
 def safeguard(
@@ -96,8 +98,12 @@ def _checked(remedy: Remedy, prediction: Prediction, procedures: Mapping[str, st
         if isinstance(loss, Loss):
             name = loss.node if loss.node in prediction.node_names else prediction.peer_name(loss.node)
             code = procedures.get(name) or procedures.get(loss.node, "")
-            # these words stay beside the code: `why` shows one finding alone
             title = refusal(operation, replace(loss, node=name))
+            if remedy.without_restart:
+                # the edit can be what makes the restart safe
+                blocker = Blocker((title,), causes_of(Ground.NEXT_START, name))
+                return withheld(without_restart(remedy), blocker, remedy.action)
+            # these words stay beside the code: `why` shows one finding alone
             return Remedy(title, (), refused_action=remedy.action, after=(code,) if code else ())
         if loss is not None:
             return with_precondition(remedy, *preconditions(operation, forecast))

@@ -301,9 +301,12 @@ class _Shared(Struct):
         remedy = self.alone
         names = self.names
         title = pattern(one_line(self.action), names, without_values=remedy.risk is not Risk.DESTRUCTIVE)
-        own_parts = replace(remedy, costs=self.remedy.costs).parts
+        # the cost and the risk of an edit are those of the restart that all share
+        shares_restart = self.remedy.alone is not None and bool(self.remedy.without_restart)
+        own_parts = replace(remedy, costs=() if shares_restart else self.remedy.costs).parts
         parts = tuple((label, pattern(words, names)) for label, words in own_parts)
-        return title, parts, remedy.risk, self.remedy.alone is None, self.remedy.fix_host, self.is_first
+        risk = None if shares_restart else remedy.risk
+        return title, parts, risk, self.remedy.alone is None, self.remedy.fix_host, self.is_first
 
 
 def repairs_of(findings: Iterable[Finding]) -> tuple[Repair, ...]:
@@ -358,12 +361,15 @@ def _one_remedy(group: Sequence[_Shared]) -> Remedy:
         last = group[-1].remedy  # it has the restart that they share
         if not last.without_restart and last.procedure:
             return last
-        first = replace(first, follow_ups=last.follow_ups, risk=last.risk)
+        costs = dict.fromkeys(cost for shared in group for cost in shared.remedy.costs)
+        risks = [last.risk, *(shared.alone.risk for shared in group if last.risk is not Risk.SAFE)]
+        first = replace(first, follow_ups=last.follow_ups, costs=tuple(costs), risk=max(risks, key=list(Risk).index))
     titles = [one_line(shared.action) for shared in group]
     # a list of nodes must not suggest that they may stop together
     is_edit = first.risk is Risk.SAFE or (first.alone is not None and bool(first.without_restart))
     parts = {
-        (shared.remedy if first.alone is None else replace(shared.remedy, follow_ups=())).parts for shared in group
+        (shared.remedy if first.alone is None else replace(shared.remedy, follow_ups=(), costs=())).parts
+        for shared in group
     }
     if is_edit and len(parts) == 1 and (title := on_all(titles)):
         return replace(first, title=title)
@@ -375,9 +381,14 @@ def _one_remedy(group: Sequence[_Shared]) -> Remedy:
 
 
 def _other_objects(group: Sequence[_Shared]) -> list[str]:
-    """Return the objects of all remedies but the first. If they have one object, return their nodes."""
+    """Return the objects of all remedies but the first; their nodes if that is all in which they differ."""
+    first = group[0].findings[0]
     others = [finding for shared in group[1:] for finding in shared.findings]
-    if {finding.subject for finding in others} <= {finding.subject for finding in group[0].findings}:
+    own_name = pattern(first.subject.name.replace("/", " "), first.nodes)
+    if all(
+        finding.nodes != first.nodes and pattern(finding.subject.name.replace("/", " "), finding.nodes) == own_name
+        for finding in others
+    ):
         return [node for finding in others for node in finding.nodes]
     return [finding.subject.name for finding in others]
 

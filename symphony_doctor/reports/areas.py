@@ -202,9 +202,9 @@ def _without_node(missing: Missing) -> str:
         return missing.why
     if missing.reason in _WITHOUT_NODE and not missing.detail:
         return _WITHOUT_NODE[missing.reason].format(options=node_options("--ssh, --node"))
-    # the name of a file is the same on all nodes, unlike its path or an address
-    file = PurePosixPath(missing.where).name if missing.reason is Reason.NOT_FOUND else ""
-    return replace(missing, where=file).why
+    # the subject must be the same on all nodes, unlike a path or an address
+    subjects = {Reason.NOT_FOUND: PurePosixPath(missing.where).name, Reason.UNRESOLVED: "a host name"}
+    return replace(missing, where=subjects.get(missing.reason, "")).why
 
 
 def _finding_text(name: str, findings: list[ReportedFinding], report: Report) -> str:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from symphony_doctor.model.cluster import Cluster, Node
-from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.evidence import Missing, Reason, Seen
+from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.tls_files import TlsNode
 from symphony_doctor.safety.node_identity import route_host
 from symphony_doctor.safety.tls_repair import TlsRepair, has_wrong_name, tls_repair
@@ -28,4 +29,14 @@ def tls_repair_of(cluster: Cluster, node: Node) -> TlsRepair:
 def with_wrong_name(cluster: Cluster) -> dict[str, TlsNode]:
     """Return by name the nodes whose certificate file is not valid for the host of their route."""
     nodes = tls_nodes(cluster)
-    return {name: node for name, node in nodes.items() if has_wrong_name(node, list(nodes.values()))}
+    wrong = {name: node for name, node in nodes.items() if has_wrong_name(node, list(nodes.values()))}
+    return {name: node for name, node in wrong.items() if node.host not in _misspelled_hosts(cluster)}
+
+
+def _misspelled_hosts(cluster: Cluster) -> set[str]:
+    """Return the hosts of routes that do not resolve, while other routes are reachable. No certificate needs them."""
+    routes = [route for node in cluster.nodes for route in items_of(node.configured_routes)]
+    if not any(isinstance(route.probe, Seen) for route in routes):
+        return set()
+    unresolved = (each for each in routes if isinstance(each.probe, Missing) and each.probe.reason is Reason.UNRESOLVED)
+    return {route.address.rpartition(":")[0] for route in unresolved}

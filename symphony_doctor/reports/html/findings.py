@@ -68,6 +68,8 @@ class Card(Struct, frozen=True):
     concerned: frozenset[str]
     groups: tuple[Group, ...]
     is_note: bool
+    separate: int = 0
+    """the number of findings in ``groups`` that need not follow from this problem"""
 
     @property
     def explained(self) -> int:
@@ -143,6 +145,7 @@ class _Nodes:
             more_rows=rows[_MAX_ROWS:],
             concerned=frozenset(one_line(name) for root in problem.roots for name in root.finding.nodes),
             groups=tuple(Group(tuple(map(self._item, items[:_MAX_ITEMS])), len(items)) for items in alike.values()),
+            separate=sum(item.only_waits for item in problem.explained),
             is_note=problem.is_note,
         )
 

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, ConfigPitfall, Seen, Subject
 from symphony_doctor.formats.nats.config import Pitfall, parse, pitfalls
+from symphony_doctor.model.configuration import Setting
 from symphony_doctor.model.report import Status
 from symphony_doctor.testing import changed, healthy, judge
 
@@ -131,3 +132,27 @@ def test_cf010_near_miss_a_single_node_without_a_name() -> None:
     twice = "server_name on line 1 and server_name on line 2"
     assert only("CF010", named(healthy(1), "no server_name", twice)).nodes == ("node1",)
     assert only("CF010", named(healthy(2), "no server_name")).nodes == ("node1",)
+
+
+def with_key(key: str, *names: str) -> Cluster:
+    """Add a key to the symphony.config of some nodes."""
+    cluster = healthy()
+    for name in names:
+        config = cluster.node(name).symphony_config.get()
+        settings = (*config.settings, Setting(tuple(key.split(".")), "1", config.path))
+        cluster = changed(cluster, name, symphony_config=Seen(replace(config, settings=settings), config.path))
+    return cluster
+
+
+def test_cf010_fault_all_nodes_misspell_a_key_of_symphony_config() -> None:
+    finding = only("CF010", with_key("naming.bylne", "node1", "node2", "node3"))
+    assert finding.title == "naming.bylne in symphony.config looks like a misspelling of naming.byline"
+
+
+@pytest.mark.parametrize("key", ["naming.logo", "oidc.clientsecret", "oidc.uiclientsecret", "rbac.admin_group_claim"])
+def test_cf010_near_miss_a_key_of_symphony_config_is_only_undocumented(key: str) -> None:
+    assert silent("CF010", with_key(key, "node1", "node2", "node3"))
+
+
+def test_cf010_leaves_a_key_on_one_node_to_the_comparison_of_the_files() -> None:
+    assert silent("CF010", with_key("naming.bylne", "node2"))
