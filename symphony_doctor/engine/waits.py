@@ -7,6 +7,7 @@ from typing import TypeAlias
 from msgspec.structs import replace
 
 from symphony_doctor.model.finding import Remedy, Severity
+from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report, ReportedFinding, root_id
 
 _RootCodes: TypeAlias = dict[tuple[str, str], set[str]]
@@ -24,7 +25,24 @@ def with_waits(report: Report) -> Report:
         found.with_remedies(_naming(remedy, found, root_codes) for remedy in found.finding.remedies)
         for found in report.findings
     )
-    return replace(report, findings=tuple(findings))
+    return replace(report, findings=_awaited_first(list(findings)))
+
+
+def _awaited_first(findings: list[ReportedFinding]) -> tuple[ReportedFinding, ...]:
+    """Move each root cause before the first one of its severity that waits for it, with all that it explains."""
+    by_id = {found.id: found for found in findings}
+    trees = by_key((root_id(found, by_id), found) for found in findings)
+    roots = [by_id[root] for root in trees]
+    roots_by_kind = by_key(((root.code, root.severity), root) for root in roots)
+    ordered: dict[str, list[ReportedFinding]] = {}
+    for root in roots:
+        # a warning of a loss stays on top
+        firsts = () if root.code.startswith("DL") else root.finding.remedies[:1]
+        for code in (code for remedy in firsts for code in remedy.after):
+            for awaited in roots_by_kind.pop((code, root.severity), ()):
+                ordered.setdefault(awaited.id, trees[awaited.id])
+        ordered.setdefault(root.id, trees[root.id])
+    return tuple(found for tree in ordered.values() for found in tree)
 
 
 def _root_codes(report: Report) -> _RootCodes:

@@ -300,12 +300,12 @@ class _Shared(Struct):
         """Return all that equal remedies have in common. Destructive ones may differ only in names."""
         remedy = self.alone
         names = self.names
-        title = pattern(one_line(self.action), names, without_values=remedy.risk is not Risk.DESTRUCTIVE)
         # the cost and the risk of an edit are those of the restart that all share
         shares_restart = self.remedy.alone is not None and bool(self.remedy.without_restart)
         own_parts = replace(remedy, costs=() if shares_restart else self.remedy.costs).parts
         parts = tuple((label, pattern(words, names)) for label, words in own_parts)
         risk = None if shares_restart else remedy.risk
+        title = pattern(one_line(self.action), names, without_values=risk is not Risk.DESTRUCTIVE)
         return title, parts, risk, self.remedy.alone is None, self.remedy.fix_host, self.is_first
 
 

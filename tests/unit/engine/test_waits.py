@@ -17,7 +17,8 @@ def certificate(node: str = "node2", **more: object):
 
 def remedy_beside(*others) -> Remedy:
     waiting = builder.found("JS001", "replicas", "Too few", remedies=(SCALE,))
-    return with_waits(builder.report(waiting, *others)).findings[0].finding.remedies[0]
+    findings = with_waits(builder.report(waiting, *others)).findings
+    return next(found for found in findings if found.id == waiting.id).finding.remedies[0]
 
 
 def test_only_the_finding_is_named() -> None:
@@ -46,3 +47,8 @@ def test_a_finding_that_follows_from_another_one_names_its_root_cause() -> None:
     root = builder.found("CF001", "config-unreadable", "Cannot read", nodes=("node2",))
     assert remedy_beside(root, certificate(cause=root)).parts == (("After", "CF001"),)
     assert remedy_beside(root, replace(certificate(cause=root), only_waits=True)).parts == (("First", WARNING),)
+
+
+def test_the_awaited_finding_comes_first() -> None:
+    waiting = builder.found("JS001", "replicas", "Too few", remedies=(SCALE,))
+    assert [found.code for found in with_waits(builder.report(waiting, certificate())).findings] == ["SV003", "JS001"]
