@@ -64,7 +64,7 @@ def _logs(pod: Pod) -> AnyStep:
     transient=True,
     needs=(Kind.POD,),
     # settings with which no server starts
-    explained_by=on_same_node("CF001", "CF006", "CF007", "ID005", "RT004"),
+    explained_by=on_same_node("CF001", "CF006", "CF007", "ID005", "RT004", "JS037"),
 )
 def pod_restarting(
     cluster: Cluster, *, most_restarts: int = 3, recent_seconds: float = 3600
@@ -117,7 +117,7 @@ def pod_restarting(
         fatal = fatal_line(node_of(cluster, node)) if pod.waiting and not pod.is_stopped else None
         yield node_finding(
             title=title,
-            detail="The node is missing from the cluster while its container restarts."
+            detail="The node is missing from the cluster whenever its container does not run."
             + (f" Its log ends with: {fatal.text}" if fatal is not None else ""),
             evidence=EvidenceEntry(node, seen.where, "a running container", found),
             remedies=remedy,

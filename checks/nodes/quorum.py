@@ -274,7 +274,7 @@ def _finding(
     if lost and len(unread & {to.targets for _, to in lost}) == cluster.size - 1:
         title = f"Quorum is lost: the host names of {listing(down)} do not resolve"
         remedies = (dial_failure(lost[0][0], host_of(lost[0][1].address))[1], *bring_up(cluster, down))
-    return node_finding(
+    finding = node_finding(
         title=title,
         detail=" ".join((detail, *words)),
         subject=Subject("cluster", "quorum"),
@@ -289,6 +289,7 @@ def _finding(
         remedies=remedies,
         claims=(Claim(ClaimKind.WRITE_FAILS, streams=unavailable),) if unavailable else (),
     )
+    return replace(finding, needs_cause_on_each_node=len(finding.nodes) > 1)
 
 
 @check(

@@ -98,7 +98,9 @@ def server_state_of(
     is_unasked = not scope.network or (_is_out_of_reach(node, route_probes) and server_name not in answering)
     if is_unasked:
         return _without_process(node) or _by_log(node) or _why_unasked(node, scope)
-    if any(isinstance(probe, Seen) for probe in route_probes):
+    # without a process, it is another server that has its route port or its name
+    stopped = _without_process(node)
+    if stopped is None and any(isinstance(probe, Seen) for probe in route_probes):
         return Seen(Running(up=True, how="its route port responds"), "INFO")
     silent = [
         missing
@@ -106,7 +108,7 @@ def server_state_of(
         if isinstance(missing, Missing) and missing.state is not State.NOT_ASKED
     ]
     hung = any(missing.reason is Reason.NO_RESPONSE for missing in silent)
-    if server_name in (answering if silent else routed) and not hung:
+    if stopped is None and server_name in (answering if silent else routed) and not hung:
         return Seen(Running(up=True, how="another server has a route to it"), "ROUTEZ")
     interrupted = [
         each for each in (node.server, *silent) if isinstance(each, Missing) and each.state is State.INTERRUPTED
@@ -114,7 +116,7 @@ def server_state_of(
     # a port that timed out after its TLS handshake has a process behind it
     if undecided := interrupted or [missing for missing in silent if missing.reason is Reason.TIMED_OUT]:
         return undecided[0]
-    if (stopped := _without_process(node)) is not None and not hung:
+    if stopped is not None and not hung:
         return stopped
     unresolved = [missing for missing in silent if missing.reason is Reason.UNRESOLVED]
     if not answering_any or (unresolved and len(unresolved) == len(silent) and nobody_asked):

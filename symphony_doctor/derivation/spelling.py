@@ -11,6 +11,7 @@ from symphony_doctor.formats.symphony_values import DOCUMENTED
 from symphony_doctor.model.configuration import SymphonyConfig
 
 _SIMILAR: Final = 0.75
+_DOCUMENTED_SECRETS: Final = {"oidc": ("clientsecret", "uiclientsecret")}
 
 
 def misspelt_keys(own: Iterable[str], usual: Collection[str], wanted: Iterable[str]) -> Iterator[tuple[str, str]]:
@@ -27,6 +28,7 @@ def misspelt_symphony_keys(config: SymphonyConfig) -> Iterator[tuple[str, str]]:
     keys = [setting.key.lower().partition(".") for setting in config.settings]
     for block, rule in DOCUMENTED.known.items():
         documented = list(rule.known) if isinstance(rule, Block) else []
+        documented += _DOCUMENTED_SECRETS.get(block, ())
         own = [key for own_block, _, key in keys if own_block == block]
         for key, meant in misspelt_keys(own, documented, documented):
             # the documentation names only some keys, so another one can be valid

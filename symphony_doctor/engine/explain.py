@@ -43,14 +43,16 @@ def _with_causes(findings: Iterable[ReportedFinding], checks: Mapping[str, Check
     found = sorted(findings, key=lambda item: item.id)
     candidates = _Candidates(found)
     causes: dict[str, str] = {}
+    partly_explained = {item.id for item in found if _lacks_cause_on_a_node(item, checks[item.code], found, candidates)}
     for item in found:
-        cause = _cause(item, checks[item.code], candidates, causes)
+        cause = None if item.id in partly_explained else _cause(item, checks[item.code], candidates, causes)
         if cause is not None:
             causes[item.id] = cause
     severities = {item.id: item.severity for item in found}
     for item in found:
         for symptom in candidates.symptoms_of(item):
-            if symptom.id not in causes and not _leads_to(item.id, symptom.id, causes):
+            is_open = symptom.id not in causes and symptom.id not in partly_explained
+            if is_open and not _leads_to(item.id, symptom.id, causes):
                 causes[symptom.id] = item.id
                 # the cause takes the place of its symptom among the root causes
                 severities[item.id] = max(severities[item.id], symptom.severity)
@@ -59,6 +61,19 @@ def _with_causes(findings: Iterable[ReportedFinding], checks: Mapping[str, Check
         replace(item, cause=causes.get(item.id), severity=severities[item.id], only_waits=item.id in waiting)
         for item in found
     ]
+
+
+def _lacks_cause_on_a_node(
+    item: ReportedFinding, check: Check, found: list[ReportedFinding], candidates: _Candidates
+) -> bool:
+    """Tell whether a finding needs a cause on each of its nodes, and one of them has none."""
+    if not item.finding.needs_cause_on_each_node:
+        return False
+    explained = {node for other in found if item.code in other.finding.explains for node in other.finding.nodes}
+    for because in check.explained_by:
+        for other in candidates.of(item, because):
+            explained.update(other.finding.nodes if Same.NODES in because.same else item.finding.nodes)
+    return not explained.issuperset(item.finding.nodes)
 
 
 def _only_waiting(

@@ -239,6 +239,8 @@ class Finding(Struct, frozen=True):
     """the keys of nats.config whose running values lead to this finding, such as a limit that is reached"""
     claims: tuple[Claim, ...] = ()
     """what its title and detail state about the logins and writes of clients, and about lost or endangered data"""
+    needs_cause_on_each_node: bool = False
+    """its nodes can have different causes, so it stays a root cause unless other findings explain all of them"""
 
 
 class Gap(Struct, frozen=True):

@@ -203,7 +203,11 @@ def _without_node(missing: Missing) -> str:
     if missing.reason in _WITHOUT_NODE and not missing.detail:
         return _WITHOUT_NODE[missing.reason].format(options=node_options("--ssh, --node"))
     # the subject must be the same on all nodes, unlike a path or an address
-    subjects = {Reason.NOT_FOUND: PurePosixPath(missing.where).name, Reason.UNRESOLVED: "a host name"}
+    subjects = {
+        Reason.NOT_FOUND: PurePosixPath(missing.where).name,
+        Reason.UNRESOLVED: "a host name",
+        Reason.REFUSED: "a port",
+    }
     return replace(missing, where=subjects.get(missing.reason, "")).why
 
 

@@ -118,6 +118,9 @@ ONCE_MISSTATED = {
     173126: "one of two nodes that are down has a wrong unit",
     310005: "all nodes run alone, with empty files",
     310052: "a wrong unit, and data of root on the same node",
+    320029: "one node is killed, and another one wiped",
+    320038: "a node has the nats.config of its neighbor, whose ports respond",
+    320058: "all nodes misspell the key of a secret",
 }
 
 

@@ -277,3 +277,10 @@ def test_a_symptom_that_a_second_fault_claims_can_stay(node, only_waits):
     found = explain(run([check(ROOT, saying(finding())), replace(leaf, transient=True), second], CLUSTER))
     assert causes(found)[LEAF] == ROOT
     assert [item.only_waits for item in found if item.code == LEAF] == [only_waits]
+
+
+@pytest.mark.parametrize(("explained", "cause"), [(("node1",), None), (("node1", "node2"), ROOT)])
+def test_nodes_that_are_down_stay_a_root_cause_while_one_of_them_has_no_other(explained, cause):
+    down = replace(finding("quorum", "node1", "node2"), needs_cause_on_each_node=True)
+    roots = tuple(finding(node, node) for node in explained)
+    assert causes(explain(outcomes((ROOT, (), roots), (LEAF, (Because(ROOT, Same.NODES),), (down,)))))[LEAF] == cause
