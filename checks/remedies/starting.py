@@ -35,6 +35,7 @@ from symphony_doctor.internal_api import (
     denied_data,
     hangs,
     has_lost_store,
+    is_unusable,
     items_of,
     lost_with,
     rebuild,
@@ -67,6 +68,8 @@ def bring_up(cluster: Cluster, nodes: Iterable[str]) -> tuple[Remedy, ...]:
     startable = [node for node in down if node.name not in loading and not cannot_start(node) and not denied_data(node)]
     startable = [node for node in startable if not unit_obstacle(cluster, node) and not refused_system_account(node)]
     startable = [node for node in startable if not store_sharers(node, cluster.nodes)]
+    # a blank node would only show the setup wizard
+    startable = [node for node in startable if not is_unusable(node.symphony_config)] or startable
     damages = StoreDamages(cluster)
     torn = [node for node in startable if damages.of(node).streams]
     if len(torn) < len(startable):

@@ -317,3 +317,9 @@ def test_only_a_process_that_has_started_no_server_is_restarted(is_running, last
     steps = only("QU002", cluster).remedies[0].commands
     assert [step.operation for step in steps if step.operation] == [operation]
     assert operation_for(cluster.node("node2")) is operation
+
+
+def test_a_blank_node_is_not_started_with_one_that_is_only_down() -> None:
+    absent = Missing(State.ABSENT, "it does not exist")
+    cluster = changed(down(healthy(5), "node2", "node4"), "node4", nats_config=absent, symphony_config=absent)
+    assert only("QU002", cluster).remedies[0].title == "Start Symphony on node2 and check its log"
