@@ -104,7 +104,7 @@ def test_fewer_than_one_odd_phrase_in_a_thousand_words(texts: Callable[[], Itera
 
 ODD_IN_DOCSTRINGS = {
     "api.py": 0,
-    "assemble": 61,
+    "assemble": 60,
     "backup": 0,
     "bundles": 62,
     "changes": 0,

@@ -95,6 +95,7 @@ def test_each_changed_setting_is_named_with_its_origin(start_detached, version):
         f"node1/{key}" for key in SETTINGS
     }
 
+    time.sleep(1)  # the times of files are whole seconds, and this one must be later than the start
     config.touch()
     (pending,) = findings(lab, "CF011", "CF018")
     assert pending["code"] == "CF011"

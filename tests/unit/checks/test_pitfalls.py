@@ -145,12 +145,14 @@ def with_key(key: str, *names: str) -> Cluster:
 
 
 def test_cf010_fault_all_nodes_misspell_a_key_of_symphony_config() -> None:
+    """No file differs from another one, but a documented key is absent."""
     finding = only("CF010", with_key("naming.bylne", "node1", "node2", "node3"))
     assert finding.title == "naming.bylne in symphony.config looks like a misspelling of naming.byline"
 
 
 @pytest.mark.parametrize("key", ["naming.logo", "oidc.clientsecret", "oidc.uiclientsecret", "rbac.admin_group_claim"])
 def test_cf010_near_miss_a_key_of_symphony_config_is_only_undocumented(key: str) -> None:
+    """The key is no near match of a documented one."""
     assert silent("CF010", with_key(key, "node1", "node2", "node3"))
 
 
