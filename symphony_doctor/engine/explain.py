@@ -113,8 +113,10 @@ def _can_follow(item: ReportedFinding, check: Check, cause: ReportedFinding) -> 
     """Tell whether a finding is of a kind that its cause brings about.
 
     The state of servers and the complaints in their logs follow other faults. An error in a file does so only from
-    damage on its own node. The settings and the content of streams stay as they are.
+    damage on its own node. The settings and the content of streams stay as they are, and so can a note.
     """
+    if item.severity is Severity.INFO:
+        return False
     if check.transient or Kind.LOG in check.needs or any(name in cause.finding.explains for name in _names(item)):
         return True
     is_about_files = bool(check.traits.from_damaged_files) or Kind.NATS_CONFIG in check.needs

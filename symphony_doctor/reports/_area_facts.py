@@ -51,6 +51,11 @@ def _nodes(report: Report) -> Fact | None:
     if len(nodes) == 1 and may_have_peers:
         count = Count("nodes-up", 1, 1, is_partial=True)
         return Fact(f"{_node_group([nodes[0].name])} is up; its peers are unknown", is_complete=False, count=count)
+    has_member_list = any({"files", "nats"}.intersection(node.sources) for node in report.nodes)
+    if len(running) == len(nodes) and report.has_unread_config and not has_member_list:
+        # the greeting of a server names only the peers that run
+        count = Count("nodes-up", len(running), len(nodes), is_partial=True)
+        return Fact(f"{len(running)} are up; there may be others", is_complete=False, count=count)
     text = f"{len(running)} of {len(nodes)} {'is' if len(running) == 1 else 'are'} up"
     if unknown := [node.name for node in nodes if node.state is NodeState.UNKNOWN]:
         text += f"; the state of {_node_group(unknown)} is unknown"

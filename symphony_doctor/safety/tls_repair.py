@@ -151,6 +151,10 @@ def _have_one_certificate(first: TlsNode, second: TlsNode) -> bool:
 
 def _certificate_tasks(node: TlsNode, peers: Sequence[TlsNode], flaw: str) -> tuple[str, ...]:
     files = node.files
+    for peer in _consistent(peers):
+        # a new key at that path would replace the key of the peer, if they share a host
+        if peer.files.key.path == files.key.path and peer.files.certificate.path != files.certificate.path:
+            return (f"Set key_file in nats.config on {node.name} to its own key: this path is that of {peer.name}",)
     is_new = files.certificate.condition is files.key.condition is Condition.ABSENT
     task = f"Issue a certificate for {node.name}" if is_new else f"Reissue the certificate of {node.name}: {flaw}"
     names = join_names(needed_names(node, peers)) or "the host of its route"

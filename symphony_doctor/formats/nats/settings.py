@@ -240,18 +240,23 @@ def _jetstream(config: Map) -> JetStreamBlock | None:
     if isinstance(value, Scalar):
         enabled = value.value is True or str(value.value).lower() in {"enabled", "enable"}
         store = _located(config, str, "store_dir", "storedir")
-        return JetStreamBlock(enabled, store, None, None, str(value.position))
+        return JetStreamBlock(enabled, _unless_empty(store), None, None, str(value.position))
     if not isinstance(value, Map):
         return None
     flag = value.get("enabled", "enable")
     store = _located(value, str, "store_dir", "storedir", "store") or _located(config, str, "store_dir", "storedir")
     return JetStreamBlock(
         enabled=not (isinstance(flag, Scalar) and flag.value is False),
-        store_dir=store,
+        store_dir=_unless_empty(store),
         max_memory=_size(value, "max_memory_store", "max_mem_store", "max_mem"),
         max_file=_size(value, "max_file_store", "max_file"),
         where=str(value.position),
     )
+
+
+def _unless_empty(store_dir: Located[str] | None) -> Located[str] | None:
+    """Return ``None`` for an empty store_dir. The server uses its temporary directory then, not the root directory."""
+    return store_dir if store_dir is not None and store_dir.value else None
 
 
 def _size(config: Map, *names: str) -> int | None:

@@ -73,6 +73,7 @@ AS_DRAWN = {
     106008: "a server was started by hand, because its unit has no ExecStart",
     107017: "the unit of a running server reads the nats.config of its neighbor",
     200087: "two containers are wiped, and need new certificates before the third is stopped",
+    320110: "a node has started with an empty store_dir, and the journal is slow",
     300379: "two containers are wiped, and get the shared certificate with the store",
 }
 

@@ -284,3 +284,9 @@ def test_nodes_that_are_down_stay_a_root_cause_while_one_of_them_has_no_other(ex
     down = replace(finding("quorum", "node1", "node2"), needs_cause_on_each_node=True)
     roots = tuple(finding(node, node) for node in explained)
     assert causes(explain(outcomes((ROOT, (), roots), (LEAF, (Because(ROOT, Same.NODES),), (down,)))))[LEAF] == cause
+
+
+def test_a_note_can_stay_after_the_repair_of_its_cause():
+    root = replace(finding("identity", "node1"), explains=(LEAF,))
+    found = explain(outcomes((ROOT, (), (root,)), (LEAF, (), (finding("file", "node1", severity=Severity.INFO),))))
+    assert {item.code: item.only_waits for item in found} == {ROOT: False, LEAF: True}
