@@ -170,6 +170,7 @@ def _of_former_names(
 ) -> Finding:
     """Return the finding on streams that are still on the disks of some servers, which run under new names."""
     nodes = tuple(server.node for server in servers)
+    former_names = listing(server.former_name for server in servers)
     return node_finding(
         title=f"{plural(len(streams), 'stream')} {verb(len(streams), 'belongs', 'belong')} to the former server_name "
         f"of {listing(nodes)}",
@@ -178,7 +179,7 @@ def _of_former_names(
         subject=Subject("node", ", ".join(holders)),
         nodes=nodes,
         evidence=stream_evidence(nodes[0], "the state of the meta group", "assigned to this server name", streams),
-        remedies=edit("nats.config", nodes, f"set server_name back to {listing(each.former_name for each in servers)}"),
+        remedies=edit("nats.config", nodes, f"set server_name back to {former_names}"),
     )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.cluster import Cluster, ConfiguredRoute, Node
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.tls_files import TlsNode
@@ -35,8 +35,13 @@ def with_wrong_name(cluster: Cluster) -> dict[str, TlsNode]:
 
 def _misspelled_hosts(cluster: Cluster) -> set[str]:
     """Return the hosts of routes that do not resolve, while other routes are reachable. No certificate needs them."""
-    routes = [route for node in cluster.nodes for route in items_of(node.configured_routes)]
+    routes: list[ConfiguredRoute] = []
+    for node in cluster.nodes:
+        routes += items_of(node.configured_routes)
     if not any(isinstance(route.probe, Seen) for route in routes):
         return set()
-    unresolved = (each for each in routes if isinstance(each.probe, Missing) and each.probe.reason is Reason.UNRESOLVED)
-    return {route.address.rpartition(":")[0] for route in unresolved}
+    return {
+        route.address.rpartition(":")[0]
+        for route in routes
+        if isinstance(route.probe, Missing) and route.probe.reason is Reason.UNRESOLVED
+    }

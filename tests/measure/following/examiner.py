@@ -159,7 +159,8 @@ class Examiner:
         site = self._site
         nodes = sorted({node for mistake in mistakes for node in mistake.nodes})
         for node in nodes:
-            before, now = self._states[node], judge.state_of(site, node)
+            before = self._states[node]
+            now = judge.state_of(site, node)
             dropped_defaults = {
                 key
                 for key, default in _DOCUMENTED_DEFAULTS.items()
