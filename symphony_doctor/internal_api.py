@@ -10,10 +10,10 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, Evidence, Gap, Kind, Missing, Node, Seen, known
-from symphony_doctor.derivation.spelling import misspelt_symphony_keys
 from symphony_doctor.formats.host_port import host_port
 from symphony_doctor.formats.logs.messages import is_refused_login
 from symphony_doctor.formats.nats.known_errors import KnownError, exact_error
+from symphony_doctor.formats.symphony_spelling import misspelt_symphony_keys
 from symphony_doctor.model import effective, retention, server_versions, timing
 from symphony_doctor.model.access import RefusedLogin
 from symphony_doctor.model.ages import is_new, read_at, reported_at
