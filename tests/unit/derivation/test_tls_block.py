@@ -68,3 +68,10 @@ def test_a_lost_certificate_is_left_to_a_person(tree, fault):
     (remedy,) = set(remedies(tree))
     assert "Make it valid for node2.example.com" in remedy.text
     assert not remedy.procedure
+
+
+def test_no_key_is_installed_at_the_path_of_the_key_of_a_neighbor(tree):
+    tree.edit("node2", NATS, lambda text: text.replace("tls/key", str(tree.directory("node1") / "tls/key")))
+    texts = [remedy.text for remedy in remedies(tree)]
+    assert texts
+    assert not [text for text in texts if "Install" in text]
