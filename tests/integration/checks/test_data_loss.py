@@ -251,3 +251,14 @@ def test_js041_fault_all_nodes_get_another_cluster_name(start: Callable[..., Lab
     _, report = Doctor(lab).run("both")
     renamed = finding(report, "JS041")
     assert (renamed["severity"], renamed["title"].endswith("to symphony-cluster")) == ("error", True)
+
+    operations = [change["operation"] for change in renamed["remedies"][0]["changes"]]
+    assert operations == ["stop"] * 3 + ["edit"] * 3 + ["start"] * 3
+    stop(lab, *NODES)
+    for name in NODES:
+        common.edit_nats_config(lab, name, "name: symphony-prod", "name: symphony-cluster")
+    asyncio.run(common.start_all(lab, NODES))
+    asyncio.run(lab.wait_healthy())
+    _, report = Doctor(lab).run("both")
+    assert "JS041" not in {found["code"] for found in report["findings"]}
+    assert finding(report, "JS001")["remedies"][0]["fix_command"]

@@ -103,6 +103,7 @@ SAME: Mapping[str, str] = {
     "JS002 resubmit": "JS003 resubmit",
     "JS025 fetch_again": "JS016 fetch_again",
     "JS026 fetch_again": "JS016 fetch_again",
+    "DL003 edit": "RT004 edit",
     "DL004 edit": "CF010 edit",
     "AC010 edit": "CF010 edit",
     "CF018 edit": "CF010 edit",
@@ -160,6 +161,7 @@ ELSEWHERE: Mapping[str, str] = {
         ("CF019 _put_back#1", "CF019 _put_back#2", "CF019 edit"), "tests/integration/checks/test_dropped_settings.py"
     ),
     "DL004 keep_used_store": "tests/hosts/test_units.py",
+    "JS041 cluster_renamed": "tests/integration/checks/test_data_loss.py",
     "JS039 restart": "tests/hosts/test_stalled_replica.py",
     "K8008 _deadlocks": "tests/integration/sources/test_kubernetes.py",
     "CF015 edit": "tests/hosts/test_rebuild_files.py",
