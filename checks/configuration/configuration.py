@@ -46,6 +46,7 @@ from symphony_doctor.internal_api import (
     effective,
     gaps_in,
     is_absent,
+    is_unusable,
     is_written_since_start,
     items_of,
     nats_models,
@@ -199,7 +200,7 @@ def _unreadable(node: Node, name: str, where: str, why: str, *, is_parsed: bool 
     else:
         evidence = node.nats_config if name == "nats.config" else node.symphony_config
         title = f"Check {name} on {node.name}, and correct its contents or permissions"
-        if is_absent(evidence) or (isinstance(evidence, Missing) and evidence.state is State.UNREADABLE):
+        if isinstance(evidence, Missing) and is_unusable(evidence):
             title = f"Restore {name} on {node.name} from a backup or from your deployment"
         # the rebuild from the peers comes before this, wherever it is possible
         remedy = Remedy(title, on_each((node.name,), Inspect(("ls", "-l", NodePath(path)))), is_last_resort=True)

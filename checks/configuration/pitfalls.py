@@ -79,8 +79,10 @@ def config_pitfall(cluster: Cluster) -> Iterator[Finding | Gap]:
 def _misspelled_everywhere(cluster: Cluster) -> Iterator[Finding]:
     """Report the keys of symphony.config that all files misspell. CF008 reports those in which files differ."""
     configs, _ = known(cluster, lambda node: node.symphony_config)
+    if not configs or len(configs) != cluster.size:
+        return
     misspelled = [set(misspelt_symphony_keys(seen.value)) for seen in configs.values()]
-    for key, meant in sorted(set.intersection(*misspelled)) if configs and len(configs) == cluster.size else ():
+    for key, meant in sorted(set.intersection(*misspelled)):
         yield node_finding(
             title=f"{key} in symphony.config looks like a misspelling of {meant}",
             detail=f"The files of {listing(configs)} lack {meant}. Symphony may ignore the key that they have.",

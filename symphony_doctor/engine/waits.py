@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.finding import Remedy, Severity
 from symphony_doctor.model.lookup import by_key
-from symphony_doctor.model.report import Report, ReportedFinding, root_id
+from symphony_doctor.model.report import Report, ReportedFinding, findings_by_root, root_id
 
 _RootCodes: TypeAlias = dict[tuple[str, str], set[str]]
 """The codes of root causes, by the code and the node of each finding that they are or explain."""
@@ -31,7 +31,7 @@ def with_waits(report: Report) -> Report:
 def _awaited_first(findings: list[ReportedFinding]) -> tuple[ReportedFinding, ...]:
     """Move each root cause before the first one of its severity that waits for it, with all that it explains."""
     by_id = {found.id: found for found in findings}
-    trees = by_key((root_id(found, by_id), found) for found in findings)
+    trees = findings_by_root(findings)
     roots = [by_id[root] for root in trees]
     roots_by_kind = by_key(((root.code, root.severity), root) for root in roots)
     ordered: dict[str, list[ReportedFinding]] = {}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from enum import StrEnum
 
 from msgspec import Struct
@@ -13,6 +13,7 @@ from symphony_doctor.model.command import Command
 from symphony_doctor.model.evidence import Reason, State
 from symphony_doctor.model.finding import CommandHost, Finding, Gap, Remedy, Severity
 from symphony_doctor.model.judging import Mute
+from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.overview import EMPTY, Overview
 from symphony_doctor.model.steps import Doctor
 from symphony_doctor.model.traits import DEFAULT_TRAITS, Traits
@@ -103,6 +104,12 @@ def root_id(item: ReportedFinding, by_id: dict[str, ReportedFinding]) -> str:
         seen.append(at.id)
         at = by_id[at.cause]
     return at.id
+
+
+def findings_by_root(findings: Sequence[ReportedFinding]) -> dict[str, list[ReportedFinding]]:
+    """Return each root cause together with all that it explains, by the ID of the root cause."""
+    by_id = {found.id: found for found in findings}
+    return by_key((root_id(found, by_id), found) for found in findings)
 
 
 class NodeCoverage(Struct, frozen=True):

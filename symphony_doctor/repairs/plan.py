@@ -310,7 +310,7 @@ def repair_of(
     refusals: list[DeclinedStep] = []
     for remedy in proposals(reported, extra.get("value_of", "")):
         if remedy.refused_action is not None:
-            # the check has found that the action would destroy data, and says why; no other remedy is tried
+            # the action would destroy data, so no other remedy is tried
             reason = ". ".join(remedy.blockers[0].lines) if remedy.blockers else remedy.text
             refusals.append(decline(reported, reason, remedy.refused_action))
             break

@@ -12,7 +12,7 @@ from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.blocks import Block, block_lines
 from symphony_doctor.model.finding import CommandHost, EvidenceEntry, Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.lookup import by_key
-from symphony_doctor.model.report import Report, ReportedFinding, root_id
+from symphony_doctor.model.report import Report, ReportedFinding, findings_by_root
 from symphony_doctor.model.steps import Doctor, OkToStop, Wait
 from symphony_doctor.reports._alike import differences, named, names_of, on_all, one_sentence, pattern, with_others
 from symphony_doctor.reports._words import listing, paragraphs, shorten
@@ -132,7 +132,7 @@ def problems_of(report: Report, *, verbose: bool) -> tuple[Problem, ...]:
         report = report.with_one_repair()
     by_id = {item.id: item for item in report.findings}
     # a finding whose cause is not there is a root, so none is lost
-    trees = by_key((root_id(item, by_id), item) for item in report.findings)
+    trees = findings_by_root(report.findings)
     roots = [item for item in by_id.values() if item.id in trees]
     groups = by_key(((root.severity, root.code), root) for root in roots)
     joined = {key for key, alike in groups.items() if len(alike) >= _ALIKE or _are_equal(alike)}

@@ -30,7 +30,8 @@ def with_wrong_name(cluster: Cluster) -> dict[str, TlsNode]:
     """Return by name the nodes whose certificate file is not valid for the host of their route."""
     nodes = tls_nodes(cluster)
     wrong = {name: node for name, node in nodes.items() if has_wrong_name(node, list(nodes.values()))}
-    return {name: node for name, node in wrong.items() if node.host not in _misspelled_hosts(cluster)}
+    misspelled = _misspelled_hosts(cluster) if wrong else set()
+    return {name: node for name, node in wrong.items() if node.host not in misspelled}
 
 
 def _misspelled_hosts(cluster: Cluster) -> set[str]:
