@@ -21,7 +21,7 @@ from tests.support.clients import ignore
 from .baselines import BATCH, Plan
 from .draws import Draw
 from .identities import Identities, account_claims
-from .servers import ADMIN_NODE, SYSTEM_NODE, RefusedError
+from .servers import ADMIN_NODE, CLIENT_NODE, SYSTEM_NODE, RefusedError
 from .values import SECOND
 
 STORED_VALUE = b"stored ".ljust(2000, b".")
@@ -44,11 +44,13 @@ class Deployment:
         self._pushed: dict[str, Any] = {}
 
     async def change(self, draw: Draw) -> None:
-        """Apply a draw, except one for the servers. Raises `RefusedError`, after which `restore` is needed too."""
+        """Apply a draw; a server setting is already in effect. Raises `RefusedError`, which needs `restore` too."""
         self.plan = draw.applied_to(self.baseline)
         owner = draw.field.owner
         await self._push_identities()
-        if owner == "stream":
+        if draw.full_name == "server.max_connections":
+            self._admins["neighbour"] = await self._connect("account", CLIENT_NODE)
+        elif owner == "stream":
             await self._change_stream()
         elif owner == "consumer":
             await self._change_consumer()
@@ -80,13 +82,8 @@ class Deployment:
         """Return the connection of another user of the client's account, or of the provider."""
         if role in self._admins and self._admins[role].is_connected:
             return self._admins[role]
-        file = self.lab.root / f"{self.identities.names[role]}-admin.creds"
-        file.write_text(self.identities.admin_credentials(role))
-        client = Client()
-        options = {"name": "backend", "allow_reconnect": False, "error_cb": ignore}
+        self._admins[role] = client = await self._connect(role, ADMIN_NODE)
         with _as_refusal():
-            await client.connect(self.lab.urls(ADMIN_NODE), user_credentials=str(file), **options)
-            self._admins[role] = client
             if role == "provider" and self.plan["workload"].startswith("call"):
                 await client.subscribe(self.plan["subject"], cb=self._reply)
                 await client.flush()
@@ -110,6 +107,15 @@ class Deployment:
     async def api(self, operation: str, body: dict[str, Any] | None = None, role: str = "account") -> dict[str, Any]:
         payload = json.dumps(self.identities.resolve(body)).encode() if body else b""
         return await self.request(f"$JS.API.{operation}", payload, role, seconds=3)
+
+    async def _connect(self, role: str, node: str) -> Client:
+        file = self.lab.root / f"{self.identities.names[role]}-admin.creds"
+        file.write_text(self.identities.admin_credentials(role))
+        client = Client()
+        options = {"name": "backend", "allow_reconnect": False, "error_cb": ignore}
+        with _as_refusal():
+            await client.connect(self.lab.urls(node), user_credentials=str(file), **options)
+        return client
 
     async def _reply(self, request: Msg) -> None:
         for _ in range(BATCH if self.plan["workload"] == "call-many" else 1):

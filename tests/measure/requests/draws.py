@@ -12,7 +12,7 @@ from typing import Any
 
 from .baselines import Plan
 from .fields import ANY, FIELDS, Field
-from .values import values_of
+from .values import UNRESTRICTIVE, values_of
 
 _DRAWS_FOR_AN_OWNER = 40
 _VALUES_FOR_A_FIELD = 3
@@ -80,8 +80,10 @@ def _draws_of(fields: list[Field], plan: Plan, random: Random) -> Iterator[Draw]
         random.shuffle(draws)
         if len(fields) == 1:
             yield from draws
+        elif field.owner == "server":
+            yield next(draw for draw in draws if draw.field.kind == "flag" or draw.value not in UNRESTRICTIVE)
         else:
-            yield from draws[: 1 if field.owner == "server" else _VALUES_FOR_A_FIELD]
+            yield from draws[:_VALUES_FOR_A_FIELD]
 
 
 def _anchors(field: Field, plan: Plan) -> list[dict[str, Any]]:

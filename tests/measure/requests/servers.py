@@ -44,7 +44,7 @@ async def lab_with(settings: dict[str, Any]) -> AsyncIterator[Lab]:
         try:
             async with asyncio.timeout(_START_WITHIN if settings else None):
                 lab = await ConfiguredLab.create(Path(folder) / "lab", user_accounts=1)
-        except (LabError, nats.errors.Error, TimeoutError) as error:
+        except (LabError, nats.errors.Error, OSError) as error:
             raise RefusedError(f"the lab does not start: {error!r}") from error
         async with lab:
             yield lab

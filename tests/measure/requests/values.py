@@ -9,6 +9,9 @@ from typing import Any
 
 SECOND = 10**9
 
+UNRESTRICTIVE = (0, 100_000, 2**40, "1h")
+"""The values that select a server's default or exceed it."""
+
 _VALUES: dict[str, list[Any]] = {
     "count": [0, 1, 2, 100_000],
     "size": [0, 64, 1024, 2**40],
