@@ -48,10 +48,10 @@ from ..common.wording import account_words, listing, short_key, span_words
 from ..remedies.commands import report
 
 _LIMITS = {
-    "Maximum Message Payload Exceeded": ("The messages of ", "max_payload"),
-    "Maximum Subscriptions Exceeded": ("The subscriptions of ", "max_subscriptions"),
+    "Maximum Message Payload Exceeded": ("The messages of ", "payload", "max_payload"),
+    "Maximum Subscriptions Exceeded": ("The subscriptions of ", "subs", "max_subscriptions"),
 }
-"""By the reason of the server, what exceeds which setting."""
+"""By the reason of the server: what exceeds a limit, and its names in a JWT and in nats.config."""
 
 _CLOSED = replace(report("connections", "--state", "closed"), heading="Show these clients")
 _FASTER = "Restart the client if it hangs, or make it read faster, or share its work in a queue group"
@@ -85,8 +85,8 @@ def clients_refused(
     What else it could be: an operator tries former credentials by hand.
 
     By hand: `nats server request connections --filter-state closed` shows the address and the name of each client. Give
-    it new credentials. For a limit, change what the client sends, or raise max_payload or max_subscriptions on all
-    nodes.
+    it new credentials. For a limit, change what the client sends, or raise the smallest of the limits of the user, the
+    account and the servers. `why` names that one.
 
     Verify: the client works, and the number of its closed connections no longer grows.
     """
@@ -107,8 +107,9 @@ _Cause = tuple[str, str, str]
 def _cause(cluster: Cluster, client: LostClient) -> _Cause:
     user = client.user
     if client.reason in _LIMITS:
-        what, setting = _LIMITS[client.reason]
-        return what, f" exceed {setting}", f"Change what these clients send, or raise {setting} on all nodes"
+        what, claim, setting = _LIMITS[client.reason]
+        limits = f"{claim} in the JWT of the user or of its account, or {setting} in nats.config"
+        return what, " exceed their limit", f"Change what these clients send, or raise the smallest limit: {limits}"
     if user is None:
         return "The servers refuse ", ": no valid credentials", NEW_CREDENTIALS
     return login_fault(cluster, user, client.last_at) or ("The servers refuse the credentials of ", "", NEW_CREDENTIALS)

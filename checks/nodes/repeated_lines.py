@@ -229,7 +229,7 @@ def _finding(cluster: Cluster, subject: Subject, complaints: list[_Complaint]) -
 
 def _with_cause(finding: Finding, complaint: _Complaint) -> Finding:
     """Add the cause, the remedy and the symptoms of a line that the table of errors has."""
-    known = exact_error(complaint.line.message)
+    known = exact_error(complaint.line.text)
     if known is None:
         return finding
     symptoms = known.symptoms if complaint.is_ongoing else ()

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from itertools import product
 
 from symphony_doctor.model.jetstream import StreamConfig
 
@@ -22,6 +23,11 @@ def overlap(one: str, other: str) -> bool:
         if left != right and "*" not in (left, right):
             return False
     return len(mine) == len(theirs)
+
+
+def any_overlap(patterns: Iterable[str], others: Iterable[str]) -> bool:
+    """Tell whether some subject matches a pattern of each of two lists."""
+    return any(overlap(one, other) for one, other in product(patterns, others))
 
 
 def covers(pattern: str, other: str) -> bool:

@@ -59,6 +59,8 @@ class Message(Struct, frozen=True):
     data: bytes
     status: int = 0
     headers: bytes = b""
+    subject: str = ""
+    reply: str = ""
 
 
 class Client:
@@ -73,7 +75,7 @@ class Client:
         self._numbers = itertools.count(1)
         self._inboxes: dict[str, asyncio.Queue[Message | None]] = {}
         self._received = bytearray()
-        self._listeners: dict[str, Callable[[bytes, str], None]] = {}
+        self._listeners: dict[str, Callable[[Message], None]] = {}
         self._reader = asyncio.create_task(self._read())
 
     async def start(self) -> None:
@@ -176,8 +178,8 @@ class Client:
                 pause *= 2
         raise StepError(self._timeout("without a message"), is_fault=True)
 
-    async def listen(self, subject: str, receive: Callable[[bytes, str], None], most: int | None = None) -> str:
-        """Pass on the body and the reply subject of each message, and never reply. Return the subscription's ID.
+    async def listen(self, subject: str, receive: Callable[[Message], None], most: int | None = None) -> str:
+        """Pass on each message, and never reply. Return the subscription's ID.
 
         With ``most``, the server ends the subscription after so many messages, even if this process is suspended.
         """
@@ -234,7 +236,7 @@ class Client:
             raise self.lost
         return message
 
-    async def _subscribe(self, subject: str, listener: Callable[[bytes, str], None] | None = None) -> str:
+    async def _subscribe(self, subject: str, listener: Callable[[Message], None] | None = None) -> str:
         if not self.permissions.subscribe.permits(subject):
             denied = Missing.of(Reason.NOT_ALLOWED, f"subscription to {subject.partition('.')[0]}.>")
             raise StepError(denied, is_fault=False)
@@ -289,11 +291,18 @@ class Client:
             content = await self._take(size + 2)
             status = content[:header_size].partition(b"\r\n")[0].split()[1:2]
             subject, subscription, *reply = words
-            if subject in self._inboxes:
-                message = Message(content[header_size:size], int(status[0]) if status else 0, content[:header_size])
+            message = Message(
+                data=content[header_size:size],
+                status=int(status[0]) if status and status[0].isdigit() else 0,
+                headers=content[:header_size],
+                subject=subject,
+                reply=reply[0] if reply else "",
+            )
+            # a listener with a wildcard also gets a copy of the replies to this client
+            if subscription in self._listeners:
+                self._listeners[subscription](message)
+            elif subject in self._inboxes:
                 self._inboxes[subject].put_nowait(message)
-            elif subscription in self._listeners:
-                self._listeners[subscription](content[header_size:size], reply[0] if reply else "")
             elif reply and reply[0].startswith("_INBOX.") and not subject.startswith(self.inbox_prefix):
                 await self._publish(reply[0], b"")
 

@@ -93,7 +93,7 @@ def ascii_only(text: str) -> str:
     return text.replace(ELLIPSIS, "...").encode("ascii", "backslashreplace").decode("ascii")
 
 
-_MARKS: Final = str.maketrans({"\N{CHECK MARK}": "+", "\N{BALLOT X}": "x", "\N{EN DASH}": "-"})
+_MARKS: Final = str.maketrans({"\N{CHECK MARK}": "+", "\N{BALLOT X}": "x", "\N{EN DASH}": "-", "\N{MIDDLE DOT}": "."})
 
 
 def to_ascii(document: str) -> str:

@@ -20,9 +20,14 @@ from symphony_doctor.why.copies_link import copies_link
 from symphony_doctor.why.entry_link import key_link, object_link
 from symphony_doctor.why.full_stream import full_stream
 from symphony_doctor.why.history import past_events
+from symphony_doctor.why.library_read import read_link
 from symphony_doctor.why.link_checks import checks_of_link, findings_on_path, skipped_checks
 from symphony_doctor.why.log_search import contains, searched_phrases
-from symphony_doctor.why.settings import in_effect
+from symphony_doctor.why.log_warnings import warning_notes
+from symphony_doctor.why.mirror_link import mirror_link
+from symphony_doctor.why.operations import Operation
+from symphony_doctor.why.permission_link import permission_link
+from symphony_doctor.why.settings.restrictions import Restrictions, restrictions_of
 
 
 def _servers_link(context: RequestContext) -> Iterator[Note]:
@@ -41,10 +46,8 @@ def _servers_link(context: RequestContext) -> Iterator[Note]:
 
 
 def _logs_link(context: RequestContext) -> Iterator[Note]:
-    """Yield for each node whether its log contains the error, and if so the findings that quote the error.
-
-    Yield nothing if the logs were not searched.
-    """
+    """Yield the recent warnings about the request. If the logs were searched for its error, yield the results too."""
+    yield from warning_notes(context)
     if context.live.log_lines is None:
         return
     for node in context.cluster.nodes:
@@ -72,13 +75,16 @@ def _findings_quoting_error(context: RequestContext) -> Iterator[Note]:
 def _logged(context: RequestContext, node: str, lines: list[str]) -> Note:
     """Return a possible cause for the ``lines`` of a node's log that contain the user's error.
 
-    If the error always has the same cause (``is_exact``) and the last line is that error, name the cause. Otherwise
+    If the error always has the same cause (``is_exact``) and so has the last line, name that line's cause. Otherwise
     refer to the timeline.
     """
     error = context.error
     summary = f"The log of {node} has this text in {plural(len(lines), 'line')}"
-    if error.is_exact and known_error(lines[-1]) == error:
-        return failed(error.cause, error.advice, f"{summary}. The last: {lines[-1]}", node, is_sure=False)
+    logged_error = known_error(lines[-1])
+    # the same words can have another cause on a route than on the connection of a client
+    if error.is_exact and logged_error is not None and logged_error.is_exact:
+        detail = f"{summary}. The last: {lines[-1]}"
+        return failed(logged_error.cause, logged_error.advice, detail, node, is_sure=False)
     fix = f"See what happened at that time with {doctor_command('timeline')}"
     return possible(summary, fix, f"The last: {lines[-1]}")
 
@@ -86,15 +92,16 @@ def _logged(context: RequestContext, node: str, lines: list[str]) -> Note:
 LINKS: Final[dict[str, Callable[[RequestContext], Iterator[Note]]]] = {
     "account": access_links.account_link,
     "login": access_links.login_link,
-    "permission": access_links.permission_link,
+    "permission": permission_link,
     "import": subject_links.import_link,
     "subscriber": subject_links.subscriber_link,
     "stream": stream_links.stream_link,
-    "mirror": stream_links.mirror_link,
+    "mirror": mirror_link,
     "copies": copies_link,
     "key": key_link,
     "object": object_link,
     "consumer": stream_links.consumer_link,
+    "read": read_link,
     "client": access_links.client_link,
     "servers": _servers_link,
     "logs": _logs_link,
@@ -119,9 +126,10 @@ class Link(Struct, frozen=True):
         return any(note.cause for note in self.notes)
 
     @property
-    def is_partly_seen(self) -> bool:
-        """Tell whether evidence is missing, and the other evidence shows no fault."""
-        return self.state is LinkState.NOT_SEEN and any(note.state is LinkState.PASSED for note in self.notes)
+    def shows_no_fault(self) -> bool:
+        """Tell whether it is not ruled out, and the evidence that there is shows no fault."""
+        evidence = (note for note in self.notes if not note.is_setting)
+        return self.state is LinkState.NOT_SEEN and any(note.state is LinkState.PASSED for note in evidence)
 
 
 class Answer(Struct, frozen=True):
@@ -129,6 +137,14 @@ class Answer(Struct, frozen=True):
 
     links: tuple[Link, ...]
     causes: tuple[ReportedFinding, ...]
+    setting: str = ""
+    """a sentence on a setting that can explain the first cause, if that is not itself a setting"""
+    blames_setting: bool = False
+    """the first cause is a setting"""
+    asks_to_listen: bool = False
+    """the first cause is in the client's request, which `--listen` would show"""
+    contradicts_error: bool = False
+    """the evidence contradicts the usual cause of the error"""
 
     @property
     def failed(self) -> str | None:
@@ -152,7 +168,9 @@ def answer_to(context: RequestContext) -> Answer:
 
     A link is one thing that the request needs, such as its account or its stream. Links without notes are omitted.
     """
-    notes_by_link = _judge_links(context)
+    restrictions = restrictions_of(context)
+    notes_by_link = _judge_links(context, restrictions)
+    tried_links = _tried_links(context)
     links = []
     all_notes = []
     for name in LINKS:
@@ -162,29 +180,39 @@ def answer_to(context: RequestContext) -> Answer:
         # the fault may have passed, so such a link is never shown as ruled out
         if name in _links_of_origin(context):
             notes.append(unchecked("it shows no fault now, but the error comes from this link"))
+        elif name not in tried_links or any(note.cause or note.is_setting for note in notes):
+            notes.append(unchecked("the client's own request was not seen to pass it"))
         notes.extend(skipped_checks(context, name))
         notes.sort(key=_rank)
         links.append(Link(name, tuple(notes)))
         all_notes += notes
-    return Answer(tuple(links), _causes(all_notes))
+    ranked = _ranked_causes(all_notes, restrictions)
+    return Answer(
+        links=tuple(links),
+        causes=tuple(note.cause for note in ranked if note.cause),
+        setting=_explaining_setting(ranked[0], restrictions) if ranked else "",
+        blames_setting=bool(ranked) and ranked[0].is_setting,
+        asks_to_listen=bool(ranked) and ranked[0].asks_to_listen,
+        contradicts_error=restrictions.contradicts_error or _finds_what_was_missed(context),
+    )
 
 
-def _judge_links(context: RequestContext) -> dict[str, list[Note]]:
-    """Return the notes of each link, with the causes from errors.toml and the findings that can affect the request.
+def _judge_links(context: RequestContext, restrictions: Restrictions) -> dict[str, list[Note]]:
+    """Return the notes of each link, with its settings, the checks from errors.toml, and the findings on the path.
 
     The first note that fails becomes the answer, so the order of the notes matters.
     """
     error = context.error
     notes_by_link = {name: list(judge(context)) for name, judge in LINKS.items() if error.concerns(name)}
-    if error.first_link:
-        link_notes = notes_by_link[error.first_link]
-        listed_causes = list(_listed_causes(context))
-        # the link's own notes are more specific and come first, unless the error blames a setting (``needs``)
-        names_server_rule = error.needs and not error.is_transient
-        if names_server_rule:
-            notes_by_link[error.first_link] = listed_causes + link_notes
-        else:
-            notes_by_link[error.first_link] = link_notes + listed_causes
+    for code in error.checks:
+        is_sure = code not in error.only_possible
+        findings = context.finding_notes(code, is_sure=is_sure, only_errors=code in error.only_errors)
+        notes_by_link[error.first_link] += findings
+    # a setting is more specific than its symptoms, but `fix` can repair the finding of a check
+    for name, cause in reversed(restrictions.causes):
+        notes = notes_by_link.get(name, [])
+        repairable = [note for note in notes if note.state is LinkState.FAILED and _has_action(note)]
+        notes_by_link[name] = [*repairable, cause, *(note for note in notes if note not in repairable)]
     if "stream" in notes_by_link:
         notes_by_link["stream"] = [*full_stream(context), *notes_by_link["stream"]]
     for name, note in findings_on_path(context):
@@ -192,7 +220,43 @@ def _judge_links(context: RequestContext) -> dict[str, list[Note]]:
         is_duplicate = any(other.cause is note.cause for other in notes)
         if not is_duplicate:
             notes.append(note)
+    for name, listing in restrictions.listings:
+        if error.concerns(name) or name in notes_by_link:
+            notes_by_link.setdefault(name, []).append(listing)
     return notes_by_link
+
+
+def _has_action(note: Note) -> bool:
+    return note.cause is not None and any(remedy.action for remedy in note.cause.finding.remedies)
+
+
+def _tried_links(context: RequestContext) -> set[str]:
+    """Return the links that the client's own operation has passed when the doctor tried it.
+
+    That needs the client's credentials. The doctor tries only logins and reads, so a read counts only if the complaint
+    cannot be about anything else. The links of a key are judged by real gets with any login.
+    """
+    live = context.live
+    tried = {"key", "copies"}
+    if live.user is None:
+        return tried
+    tried.add("login")
+    has_responses = bool(live.reads) and all(read.has_succeeded or read.is_not_found for read in live.reads)
+    if has_responses and context.operations == {Operation.GET}:
+        tried.add("permission")
+        # an earlier error shows that the same read does not always pass
+        if live.reads[-1].has_succeeded and not context.complaint.error:
+            tried |= {"account", "import", "subscriber", "stream", "read", "servers"}
+    return tried
+
+
+def _finds_what_was_missed(context: RequestContext) -> bool:
+    """Tell whether the error is that a stream, a consumer or a key was not found, and the doctor's read finds it."""
+    reads = context.live.reads
+    is_not_found = context.error.is_routine and "not found" in context.error.example
+    is_of_entry = context.operations != {Operation.GET} or bool(context.complaint.entry)
+    is_of_consumer = context.error.first_link != "consumer" or bool(context.complaint.consumer)
+    return is_not_found and is_of_entry and is_of_consumer and bool(reads) and reads[-1].has_succeeded
 
 
 def _links_of_origin(context: RequestContext) -> list[str]:
@@ -211,46 +275,44 @@ def _links_of_origin(context: RequestContext) -> list[str]:
 def _rank(note: Note) -> int:
     """Return the position of a note within its link.
 
-    The order: certain causes, possible causes, evidence that could not be read, evidence without a fault, and last the
-    things that were not examined.
+    The order: certain causes, possible causes, evidence that could not be read, evidence without a fault, the things
+    that were not examined, and last the settings that restrict the request.
     """
     if note.cause is not None:
         return 0 if note.state is LinkState.FAILED else 1
+    if note.is_setting:
+        return 5
     is_unrequested = note.missing is not None and note.missing.state is State.NOT_ASKED
     if note.is_unchecked or is_unrequested:
         return 4
     return 2 if note.state is LinkState.NOT_SEEN else 3
 
 
-def _causes(notes: list[Note]) -> tuple[ReportedFinding, ...]:
-    """Return the causes in some notes, each title once: the first certain one, then errors, then warnings.
+def _ranked_causes(notes: list[Note], restrictions: Restrictions) -> list[Note]:
+    """Return the notes with causes, each title once: the first certain one, then errors, settings and other warnings.
 
     Beside a certain cause, only the findings of checks stay. The notes that `why` makes itself have no check code.
     """
-    failures = [note.cause for note in notes if note.cause and note.state is LinkState.FAILED]
-    causes = [note.cause for note in notes if note.cause]
+    failures = [note for note in notes if note.cause and note.state is LinkState.FAILED]
+    settings = [note for _, note in restrictions.causes]
+    causes = [*settings, *(note for note in notes if note.cause and not note.is_setting)]
     # errors come first: a warning can be about a state that is intended
-    causes.sort(key=lambda cause: cause.severity < Severity.ERROR)
+    causes.sort(key=lambda note: note.cause is None or note.cause.severity < Severity.ERROR)
     if failures:
-        check_findings = [cause for cause in causes if cause.code]
-        causes = [failures[0], *check_findings]
-    first_by_title: dict[str, ReportedFinding] = {}
-    for cause in causes:
-        first_by_title.setdefault(cause.finding.title, cause)
-    return tuple(first_by_title.values())
+        causes = [failures[0], *(note for note in causes if note.cause and note.cause.code)]
+    first_by_title: dict[str, Note] = {}
+    for note in causes:
+        first_by_title.setdefault(note.text, note)
+    return list(first_by_title.values())
 
 
-def _listed_causes(context: RequestContext) -> Iterator[Note]:
-    """Yield the causes that errors.toml lists for the error: findings of checks, then settings that are in effect."""
-    error = context.error
-    for code in error.checks:
-        yield from context.finding_notes(
-            code, is_sure=code not in error.only_possible, only_errors=code in error.only_errors
-        )
-    needs = error.needs
-    if needs is None:
-        return
-    # the usual cause holds only if a setting that it needs is set; ``shows`` adds settings only for display
-    if in_effect(context, *needs.patterns, changed=needs.changed, named=needs.named):
-        settings = in_effect(context, *needs.patterns, *error.shows, changed=needs.changed, named=needs.named)
-        yield failed(error.cause, error.advice, settings, is_sure=not error.is_transient)
+def _explaining_setting(first: Note, restrictions: Restrictions) -> str:
+    """Return a sentence on the setting that can explain a symptom. A finding of a check needs a certain setting."""
+    if first.is_setting or first.cause is None:
+        return ""
+    for _, note in restrictions.causes:
+        if note.state is LinkState.FAILED:
+            return f"{note.text}."
+        if not first.cause.code:
+            return f"A possible reason: {note.text[0].lower()}{note.text[1:]}."
+    return ""

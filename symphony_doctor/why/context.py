@@ -21,8 +21,12 @@ from symphony_doctor.model.traits import RequestEffect
 from symphony_doctor.model.words import cut_middle
 from symphony_doctor.sources.node.tokens import token_of
 from symphony_doctor.why.complaint import Complaint
+from symphony_doctor.why.operations import Operation, possible_operations
 from symphony_doctor.why.responses import LiveEvidence, clients_in
 from symphony_doctor.why.users import user_in
+
+RECENT_SECONDS: Final = 300.0
+"""Seconds for which a refusal or a warning counts, as in SV010 and SV013."""
 
 _SLOW_CONSUMERS: Final = "SV005"
 _CLIENTS_REFUSED: Final = "SV010"
@@ -47,6 +51,12 @@ class Note(Struct, frozen=True):
     missing: Missing | None = None
     is_unchecked: bool = False
     """the note only keeps the link from being ruled out, so it is shown after the other notes"""
+    is_setting: bool = False
+    """the note comes from the table of settings: it lists some, or has one as its cause"""
+    is_quotation: bool = False
+    """the note quotes a log, so a screen shows it beside the other notes of its link"""
+    asks_to_listen: bool = False
+    """its cause is in the client's request, which only `--listen` shows"""
 
 
 def failed(title: str, fix: str, detail: str = "", node: str = "", *, is_sure: bool = True) -> Note:
@@ -134,6 +144,16 @@ class RequestContext(Struct, frozen=True):
         """Return the stream of the request."""
         return self.cluster.stream(self.complaint.account, self.complaint.stream)
 
+    @property
+    def operations(self) -> frozenset[Operation]:
+        """Return the operations that the complaint can be about."""
+        return possible_operations(self.complaint, self.error)
+
+    @property
+    def is_error_vague(self) -> bool:
+        """Tell whether there is no error, or one that has many causes, such as a timeout or "not found"."""
+        return not self.error.cause or self.error.is_transient or self.error.is_routine
+
     def account_name(self, account: str = "") -> str:
         """Return the name of an account, by default the complaint's. Without a name, return its shortened key."""
         key = account or self.complaint.account
@@ -154,6 +174,7 @@ class RequestContext(Struct, frozen=True):
             names_and_jwts = {(name, jwt) for name, jwt in names_and_jwts if jwt == live.user.text}
             # the key of this user counts even if it has no connection
             names_and_jwts.add(("", live.user.text))
+        names_and_jwts.update((peer.name, peer.jwt) for _, peer in clients_in(live.exporter_clients))
         # a hop is an account and a subject that the request reaches; its clients are the subscribers there
         for hop in live.hops:
             names_and_jwts.update((peer.name, peer.jwt) for _, peer in clients_in(hop.clients))

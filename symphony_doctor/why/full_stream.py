@@ -20,11 +20,12 @@ from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.subjects import covers
 from symphony_doctor.model.words import cut_middle, first_few, plural
 from symphony_doctor.reports._words import duration
+from symphony_doctor.why.consumers import consumers_of
 from symphony_doctor.why.contents_inquiry import limit_of_subjects, reached_limit
 from symphony_doctor.why.context import Note, RequestContext, failed, unseen
 from symphony_doctor.why.entry_names import has_wildcard, name_in
 from symphony_doctor.why.responses import ConsumerState
-from symphony_doctor.why.settings import consumers_of
+from symphony_doctor.why.settings.table import kinds_that_cause
 from symphony_doctor.why.stored import Contents, Operation
 
 _NOTABLE_SHARE: Final = 0.2
@@ -57,7 +58,7 @@ def full_stream(context: RequestContext) -> Iterator[Note]:
     is_full_stream_error = context.error.is_of_full_stream
     is_read = bool(context.complaint.consumer) or context.complaint.subject.startswith("$JS.")
     # a full stream explains neither a failed read nor a refusal by another rule of the server
-    is_unrelated = (is_read or context.error.needs) and not is_full_stream_error
+    is_unrelated = (is_read or kinds_that_cause(context.complaint.error)) and not is_full_stream_error
     if state is None or is_unrelated:
         return
     # ``lacking`` is the reason to show if the contents were not requested

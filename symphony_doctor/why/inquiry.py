@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from collections.abc import Awaitable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Iterable, Mapping
 from contextlib import AsyncExitStack, suppress
 from itertools import islice
 from typing import Final, TypeVar
@@ -25,7 +25,7 @@ from symphony_doctor.model.keys import operator_keys, system_account
 from symphony_doctor.model.lookup import items_of, meta_view, node_of, reported_consumers
 from symphony_doctor.model.names import is_account_key
 from symphony_doctor.model.probe import NOT_TRIED, ProbeStep
-from symphony_doctor.model.subjects import covers, overlap
+from symphony_doctor.model.subjects import overlap
 from symphony_doctor.operations.shell import NodeFailed
 from symphony_doctor.probe.client import Client, StepError
 from symphony_doctor.probe.login import Logins
@@ -34,6 +34,8 @@ from symphony_doctor.sources.nats.credentials import Credentials, sign_in
 from symphony_doctor.sources.nats.own_users import LIFETIME, READ_SUBJECTS, USER_INFO
 from symphony_doctor.sources.request import Request
 from symphony_doctor.why.complaint import Complaint
+from symphony_doctor.why.library_read import send_reads
+from symphony_doctor.why.paths import import_targets, mapped_subjects, origins_of
 from symphony_doctor.why.responses import (
     CLIENT,
     ROUTE,
@@ -96,6 +98,11 @@ class Inquiry:
         """Return the cluster as it was observed before the requests."""
         return self._cluster
 
+    @property
+    def system_client(self) -> Client | None:
+        """Return a connection of the system account, if ``log_in_to_system`` has made one."""
+        return _first_client(self._system_clients)
+
     async def follow(self, complaint: Complaint, given: Credentials | None) -> None:
         """Collect the live evidence about a complaint: first through the system account, then as a user of its account.
 
@@ -115,17 +122,19 @@ class Inquiry:
         is_traceable = False
         if subject:
             is_traceable = await self._follow_subject(account, subject)
+        await self._read_exporters(complaint)
 
         consumer_list_subject = f"$JS.API.CONSUMER.LIST.{complaint.stream}"
         publish_permissions = [_ACCOUNT_INFO]
         if complaint.stream:
-            publish_permissions.append(consumer_list_subject)
+            publish_permissions += (consumer_list_subject, f"$JS.API.CONSUMER.INFO.{complaint.stream}.*")
         if is_traceable:
             publish_permissions.append(subject)
         clients_by_node = await self._log_in_as_user(account, given, publish_permissions)
         first_client = _first_client(clients_by_node)
         if first_client and self._may_have_meta_leader():
             live.usage = await _read_usage(first_client)
+            await send_reads(first_client, complaint, self._cluster, live)
         if is_traceable:
             live.traces = await _gather_by_node(
                 {node: _trace(client, subject) for node, client in clients_by_node.items()}
@@ -153,7 +162,8 @@ class Inquiry:
         live = self._live
         account = complaint.account
         has_consumers = any(consumer.account == account for consumer in reported_consumers(*self._nodes))
-        if not has_consumers and not complaint.consumer:
+        # after --listen, a declaration is compared with the stream's configuration, which this request returns too
+        if not (has_consumers or complaint.consumer or live.listened):
             return
         live.consumers = await self._consumers_from_jsz(account, complaint.stream)
         for consumer in items_of(live.consumers):
@@ -180,13 +190,14 @@ class Inquiry:
             lacking = Missing.of(Reason.NOT_READ, "the list of consumers", "has further pages")
         self._live.consumers = Seen(consumers, "CONSUMER.LIST", lacking)
 
-    async def log_in_to_system(self, extra_seconds: float = 0.0) -> None:
+    async def log_in_to_system(self, extra_seconds: float = 0.0, subscribe: Iterable[str] = ()) -> None:
         """Log in to the system account on each responding node, if that is possible, and keep the connections.
 
-        If the doctor makes a user for this, that stays valid for ``extra_seconds`` longer than usual.
+        If the doctor makes a user for this, that stays valid for ``extra_seconds`` longer than usual, and may
+        ``subscribe`` to some subjects.
         """
         account = system_account(self._cluster) or ""
-        user = await self.user_of(account, READ_SUBJECTS, extra_seconds=extra_seconds)
+        user = await self.user_of(account, READ_SUBJECTS, subscribe, extra_seconds)
         if user:
             nodes = [node for node in self._nodes if isinstance(node.server, Seen)]
             _, self._system_clients = await self.log_in(user, nodes)
@@ -341,7 +352,22 @@ class Inquiry:
         jwts = await self._account_jwts(account_key)
         newest = max(trusted_jwts(jwts, account_key, operator_keys(self._cluster)), key=issued_at, default=None)
         if newest:
-            live.claims[account_key] = claims_of(newest).get("nats") or {}
+            validity = {"exp": newest.expires_at, "nbf": newest.not_before}
+            live.claims[account_key] = (claims_of(newest).get("nats") or {}) | validity
+
+    async def _read_exporters(self, complaint: Complaint) -> None:
+        """Read the accounts from which the complaint's subject is imported, or its stream may copy.
+
+        The path of a subject lacks those whose import is not in effect.
+        """
+        declared = self._live.declared(complaint.account) or AccountState()
+        origins = origins_of(self._cluster.stream(complaint.account, complaint.stream))
+        if any(origin.api_prefix for origin in origins):
+            imports = sorted(declared.imports, key=lambda share: "CONSUMER" not in share.subject)
+        else:
+            imports = [share for share in declared.imports if overlap(share.local, complaint.subject)]
+        for exporter in list(dict.fromkeys(share.account for share in imports))[:_MAX_HOPS]:
+            await self._read_account(exporter)
 
     async def _account_jwts(self, account_key: str) -> list[bytes]:
         """Return the JWTs of an account that the servers have loaded, else those in files, else one from a lookup."""
@@ -370,7 +396,7 @@ class Inquiry:
         """
         live = self._live
         await self._read_account(account)
-        path = [(account, mapped) for mapped in _mapped_subjects(live.account_states(account), subject)]
+        path = [(account, mapped) for mapped in mapped_subjects(live.account_states(account), subject)]
         are_accounts_known = True
         # the path grows while the loop runs
         for hop_account, hop_subject in islice(path, _MAX_HOPS):
@@ -379,12 +405,15 @@ class Inquiry:
             if not states:
                 are_accounts_known = False
             live.hops.append(await self._read_hop(hop_account, hop_subject))
-            for target in _import_targets(states, hop_subject):
+            for target in import_targets(states, hop_subject):
                 if target not in path:
                     path.append(target)
         if not subscriptions_in(live.hops[-1].subscriptions):
             last_account, _ = path[-1]
             await self._read_other_subscriptions(last_account, subject)
+            if last_account != account:
+                options = {"acc": last_account, "limit": _MAX_CLIENTS, "auth": True}
+                live.exporter_clients = await self.ask_each_server("CONNZ", **options)
         are_subjects_plain = _is_plain(subject) and all(_is_plain(hop_subject) for _, hop_subject in path)
         return are_accounts_known and are_subjects_plain and len(path) <= _MAX_HOPS
 
@@ -413,7 +442,9 @@ class Inquiry:
         )
         consumers_by_name: dict[str, ConsumerState] = {}
         for node, response in answered(responses):
-            for consumer in _consumers_in(response, stream):
+            details = _stream_details(response, stream)
+            self._live.stream_config = details.config or self._live.stream_config
+            for consumer in details.consumer_detail:
                 is_leader = consumer.cluster.get("leader") == node_of(self._cluster, node).peer_name
                 if is_leader or consumer.name not in consumers_by_name:
                     # a consumer without ``cluster`` is not replicated, so its only report has true counts
@@ -427,66 +458,13 @@ def _first_client(clients: Mapping[str, Client]) -> Client | None:
     return next(iter(clients.values()), None)
 
 
-def _consumers_in(jsz: Response, stream_name: str) -> Iterator[ConsumerState]:
-    """Yield the consumers of one stream in a JSZ response."""
+def _stream_details(jsz: Response, stream_name: str) -> Response:
+    """Return the part of a JSZ response about one stream; empty if the server does not have it."""
     for account in jsz.account_details:
         for stream in account.stream_detail:
             if stream.name == stream_name:
-                yield from stream.consumer_detail
-
-
-def _mapped_subjects(states: Iterable[AccountState], subject: str) -> list[str]:
-    """Return the distinct subjects to which an account maps a subject; the subject itself if no mapping applies.
-
-    ``states`` are that one account as each server has it.
-    """
-    mapped = []
-    for state in states:
-        for source, destinations in state.mappings.items():
-            if covers(source, subject):
-                mapped += [_apply_mapping(subject, source, destination.subject) for destination in destinations]
-    return list(dict.fromkeys(mapped)) if mapped else [subject]
-
-
-def _import_targets(states: Iterable[AccountState], subject: str) -> Iterator[tuple[str, str]]:
-    """Yield the exporting account and the subject there, for each valid service import of a subject.
-
-    ``states`` are the importing account as each server has it, so a target can repeat.
-    """
-    for state in states:
-        services = [share for share in state.imports if share.type == "service" and not share.invalid]
-        for service in services:
-            if not overlap(service.local, subject):
-                continue
-            # old JWTs have the exporter's subject in ``to``
-            is_old_form = service.to and not service.local_subject
-            remote_subject = service.to if is_old_form else service.subject
-            yield service.account, _apply_mapping(subject, service.local, remote_subject)
-
-
-def _apply_mapping(subject: str, source: str, destination: str) -> str:
-    """Fill the placeholders of ``destination`` with the tokens of a subject that the wildcards of ``source`` match.
-
-    Placeholders are ``*``, ``>``, ``$1`` and ``{{wildcard(1)}}``. Any other function becomes ``*``.
-    """
-    tokens = subject.split(".")
-    source_tokens = source.split(".")
-    captures = [token for token, pattern in zip(tokens, source_tokens, strict=False) if pattern == "*"]
-    captures_by_number = {str(number): token for number, token in enumerate(captures, 1)}
-    remaining_captures = iter(captures)
-    # the tokens that a final > in ``source`` matches
-    tail = ".".join(tokens[len(source_tokens) - 1 :])
-
-    def fill(placeholder: re.Match[str]) -> str:
-        """Return the part of the subject that a placeholder stands for; a wildcard if that is unknown."""
-        if placeholder[0] == ">":
-            return tail or ">"
-        if placeholder[0] == "*":
-            return next(remaining_captures, "*")
-        dollar_number, function_number = placeholder.groups()
-        return captures_by_number.get(dollar_number or function_number, "*")
-
-    return re.sub(r"\$(\d+)|\{\{ *[wW]ildcard *\( *(\d+) *\) *\}\}|\{\{.*?\}\}|\*|>$", fill, destination)
+                return stream
+    return Response()
 
 
 def _is_plain(subject: str) -> bool:

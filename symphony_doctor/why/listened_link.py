@@ -6,14 +6,14 @@ from collections import Counter
 from collections.abc import Iterator
 
 from symphony_doctor.formats.nats.known_errors import KnownError, known_error
-from symphony_doctor.model import retention
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.model.lookup import items_of
-from symphony_doctor.model.words import plural
+from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.why.context import LinkState, Note, RequestContext, failed, gaps, possible
+from symphony_doctor.why.listened import stored_while_listening
 from symphony_doctor.why.pull_notes import count_of_pulls
-from symphony_doctor.why.responses import Event, Listened
+from symphony_doctor.why.responses import DUPLICATE, STORED, Event, Listened
 
 _NOT_REPORTED = "a refused publish or an unanswered request causes no advisory"
 
@@ -27,14 +27,16 @@ def advisories_link(context: RequestContext) -> Iterator[Note]:
     events = items_of(evidence)
     for line, count in Counter(map(_line_of, events)).items():
         yield Note(f"{count} of {line}")
+    yield from _write_notes(listened)
     yield from gaps([("", evidence)])
     yield from _unseen_pulls(context, listened)
     if summary := "; ".join(_summary(context, evidence, listened)):
         yield Note(f"in {listened.seconds:g} s: {summary}")
-    yield from _causes(context, evidence)
+    yield from _causes(context, evidence, listened)
     are_all_seen = isinstance(evidence, Seen) and not evidence.lacking
     # some failures cause no advisory, so even a complete list without errors does not rule out this link
-    if are_all_seen and not any(event.error for event in events):
+    has_seen_responses = any(write.response for write in listened.writes)
+    if are_all_seen and not has_seen_responses and not any(event.error for event in events):
         yield Note(_NOT_REPORTED, state=LinkState.NOT_SEEN)
 
 
@@ -46,8 +48,22 @@ def _line_of(event: Event) -> str:
     return f"{event.stream} {event.consumer}: {event.action or short_type}"
 
 
-def _causes(context: RequestContext, evidence: Evidence[list[Event]]) -> Iterator[Note]:
-    """Yield as causes the first refused request and the first consumer that has given up messages.
+def _write_notes(listened: Listened) -> Iterator[Note]:
+    """Yield the writes that were seen, with the names of their headers and the responses to them."""
+    if not listened.writes:
+        return
+    header_names: set[str] = set()
+    for write in listened.writes:
+        header_names.update(write.headers)
+    headers = f" with {first_few(sorted(header_names), 3)}" if header_names else ""
+    responses = Counter(write.response for write in listened.writes if write.response)
+    outcome = ", ".join(f"{count} {response}" for response, count in responses.most_common(3))
+    unseen_responses = listened.writes_lacking.why if listened.writes_lacking else "no response was seen"
+    yield Note(f"{plural(len(listened.writes), 'write')}{headers}: {outcome or unseen_responses}")
+
+
+def _causes(context: RequestContext, evidence: Evidence[list[Event]], listened: Listened) -> Iterator[Note]:
+    """Yield as causes the first refused request or write, and the first consumer that has given up messages.
 
     ``evidence`` has the advisories. A refusal is certain if it is the user's error, unless working clients get it too.
     """
@@ -59,6 +75,12 @@ def _causes(context: RequestContext, evidence: Evidence[list[Event]]) -> Iterato
         is_sure = not error.is_routine and error == context.error
         title = f"The servers refuse {refusal.subject} of {refusal.client.label}: {refusal.error}"
         yield failed(title, error.advice or "Correct this request in the client", is_sure=is_sure)
+    write_refusals = [write for write in listened.writes if write.response not in {"", STORED, DUPLICATE}]
+    if write_refusals:
+        write = write_refusals[0]
+        error = known_error(write.response) or KnownError()
+        title = f"The stream refuses a write to {write.subject}: {write.response}"
+        yield failed(title, error.advice or "Correct this request in the client", is_sure=error == context.error)
     losses = [event for event in events if event.type.endswith(("max_deliver", "terminated"))]
     if losses:
         loss = losses[0]
@@ -83,7 +105,7 @@ def _summary(context: RequestContext, evidence: Evidence[list[Event]], listened:
     for name, count in _pulls_by_consumer(context, listened).most_common(3):
         pulls = plural(count, "pull") if count else "no pull"
         yield f"{pulls} seen for {name}"
-    stored = _stored_messages(context, listened.before)
+    stored = stored_while_listening(context)
     if stored is not None:
         messages = plural(stored, "message") if stored else "no message"
         yield f"{complaint.stream} stored {messages}"
@@ -108,18 +130,6 @@ def _pulls_by_consumer(context: RequestContext, listened: Listened) -> Counter[s
         if count is not None:
             counts[name] = count
     return counts
-
-
-def _stored_messages(context: RequestContext, before: Cluster) -> int | None:
-    """Return the number of messages that the stream has stored since ``before``; ``None`` if that is unknown."""
-    earlier = retention.led_state(before.stream(context.complaint.account, context.complaint.stream))
-    current = retention.led_state(context.stream)
-    if earlier is None or current is None:
-        return None
-    was_reset = current.created_at != earlier.created_at or current.last_sequence < earlier.last_sequence
-    if was_reset:
-        return None
-    return current.last_sequence - earlier.last_sequence
 
 
 def _api_errors(cluster: Cluster, account: str) -> int | None:

@@ -8,30 +8,43 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.formats.nats.known_errors import KnownError, known_error
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.lookup import reported_consumers
-from symphony_doctor.model.subjects import overlap
-from symphony_doctor.probe.client import Client, StepError
+from symphony_doctor.model.subjects import overlap, own_subjects
+from symphony_doctor.probe.client import Client, Message, StepError
 from symphony_doctor.sources.nats.connection import OWN_NAME
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.nats.own_users import USER_INFO
 from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.inquiry import NO_USER, Inquiry
+from symphony_doctor.why.operations import Operation, possible_operations
 from symphony_doctor.why.pull_counts import Counters, counted_pulls, read_counters, unreceived
 from symphony_doctor.why.pull_watch import PULLS, StreamWatch, requests_about
 from symphony_doctor.why.responses import Event, Listened, LiveEvidence, Response, answered, parsed
+from symphony_doctor.why.settings.table import kinds_that_cause
+from symphony_doctor.why.stream_reader import headers_in
+from symphony_doctor.why.write_watch import INBOXES, WriteWatch, needed_subjects
 
 _ADVISORIES: Final = "$JS.EVENT.ADVISORY.>"
 """Advisories have no reply subject, so a further subscriber changes nothing for others."""
 _LOSSES: Final = ("max_deliver", "terminated", "quorum_lost")
 _CHANGES: Final = ("consumer_action", "stream_action", "leader_elected")
 _MAX_ADVISORIES: Final = 10_000
+_MAX_DECLARATIONS: Final = 200
 _DENIED: Final = Missing.of(Reason.NOT_ALLOWED, "subscription to advisories")
 _NO_ROOM: Final = Missing.of(Reason.NOT_READ, "listening", "would take the last connection that the account may have")
+
+
+class _Sender(Struct, frozen=True):
+    """The connection that has sent a request to the JetStream API, as the server describes it."""
+
+    acc: str = ""
+    kind: str = ""
 
 
 class _Advisories:
@@ -45,8 +58,8 @@ class _Advisories:
         """the reason why some may have been missed"""
         self.has_changes = False
         """a stream or a consumer was created or deleted, or has elected a leader"""
-        self.watch: StreamWatch | None = None
-        """the watcher of a stream's pulls, which learns of new and deleted consumers from the advisories"""
+        self.watches: list[StreamWatch | WriteWatch] = []
+        """the watchers of a stream's pulls and writes, which learn of new and deleted consumers from the advisories"""
 
     async def subscribe(self, client: Client) -> None:
         """Subscribe to the advisories if the user may. Set ``lacking`` if its permissions can hide some of them."""
@@ -65,18 +78,18 @@ class _Advisories:
             )
         await client.listen(_ADVISORIES, self._receive)
 
-    def _receive(self, data: bytes, _reply: str) -> None:
-        """Pass an advisory to the watch of the pulls, and keep it if it reports an error, a loss or a deletion.
+    def _receive(self, message: Message) -> None:
+        """Pass an advisory to the watches, and keep it if it reports an error, a loss or a deletion.
 
         Advisories about the doctor's own requests are ignored. Of an API response, only the error text is kept.
         """
-        event = parsed(data, Event) or Event()
+        event = parsed(message.data, Event) or Event()
         if event.client.name.startswith(OWN_NAME):
             return
         if event.type.endswith(_CHANGES):
             self.has_changes = True
-        if self.watch is not None:
-            self.watch.notice(event)
+        for watch in self.watches:
+            watch.notice(event)
         response = parsed(event.response, Response) or Response()
         error = response.error
         if not (error or event.type.endswith(_LOSSES) or event.action == "delete"):
@@ -101,14 +114,15 @@ async def listen_to(
     """
     listened = Listened(seconds, before=inquiry.cluster)
     inquiry.live.listened = listened
-    await inquiry.log_in_to_system(seconds)
+    await inquiry.log_in_to_system(seconds, subscribe=_declaration_subjects(complaint.stream))
+    await _watch_declarations(inquiry, complaint, listened)
     client = await _log_in(inquiry, complaint, given, seconds)
     start_counters = await _read_counters_twice(inquiry, complaint.account)
     if isinstance(client, Missing):
         inquiry.live.advisories = client
         are_consumers_unchanged = False
         hint = " Use --as CREDS." if client == NO_USER else ""
-        announce(f"{_invitation(seconds)}\nWithout a login, the requests of the account are not seen.{hint}")
+        announce(f"{_invitation(seconds)}\nWithout a login, its writes, pulls and errors are not seen.{hint}")
         # the logs and the closed connections record an attempt too
         await asyncio.sleep(seconds)
     else:
@@ -126,6 +140,35 @@ async def listen_to(
             (outer_start, outer_end), (inner_start, inner_end), is_steady=are_consumers_unchanged
         )
     await _find_receivers(inquiry, complaint.account, listened)
+
+
+def _declaration_subjects(stream: str) -> tuple[str, ...]:
+    """Return the subjects of the requests that create or update a stream or its consumers."""
+    if not stream:
+        return ()
+    requests = (f"STREAM.CREATE.{stream}", f"STREAM.UPDATE.{stream}", f"CONSUMER.DURABLE.CREATE.{stream}.*")
+    return tuple(
+        f"$JS.API.{request}" for request in (*requests, f"CONSUMER.CREATE.{stream}", f"CONSUMER.CREATE.{stream}.>")
+    )
+
+
+async def _watch_declarations(inquiry: Inquiry, complaint: Complaint, listened: Listened) -> None:
+    """Subscribe to the declarations of a stream in the system account, through which all API requests pass.
+
+    The servers subscribe to these too, so a further subscriber changes nothing for clients.
+    """
+
+    def keep(message: Message) -> None:
+        sender = parsed(headers_in(message.headers).get("Nats-Request-Info", ""), _Sender) or _Sender()
+        # a server requests the consumers of mirrors itself
+        if sender.acc == complaint.account and sender.kind in {"", "Client"}:
+            listened.declarations.append(Event(subject=message.subject, request=message.data.decode(errors="replace")))
+
+    client = inquiry.system_client
+    for subject in _declaration_subjects(complaint.stream):
+        if client is not None and client.permissions.subscribe.permits(subject):
+            with suppress(StepError):
+                await client.listen(subject, keep, _MAX_DECLARATIONS)
 
 
 async def _read_counters_twice(inquiry: Inquiry, account: str) -> tuple[Counters, Counters] | None:
@@ -149,18 +192,25 @@ def _invitation(seconds: float) -> str:
 async def _listen_as(
     client: Client, complaint: Complaint, listened: Listened, announce: Callable[[str], None]
 ) -> _Advisories:
-    """Collect advisories and watch pulls, then close the client. The full time passes even if the connection fails.
+    """Collect advisories, and watch pulls and writes. The full time passes even if the connection fails.
 
-    The pulls are recorded in ``listened``. ``announce`` prints the invitation to try again, once all is subscribed.
+    The pulls and writes are recorded in ``listened``. ``announce`` prints the invitation to try again, once all is
+    subscribed. The client is closed at the end.
     """
     advisories = _Advisories()
     watch = StreamWatch(client, complaint.stream, complaint.consumer, listened) if complaint.stream else None
-    advisories.watch = watch
+    writes = _write_watch(client, complaint, listened)
+    advisories.watches = [watcher for watcher in (watch, writes) if watcher is not None]
+    writing: asyncio.Task[None] | None = None
     try:
         with suppress(StepError):
             await advisories.subscribe(client)
         if watch is not None:
             await watch.start()
+        if writes is not None:
+            started = asyncio.Event()
+            writing = asyncio.create_task(writes.run(started))
+            await started.wait()
         announce(_invitation(listened.seconds))
         end = time.monotonic() + listened.seconds
         try:
@@ -175,11 +225,28 @@ async def _listen_as(
             await asyncio.sleep(end - time.monotonic())
         if watch is not None:
             await watch.stop()
+        if writes is not None and writing is not None:
+            writes.stop()
+            await writing
     finally:
+        if writing is not None:
+            writing.cancel()
         if watch is not None:
             watch.cancel()
         await client.close()
     return advisories
+
+
+def _write_watch(client: Client, complaint: Complaint, listened: Listened) -> WriteWatch | None:
+    """Return a watch of the writes, if the complaint can be about a write to a stream that exists."""
+    cluster = listened.before
+    may_write = Operation.WRITE in possible_operations(complaint, known_error(complaint.error) or KnownError())
+    if not may_write or cluster.stream(complaint.account, complaint.stream) is None:
+        return None
+    account = cluster.account(complaint.account)
+    shares = account.token.shares if account else None
+    imports_pulls = shares is None or any(share.account and overlap(share.subject, f"{PULLS}.>") for share in shares)
+    return WriteWatch(client, complaint, listened, imports_pulls=imports_pulls)
 
 
 async def _log_in(
@@ -191,11 +258,12 @@ async def _log_in(
     never taken.
     """
     publish = [USER_INFO]
+    subscribe = [_ADVISORIES, f"{PULLS}.>"]
     if complaint.stream:
-        publish += requests_about(complaint.stream)
-    own_user = await inquiry.user_of(
-        complaint.account, publish, subscribe=(_ADVISORIES, f"{PULLS}.>"), extra_seconds=seconds
-    )
+        publish += (*requests_about(complaint.stream), *needed_subjects(complaint.stream))
+    if stream := inquiry.cluster.stream(complaint.account, complaint.stream):
+        subscribe += (INBOXES, *own_subjects(stream.config))
+    own_user = await inquiry.user_of(complaint.account, publish, subscribe, extra_seconds=seconds)
     user = own_user or given
     if user is None:
         return NO_USER
@@ -272,9 +340,8 @@ def with_refusal(complaint: Complaint, live: LiveEvidence) -> Complaint:
     # another error does not fit if working clients get it too, or if the user publishes, which causes no advisory
     if is_other_error and (known_error_by_text[refusal.error].is_routine or is_publish):
         return complaint
-    # the user's error stays if it already blames a setting (``needs``)
-    names_server_rule = user_error is not None and user_error.needs
-    if not names_server_rule:
+    # the user's error stays if it already blames a setting
+    if user_error is None or user_error.is_transient or not kinds_that_cause(complaint.error):
         complaint = replace(complaint, error=refusal.error)
     return complaint.with_names_in(refusal.subject)
 

@@ -17,7 +17,7 @@ import msgspec
 from msgspec import Struct
 
 from symphony_doctor.model.evidence import Missing, Reason
-from symphony_doctor.probe.client import NO_RESPONDERS, Client, StepError
+from symphony_doctor.probe.client import NO_RESPONDERS, Client, Message, StepError
 from symphony_doctor.why.pull_rules import pull_in, refusal_of
 from symphony_doctor.why.responses import ConsumerState, Event, Listened, PullRefusal, WatchedConsumer, parsed
 
@@ -275,10 +275,11 @@ class _ConsumerWatch:
             watched.was_full = True
         watched.state = state
 
-    def _receive(self, body: bytes, reply: str) -> None:
+    def _receive(self, message: Message) -> None:
         """Count a pull. Record the rule by which the server refuses it, or else its max_bytes."""
         watched = self._watched
-        pull = pull_in(body)
+        reply = message.reply
+        pull = pull_in(message.data)
         watched.pulls += 1
         if watched.pulls == _MAX_PULLS:
             self._record_gap(Missing.of(Reason.NOT_READ, "further pulls", "were not compared"))

@@ -21,7 +21,7 @@ from symphony_doctor.reports.text.recap import ROWS
 from symphony_doctor.reports.text.screen import ReportPage
 from symphony_doctor.why.answer import Answer, Link
 from symphony_doctor.why.complaint import Complaint
-from symphony_doctor.why.context import LinkState
+from symphony_doctor.why.context import LinkState, Note
 
 SCHEMA = "symphony-doctor/why/v1"
 _MARKS = {
@@ -29,7 +29,10 @@ _MARKS = {
     LinkState.FAILED: ("✗", "bold red"),
     LinkState.NOT_SEEN: ("\N{EN DASH}", "dim"),
 }
+_NO_FAULT_SEEN: Span = ("\N{MIDDLE DOT}", "green")
 _MAX_ADVISORIES = 3
+_MAX_OWNERS = 2
+_MAX_QUOTATIONS = 2
 
 
 class Result(Struct, frozen=True):
@@ -39,9 +42,7 @@ class Result(Struct, frozen=True):
     answer: Answer
     report: Report
     meaning: str
-    """the usual cause of the error with its remedy"""
-    settings: str
-    """the settings in effect that concern the error"""
+    """the usual cause of the error with its remedy; empty if the evidence contradicts it"""
     other_problems: int
     next_step: tuple[str, tuple[str, ...]]
     """a heading, and the command that collects more evidence; the command can be empty"""
@@ -49,11 +50,6 @@ class Result(Struct, frozen=True):
     """a sentence on a server that runs an old patch release"""
     user_file: str = ""
     """the credentials of ``--as``, if they were the only access to the servers"""
-
-    @property
-    def explanation(self) -> str:
-        """Return the meaning of the error, followed by the settings in effect that concern it."""
-        return f"{self.meaning} {self.settings}".strip()
 
 
 def to_document(result: Result) -> str:
@@ -70,7 +66,7 @@ def to_document(result: Result) -> str:
         "schema": SCHEMA,
         **{key: report[key] for key in ("doctor", "generated_at", "cluster", "access", "problems")},
         "request": asdict(result.complaint),
-        "meaning": result.explanation,
+        "meaning": result.meaning,
         "links": links,
         "failed_link": result.answer.failed,
         "findings": report["findings"],
@@ -86,17 +82,17 @@ def to_screen(result: Result, width: int, *, color: bool, verbose: bool) -> str:
     page = ReportPage(width)
     page.add((_headline(result.complaint, width), "bold"))
     conclusion = _conclusion(result, width, verbose=verbose)
-    link_lines = ReportPage(width)
-    for link in result.answer.links:
-        _add_link(link_lines, link, result.report, verbose=verbose)
-    if verbose or page.rows() + link_lines.rows() + conclusion.rows() <= ROWS:
-        page.extend(link_lines)
+    # while the screen is too long, drop the settings, then the notes of the links, and then the next step
+    for shows_settings in (True, False):
+        link_lines = ReportPage(width)
+        for link in result.answer.links:
+            _add_link(link_lines, link, result.report, verbose=verbose, shows_settings=shows_settings)
+        if verbose or page.rows() + link_lines.rows() + conclusion.rows() <= ROWS:
+            page.extend(link_lines)
+            break
     else:
         _add_links_by_state(page, result)
-    # while the screen is too long, drop the settings from the conclusion, and then the next step too
-    without_settings = replace(result, settings="")
-    without_next_step = replace(without_settings, next_step=("", ()))
-    for shorter in (without_settings, without_next_step):
+    for shorter in (result, replace(result, next_step=("", ()))):
         if not verbose and page.rows() + conclusion.rows() > ROWS:
             conclusion = _conclusion(shorter, width, verbose=False, is_short=True)
     page.extend(conclusion)
@@ -115,15 +111,15 @@ def _headline(complaint: Complaint, width: int) -> str:
 
 
 def _add_links_by_state(page: ReportPage, result: Result) -> None:
-    """Add the short form of the links: one line of names for each state. Only the advisories keep their notes."""
+    """Add the short form of the links: one line of names for each state. Advisories and warnings stay."""
     links = result.answer.links
     links_by_label = by_key((_label(link), link) for link in _judged(links))
     for label, group in links_by_label.items():
         names = ", ".join(link.name for link in group)
-        page.wrap([_MARKS[group[0].state], (f" {label}: {names}", "")], indent=2, hanging=2)
+        page.wrap([_mark_of_link(group[0]), (f" {label}: {names}", "")], indent=2, hanging=2)
     for link in links:
-        if link.name == "advisories":
-            _add_link(page, link, result.report, verbose=False)
+        if link.name == "advisories" or any(note.is_quotation for note in link.notes):
+            _add_link(page, link, result.report, verbose=False, shows_settings=False)
 
 
 def embedded(screen: str, format_: str) -> str:
@@ -145,7 +141,7 @@ def _judged(links: tuple[Link, ...]) -> list[Link]:
 
 def _label(link: Link) -> str:
     """Return the state of a link as the screen names it."""
-    return "partly seen" if link.is_partly_seen else link.state
+    return "no fault seen" if link.shows_no_fault else link.state
 
 
 class _Line(Struct, frozen=True):
@@ -154,33 +150,52 @@ class _Line(Struct, frozen=True):
     state: LinkState
     is_cause: bool
     text: str
+    is_listing: bool
+    is_quotation: bool
+    is_unchecked: bool
 
 
-def _add_link(page: ReportPage, link: Link, report: Report, *, verbose: bool) -> None:
-    """Add the notes of a link: all if ``verbose``, otherwise the first, or the first few of the advisories.
+def _add_link(page: ReportPage, link: Link, report: Report, *, verbose: bool, shows_settings: bool) -> None:
+    """Add the notes of a link: all if ``verbose``, otherwise the first, and a few of its settings and quotations.
 
-    Equal notes of several nodes share a line. Unless ``verbose``, a line is cut to one row, or two for an advisory.
+    Equal notes of several nodes share a line. Unless ``verbose``, a line is cut to one row, or two for an advisory, a
+    quotation or a read.
     """
     is_advisories = link.name == "advisories"
     # the causes among the advisories repeat other notes
     notes = [note for note in link.notes if not (is_advisories and note.cause)]
-    nodes_by_line = by_key((_Line(note.state, bool(note.cause), note.text), note.node) for note in notes)
+    nodes_by_line = by_key((_line_of(note), note.node) for note in notes)
     lines = list(nodes_by_line)
     if not verbose:
-        max_lines = _MAX_ADVISORIES if is_advisories else 1
-        lines = lines[:max_lines]
+        lines = _main_lines(lines, _MAX_ADVISORIES if is_advisories else 1, shows_settings=shows_settings)
     for index, line in enumerate(lines):
         text = one_line(_node_prefix(nodes_by_line[line], report) + line.text)
         if not verbose:
-            is_plain_evidence = line.state is LinkState.PASSED and not line.is_cause
-            if is_plain_evidence and link.is_partly_seen and not is_advisories:
-                text = f"partly seen; {text}"
-            max_rows = 2 if is_advisories else 1
-            # the indent, the mark and the name of the link take 15 columns
-            text = cut(text, (page.width - 15) * max_rows)
+            max_rows = 2 if is_advisories or line.is_quotation or link.name == "read" else 1
+            # the indent, the mark and the name of the link take 15 columns, and wrapping leaves some unused
+            text = cut(text, (page.width - 15) * max_rows - 10 * (max_rows - 1))
         mark = _mark(line, link, stands_for_link=is_advisories or not verbose)
+        if index and (line.is_listing or line.is_quotation):
+            mark = (" ", "")
         heading = link.name if index == 0 else ""
         page.wrap([mark, (f" {heading:<11}", ""), (text, "")], indent=2, hanging=13)
+
+
+def _line_of(note: Note) -> _Line:
+    is_listing = note.is_setting and note.cause is None
+    return _Line(note.state, bool(note.cause), note.text, is_listing, note.is_quotation, note.is_unchecked)
+
+
+def _main_lines(lines: list[_Line], count: int, *, shows_settings: bool) -> list[_Line]:
+    """Return the first ``count`` lines of a link, followed by its first quotations and settings."""
+    quotations = [line for line in lines if line.is_quotation][:_MAX_QUOTATIONS]
+    # a setting that is the cause is not listed again
+    has_cause = lines[0].is_cause
+    listings = [line for line in lines if line.is_listing and shows_settings and not has_cause][:_MAX_OWNERS]
+    first = [line for line in lines if not (line.is_quotation or line.is_listing)][:count]
+    if quotations or listings:
+        first = [line for line in first if not line.is_unchecked]
+    return [*first, *quotations, *listings]
 
 
 def _node_prefix(node_names: list[str], report: Report) -> str:
@@ -202,7 +217,11 @@ def _mark(line: _Line, link: Link, *, stands_for_link: bool) -> Span:
         return _MARKS[line.state]
     if line.is_cause:
         return "?", "bold yellow"
-    return _MARKS[link.state if stands_for_link else line.state]
+    return _mark_of_link(link) if stands_for_link or link.shows_no_fault else _MARKS[line.state]
+
+
+def _mark_of_link(link: Link) -> Span:
+    return _NO_FAULT_SEEN if link.shows_no_fault else _MARKS[link.state]
 
 
 def _conclusion(result: Result, width: int, *, verbose: bool, is_short: bool = False) -> ReportPage:
@@ -229,6 +248,8 @@ def _conclusion(result: Result, width: int, *, verbose: bool, is_short: bool = F
         run = doctor_command("run", "--creds", result.user_file) if result.user_file else doctor_command("run")
         page.wrap([(f"{run} reports {plural(result.other_problems, 'other problem')}.", "yellow")])
     if result.answer.failed:
+        if result.answer.asks_to_listen:
+            _add_next_step(page, result)
         page.wrap([(f"The first link that fails: {result.answer.failed}.", "bold red")])
     else:
         _add_hints(page, result)
@@ -258,10 +279,15 @@ def _with_first_repair(problem: Problem, *, is_short: bool) -> Problem:
 
 def _add_hints(page: ReportPage, result: Result) -> None:
     """Add the meaning of the error, a hint on an old release, and the command that collects more evidence."""
-    if result.explanation:
-        page.wrap([(one_line(result.explanation), "")], hanging=2)
+    # a setting that was seen is a better explanation than the usual cause
+    if result.meaning and not result.answer.blames_setting:
+        page.wrap([(one_line(result.meaning), "")], hanging=2)
     if result.old_release:
         page.wrap([(result.old_release, "yellow")])
+    _add_next_step(page, result)
+
+
+def _add_next_step(page: ReportPage, result: Result) -> None:
     heading, command = result.next_step
     if command:
         page.add((f"{heading}:", ""))
@@ -272,7 +298,7 @@ def _open_verdict(answer: Answer, *, has_possible_cause: bool) -> str:
     """Return the last line of an answer in which no link fails. It lists the links by their state."""
     verdict = "The cause above is possible, but not proven." if has_possible_cause else "No cause found."
     names_by_label = by_key((_label(link), link.name) for link in _judged(answer.links))
-    headings = {"passed": "Ruled out", "partly seen": "Partly seen", "not seen": "Not seen"}
+    headings = {"passed": "Ruled out", "no fault seen": "No fault seen", "not seen": "Not seen"}
     for label, heading in headings.items():
         if label in names_by_label:
             verdict += f" {heading}: {', '.join(names_by_label[label])}."

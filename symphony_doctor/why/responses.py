@@ -25,6 +25,9 @@ CLIENT: Final = 0
 ROUTE: Final = 1
 """The ``kind`` of a connection in a message trace."""
 
+REFUSED_LOGIN: Final = "Authentication Failure"
+"""The ``reason`` of a closed connection."""
+
 
 class Share(Struct, frozen=True):
     """An import, an export, or the destination of a subject mapping."""
@@ -35,7 +38,21 @@ class Share(Struct, frozen=True):
     local_subject: str = ""
     to: str = ""
     invalid: bool = False
+    token: str = ""
+    token_req: bool = False
+    revocations: dict[str, int] | None = None
+    account_token_position: int = 0
+    response_type: str = ""
     response_threshold: int = 0
+    weight: int = 0
+    cluster: str = ""
+
+    @property
+    def remote(self) -> str:
+        """Return the subject pattern of an import in the exporting account."""
+        # old JWTs have the exporter's subject of a service in ``to``
+        is_old_form = self.to and self.type == "service" and not self.local_subject
+        return self.to if is_old_form else self.subject
 
     @property
     def local(self) -> str:
@@ -82,8 +99,10 @@ class Peer(Struct, frozen=True):
     host: str = ""
     jwt: str = ""
     in_msgs: int = 0
+    out_msgs: int = 0
     subscriptions: int = 0
     reason: str = ""
+    start: Time | None = None
     stop: Time | None = None
 
     @property
@@ -98,6 +117,7 @@ class ConsumerState(Struct, frozen=True):
     """A consumer with its configuration."""
 
     name: str
+    created: Time | None = None
     config: dict[str, Any] = {}
     cluster: dict[str, Any] = {}
     delivered: dict[str, Any] = {}
@@ -125,6 +145,10 @@ class AccountLimits(Struct, frozen=True):
     max_storage: int = -1
     max_streams: int = -1
     max_consumers: int = -1
+    max_ack_pending: int = -1
+    memory_max_stream_bytes: int = -1
+    storage_max_stream_bytes: int = -1
+    max_bytes_required: bool = False
 
 
 class AccountUsage(Struct, frozen=True):
@@ -133,6 +157,7 @@ class AccountUsage(Struct, frozen=True):
     limits: AccountLimits = AccountLimits()
     memory: int = 0
     storage: int = 0
+    consumers: int = 0
     tiers: dict[str, AccountUsage] = {}
     error: dict[str, Any] = {}
 
@@ -165,6 +190,7 @@ class Response(Struct, frozen=True):
     name: str = ""
     total: int = 0
     hops: int = 0
+    config: dict[str, Any] = {}
     events: tuple[Event, ...] = ()
     account_detail: AccountState = AccountState()
     subscriptions_list: tuple[Subscription, ...] = ()
@@ -214,6 +240,34 @@ class WatchedConsumer(Struct):
     """as many pulls have waited as max_waiting allows"""
 
 
+class Write(Struct):
+    """A message that a client has sent to the stream during `--listen`, without its payload."""
+
+    subject: str
+    headers: dict[str, str]
+    """those that a server obeys"""
+    response: str = ""
+    """``STORED``, ``DUPLICATE`` or an error; empty if the response was not seen"""
+
+
+STORED: Final = "stored"
+DUPLICATE: Final = "duplicate"
+
+
+class Read(Struct, frozen=True):
+    """A read that the doctor has sent as a client library does, with a description of the server's response."""
+
+    subject: str
+    response: str | Missing
+    is_refused: bool = False
+    is_not_found: bool = False
+
+    @property
+    def has_succeeded(self) -> bool:
+        """Tell whether the server has returned a result."""
+        return isinstance(self.response, str) and not (self.is_refused or self.is_not_found)
+
+
 class Listened(Struct):
     """The evidence of `--listen` besides the advisories."""
 
@@ -229,6 +283,11 @@ class Listened(Struct):
     """the least number of pulls and direct gets in the account that no consumer or stream has received"""
     has_own_errors: bool = False
     """a request of the doctor may be among the API errors of the account"""
+    declarations: list[Event] = []
+    """the requests for the stream or for its consumers that the system account has seen, without their responses"""
+    writes: list[Write] = []
+    writes_lacking: Missing | None = None
+    """the reason why writes, or the responses to them, were not watched"""
 
 
 class LiveEvidence(Struct):
@@ -238,7 +297,7 @@ class LiveEvidence(Struct):
     accounts: dict[str, ByNode] = {}
     """the ACCOUNTZ responses, by account key"""
     claims: dict[str, dict[str, Any]] = {}
-    """the ``nats`` section of the JWT of each account that the request passes"""
+    """the ``nats`` section of the JWT of each account that the request passes, with its ``exp`` and ``nbf``"""
     user: Jwt | None = None
     """the user of ``--as``"""
     permissions: Permissions | None = None
@@ -251,11 +310,16 @@ class LiveEvidence(Struct):
     """subscriptions to any subject in the last account that the request reaches"""
     clients: ByNode = {}
     """the open connections of the account"""
+    exporter_clients: ByNode = {}
+    """the open connections of the last account that the request reaches, if it has no subscriber there"""
     closed: ByNode = {}
     """the last closed connections of all accounts"""
     readers: ByNode = {}
     """the clients of the push consumer"""
     consumers: Evidence[list[ConsumerState]] | None = None
+    stream_config: dict[str, Any] | None = None
+    """the whole configuration of the stream, which a declaration is compared with"""
+    reads: list[Read] = []
     usage: Evidence[AccountUsage] | None = None
     traces: dict[str, Evidence[list[Event]]] = {}
     """the steps of a traced message, by the node through which it was sent"""
@@ -265,6 +329,8 @@ class LiveEvidence(Struct):
     contents: Contents | Missing | None = None
     log_lines: dict[str, list[str]] | None = None
     """the lines with the error, by node; ``None`` if the logs were not searched"""
+    warnings: dict[str, list[str]] = {}
+    """the recent warnings and errors in the log of each node, masked"""
 
     def declared(self, account: str) -> AccountState | None:
         """Return the imports, exports and mappings in the JWT of an account; ``None`` if they are unknown."""

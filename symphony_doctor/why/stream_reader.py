@@ -155,7 +155,7 @@ class StreamReader:
         if isinstance(revision, Missing):
             return revision
         sequence = revision.value.sequence if revision.value else 0
-        stream = _headers(reply.headers, prefer_last=True).get("Nats-Stream", "")
+        stream = headers_in(reply.headers, prefer_last=True).get("Nats-Stream", "")
         return Seen(DirectRead(sequence, responder_in(reports), stream), request)
 
     def _direct_request(self, subject: str) -> tuple[str, Mapping[str, object] | None]:
@@ -215,7 +215,7 @@ def _direct_revision(request: str, reply: Message | Missing) -> Evidence[Revisio
         return reply
     if reply.status == _NOT_FOUND:
         return Seen(None, request)
-    headers = _headers(reply.headers, prefer_last=True)
+    headers = headers_in(reply.headers, prefer_last=True)
     with suppress(KeyError, msgspec.ValidationError):
         fields = {
             "subject": headers["Nats-Subject"],
@@ -227,7 +227,7 @@ def _direct_revision(request: str, reply: Message | Missing) -> Evidence[Revisio
     return _unexpected(request, reply)
 
 
-def _headers(block: bytes, *, prefer_last: bool = False) -> dict[str, str]:
+def headers_in(block: bytes, *, prefer_last: bool = False) -> dict[str, str]:
     """Parse a header block. A repeated header gets its first value, which is the one that the server obeys.
 
     With ``prefer_last`` it gets its last value, which is the one that a direct get has added.
@@ -243,7 +243,7 @@ def _headers(block: bytes, *, prefer_last: bool = False) -> dict[str, str]:
 
 def _revision(message: _StoredMessage) -> Revision:
     """Return the metadata of a stored message, from its headers and, for an object, from its description."""
-    headers = _headers(message.hdrs)
+    headers = headers_in(message.hdrs)
     operation = _OPERATIONS.get(headers.get("KV-Operation", ""), Operation.WRITTEN)
     # the reason in a marker of the server overrides the operation of a client
     operation = _MARKER_REASONS.get(headers.get("Nats-Marker-Reason", ""), operation)

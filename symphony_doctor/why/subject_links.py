@@ -21,6 +21,7 @@ from symphony_doctor.why.context import (
     unseen,
 )
 from symphony_doctor.why.existence import gaps_in_streams, unanswered_streams
+from symphony_doctor.why.permission_link import denying_setting
 from symphony_doctor.why.responses import (
     CLIENT,
     ROUTE,
@@ -34,6 +35,7 @@ from symphony_doctor.why.responses import (
     clients_in,
     subscriptions_in,
 )
+from symphony_doctor.why.sharing import imports_for, judge_imports, nearest_import
 from symphony_doctor.why.users import permissions_in, rights_of, user_in
 
 DOMAIN_FIX = "Check that a server has this jetstream.domain, or remove the domain from the client"
@@ -60,7 +62,7 @@ def import_link(context: RequestContext) -> Iterator[Note]:
     for account, subject in path:
         if not account:
             continue
-        if notes := list(imports_of(context, account, subject)):
+        if notes := list(judge_imports(context, account, subject)):
             yield from notes
         elif account == complaint.account:
             yield from _not_imported(context, complaint.subject)
@@ -80,67 +82,14 @@ def _not_imported(context: RequestContext, subject: str) -> Iterator[Note]:
                 f"{account_name} imports {declared_import.subject} "
                 f"from {context.account_name(declared_import.account)} as {declared_import.local}"
             )
-            yield failed(title, f"Use {declared_import.local}", is_sure=has_no_subscriber)
+            detail = nearest_import(context, context.complaint.account, subject, declared_import.type)
+            yield failed(title, f"Use {declared_import.local}", detail, is_sure=has_no_subscriber)
     yield Note(f"{account_name} has no import of {subject}" if subject else f"{account_name} has no import")
 
 
 def _is_proven_unsubscribed(hop: Hop) -> bool:
     """Tell whether all servers have responded, and none has a subscription to the subject of a hop."""
     return not subscriptions_in(hop.subscriptions) and not gaps(hop.subscriptions.items())
-
-
-def imports_of(context: RequestContext, account: str, subject: str, kind: str = "") -> Iterator[Note]:
-    """Compare the declared imports of a subject with those in effect. Yield nothing if none is declared.
-
-    ``kind`` is ``service`` or ``stream``, or empty for both.
-    """
-    declared = context.live.declared(account)
-    if declared is None:
-        # shown as "no JWT of ... was read"; if the servers were not asked at all, the reason for that is shown
-        yield unseen(
-            f"JWT of {context.account_name(account)} was read" if context.live.accounts else context.live.lacking
-        )
-        return
-    for share in declared.imports:
-        if overlap(share.local, subject) and kind in {"", share.type}:
-            yield from _judge_import(context, account, share, declared.imports)
-
-
-def _judge_import(
-    context: RequestContext, account: str, declared_import: Share, all_imports: tuple[Share, ...]
-) -> Iterator[Note]:
-    """Yield for each server that has loaded an account whether one of its declared imports is in effect.
-
-    ``all_imports`` are all that the account's JWT declares.
-    """
-    state_by_node = context.live.in_effect(account)
-    if account_gaps := gaps(context.live.accounts[account].items()):
-        yield from account_gaps
-    elif not state_by_node:
-        yield unseen("server has the account in use")
-    exporter = context.account_name(declared_import.account)
-    label = f"{declared_import.type} import of {declared_import.local} from {exporter}"
-    for node, state in state_by_node.items():
-        if _is_in_effect(declared_import, state):
-            yield Note(f"the {label} is in effect", node)
-            continue
-        broken_imports = [other for other in all_imports if not _is_in_effect(other, state)]
-        # the check AC011 describes only one broken import of an account, so with several it may be about another
-        if len(broken_imports) == 1:
-            yield from context.finding_notes("AC011", about=Complaint(account=account))
-        yield from context.finding_notes("AC011", about=Complaint(account=declared_import.account), is_sure=False)
-        fix = f"Export this {declared_import.type} from {exporter}. A private export needs an activation token"
-        yield failed(f"The {label} is not in effect for {context.account_name(account)}", fix, node=node)
-
-
-def _is_in_effect(declared: Share, state: AccountState) -> bool:
-    """Tell whether a server has a valid import that matches one in the account's JWT."""
-    for active in state.imports:
-        if active.invalid or (active.account, active.type) != (declared.account, declared.type):
-            continue
-        if overlap(active.local, declared.local) or active.subject == declared.subject:
-            return True
-    return False
 
 
 def subscriber_link(context: RequestContext) -> Iterator[Note]:
@@ -253,7 +202,7 @@ def _no_receiver(context: RequestContext, subscription_gaps: list[Note], *, is_t
     """
     if not is_traced and subscription_gaps:
         yield from subscription_gaps
-    elif not is_traced and _has_leaf_nodes_or_gateways(context):
+    elif not is_traced and any(can_leave_cluster(context, hop.account) for hop in context.live.hops):
         yield unseen("subscriber in this cluster; leaf nodes and gateways are not examined")
     elif unanswered := unanswered_streams(context):
         yield unseen(f"response from {first_few(unanswered, 3)}, which may take the subject")
@@ -261,11 +210,10 @@ def _no_receiver(context: RequestContext, subscription_gaps: list[Note], *, is_t
         yield _unserved(context, context.live.hops[-1], is_sure=True)
 
 
-def _has_leaf_nodes_or_gateways(context: RequestContext) -> bool:
-    """Tell whether the request can leave this cluster."""
-    for hop in context.live.hops:
-        if any(state.leafnode_connections for state in context.live.in_effect(hop.account).values()):
-            return True
+def can_leave_cluster(context: RequestContext, account: str) -> bool:
+    """Tell whether a message of an account can leave this cluster, through a leaf node or a gateway."""
+    if any(state.leafnode_connections for state in context.live.in_effect(account).values()):
+        return True
     return any(isinstance(node.server, Seen) and node.server.value.gateways for node in context.cluster.nodes)
 
 
@@ -343,26 +291,26 @@ def _receiving_clients(context: RequestContext, hop: Hop) -> Iterator[Note]:
 def _reply_faults(context: RequestContext, hop: Hop, peer: Peer, subscription: Subscription) -> Iterator[Note]:
     """Yield the signs that ``peer``, a subscriber in the account of ``hop``, does not respond.
 
-    They are an export that drops late replies, no permission to reply, or messages received and none sent. They matter
-    only for a request to a service, which is assumed if the complaint has an error and no stream.
+    They are no permission to reply, or messages received and none sent. They matter only for a request to a service,
+    which is assumed if the complaint has an error and no stream.
     """
     if context.complaint.stream or not context.complaint.error:
         return
     is_imported = hop.account != context.complaint.account
-    if is_imported:
-        exporter = context.live.declared(hop.account) or AccountState()
-        for export in exporter.exports:
-            if export.response_threshold and overlap(export.subject, hop.subject):
-                title = f"The export of {export.subject} drops replies after {export.response_threshold / 1e9:g} s"
-                yield possible(title, "Raise its response_threshold, if the service can take longer")
     user = user_in(peer.jwt)
-    rights = rights_of(user, context.live.claims.get(hop.account, {})) if user else {}
+    claims = context.live.claims.get(hop.account, {})
+    rights = rights_of(user, claims) if user else {}
     permissions = permissions_in(rights)
     reply_prefix = "_R_" if is_imported else "_INBOX"
     # the claim "resp" allows replies regardless of the publish permissions
-    if permissions and not rights.get("resp") and not permissions.publish.permits(f"{reply_prefix}.x.x"):
+    reply = f"{reply_prefix}.x.x"
+    if user and permissions and rights.get("resp") is None and not permissions.publish.permits(reply):
         fix = "Allow responses in the permissions of its user (`nsc edit user --allow-pub-response`)"
-        yield possible(f"The subscriber {peer.label} may not publish replies to {reply_prefix}.>", fix)
+        yield possible(
+            f"The subscriber {peer.label} may not publish replies to {reply_prefix}.>",
+            fix,
+            denying_setting(context, user, "publish", reply),
+        )
     elif subscription.msgs and not peer.in_msgs:
         detail = f"It has received {plural(subscription.msgs, 'message')} on {subscription.subject}, and sent none."
         fix = "Check that the service runs and replies. A client that only listens turns 'no responders' into a timeout"
@@ -401,17 +349,26 @@ def _unserved(context: RequestContext, hop: Hop, *, is_sure: bool) -> Note:
     # a single hop means that no service import forwards the request
     if stream_imports and len(context.live.hops) == 1:
         exporter = context.account_name(stream_imports[0].account)
-        detail = f"It is a stream import, which only carries messages from {exporter} to here."
+        detail = f"Its import has type = stream, which only carries messages from {exporter} to here."
         return failed(title, "Start the subscriber. For requests, export and import a service instead", detail)
     # the API of a JetStream domain: $JS.DOMAIN.API
     if re.match(r"\$JS\.[^.]+\.API\.", hop.subject):
         return failed(title, DOMAIN_FIX)
+    import_words = nearest_import(context, complaint.account, complaint.subject, "service")
     if accounts := first_few(_other_subscribing_accounts(context), 3):
         fix = "Connect with a user of that account, or export the subject there and import it here"
-        return failed(title, fix, f"It has a subscriber in account {accounts}, and no import leads there.")
+        detail = f"It has a subscriber in account {accounts}, and no import leads there. {import_words}"
+        return failed(title, fix, detail.strip())
     detail = nearest(hop.subject, _served_subjects(context, hop), min_similarity=0.4)
-    if hop.subject != complaint.subject:
-        detail = f"{context.account_name()} maps or imports {complaint.subject} to this subject. {detail}"
+    declared = context.live.declared(complaint.account) or AccountState()
+    if hop.account != complaint.account:
+        imports = imports_for(context, complaint.account, context.live.hops[0].subject, "service")
+        fields = f", by its account and its subject = {imports[0].subject}" if imports else ""
+        detail = f"An import of {context.account_name()} leads {complaint.subject} there{fields}. {detail}"
+    elif hop.subject != complaint.subject:
+        detail = f"{context.account_name()} maps {complaint.subject} to this subject. {detail}"
+    elif not complaint.stream and any(not share.subject.startswith("$") for share in declared.imports):
+        detail = f"{detail} {import_words}".strip()
     fix = "Correct the subject, start the service that responds, or add the subject to a stream"
     return failed(title, fix, detail, is_sure=is_sure)
 

@@ -8,17 +8,33 @@ from contextlib import suppress
 from typing import Any
 
 import msgspec
+from msgspec import Struct
 
 from symphony_doctor.formats.nats.jwt import Jwt, JwtError, decode
 from symphony_doctor.formats.nats.jwt_change import claims_of
-from symphony_doctor.formats.nats.permissions import Permissions
+from symphony_doctor.formats.nats.permissions import Permissions, Subjects
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.keys import operators_of
 from symphony_doctor.model.logins import login_fault
+from symphony_doctor.model.words import cut_middle, first_few
 from symphony_doctor.sources.node.tokens import token_of
 
-RESTRICTIONS = {"src": "from the addresses", "times": "at the times", "allowed_connection_types": "with"}
-"""The claims that restrict the logins of a user, each with its phrase in a message."""
+_NO_LIMITS = {"subs": -1, "payload": -1}
+"""The limits in the template of a scoped signing key that omits them. In a user's own JWT, they are 0."""
+
+_CLAIMS_OF_SCOPE = (
+    *("pub", "sub", "resp", "subs", "data", "payload", "src", "times", "times_location"),
+    *("bearer_token", "proxy_required", "allowed_connection_types"),
+)
+"""The claims that a user must leave to the template of its scoped signing key."""
+
+
+class Refusal(Struct, frozen=True):
+    """A reason why a server refuses a user. ``setting`` is a sentence that names the field and its owner."""
+
+    title: str
+    fix: str
+    setting: str = ""
 
 
 def user_in(text: str) -> Jwt | None:
@@ -34,16 +50,35 @@ def rights_of(user: Jwt, account_claims: Mapping[str, Any]) -> dict[str, Any]:
     The template of a scoped signing key replaces those in its JWT. A user without permissions gets the account's
     default permissions.
     """
-    for key in account_claims.get("signing_keys") or ():
-        is_scoped = isinstance(key, dict) and isinstance(key.get("template"), dict)
-        if is_scoped and key.get("key") == user.issuer:
-            return _filled_template(key["template"], user)
-    user_claims = dict(claims_of(user).get("nats") or {})
-    has_permissions = any(user_claims.get(claim) for claim in ("pub", "sub", "resp"))
+    template = _template_of(user, account_claims)
+    if template is None:
+        rights = dict(claims_of(user).get("nats") or {})
+    else:
+        rights = _NO_LIMITS | _filled_template(template, user)
     defaults = account_claims.get("default_permissions")
-    if isinstance(defaults, dict) and not has_permissions:
-        return user_claims | defaults
-    return user_claims
+    return rights | defaults if isinstance(defaults, dict) and not _has_permissions(rights) else rights
+
+
+def prefix_of_permissions(user: Jwt, account_claims: Mapping[str, Any]) -> str:
+    """Return the place of a user's permissions in the JWT of its account; empty if they are in its own."""
+    template = _template_of(user, account_claims)
+    if template is not None and _has_permissions(template):
+        return "signing_keys.template."
+    has_own = template is None and _has_permissions(claims_of(user).get("nats") or {})
+    return "" if has_own else "default_permissions."
+
+
+def _template_of(user: Jwt, account_claims: Mapping[str, Any]) -> dict[str, Any] | None:
+    """Return the template of the key that has signed a user, if that key is scoped."""
+    for key in account_claims.get("signing_keys") or ():
+        if isinstance(key, dict) and key.get("key") == user.issuer:
+            return dict(key.get("template") or {})
+    return None
+
+
+def _has_permissions(rights: Mapping[str, Any]) -> bool:
+    lists = [rules for rules in (rights.get("pub"), rights.get("sub")) if isinstance(rules, dict)]
+    return rights.get("resp") is not None or any(any(rules.values()) for rules in lists)
 
 
 def _filled_template(template: dict[str, Any], user: Jwt) -> dict[str, Any]:
@@ -59,29 +94,28 @@ def permissions_in(rights: Mapping[str, Any]) -> Permissions | None:
     if "{{" in str(subjects):
         return None
     try:
-        return msgspec.convert(subjects, Permissions)
+        permissions = msgspec.convert(subjects, Permissions)
     except msgspec.ValidationError:
         return None
+    # with "resp", a user may publish only replies and the subjects that it is allowed (validateResponsePermissions)
+    if rights.get("resp") is not None and not permissions.publish.allow:
+        return Permissions(Subjects(deny=(">",)), permissions.subscribe)
+    return permissions
 
 
-def refusal_reasons(
-    cluster: Cluster, user: Jwt, account_claims: Mapping[str, Any], now: float
-) -> Iterator[tuple[str, str]]:
-    """Yield reasons why a server has refused a user, each with its remedy. The first is the most certain."""
+def refusal_reasons(cluster: Cluster, user: Jwt, account_claims: Mapping[str, Any], now: float) -> Iterator[Refusal]:
+    """Yield reasons in the keys and the form of its JWT why a server has refused a user, the most certain first.
+
+    The table of settings has the claims that restrict a login.
+    """
     name = user.name or user.subject
-    yield from _validity_faults(cluster, user, name, now)
+    yield from _issuer_faults(cluster, user, name, now)
     yield from _signing_faults(cluster, user, name)
-    rights = rights_of(user, account_claims)
-    for subject in _invalid_subjects(rights):
+    for subject in _invalid_subjects(rights_of(user, account_claims)):
         fix = "Reissue the user. In a shell, put a subject that begins with $ in single quotation marks"
-        yield f"The permissions of user {name} have the invalid subject {subject[:100]!r}", fix
-    account_limits = account_claims.get("limits") or {}
-    if rights.get("bearer_token") and account_limits.get("disallow_bearer"):
-        yield f"User {name} has a bearer token, which its account forbids", "Reissue the user without bearer_token"
-    for key, phrase in RESTRICTIONS.items():
-        if rights.get(key):
-            yield f"User {name} may connect only {phrase} {rights[key]}", f"Check {key} in its JWT against the client"
-    yield f"The server refuses user {name}", "Check that the client signs with the seed of this JWT. Else reissue both"
+        yield Refusal(f"The permissions of user {name} have the invalid subject {subject[:100]!r}", fix)
+    fix = "Check that the client signs with the seed of this JWT. Else reissue both"
+    yield Refusal(f"The server refuses user {name}", fix)
 
 
 def _invalid_subjects(rights: Mapping[str, Any]) -> Iterator[str]:
@@ -94,45 +128,44 @@ def _invalid_subjects(rights: Mapping[str, Any]) -> Iterator[str]:
                 yield from (subject for subject in map(str, subjects) if "" in subject.split("."))
 
 
-def _validity_faults(cluster: Cluster, user: Jwt, user_name: str, now: float) -> Iterator[tuple[str, str]]:
-    """Yield a reason and a remedy if a user's JWT has an unknown issuer, is revoked, or is not valid at this time."""
+def _issuer_faults(cluster: Cluster, user: Jwt, user_name: str, now: float) -> Iterator[Refusal]:
+    """Yield a reason if a user's JWT has an unknown issuer, is revoked, or has expired."""
     token = token_of(user)
     account = cluster.account(token.account or "")
     # without issuer_account, the signing key is mistaken for the account, so look for the account that has this key
-    if account is None:
-        for signer in cluster.accounts:
-            if user.issuer in signer.token.signing_keys:
-                yield (
-                    f"A signing key signed user {user_name}, but its JWT lacks issuer_account",
-                    f"Set it to {signer.key}",
-                )
-                break
+    signers = [signer for signer in cluster.accounts if user.issuer in {signer.key, *signer.token.signing_keys}]
+    if signers and signers[0] is not account and user.issuer_account:
+        title = f"The JWT of user {user_name} has an issuer_account that has not signed it"
+        yield Refusal(title, f"Set it to {signers[0].key}")
+    elif signers and account is None:
+        title = f"A signing key signed user {user_name}, but its JWT lacks issuer_account"
+        yield Refusal(title, f"Set it to {signers[0].key}")
     is_expired = user.expires_at is not None and user.expires_at <= now
     # without the JWTs of the accounts, only an expiry can be proven
     fault = login_fault(cluster, token, now) if cluster.accounts or is_expired else None
-    if fault:
-        before_name, after_name, fix = fault
-        is_known_issuer = account is not None and user.issuer in {account.key, *account.token.signing_keys}
-        if not is_known_issuer and not is_expired:
-            fix += ". If the account or its key is new, push the account JWT instead (`nsc push`)"
-        yield f"{before_name}{user_name}{after_name}", fix
-    if (user.not_before or 0) > now:
-        yield f"The credentials of {user_name} are not valid yet", "Correct the clock of the issuer, and reissue them"
+    if not fault:
+        return
+    before_name, after_name, fix = fault
+    setting = ""
+    if account is not None and account.token.has_revoked(token):
+        setting = f"The revocations in the JWT of account {account.name} include this user."
+    elif not signers and not is_expired:
+        fix += ". If the account or its key is new, push the account JWT instead (`nsc push`)"
+        setting = f"The user's JWT has iss = {cut_middle(user.issuer)}, which no account has among its signing_keys."
+    yield Refusal(f"{before_name}{user_name}{after_name}", fix, setting)
 
 
-def _signing_faults(cluster: Cluster, user: Jwt, user_name: str) -> Iterator[tuple[str, str]]:
-    """Yield a reason and a remedy if the key that signed a user may not sign such a JWT."""
+def _signing_faults(cluster: Cluster, user: Jwt, user_name: str) -> Iterator[Refusal]:
+    """Yield a reason if the key that signed a user may not sign such a JWT."""
     token = token_of(user)
     account = cluster.account(token.account or "")
     claims = claims_of(user).get("nats") or {}
     is_scoped = account is not None and user.issuer in account.token.scoped_keys
-    if is_scoped and any(claims.get(claim) for claim in ("pub", "sub", "subs", "payload")):
-        yield (
-            f"User {user_name} has permissions or limits, which its scoped signing key forbids",
-            "Reissue it without them",
-        )
+    forbidden = [claim for claim in _CLAIMS_OF_SCOPE if claims.get(claim)]
+    if is_scoped and forbidden:
+        title = f"User {user_name} has permissions or limits, which its scoped signing key forbids"
+        setting = f"The account's signing_keys have a template for it, and the user has {first_few(forbidden, 4)}."
+        yield Refusal(title, "Reissue it without them", setting)
     if user.issuer == token.account and any(operator.strict_signing for operator in operators_of(cluster)):
-        yield (
-            f"The account key signed user {user_name}; the operator requires signing keys",
-            "Reissue it with a signing key",
-        )
+        title = f"The account key signed user {user_name}; the operator requires signing keys"
+        yield Refusal(title, "Reissue it with a signing key")

@@ -26,6 +26,7 @@ QUESTIONS: Final = {
     "key": "Does it have a value, and when does that expire?",
     "object": "Does it exist, with all its chunks?",
     "consumer": "Does it exist and deliver?",
+    "read": "What do the servers return for the reads of a client library?",
     "client": "Is it connected, or did a server disconnect it?",
     "servers": "Do nodes and routes work?",
 }
@@ -34,6 +35,7 @@ QUESTIONS: Final = {
 def _links_of(complaint: Complaint, error: KnownError) -> list[str]:
     """Return the links that can cause an error. Those about a key or an object apply only if one is named."""
     applies = {"copies": bool(complaint.entry), "key": bool(complaint.key), "object": bool(complaint.object)}
+    applies["read"] = complaint.has_bucket or bool(complaint.consumer)
     return [link for link in QUESTIONS if error.concerns(link) and applies.get(link, True)]
 
 

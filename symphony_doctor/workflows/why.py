@@ -27,39 +27,22 @@ from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.node_hosts import node_hosts
 from symphony_doctor.sources.request import Request
 from symphony_doctor.steps.render import Renderer
-from symphony_doctor.why.answer import answer_to
+from symphony_doctor.why.answer import Answer, answer_to
 from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.context import RequestContext
 from symphony_doctor.why.inquiry import Inquiry
 from symphony_doctor.why.listening import listen_to, with_refusal
 from symphony_doctor.why.log_search import search
+from symphony_doctor.why.log_warnings import read_warnings
 from symphony_doctor.why.patch_release import old_patch_release
 from symphony_doctor.why.report import Result
-from symphony_doctor.why.responses import LiveEvidence
-from symphony_doctor.why.settings import in_effect
+from symphony_doctor.why.responses import LiveEvidence, answered
 from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, surroundings_of, with_feasible_commands
 from symphony_doctor.workflows.gather import observe, until_stopped
 from symphony_doctor.workflows.next_command import with_next_command
 
 _ONE_ATTEMPT = tuple(Threshold(code, "least_attempts", 1, "why") for code in ("SV010", "SV011", "SV013"))
 """`run` waits for several refusals. Here a user has complained, so one is enough."""
-
-_STREAM_SETTINGS = (
-    "stream.retention",
-    "stream.storage",
-    "stream.max_*",
-    "stream.duplicate_window",
-    "stream.subject_transform.*",
-)
-_CONSUMER_SETTINGS = (
-    "consumer.filter*",
-    "consumer.deliver_*",
-    "consumer.ack_*",
-    "consumer.backoff",
-    "consumer.max_*",
-    "consumer.inactive*",
-)
-"""The settings that decide what a client gets if no link fails."""
 
 
 async def find_cause(
@@ -104,6 +87,8 @@ async def find_cause(
             live.log_lines = await asyncio.to_thread(
                 search, complaint.error, cluster, log_files, request.bundles, secrets.redact
             )
+        if not request.bundles and not report.is_interrupted:
+            live.warnings = await asyncio.to_thread(read_warnings, cluster, log_files, secrets.redact)
 
     complaint = _resolved(complaint, user, cluster)
     if request.network and not report.is_interrupted:
@@ -191,21 +176,24 @@ async def _result(context: RequestContext, request: Request, given: Complaint, u
     causes = [
         cause if cause.code else replace(cause, id=f"request-{number}") for number, cause in enumerate(answer.causes, 1)
     ]
-    if any(cause.code for cause in causes):
+    if answer.failed and causes[0].code:
         # plan before the report is reduced: all findings decide how `fix` selects one of them
         report = await with_feasible_commands(
             _with_own_restarts(context.report, context.cluster, request), context.cluster, request
         )
     else:
-        report = with_next_command(context.report, context.cluster, request)
+        report = with_next_command(
+            _with_own_restarts(context.report, context.cluster, request), context.cluster, request
+        )
     roots, related = _roots_and_related(causes, report)
+    roots = _as_shown(roots, answer)
+    related = [_without_fix(reported) for reported in related]
     is_meaning_shown = any(cause.finding.title == context.error.cause for cause in causes)
     return Result(
         complaint=replace(context.complaint, account=context.account_name()),
         answer=answer,
         report=replace(report, findings=(*roots, *related)),
-        meaning="" if is_meaning_shown else context.error.meaning,
-        settings="" if is_meaning_shown else _relevant_settings(context, has_cause=bool(causes)),
+        meaning="" if is_meaning_shown or answer.contradicts_error else context.error.meaning,
         other_problems=_count_other_problems(report, roots, request),
         next_step=_next_step(replace(context, report=report), request, given, user),
         old_release=old_patch_release(context.cluster),
@@ -226,6 +214,23 @@ def _roots_and_related(
     return roots, related
 
 
+def _as_shown(roots: list[ReportedFinding], answer: Answer) -> list[ReportedFinding]:
+    """Add the explaining setting to the first root cause. Only the root of a failing link keeps its offer of `fix`."""
+    if not roots:
+        return []
+    first, *others = roots
+    if answer.setting:
+        first = replace(
+            first, finding=replace(first.finding, detail=f"{first.finding.detail} {answer.setting}".strip())
+        )
+    return [first if answer.failed else _without_fix(first), *map(_without_fix, others)]
+
+
+def _without_fix(reported: ReportedFinding) -> ReportedFinding:
+    """Remove the offers of `fix` from a finding whose repair is not known to cure the request."""
+    return reported.with_remedies(replace(remedy, fix_arguments=()) for remedy in reported.finding.remedies)
+
+
 def _count_other_problems(report: Report, shown: list[ReportedFinding], request: Request) -> int:
     """Count the root problems that `run` would report besides those that the answer shows."""
     shown_ids = {reported.id for reported in shown}
@@ -238,20 +243,6 @@ def _count_other_problems(report: Report, shown: list[ReportedFinding], request:
         if root.severity > Severity.INFO and root.id not in shown_ids:
             count += 1
     return count
-
-
-def _relevant_settings(context: RequestContext, *, has_cause: bool) -> str:
-    """Describe the values of the settings that may explain a complaint.
-
-    Prefer the settings that the catalogue of known errors lists for its error. Otherwise, describe nothing if a cause
-    was found, else the settings of the named consumer, else those of the stream.
-    """
-    if context.error.shows:
-        return in_effect(context, *context.error.shows)
-    if has_cause:
-        return ""
-    patterns = _CONSUMER_SETTINGS if context.complaint.consumer else _STREAM_SETTINGS
-    return in_effect(context, *patterns)
 
 
 def _sole_credentials_file(cluster: Cluster, request: Request, user: Credentials | None) -> str:
@@ -298,7 +289,9 @@ def _next_step(
     why = _why_arguments(given, user)
     has_listened = context.live.advisories is not None
     can_log_in = any(login.is_passed for login in context.live.logins.values())
-    if can_log_in and not has_listened:
+    # the system account sees the declarations of all accounts
+    sees_declarations = bool(context.complaint.stream and answered(context.live.closed))
+    if (can_log_in or sees_declarations) and not has_listened:
         return "To watch while the user tries again", ("symphony-doctor", *why, *request.options, "--listen", "30s")
     # the diagnosis can propose a `run` with more access; propose `why` with the same options
     command = context.report.next_command

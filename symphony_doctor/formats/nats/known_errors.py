@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from functools import cache
 from importlib.resources import files
 from typing import Final
@@ -19,15 +20,9 @@ _SUBJECTS_AND_BUCKETS: Final = r"""["'][^\s"']+\.[^\s"']+["']|(?<= )[a-z_-]+(\.[
 """The names in a client's error: a quoted subject, a bare subject, or a bucket."""
 
 _API_ERROR_CODE: Final = r"(?i)(?:^|code\W{0,4}|error |(?<=\s)[(\[])(10\d{3})\b(?!\] [\d\[])"
-_LINKS_OF_ANY_ERROR: Final = frozenset({"account", "servers", "logs", "advisories", "copies", "key", "object"})
-
-
-class NeededSettings(Struct, frozen=True, forbid_unknown_fields=True):
-    """The settings by which a server refuses a request: ``needs`` in errors.toml, which describes the fields."""
-
-    changed: bool = False
-    named: bool = False
-    patterns: tuple[str, ...] = ()
+_LINKS_OF_ANY_ERROR: Final = frozenset({"account", "servers", "logs", "advisories", "copies", "key", "object", "read"})
+_LINKS_OF_CLIENTS: Final = frozenset({"login", "permission", "client"})
+_BETWEEN_SERVERS: Final = r"\b[rgl]id(_ws)?:\d+ - |\b(Route|Gateway|Leafnode) Error\b"
 
 
 class KnownError(Struct, frozen=True, forbid_unknown_fields=True):
@@ -42,8 +37,6 @@ class KnownError(Struct, frozen=True, forbid_unknown_fields=True):
     only_errors: tuple[str, ...] = ()
     cause: str = ""
     fix: str = ""
-    needs: NeededSettings | None = None
-    shows: tuple[str, ...] = ()
     is_routine: bool = False
     is_transient: bool = False
     is_exact: bool = False
@@ -52,7 +45,7 @@ class KnownError(Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def first_link(self) -> str:
-        """Return the link to which ``checks`` and ``needs`` belong; empty for an unknown error."""
+        """Return the link to which ``checks`` belong; empty for an unknown error."""
         return self.links[0] if self.links else ""
 
     @property
@@ -63,7 +56,7 @@ class KnownError(Struct, frozen=True, forbid_unknown_fields=True):
     @property
     def meaning(self) -> str:
         """Return the usual cause with its remedy; empty for an unknown error."""
-        return f"This error means: {self.cause}. {self.advice}." if self.cause else ""
+        return f"Usual cause of this error: {self.cause}. {self.advice}." if self.cause else ""
 
     def concerns(self, link: str) -> bool:
         """Tell whether a link can cause the error. Every link can cause an unknown one."""
@@ -81,6 +74,18 @@ def known_errors() -> tuple[KnownError, ...]:
     return msgspec.convert(tomllib.loads(text)["error"], tuple[KnownError, ...])
 
 
+def is_between_servers(line: str) -> bool:
+    """Tell whether a line of a log is about a route, a gateway or a leaf node, and so not about a client."""
+    return re.search(_BETWEEN_SERVERS, line) is not None
+
+
+def _possible_errors(line: str) -> Iterable[KnownError]:
+    """Return the entries that a line can match. One that blames a client does not fit a connection of servers."""
+    if not is_between_servers(line):
+        return known_errors()
+    return (error for error in known_errors() if not _LINKS_OF_CLIENTS.issuperset(error.links))
+
+
 def known_error(text: str) -> KnownError | None:
     """Return the first entry whose words or code the text contains. A port or a process ID is not a code."""
     codes = {int(code) for code in re.findall(_API_ERROR_CODE, text)}
@@ -91,7 +96,7 @@ def known_error(text: str) -> KnownError | None:
     # libraries also write NoRespondersError and NO_RESPONDERS
     split_into_words = re.sub("_|(?<=[a-z])(?=[A-Z])", " ", text)
     both_spellings = f"{text}\n{split_into_words}"
-    for error in known_errors():
+    for error in _possible_errors(text):
         if codes.intersection(error.codes) or re.search(f"(?im){error.text}", both_spellings):
             return error
     return None
@@ -102,7 +107,7 @@ def exact_error(message: str) -> KnownError | None:
     if "Client Error " in message:
         return None  # the server repeats any text that a client sends
     without_names = re.sub(_QUOTED_NAMES, '""', message)
-    for error in known_errors():
+    for error in _possible_errors(without_names):
         if error.is_exact and re.search(f"(?i){error.text}", without_names):
             return error
     return None

@@ -27,10 +27,11 @@ SINCE_LIMIT: Final = 8 * 1024 * 1024
 """Most bytes that ``tail_of`` reads with ``since``."""
 
 
-def tail_of(path: Path, since: float | None = None, files: LogFiles = LOCAL) -> str | None:
+def tail_of(path: Path, since: float | None = None, files: LogFiles = LOCAL, limit: int = 0) -> str | None:
     """Return the last whole lines of a log, unmasked; ``None`` where it is packed, gone, or no file.
 
-    With ``since`` (Unix seconds) all lines from that time on, as far as ``SINCE_LIMIT`` allows.
+    With ``since`` (Unix seconds) all lines from that time on, as far as ``SINCE_LIMIT`` allows. ``limit``
+    replaces that number of bytes.
     """
     if path.suffix in packed.SUFFIXES:
         return None
@@ -44,7 +45,7 @@ def tail_of(path: Path, since: float | None = None, files: LogFiles = LOCAL) -> 
         head = log.read(packed.HEAD, 0)
         if packed.packing_of(head) is not None:
             return None
-        limit = LIMIT if since is None else SINCE_LIMIT
+        limit = limit or (LIMIT if since is None else SINCE_LIMIT)
         start = max(0, log.size - limit)
         if (encoding := wide_encoding(head)) is not None:
             # secrets are masked in the text, and would not be found between zero bytes

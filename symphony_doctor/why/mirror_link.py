@@ -1,0 +1,177 @@
+"""The link of a mirror or a source: the way of the server's request to its origin, and of the messages back."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from symphony_doctor.model import retention
+from symphony_doctor.model.command import doctor_command
+from symphony_doctor.model.jetstream import Stream, StreamState, UpstreamState
+from symphony_doctor.model.subjects import overlap
+from symphony_doctor.model.words import plural
+from symphony_doctor.why.complaint import Complaint
+from symphony_doctor.why.context import Note, RequestContext, failed, gaps, nearest, possible, unseen
+from symphony_doctor.why.existence import gaps_in_streams, listed_streams
+from symphony_doctor.why.paths import API_PREFIX, Origin, exported_subject, origins_of
+from symphony_doctor.why.sharing import imports_for, judge_imports, nearest_import
+from symphony_doctor.why.subject_links import DOMAIN_FIX, can_leave_cluster
+
+
+def mirror_link(context: RequestContext) -> Iterator[Note]:
+    """Judge the connection of a mirror or a source to its origin.
+
+    If the stream is unknown, only the findings about mirrors count. With an error, they are only possible causes.
+    """
+    stream = context.stream
+    if stream is None:
+        yield from context.link_notes("mirror", is_sure=not context.complaint.error)
+        return
+    for origin in origins_of(stream):
+        yield from _judge_origin(context, stream, origin)
+
+
+def _judge_origin(context: RequestContext, stream: Stream, origin: Origin) -> Iterator[Note]:
+    """Judge whether a stream gets messages from one origin, which is in its account, another account or a domain.
+
+    A specific cause comes first, then the findings of checks, then the state of the connection.
+    """
+    state = retention.led_state(stream)
+    upstream = _upstream_state(stream, origin.name)
+    findings = list(context.link_notes("mirror"))
+    # ``active`` is negative if there has never been any contact
+    has_no_contact = upstream is not None and (upstream.error or upstream.active < 0)
+    is_broken = bool(findings or has_no_contact)
+    is_behind = upstream is not None and upstream.lag
+    has_copied_nothing = state is not None and not state.last_sequence
+    # an API prefix with $JS. leads to another domain, unless the account imports it
+    request = origin.request_subject(origin.api_prefix)
+    if origin.api_prefix.startswith("$JS.") and not imports_for(context, stream.account, request):
+        if is_broken:
+            title = f"{stream.name} gets no response from the JetStream domain in {origin.api_prefix}"
+            yield possible(title, DOMAIN_FIX, f"The stream has {origin.field}.external.api = {origin.api_prefix}.")
+    elif origin.api_prefix:
+        if is_broken or is_behind or has_copied_nothing or _needs_imports(context, stream.account):
+            yield from _judge_way(context, stream, origin, upstream)
+    elif is_broken:
+        yield from _absent_origin(context, stream, origin)
+
+    yield from findings
+    # JS028 reports filters that match nothing; those of consumers do not belong here
+    yield from (note for note in context.finding_notes("JS028") if _is_stream_finding(note))
+    if upstream is None:
+        yield unseen(f"state of its connection to {origin.name}")
+    elif has_no_contact and not findings:
+        title = f"{stream.name} has no contact with its origin {origin.name}"
+        yield failed(title, "Examine the origin with --stream", upstream.error or "", is_sure=bool(upstream.error))
+    else:
+        yield Note(f"{plural(upstream.lag, 'message')} behind {origin.name}")
+        if state is not None and not origin.api_prefix:
+            yield from _newer_origin(context, state, origin.name)
+
+
+def _needs_imports(context: RequestContext, account: str) -> bool:
+    """Tell whether only imports can lead out of an account: it has no mappings, leaf nodes or gateways."""
+    states = context.live.in_effect(account).values()
+    return bool(states) and not any(state.mappings for state in states) and not can_leave_cluster(context, account)
+
+
+def _judge_way(
+    context: RequestContext, stream: Stream, origin: Origin, upstream: UpstreamState | None
+) -> Iterator[Note]:
+    """Follow the subjects with which a stream copies from another account: the request, the messages, flow control."""
+    request = origin.request_subject(origin.api_prefix)
+    yield from _judge_subject(context, stream, request, "service", f"{origin.field}.external.api = {origin.api_prefix}")
+    for share in imports_for(context, stream.account, request, "service")[:1]:
+        arrival = exported_subject(share, request)
+        if not overlap(arrival, origin.request_subject(API_PREFIX)) and arrival.startswith("$JS.API."):
+            title = f"The request of {stream.name} for its consumer arrives as {_shown(arrival)}"
+            detail = f"The import has subject = {share.subject} and local_subject = {share.local}."
+            yield failed(title, f"Let the import lead to {_shown(origin.request_subject(API_PREFIX))}", detail)
+        elif arrival.startswith("$JS.API."):
+            yield from _absent_in_exporter(context, stream, origin, share.account)
+
+    delivery = origin.delivery_subject
+    deliver_setting = f"{origin.field}.external.deliver = {origin.deliver_prefix or 'none'}"
+    yield from _judge_subject(context, stream, delivery, "stream", deliver_setting)
+    for share in imports_for(context, stream.account, delivery, "stream")[:1]:
+        if exported_subject(share, delivery) != delivery:
+            title = f"The import for the messages of {stream.name} changes their subject"
+            detail = (
+                f"The origin sends them on {_shown(delivery)}, because the stream has {deliver_setting}. "
+                f"The import has subject = {share.subject} and local_subject = {share.local}."
+            )
+            yield failed(title, "Import that subject without a local_subject", detail)
+    # flow control begins only after many messages, so its import is suspect only after a lag or an error about it
+    if upstream and (upstream.lag or "flow control" in str(upstream.error)):
+        yield from _judge_subject(context, stream, "$JS.FC.>", "service", "")
+
+
+def _judge_subject(context: RequestContext, stream: Stream, subject: str, kind: str, setting: str) -> Iterator[Note]:
+    """Judge the import of a ``kind`` that a copy needs for a subject. ``setting`` is the one that gives the subject."""
+    if notes := list(judge_imports(context, stream.account, subject, kind)):
+        yield from notes
+        return
+    title = f"Account {context.account_name()} has no {kind} import of {_shown(subject)}"
+    reason = f"Stream {stream.name} uses it, because it has {setting}. " if setting else ""
+    detail = reason + nearest_import(context, stream.account, subject, kind)
+    yield failed(title, f"Export it as a {kind} from the account of the origin, and import it", detail)
+    # the check for broken imports
+    yield from context.finding_notes("AC011")
+
+
+def _shown(subject: str) -> str:
+    """Return a subject with a wildcard for the token that the server chooses."""
+    return ".".join("*" if token == "x" else token for token in subject.split("."))  # noqa: S105 - not a password
+
+
+def _absent_in_exporter(context: RequestContext, stream: Stream, origin: Origin, exporter: str) -> Iterator[Note]:
+    """Yield a fault if all servers have listed their streams, and the exporting account lacks the origin."""
+    nodes = context.cluster.nodes
+    names = [other.name for other in context.cluster.streams if other.account == exporter]
+    if origin.name in names or not nodes or gaps((node.name, node.jetstream) for node in nodes):
+        return
+    title = f"Account {context.account_name(exporter)} has no stream {origin.name}, the origin of {stream.name}"
+    detail = f"The stream has {origin.field}.name = {origin.name}, and the import leads to that account."
+    fix = "Create the origin, or correct its name or the account of the import"
+    yield failed(title, fix, f"{detail} {nearest(origin.name, names)}".strip())
+
+
+def _absent_origin(context: RequestContext, stream: Stream, origin: Origin) -> Iterator[Note]:
+    """Yield a fault if the evidence proves that the account lacks the origin of a stream."""
+    if origin.name in listed_streams(context) or gaps_in_streams(context):
+        return
+    # the check for a missing system bucket of Symphony
+    yield from context.finding_notes("JS005", about=Complaint(stream=origin.name))
+    title = f"Account {context.account_name()} has no stream {origin.name}, the origin of {stream.name}"
+    detail = f"The stream has {origin.field}.name = {origin.name}, and no {origin.field}.external.api."
+    yield failed(title, "Create the origin, or correct its name. An origin in another account needs `external`", detail)
+
+
+def _newer_origin(context: RequestContext, state: StreamState, name: str) -> Iterator[Note]:
+    """Doubt the reported lag if an origin has messages, and was created after the last one that the stream has stored.
+
+    The checks wait until such an origin is older, and allow for clocks that differ. Here a user has complained.
+    """
+    origin = retention.led_state(context.cluster.stream(state.account, name))
+    if origin is not None and origin.messages and 0 < state.last_at < origin.created_at:
+        title = f"{state.config.name} has stored nothing since its origin {name} was created"
+        detail = "If the origin was created again, its sequences began again, and the stream waits for a former one."
+        fix = f"If this lasts for a minute, {doctor_command('run')} shows the repair"
+        if not state.config.mirror:
+            fix = f"If this lasts, give source {name} a new filter_subject that names all its subjects"
+        yield possible(title, fix, detail)
+
+
+def _is_stream_finding(note: Note) -> bool:
+    return note.cause is not None and note.cause.finding.subject.kind == "stream"
+
+
+def _upstream_state(stream: Stream, origin: str) -> UpstreamState | None:
+    """Return the state of a stream's connection to an origin, if its leader has reported it."""
+    state = retention.led_state(stream)
+    if state is None:
+        return None
+    for upstream in state.upstreams:
+        if upstream.name == origin:
+            return upstream
+    return None

@@ -1,0 +1,109 @@
+"""The operations that a complaint can be about, and the subjects that a client library uses for them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from enum import StrEnum
+from typing import Final
+
+from symphony_doctor.formats.nats.known_errors import KnownError
+from symphony_doctor.model import retention
+from symphony_doctor.model.jetstream import Stream
+from symphony_doctor.why.complaint import Complaint
+from symphony_doctor.why.entry_names import is_valid_key, subject_of
+
+NO_MESSAGE: Final = 10037
+"""The code of the known error "key not found"."""
+
+_READ_API: Final = (
+    r"\$JS\.API\.(INFO|STREAM\.(NAMES|LIST|INFO\.[^.]+)|CONSUMER\.((NAMES|LIST)\.[^.]+|INFO\.[^.]+\.[^.]+)"
+    r"|DIRECT\.GET\.[^.]+\..+)"
+)
+"""The requests that change nothing, and need no body."""
+
+
+class Operation(StrEnum):
+    """Something that a client does after its login."""
+
+    CALL = "call"
+    """publish, subscribe or send a request, without JetStream"""
+    DECLARE = "declare"
+    """create or update a stream or a bucket"""
+    WRITE = "write"
+    """publish to a stream, or put a key or an object"""
+    GET = "get"
+    """read a message, a key, or the state of a stream"""
+    WATCH = "watch"
+    """create a consumer, as for a watch or for the chunks of an object"""
+    CONSUME = "consume"
+    """receive and acknowledge the messages of an existing consumer"""
+
+
+def possible_operations(complaint: Complaint, error: KnownError) -> frozenset[Operation]:
+    """Return the operations that fit the names and the error of a complaint. Often there are several."""
+    subject = complaint.subject
+    if complaint.consumer:
+        return frozenset({Operation.CONSUME})
+    if is_read_api(subject) or NO_MESSAGE in error.codes:
+        return frozenset({Operation.GET})
+    if subject.startswith("$JS."):
+        return frozenset({Operation.DECLARE, Operation.GET, Operation.WATCH})
+    if subject:
+        return frozenset({Operation.WRITE if complaint.stream else Operation.CALL})
+    if complaint.entry:
+        return frozenset({Operation.WRITE, Operation.GET, Operation.WATCH})
+    if complaint.stream:
+        return frozenset(Operation) - {Operation.CALL}
+    return frozenset(Operation)
+
+
+def is_read_api(subject: str) -> bool:
+    """Tell whether a subject is a request of the JetStream API that only reads."""
+    return re.fullmatch(_READ_API, subject) is not None
+
+
+def written_subjects(complaint: Complaint) -> tuple[str, ...]:
+    """Return the subjects on which the client writes: the named one, or those of its key, object or bucket."""
+    if complaint.subject:
+        return () if complaint.subject.startswith("$JS.") or complaint.consumer else (complaint.subject,)
+    stream = complaint.stream
+    if stream.startswith("OBJ_"):
+        chunk = f"$O.{stream.removeprefix('OBJ_')}.C.x"
+        return subject_of(stream, complaint.entry or "x"), chunk
+    if stream.startswith("KV_"):
+        return (subject_of(stream, complaint.key or "x"),)
+    return ()
+
+
+def library_reads(complaint: Complaint, stream: Stream | None) -> Iterator[tuple[str, dict[str, str] | None]]:
+    """Yield subject and JSON body of the reads with which a client library begins the request, in their order."""
+    name = complaint.stream
+    if not name:
+        return
+    if complaint.consumer:
+        yield f"$JS.API.CONSUMER.INFO.{name}.{complaint.consumer}", None
+        return
+    if not complaint.has_bucket:
+        return
+    yield f"$JS.API.STREAM.INFO.{name}", None
+    if stream is None or not (complaint.object or is_valid_key(complaint.key)):
+        return
+    # for a mirror of another account or domain, libraries use the subjects of its origin (nats.go, mapStreamToKVS)
+    origin = stream.config.mirror or ""
+    is_external = origin.startswith("KV_") and retention.setting(stream.config, "mirror.external.api")
+    subject = subject_of(origin if is_external else name, complaint.entry)
+    if retention.setting(stream.config, "allow_direct"):
+        yield f"$JS.API.DIRECT.GET.{name}.{subject}", None
+    else:
+        yield f"$JS.API.STREAM.MSG.GET.{name}", {"last_by_subj": subject}
+
+
+def api_subjects(complaint: Complaint, stream: Stream | None) -> Iterator[str]:
+    """Yield the subjects of the JetStream API that the request is known to need."""
+    yield from (subject for subject, _ in library_reads(complaint, stream))
+    if complaint.stream and complaint.consumer:
+        names = f"{complaint.stream}.{complaint.consumer}"
+        yield f"$JS.API.CONSUMER.MSG.NEXT.{names}"
+        # the numbers stand for the counters and the time in a real acknowledgement
+        yield f"$JS.ACK.{names}.1.1.1.1.1"

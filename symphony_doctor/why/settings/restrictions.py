@@ -1,0 +1,206 @@
+"""Applies the table of fields to the owners of a request: which settings restrict it, and which explain its failure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from symphony_doctor.model.evidence import Reason
+from symphony_doctor.model.lookup import by_key
+from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.words import first_few
+from symphony_doctor.why.clients import Involvement, known_users, was_ended_for_fault
+from symphony_doctor.why.context import LinkState, Note, RequestContext, failed
+from symphony_doctor.why.responses import DUPLICATE, STORED
+from symphony_doctor.why.settings.declarations import refused_fields
+from symphony_doctor.why.settings.model import Kind, Owner, Setting, Unit
+from symphony_doctor.why.settings.owners import owners_of
+from symphony_doctor.why.settings.table import FIELDS, kinds_that_cause
+
+_REACHED_SHARE_OF_BYTES: Final = 0.5
+"""The share of a storage limit from which it explains a refusal. The size of the refused request is often unknown."""
+
+_MAX_SHOWN_SETTINGS: Final = 6
+
+
+class Restrictions(Struct, frozen=True):
+    """The notes on the settings of a request, each with the name of its link."""
+
+    causes: list[tuple[str, Note]]
+    """the settings that explain the failure, the most certain first"""
+    listings: list[tuple[str, Note]]
+    """for each owner, the settings that restrict the request"""
+    contradicts_error: bool
+    """only a setting causes this error, and the settings that were seen do not"""
+
+
+class _Symptom(Struct, frozen=True):
+    """An error that a setting can cause. With ``is_certain``, it is that of the client's own request."""
+
+    text: str
+    is_certain: bool
+
+
+def restrictions_of(context: RequestContext) -> Restrictions:
+    """Judge the settings of all owners on the path of a request."""
+    owners = owners_of(context)
+    settings: list[Setting] = []
+    for owner in owners:
+        settings += _restricting(context, owner)
+    causes: list[tuple[str, Note]] = []
+    for symptom in _symptoms(context):
+        causes += _causes_of_symptom(context, symptom, settings)
+    is_explained = bool(causes)
+    causes += refused_fields(context, owners)
+    if context.is_error_vague:
+        causes += _causes_without_error(settings)
+    causes.sort(key=lambda link_and_note: link_and_note[1].state is not LinkState.FAILED)
+    return Restrictions(
+        causes=[(link, replace(note, is_setting=True)) for link, note in causes],
+        listings=list(_listings(context, settings)),
+        contradicts_error=not is_explained and _has_seen_all_causes(context, owners),
+    )
+
+
+def _restricting(context: RequestContext, owner: Owner) -> Iterator[Setting]:
+    """Yield the settings of an owner that can restrict some operation."""
+    for field in FIELDS[owner.kind]:
+        setting = Setting(field, owner, context)
+        # a server reports all of its limits, so an absent one was not seen
+        is_unseen = owner.kind is Kind.SERVER and setting.is_absent
+        if (field.operations or field.errors) and not is_unseen and field.restricts(setting):
+            yield setting
+
+
+def _symptoms(context: RequestContext) -> Iterator[_Symptom]:
+    """Yield the client's error. If that is vague, yield the errors that the doctor has seen for its user too."""
+    live = context.live
+    if context.complaint.error:
+        yield _Symptom(context.complaint.error, is_certain=not context.error.is_transient)
+    if not context.is_error_vague:
+        return
+    texts = [user.peer.reason for user in known_users(context) if user.peer and was_ended_for_fault(user.peer)]
+    for login in live.logins.values():
+        if login.failure is not None:
+            is_refused = login.failure.reason is Reason.CREDENTIALS_REFUSED
+            texts.append("Authorization Violation" if is_refused else login.failure.detail)
+    if live.listened is not None:
+        texts += [write.response for write in live.listened.writes if write.response not in {"", STORED, DUPLICATE}]
+    for text in dict.fromkeys(texts):
+        yield _Symptom(text, is_certain=False)
+
+
+def _causes_of_symptom(
+    context: RequestContext, symptom: _Symptom, settings: list[Setting]
+) -> Iterator[tuple[str, Note]]:
+    """Yield the setting that best explains an error. The other candidates are named in its detail."""
+    candidates = [setting for setting in settings if setting.field.causes(symptom.text)]
+    # a default of the servers that is far from its limit contradicts the error
+    candidates = [setting for setting in candidates if _is_reached(setting) or setting.value != setting.field.usual]
+    if not candidates:
+        return
+    candidates.sort(key=lambda setting: _rank(setting, symptom))
+    best = candidates[0]
+    is_tied = best.owner.involvement is not Involvement.UNKNOWN
+    always_fails = best.owner.involvement is Involvement.CERTAIN and best.field.fails(best)
+    is_sure = is_tied and _is_reached(best) and (symptom.is_certain or always_fails)
+    others = [other for other in candidates if other.value != other.field.usual and other.assignment != best.assignment]
+    note = _cause(best, settings, others[:1], is_sure=is_sure)
+    is_of_error = symptom.text == context.complaint.error and context.error.first_link and symptom.is_certain
+    # the size that a declaration requests decides whether a limit of bytes is reached
+    asks_to_listen = not _is_reached(best) and best.field.unit is Unit.BYTES
+    yield context.error.first_link if is_of_error else best.link, replace(note, asks_to_listen=asks_to_listen)
+
+
+def _is_reached(setting: Setting) -> bool:
+    """Tell whether a limit is used up. That is assumed if its usage is unknown."""
+    used = setting.field.usage(setting) if setting.field.usage else None
+    if used is None:
+        return True
+    share = _REACHED_SHARE_OF_BYTES if setting.field.unit is Unit.BYTES else 1
+    return used >= share * setting.number
+
+
+def _rank(setting: Setting, symptom: _Symptom) -> tuple[bool, bool, bool, bool, int]:
+    """Return a sort key that puts first the setting which is most likely to have caused an error."""
+    # a server names the limit that applies, as in "exceeds system limit of 1000"
+    is_quoted = re.search(rf"(?i)(limit|batch) of {setting.number}\b", symptom.text) is not None
+    return (
+        not _is_reached(setting),
+        not is_quoted,
+        setting.owner.involvement is Involvement.UNKNOWN and setting.value == setting.field.usual,
+        not setting.field.fails(setting) and not setting.field.is_limit,
+        setting.number if setting.field.is_limit else 0,
+    )
+
+
+def _causes_without_error(settings: list[Setting]) -> Iterator[tuple[str, Note]]:
+    """Yield the settings that let each such operation fail, and then the suspects."""
+    suspects = []
+    for setting in settings:
+        field = setting.field
+        owner = setting.owner
+        operations = setting.context.operations
+        if not field.operations & operations or owner.involvement is Involvement.UNKNOWN:
+            continue
+        if owner.is_request and owner.kind is Kind.STREAM:
+            continue  # if the servers accept a declaration, the stream has its settings
+        if field.fails(setting):
+            is_any_operation_hit = operations <= field.operations or owner.is_request
+            is_sure = is_any_operation_hit and owner.involvement is Involvement.CERTAIN
+            yield setting.link, _cause(setting, settings, [], is_sure=is_sure)
+        elif field.is_suspect(setting):
+            suspects.append((setting.link, _cause(setting, settings, [], is_sure=False)))
+    yield from suspects
+
+
+def _cause(setting: Setting, settings: list[Setting], alternatives: list[Setting], *, is_sure: bool) -> Note:
+    """Return a setting as a cause. ``alternatives`` can cause the same error; ``settings`` are all that restrict."""
+    field = setting.field
+    sentences = [field.effect]
+    used = field.usage(setting) if field.usage else None
+    if used is not None and setting.number > 0:
+        is_size = field.unit is Unit.BYTES
+        sentences.append(f"Used or reserved: {size_words(used)}." if is_size else f"Now in use: {used:,}.")
+    if field.evidence:
+        sentences.append(field.evidence(setting))
+    # a JWT that omits its limits has 0 for each, and all of them must be set
+    omitted = [other for other in settings if other.owner is setting.owner and _is_omitted_limit(other)]
+    if _is_omitted_limit(setting) and len(omitted) > 1:
+        sentences.append(f"It omits {first_few((other.name for other in omitted if other is not setting), 2)} too.")
+    sentences += [f"{alternative.statement}." for alternative in alternatives]
+    fix = field.fix.replace("{name}", setting.name)
+    return failed(setting.statement, fix, " ".join(filter(None, sentences)), is_sure=is_sure)
+
+
+def _is_omitted_limit(setting: Setting) -> bool:
+    return setting.field.is_limit and setting.is_absent and setting.number == 0
+
+
+def _listings(context: RequestContext, settings: list[Setting]) -> Iterator[tuple[str, Note]]:
+    """Yield for each link and each owner the settings that restrict one of the possible operations."""
+    shown = []
+    for setting in settings:
+        owner = setting.owner
+        is_involved = owner.involvement is Involvement.CERTAIN or (
+            owner.involvement is Involvement.LIKELY and owner.kind is not Kind.CONSUMER
+        )
+        if is_involved and setting.field.operations & context.operations and setting.value != setting.field.usual:
+            label = "server" if owner.kind is Kind.SERVER else owner.label.rstrip(",")
+            shown.append(((setting.link, label, owner.node), setting.assignment))
+    for (link, label, node), assignments in by_key(shown).items():
+        text = f"{label}: {first_few(dict.fromkeys(assignments), _MAX_SHOWN_SETTINGS)}"
+        yield link, Note(text, node, is_setting=True)
+
+
+def _has_seen_all_causes(context: RequestContext, owners: list[Owner]) -> bool:
+    """Tell whether settings can cause the client's error, and an owner of each kind that has these was seen."""
+    error = context.complaint.error
+    kinds = kinds_that_cause(error)
+    # a refused login has other causes too, and the settings of a declaration are known only with --listen
+    has_other_causes = not context.error.is_exact
+    return bool(kinds) and not has_other_causes and kinds <= {owner.kind for owner in owners}

@@ -1,0 +1,1057 @@
+"""The fields of the server's types: what the absence of each means, and which operations it restricts.
+
+The facts are from nats-server (stream.go, consumer.go, accounts.go, client.go) and its JWT library. A row without
+``operations`` and ``errors`` restricts nothing. It is listed because a declaration must repeat its value.
+
+Permissions and imports are lists of subjects, and are judged by ``permissions`` and ``sharing``.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from symphony_doctor.model.timing import NANOSECONDS
+from symphony_doctor.why.operations import Operation
+from symphony_doctor.why.settings import conditions as c
+from symphony_doctor.why.settings.model import Field, Kind, Unit, is_changed
+
+_ALL: Final = frozenset(Operation)
+_CALL: Final = frozenset({Operation.CALL})
+_DECLARE: Final = frozenset({Operation.DECLARE})
+_WRITE: Final = frozenset({Operation.WRITE})
+_GET: Final = frozenset({Operation.GET})
+_WATCH: Final = frozenset({Operation.WATCH})
+_DELIVERY: Final = frozenset({Operation.WATCH, Operation.CONSUME})
+_JETSTREAM: Final = _ALL - _CALL
+_STORED: Final = _JETSTREAM - _DECLARE
+
+_REFUSED_LOGIN: Final = r"authori[sz]ation (violation|error|failed)|authentication (error|fail|expired)"
+_PAYLOAD: Final = r"max(imum)? (message )?payload|payload size"
+_SUBSCRIPTIONS: Final = r"max(imum)? subscriptions"
+_CONSUMERS: Final = r"maximum consumers|\b10026\b"
+_NO_PEERS: Final = r"no suitable peers|\b10005\b"
+_NO_JETSTREAM: Final = r"jet ?stream (is )?not enabled for (this )?account|\b10039\b"
+_NO_DISK: Final = r"insufficient (storage )?resources|\b(10023|10047)\b"
+_NO_MEMORY: Final = r"insufficient memory|\b10028\b"
+_OVER_LIMIT: Final = r"resource limits exceeded|\b10002\b"
+_ACK_PENDING: Final = r"max ack pending exceeds|\b10121\b"
+_UNIQUE_FILTER: Final = r"(not allowed|not unique) on work ?queue|\b(10099|10100)\b"
+
+_SMALL_PAYLOAD: Final = 256
+"""Bytes that hardly suffice for a request to the JetStream API."""
+_FEW_SUBSCRIPTIONS: Final = 2
+"""A client needs one subscription for replies, and a further one for a service, a watch or a fetch."""
+
+_REISSUE_USER: Final = "Reissue the user with another {name}, and give its client the new credentials"
+_EDIT_ACCOUNT: Final = "Change {name} in the account's JWT (`nsc edit account`), and push it"
+_EDIT_STREAM: Final = "If this is not intended, change {name} of the stream (`nats stream edit`)"
+_NEW_STREAM: Final = "If this is not intended, copy the data to a stream with another {name}. This one cannot change it"
+_EDIT_CONSUMER: Final = "If this is not intended, change {name} of the consumer, and in the client that creates it"
+_NEW_CONSUMER: Final = "If this is not intended, let the client use a new consumer with another {name}"
+_ENABLE: Final = "Remove the header from the request, or set {name} on the stream"
+
+
+def _payload(name: str, absent: int, fix: str, usual: int | None = None) -> Field:
+    return Field(
+        name,
+        absent=absent,
+        operations=_ALL,
+        effect="The server disconnects a client that sends a larger payload. The smallest limit of the user, the account and "
+        "the server applies.",
+        fix=f"Send smaller messages, or use an object store. Else: {fix}. A client learns the limit when it connects",
+        unit=Unit.BYTES,
+        restricts=c.is_limited,
+        is_suspect=c.below(_SMALL_PAYLOAD),
+        errors=_PAYLOAD,
+        is_limit=True,
+        usual=usual,
+    )
+
+
+def _subscriptions(name: str, fix: str, *, zero_is_none: bool = False) -> Field:
+    return Field(
+        name,
+        absent=0,
+        operations=_ALL,
+        effect="A connection may have that many subscriptions. Replies need one. Only -1 means no limit."
+        if not zero_is_none
+        else "A connection may have that many subscriptions. Replies need one.",
+        fix=f"{fix}. If the client only forgets to unsubscribe, correct that instead",
+        restricts=c.is_positive if zero_is_none else c.is_limited,
+        fails=c.below(1),
+        is_suspect=c.both(c.below(_FEW_SUBSCRIPTIONS + 1), c.has_error),
+        errors=_SUBSCRIPTIONS,
+        is_limit=True,
+        evidence=c.most_subscriptions,
+    )
+
+
+def _validity(owner: str, fix: str) -> tuple[Field, Field]:
+    """Return the rows for the period in which the JWT of a user or an account is valid."""
+    errors = rf"{_REFUSED_LOGIN}|account (has )?expired"
+    expired = f"The {owner} have expired, so the servers refuse the login."
+    early = f"The {owner} are not valid yet, so the servers refuse the login."
+    return (
+        Field(
+            "exp",
+            absent=0,
+            operations=_ALL,
+            effect=expired,
+            fix=fix,
+            unit=Unit.UNIX_TIME,
+            restricts=c.is_past,
+            fails=c.always,
+            errors=errors,
+            link="login",
+        ),
+        Field(
+            "nbf",
+            absent=0,
+            operations=_ALL,
+            effect=early,
+            fix=f"Check the clock of the issuer. {fix}",
+            unit=Unit.UNIX_TIME,
+            restricts=c.is_future,
+            fails=c.always,
+            errors=errors,
+            link="login",
+        ),
+    )
+
+
+_USER: Final = (
+    *_validity("credentials", _REISSUE_USER),
+    Field(
+        "proxy_required",
+        absent=False,
+        operations=_ALL,
+        effect="The servers accept this user only through a trusted proxy.",
+        fix=f"Connect through the proxy. Else: {_REISSUE_USER}",
+        errors=rf"{_REFUSED_LOGIN}|proxy (is )?required",
+        link="login",
+    ),
+    Field(
+        "bearer_token",
+        absent=False,
+        operations=_ALL,
+        effect="Its account forbids that with limits.disallow_bearer = true.",
+        fix="Reissue the user without bearer_token, or allow it in the account's JWT",
+        restricts=c.is_forbidden_bearer,
+        fails=c.always,
+        errors=_REFUSED_LOGIN,
+        link="login",
+    ),
+    Field(
+        "allowed_connection_types",
+        operations=_ALL,
+        effect="The servers refuse other kinds of connections. A plain client is STANDARD.",
+        fix=f"Connect in an allowed way. Else: {_REISSUE_USER}",
+        restricts=c.both(is_changed, c.excludes_plain_clients),
+        errors=_REFUSED_LOGIN,
+        link="login",
+    ),
+    Field(
+        "src",
+        operations=_ALL,
+        effect="The servers refuse logins from other addresses. Behind a load balancer, they see its address.",
+        fix=_REISSUE_USER,
+        restricts=c.both(is_changed, c.excludes_address),
+        errors=_REFUSED_LOGIN,
+        evidence=c.address_of_client,
+        link="login",
+    ),
+    Field(
+        "times",
+        operations=_ALL,
+        effect="The servers refuse logins at other times of day.",
+        fix=_REISSUE_USER,
+        restricts=c.both(is_changed, c.excludes_now),
+        errors=_REFUSED_LOGIN,
+        evidence=c.zone_of_times,
+        link="login",
+    ),
+    _subscriptions("subs", _REISSUE_USER),
+    _payload("payload", 0, _REISSUE_USER),
+    Field(
+        "resp.ttl",
+        absent=0,
+        operations=_CALL,
+        effect="The user may reply only for that long after a request.",
+        fix=_REISSUE_USER,
+        unit=Unit.NANOSECONDS,
+        restricts=c.is_positive,
+        is_suspect=c.below(NANOSECONDS // 10),
+        link="permission",
+    ),
+    Field(
+        "resp.max",
+        absent=1,
+        operations=_CALL,
+        effect="The user may send that many replies to a request.",
+        fix=_REISSUE_USER,
+        restricts=c.both(c.has_responses, c.is_limited),
+        link="permission",
+    ),
+)
+
+_ACCOUNT: Final = (
+    *_validity("claims of the account", "Reissue the account's JWT with another {name}, and push it"),
+    Field(
+        "authorization.auth_users",
+        operations=_ALL,
+        effect="The account has an auth callout. The servers refuse all other users, unless its service admits them in time.",
+        fix="Check that the callout service runs, and read its log. If none is intended, remove authorization from the JWT",
+        restricts=c.both(is_changed, c.has_not_logged_in),
+        errors=rf"{_REFUSED_LOGIN}|authentication time ?out",
+        link="login",
+    ),
+    Field(
+        "limits.conn",
+        absent=0,
+        operations=_ALL,
+        effect="The account may have that many connections on all servers together. Only -1 means no limit.",
+        fix="Close connections, or raise the limit in its JWT (`nsc edit account --conns`)",
+        restricts=c.is_limited,
+        fails=c.either(c.below(1), c.both(c.has_no_connection_left, c.has_no_error)),
+        is_suspect=c.has_no_connection_left,
+        errors=r"max(imum)? account (active )?connections",
+        is_limit=True,
+        usage=c.connection_count,
+        evidence=c.busiest_clients,
+        link="login",
+    ),
+    _subscriptions("limits.subs", _EDIT_ACCOUNT),
+    _payload("limits.payload", 0, _EDIT_ACCOUNT),
+    Field(
+        "limits.tiered_limits",
+        operations=_JETSTREAM,
+        effect="A stream needs the tier for its number of replicas, such as R3.",
+        fix="Request the replicas of an existing tier, or add the tier with `nsc edit account --js-tier`",
+        is_suspect=c.lacks_tier,
+        errors=r"tiered limit|\b10120\b",
+    ),
+)
+
+
+def _storage(name: str, errors: str) -> Field:
+    return Field(
+        name,
+        absent=0,
+        operations=_DECLARE | _WRITE,
+        effect="Each stream takes its max_bytes in full, or else its size. 0 means no such storage, and -1 no limit.",
+        fix=f"Lower max_bytes in the client's request or of other streams, or delete data. Else: {_EDIT_ACCOUNT}",
+        unit=Unit.BYTES,
+        restricts=c.both(c.is_limited, c.is_storage_in_question),
+        fails=c.lacks_storage_of_stream,
+        errors=errors,
+        usage=c.account_bytes,
+        evidence=c.largest_streams,
+    )
+
+
+def _stream_bytes(name: str) -> Field:
+    return Field(
+        name,
+        absent=0,
+        operations=_DECLARE,
+        effect="The servers refuse a declaration with a larger max_bytes.",
+        fix=f"Lower max_bytes in the client. Else: {_EDIT_ACCOUNT}",
+        unit=Unit.BYTES,
+        restricts=c.both(c.is_positive, c.is_storage_in_question),
+        errors=r"exceeds account limit max stream bytes|\b10122\b",
+        evidence=c.requested_size,
+    )
+
+
+def _consumer_count(name: str, absent: int, fix: str) -> Field:
+    return Field(
+        name,
+        absent=absent,
+        operations=_WATCH,
+        effect="A stream may have that many consumers. Each watcher of a bucket is one.",
+        fix=f"Stop watchers, and delete consumers that are not needed. Else: {fix}",
+        restricts=c.is_positive,
+        errors=_CONSUMERS,
+        is_limit=True,
+        usage=c.consumer_count,
+        evidence=c.names_of_consumers,
+    )
+
+
+def _ack_pending(name: str, fix: str) -> Field:
+    return Field(
+        name,
+        absent=0,
+        operations=_WATCH,
+        effect="The servers refuse a request for a consumer with a higher max_ack_pending.",
+        fix=f"Lower max_ack_pending in the client. Else: {fix}",
+        restricts=c.is_positive,
+        errors=_ACK_PENDING,
+        is_limit=True,
+    )
+
+
+_STORAGE: Final = (
+    _storage("disk_storage", f"{_NO_DISK}|{_OVER_LIMIT}|{_NO_JETSTREAM}"),
+    _storage("mem_storage", f"{_NO_MEMORY}|{_OVER_LIMIT}"),
+    Field(
+        "streams",
+        absent=0,
+        operations=_DECLARE,
+        effect="The account may have that many streams and buckets.",
+        fix="Delete streams that are not needed, or raise the limit with `nsc edit account --js-streams`",
+        restricts=c.is_positive,
+        errors=r"maximum number of streams|\b10027\b",
+        is_limit=True,
+        usage=c.stream_count,
+    ),
+    _consumer_count("consumer", 0, _EDIT_ACCOUNT),
+    _ack_pending("max_ack_pending", _EDIT_ACCOUNT),
+    _stream_bytes("disk_max_stream_bytes"),
+    _stream_bytes("mem_max_stream_bytes"),
+    Field(
+        "max_bytes_required",
+        absent=False,
+        operations=_DECLARE,
+        effect="The servers refuse a declaration of a stream or a bucket without max_bytes.",
+        fix=f"Set max_bytes in the client. Else: {_EDIT_ACCOUNT}",
+        errors=r"have max bytes set|\b10113\b",
+    ),
+)
+
+_EDIT_EXPORT: Final = "Change {name} of the export, and push its account. Then push the importing account again"
+
+_EXPORT: Final = (
+    Field(
+        "response_threshold",
+        absent=0,
+        operations=_ALL,
+        effect="The server drops replies that take longer.",
+        fix=_EDIT_EXPORT,
+        unit=Unit.NANOSECONDS,
+        restricts=c.is_positive,
+        is_suspect=c.either(c.below(NANOSECONDS // 10), c.has_timed_out),
+    ),
+    Field(
+        "response_type",
+        absent="Singleton",
+        operations=_ALL,
+        effect="Only the first reply to a request reaches the importing account.",
+        fix="If the client expects several replies, set response_type = Stream in the export, and push its account. "
+        "Then push the importing account again",
+        restricts=c.passes_one_reply,
+        is_suspect=c.has_several_replies,
+        evidence=c.replies_of_service,
+    ),
+)
+
+_EDIT_MAPPING: Final = "Correct or remove this entry of mappings in the account's JWT, and push it"
+
+_MAPPING: Final = (
+    Field(
+        "cluster",
+        absent="",
+        operations=_ALL,
+        effect="No server is in a cluster of that name, so the client's messages keep their subject.",
+        fix=_EDIT_MAPPING,
+        restricts=c.is_other_cluster,
+        is_suspect=c.misses_mapping,
+    ),
+    Field(
+        "weight",
+        absent=100,
+        operations=_ALL,
+        effect="That percentage of the messages goes to its destination.",
+        fix=_EDIT_MAPPING,
+        restricts=c.both(c.is_positive, c.below(100)),
+        is_suspect=c.loses_rest,
+        evidence=c.rest_of_mapping,
+    ),
+    Field(
+        "subject",
+        operations=_ALL,
+        effect="The account's mappings send the client's messages to that subject, where nothing handles them.",
+        fix=_EDIT_MAPPING,
+        restricts=c.applies_here,
+        is_suspect=c.leads_nowhere,
+        evidence=c.rest_of_mapping,
+    ),
+)
+
+
+def _capacity(name: str, unit: Unit, errors: str) -> Field:
+    return Field(
+        name,
+        absent=-1,
+        operations=_STORED,
+        effect="At this limit, the stream removes old messages. With discard new, it refuses further ones.",
+        fix=_EDIT_STREAM,
+        unit=unit,
+        restricts=c.is_positive,
+        is_suspect=c.pushes_out,
+        errors=errors,
+        evidence=c.removed_messages,
+    )
+
+
+def _feature(name: str, header: str, errors: str) -> Field:
+    effect = f"The stream refuses a request with the header {header}."
+    return Field(name, absent=False, effect=effect, fix=_ENABLE, restricts=c.is_off, errors=errors)
+
+
+_STREAM: Final = (
+    Field("name", words=r"stream name (is|can|in subject)"),
+    Field("description", absent="", unit=Unit.HIDDEN, words="stream description is too long"),
+    Field("metadata", unit=Unit.HIDDEN, words="stream metadata exceeds"),
+    Field(
+        "subjects",
+        operations=_WRITE,
+        fix="Correct the subject in the client, or add it to the stream",
+        restricts=c.lacks_subject,
+        fails=c.always,
+        evidence=c.untaken_subject,
+        words=r"invalid subject|subjects? .*overlap|contain subjects|duplicate subjects|capturing all subjects",
+    ),
+    Field(
+        "sealed",
+        absent=False,
+        operations=_WRITE,
+        effect="The stream refuses messages and changes.",
+        fix="Write to another stream. A seal cannot be removed",
+        fails=c.always,
+        errors=r"sealed stream|\b10109\b",
+        words=r"\bsealed\b",
+    ),
+    Field(
+        "no_ack",
+        absent=False,
+        operations=_WRITE,
+        effect="The stream stores a message without a response, so publishers time out.",
+        fix=_EDIT_STREAM,
+        fails=c.has_timed_out,
+        is_suspect=c.always,
+    ),
+    Field(
+        "allow_msg_counter",
+        absent=False,
+        operations=_WRITE,
+        effect="A stream with counters takes only requests with the header Nats-Incr, and other streams take none of these.",
+        fix="Write to a stream of the other kind. This setting cannot change",
+        restricts=c.either(is_changed, c.has_error_about("counters is disabled")),
+        errors=r"counter increment is missing|counters is disabled|\b(10168|10169)\b",
+        words="counter stream|message counter setting|calculate counters",
+    ),
+    Field(
+        "retention",
+        absent="limits",
+        operations=_STORED,
+        effect="The stream removes a message once its consumers have acknowledged it. "
+        "A consumer of a work queue must deliver all messages, and acknowledge each.",
+        fix="Create the consumers before clients publish, with explicit acknowledgements. Else use limits retention",
+        is_suspect=c.drops_unread,
+        errors=r"work ?queue stream requires|(deliver all|ack policy) on work ?queue|\b(10084|10098|10101)\b",
+        evidence=c.consumers_of_queue,
+        words=r"\bretention\b",
+    ),
+    Field(
+        "max_msg_size",
+        absent=-1,
+        operations=_WRITE,
+        effect="The stream refuses a request with a larger payload, headers included.",
+        fix="Send smaller messages, or raise max_msg_size. For a bucket it is the maximum value size",
+        unit=Unit.BYTES,
+        restricts=c.is_positive,
+        errors=r"message size exceeds maximum|\b10054\b",
+        words="max message size",
+    ),
+    _capacity("max_msgs", Unit.PLAIN, "maximum messages exceeded"),
+    _capacity("max_bytes", Unit.BYTES, "maximum bytes exceeded|message (is )?too? large"),
+    Field(
+        "max_age",
+        absent=0,
+        operations=_STORED,
+        effect="The stream removes older messages.",
+        fix=_EDIT_STREAM,
+        unit=Unit.NANOSECONDS,
+        restricts=c.is_positive,
+        is_suspect=c.expires_too_soon,
+        evidence=c.removed_messages,
+    ),
+    Field(
+        "max_msgs_per_subject",
+        absent=-1,
+        operations=_STORED,
+        effect="A subject keeps that many messages. A key-value bucket needs at least 1, and an object store no limit.",
+        fix=_EDIT_STREAM,
+        restricts=c.limits_subjects,
+        is_suspect=c.either(c.unfits_bucket, c.both(c.has_removed, c.is_not_found)),
+        errors=r"bad ?bucket|not a valid key.value",
+        evidence=c.removed_messages,
+    ),
+    Field(
+        "subject_transform.dest",
+        absent="",
+        operations=_STORED,
+        effect="The stream stores messages under that subject, and not under the one that the client has written.",
+        fix=_EDIT_STREAM,
+        is_suspect=c.both(c.renames_subject, c.either(c.is_bucket, c.is_not_found)),
+        words="stream transform",
+    ),
+    Field("subject_transform.src", absent="", words="stream transform source"),
+    Field(
+        "allow_direct",
+        absent=False,
+        operations=_GET,
+        effect="A direct get has no responders. A library uses it if the stream allowed it when the client opened the bucket.",
+        fix="Set allow_direct on the stream, or let the client open the bucket again",
+        restricts=c.both(c.is_off, c.either(c.gets_directly, c.may_get_directly)),
+        fails=c.gets_directly,
+        is_suspect=c.always,
+    ),
+    Field(
+        "discard_new_per_subject",
+        absent=False,
+        operations=_WRITE,
+        effect="The stream refuses a message on a subject that has reached max_msgs_per_subject.",
+        fix=_EDIT_STREAM,
+        errors="maximum messages per subject exceeded",
+    ),
+    _consumer_count("max_consumers", -1, "Raise {name} of the stream"),
+    _ack_pending("consumer_limits.max_ack_pending", "Raise {name} of the stream"),
+    Field(
+        "consumer_limits.inactive_threshold",
+        absent=0,
+        operations=_DELIVERY,
+        effect="The servers delete a consumer that has no client for that long, and refuse a request for a longer time.",
+        fix=_EDIT_STREAM,
+        unit=Unit.NANOSECONDS,
+        restricts=c.is_positive,
+        is_suspect=c.either(c.is_consumer_missing, c.below(NANOSECONDS)),
+        errors=r"inactive threshold exceeds|\b10153\b",
+    ),
+    Field(
+        "num_replicas",
+        absent=1,
+        operations=_DECLARE,
+        effect="Each replica needs another node.",
+        fix="Request at most as many replicas as there are nodes",
+        restricts=c.exceeds_nodes,
+        errors=_NO_PEERS,
+        evidence=c.size_of_cluster,
+        words=r"maximum replicas|replicas (count cannot|> 1|configuration)",
+    ),
+    Field(
+        "placement.cluster",
+        absent="",
+        operations=_DECLARE,
+        effect="No server is in a cluster of that name.",
+        fix="Remove the placement from the client, or name this cluster",
+        restricts=c.is_other_cluster,
+        errors=_NO_PEERS,
+    ),
+    Field(
+        "placement.tags",
+        operations=_DECLARE,
+        effect="Fewer servers have these tags than the stream needs replicas.",
+        fix="Request tags that the nodes have in server_tags",
+        restricts=c.lacks_tagged_nodes,
+        errors=_NO_PEERS,
+        words="tags not matched",
+    ),
+    Field("placement.preferred", absent="", words="preferred server"),
+    _feature("allow_rollup_hdrs", "Nats-Rollup", r"rollup not permitted"),
+    _feature("allow_msg_ttl", "Nats-TTL", r"per-message TTL is disabled|\b10166\b"),
+    _feature("allow_atomic", "Nats-Batch-Id", r"atomic publish is disabled|\b10174\b"),
+    _feature("allow_msg_schedules", "Nats-Schedule", r"message schedules is disabled|\b10188\b"),
+    Field(
+        "allow_batched",
+        absent=False,
+        fix=_EDIT_STREAM,
+        restricts=c.is_off,
+        errors=r"batch publish is disabled|\b10205\b",
+    ),
+    Field(
+        "deny_purge",
+        absent=False,
+        effect="The stream refuses a purge, which the replacement of an object needs too.",
+        fix=_NEW_STREAM,
+        errors="purge not permitted",
+        words="require the purge permission",
+    ),
+    Field(
+        "deny_delete",
+        absent=False,
+        effect="The stream refuses to delete single messages.",
+        fix=_NEW_STREAM,
+        errors="delete not permitted",
+        words="deny message deletes",
+    ),
+    Field("duplicate_window", absent=0, unit=Unit.NANOSECONDS, words="duplicates? window"),
+    Field("discard", absent="old", words="discard (new|policy)"),
+    Field("storage", absent="file", words="storage type|file storage"),
+    Field("compression", absent="none", words=r"\bcompression\b"),
+    Field("first_seq", absent=0, words="first sequence"),
+    Field("subject_delete_marker_ttl", absent=0, unit=Unit.NANOSECONDS, words="subject delete marker"),
+    Field("persist_mode", absent="default"),
+    Field("mirror_direct", absent=False),
+    Field("republish", words=r"\brepublish\b"),
+    Field("mirror", words=r"stream mirror|mirror(ed)? (with|transform|subject|stream)"),
+    Field("sources", words=r"stream source|sourced stream|source (with|transform|filters|configuration)"),
+)
+
+_OTHER_STREAM: Final = (
+    Field(
+        "subjects",
+        effect="Two streams of an account cannot take the same subject.",
+        fix="Use that stream, choose other subjects in the client's declaration, or copy from it with a source",
+        errors=r"subjects overlap|\b10065\b",
+    ),
+)
+
+
+def _filter(name: str, fix: str) -> Field:
+    return Field(
+        name,
+        operations=_STORED,
+        effect="It takes only the messages whose subjects match.",
+        fix=fix,
+        is_suspect=c.either(c.selects_no_subject, c.both(c.is_in_question, c.skips_all_messages)),
+        evidence=c.subjects_of_stream,
+    )
+
+
+def _starts(fix: str) -> tuple[Field, Field]:
+    """Return the rows for the point at which a consumer, a mirror or a source begins."""
+    effect = "It skips all earlier messages."
+    is_skipping = c.both(c.is_in_question, c.skips_messages)
+    return (
+        Field(
+            "opt_start_seq",
+            absent=0,
+            operations=_STORED,
+            effect=effect,
+            fix=fix,
+            is_suspect=c.either(c.is_beyond_stream, is_skipping),
+            evidence=c.skipped_messages,
+            words="optional start sequence|start seq",
+        ),
+        Field(
+            "opt_start_time",
+            operations=_STORED,
+            effect=effect,
+            fix=fix,
+            is_suspect=c.either(c.is_future, is_skipping),
+            evidence=c.skipped_messages,
+            words="start time",
+        ),
+    )
+
+
+_NEW_COPY: Final = "If this is not intended, declare the copy with another {name}. A mirror must be created again"
+
+_ORIGIN: Final = (
+    *_starts(_NEW_COPY),
+    _filter("filter_subject", _NEW_COPY),
+    _filter("subject_transforms", _NEW_COPY),
+)
+
+
+def _pull_limit(name: str, unit: Unit, errors: str) -> Field:
+    return Field(
+        name,
+        absent=0,
+        operations=frozenset({Operation.CONSUME}),
+        effect="The consumer refuses a pull that asks for more.",
+        fix="Let the client's fetch keep to this limit, or raise {name} of the consumer",
+        unit=unit,
+        restricts=c.is_positive,
+        errors=errors,
+    )
+
+
+_CONSUMER: Final = (
+    Field("durable_name", absent="", words=r"durable name|Durable and Name"),
+    Field("name", absent="", words=r"consumer name (is too long|can not|in subject)"),
+    Field("description", absent="", unit=Unit.HIDDEN, words="consumer description is too long"),
+    Field("metadata", unit=Unit.HIDDEN, words="consumer metadata exceeds"),
+    Field(
+        "pause_until",
+        operations=_DELIVERY,
+        effect="It is paused, and delivers nothing until then.",
+        fix="Resume it (`nats consumer resume`)",
+        restricts=c.is_future,
+        fails=c.always,
+    ),
+    *_starts(_NEW_CONSUMER),
+    _filter("filter_subject", _EDIT_CONSUMER),
+    _filter("filter_subjects", _EDIT_CONSUMER),
+    Field(
+        "filter_subject",
+        effect="A work queue allows one consumer for each subject. One without a filter has all subjects.",
+        fix="Let the workers share that consumer, use filters that do not overlap, or use interest retention",
+        restricts=c.is_existing,
+        errors=_UNIQUE_FILTER,
+        evidence=c.filters_of_consumer,
+        words="filtered subject|filter subject",
+    ),
+    Field(
+        "deliver_policy",
+        absent="all",
+        operations=_DELIVERY,
+        effect="It skips messages that the stream had when a client created the consumer.",
+        fix=_NEW_CONSUMER,
+        is_suspect=c.both(c.is_in_question, c.skips_messages),
+        evidence=c.skipped_messages,
+        words="deliver(y)? policy",
+    ),
+    Field(
+        "deliver_group",
+        absent="",
+        operations=_DELIVERY,
+        effect="It delivers only to subscribers in that queue group.",
+        fix="Let the client subscribe with this queue",
+        is_suspect=c.both(c.is_in_question, c.is_unbound),
+        errors="deliver group|queue subscription",
+    ),
+    Field(
+        "deliver_subject",
+        operations=frozenset({Operation.CONSUME}),
+        effect="With a deliver_subject it is a push consumer, which refuses pulls. Without a deliver_group it has one client.",
+        fix="Subscribe in the way that the consumer was created for, or use a consumer of another name",
+        restricts=c.is_push_in_conflict,
+        is_suspect=c.both(c.is_named, c.both(c.is_unbound, c.has_backlog)),
+        errors=r"(push|pull) based$|is (push|pull) based|(must use|cannot) pull subscribe|not a (pull|push) consumer"
+        r"|already bound|duplicate subscription",
+        evidence=c.readers,
+    ),
+    Field(
+        "headers_only",
+        absent=False,
+        operations=_DELIVERY,
+        effect="It delivers messages without their payload.",
+        fix=_EDIT_CONSUMER,
+        is_suspect=c.is_in_question,
+    ),
+    Field(
+        "max_ack_pending",
+        absent=1000,
+        operations=_DELIVERY,
+        effect="With that many unacknowledged messages, it delivers no more until the server records an acknowledgement.",
+        fix="Check whether the client acknowledges each message. If it only needs more time, raise max_ack_pending",
+        restricts=c.is_positive,
+        is_suspect=c.both(c.is_named, c.waits_for_acknowledgements),
+        usual=1000,
+    ),
+    Field(
+        "max_deliver",
+        absent=-1,
+        operations=_DELIVERY,
+        effect="After that many deliveries without an acknowledgement, it gives up a message.",
+        fix="Check that the client acknowledges in time. Else raise max_deliver",
+        restricts=c.both(c.is_positive, c.needs_acknowledgements),
+        is_suspect=c.both(c.is_named, c.has_given_up),
+        evidence=c.redeliveries,
+    ),
+    Field(
+        "backoff",
+        operations=_DELIVERY,
+        effect="These times replace ack_wait: it delivers a message again that is not acknowledged within them.",
+        fix=_EDIT_CONSUMER,
+        unit=Unit.NANOSECONDS,
+        is_suspect=c.both(c.is_named, c.either(c.starts_early, c.has_redelivered)),
+        evidence=c.redeliveries,
+        words=r"\bback ?off\b",
+    ),
+    Field(
+        "ack_wait",
+        absent=30 * NANOSECONDS,
+        operations=_DELIVERY,
+        effect="It delivers a message again that is not acknowledged in that time.",
+        fix="Acknowledge in time, fetch fewer messages at once, or raise ack_wait",
+        unit=Unit.NANOSECONDS,
+        restricts=c.both(c.is_positive, c.needs_acknowledgements),
+        is_suspect=c.both(c.is_named, c.either(c.below(NANOSECONDS), c.has_redelivered)),
+        evidence=c.redeliveries,
+        usual=30 * NANOSECONDS,
+    ),
+    Field(
+        "ack_policy",
+        absent="none",
+        operations=frozenset({Operation.CONSUME}),
+        effect="It takes no acknowledgements, and never delivers a message again.",
+        fix=_NEW_CONSUMER,
+        restricts=c.ignores_acknowledgements,
+        is_suspect=c.both(c.is_named, c.has_error),
+    ),
+    Field(
+        "replay_policy",
+        absent="instant",
+        operations=_DELIVERY,
+        effect="It delivers messages with the pauses that were between them.",
+        fix=_NEW_CONSUMER,
+        is_suspect=c.has_backlog,
+    ),
+    Field(
+        "rate_limit_bps",
+        absent=0,
+        operations=_DELIVERY,
+        effect="It delivers at most that many bits in a second.",
+        fix=_EDIT_CONSUMER,
+        is_suspect=c.has_backlog,
+        words="rate limit",
+    ),
+    Field(
+        "inactive_threshold",
+        absent=0,
+        operations=_DELIVERY,
+        effect="The servers delete it after that time without a client.",
+        fix=_EDIT_CONSUMER,
+        unit=Unit.NANOSECONDS,
+        restricts=c.is_positive,
+        is_suspect=c.below(NANOSECONDS),
+    ),
+    _pull_limit("max_batch", Unit.PLAIN, "exceeded max ?(request)? ?batch|max ?batch exceeded"),
+    _pull_limit("max_expires", Unit.NANOSECONDS, "exceeded max ?(request)? ?expires"),
+    _pull_limit("max_bytes", Unit.BYTES, "exceeded max ?(request)? ?max ?bytes"),
+    Field(
+        "max_waiting",
+        absent=512,
+        operations=frozenset({Operation.CONSUME}),
+        effect="The consumer refuses a pull while that many are waiting.",
+        fix="Use fewer simultaneous fetches, or create the consumer again with a higher max_waiting",
+        restricts=c.is_positive,
+        errors="exceeded max ?waiting|max ?waiting exceeded",
+        usual=512,
+    ),
+    Field(
+        "priority_groups",
+        operations=frozenset({Operation.CONSUME}),
+        effect="With its priority_policy, the consumer refuses a pull that names none of these groups.",
+        fix="Let the client name one of these groups in its fetch",
+        errors="priority group missing|invalid priority group",
+        words="priority ?groups?",
+    ),
+    Field("priority_policy", absent="none"),
+    Field("priority_timeout", absent=0, unit=Unit.NANOSECONDS, words="PinnedTTL"),
+    Field("idle_heartbeat", absent=0, unit=Unit.NANOSECONDS, words="heart ?beats?"),
+    Field("flow_control", absent=False),
+    Field("sample_freq", absent="", words="sampling configuration"),
+    Field("num_replicas", absent=0, words="replica count exceeds|config replicas must|replicas count cannot"),
+    Field("mem_storage", absent=False, words="storage type"),
+    Field("direct", absent=False, words="consumer direct"),
+)
+
+_EDIT_SERVERS: Final = "Raise {name} in nats.config on all nodes"
+
+
+def _server_storage(name: str, errors: str) -> Field:
+    return Field(
+        name,
+        effect="Each replica on the server takes its max_bytes in full, or else its size.",
+        fix=f"Lower max_bytes in the client's request or of other streams, or delete data. Else: {_EDIT_SERVERS}",
+        unit=Unit.BYTES,
+        restricts=c.is_positive,
+        errors=errors,
+        usage=c.server_bytes,
+        evidence=c.requested_size,
+    )
+
+
+_SERVER: Final = (
+    _subscriptions("max_subscriptions", _EDIT_SERVERS, zero_is_none=True),
+    _payload("max_payload", 1024**2, _EDIT_SERVERS, usual=1024**2),
+    Field(
+        "max_control_line",
+        absent=4096,
+        operations=_ALL,
+        effect="A message on a route lists all queue groups of its subject. The server closes the route if that control line "
+        "is 16 times as long.",
+        fix="End the subscriptions that are not needed, and let the client use one name for its queue group",
+        unit=Unit.BYTES,
+        restricts=c.overflows_route_line,
+        fails=c.always,
+        evidence=c.queue_groups,
+        link="subscriber",
+    ),
+    Field(
+        "max_control_line",
+        absent=4096,
+        operations=_ALL,
+        effect="The server disconnects a client that sends a longer line: a login with a large JWT, or a long subject.",
+        fix=f"Shorten the subject, or the permission lists of the user. Else: {_EDIT_SERVERS}",
+        unit=Unit.BYTES,
+        restricts=c.both(c.is_positive, c.is_about_client),
+        errors=r"max(imum)? control line",
+        usual=4096,
+    ),
+    Field(
+        "max_connections",
+        absent=65536,
+        operations=_ALL,
+        effect="The server refuses further clients.",
+        fix=f"Close connections that are not needed. Else: {_EDIT_SERVERS}",
+        restricts=c.is_positive,
+        errors=r"max(imum)? connections exceeded",
+        usage=c.server_connections,
+        usual=65536,
+    ),
+    Field(
+        "max_pending",
+        absent=64 * 1024**2,
+        operations=_ALL,
+        effect="The server disconnects a client for which more data waits.",
+        fix=f"Let the client read faster. Else: {_EDIT_SERVERS}",
+        unit=Unit.BYTES,
+        restricts=c.below(64 * 1024**2),
+        errors="slow consumer(?!.{0,20}dropped)",
+    ),
+    _server_storage("jetstream.max_file", rf"insufficient storage|\b10047\b|{_OVER_LIMIT} for server"),
+    _server_storage("jetstream.max_mem", _NO_MEMORY),
+    _consumer_count("jetstream.limits.default_max_consumers", 0, _EDIT_SERVERS),
+    _ack_pending("jetstream.limits.max_ack_pending", _EDIT_SERVERS),
+    Field(
+        "jetstream.limits.max_request_batch",
+        absent=0,
+        operations=_DELIVERY,
+        effect="New pull consumers get this max_batch, and the servers refuse a request for a higher one.",
+        fix=f"Lower the batch in the client. Else: {_EDIT_SERVERS}",
+        errors=r"max request batch exceeds|\b10125\b",
+    ),
+    Field(
+        "jetstream.limits.max_ha_assets",
+        absent=0,
+        operations=_DECLARE | _WATCH,
+        effect="A server may have that many streams and consumers with several replicas.",
+        fix=f"Delete streams and consumers that are not needed. Else: {_EDIT_SERVERS}",
+        errors=rf"ha asset|{_NO_PEERS}|insufficient resources",
+        usage=c.replicated_assets,
+    ),
+    Field(
+        "tls",
+        absent=False,
+        effect="The client port requires TLS, and the client does not use it.",
+        fix="Give the client a tls:// address and the CA certificate",
+        errors="secure connection (- tls )?required|tls (is )?required",
+        evidence=c.client_address,
+    ),
+    Field(
+        "tls",
+        absent=False,
+        effect="The client requires TLS, and the client port does not.",
+        fix="Add a tls block to nats.config on all nodes, or remove the TLS options from the client",
+        restricts=c.is_off,
+        errors="secure connection not available|server does not support tls|tls .{0,20}not (available|supported)",
+        evidence=c.client_address,
+    ),
+)
+
+
+_EDIT_HEADER: Final = "Correct or remove this header in the client"
+
+
+def _header(name: str, words: str, effect: str, unit: Unit = Unit.PLAIN) -> Field:
+    return Field(name, effect=effect, fix=_EDIT_HEADER, unit=unit, words=words)
+
+
+_HEADERS: Final = (
+    _header("Nats-Expected-Stream", r"expected stream does not|\b10060\b", "It must name the stream of the subject."),
+    _header(
+        "Nats-Expected-Last-Subject-Sequence",
+        r"wrong last sequence|\b(10071|10164)\b",
+        "It must be the sequence of the last message on the subject, or 0 if there is no such message.",
+    ),
+    _header(
+        "Nats-Expected-Last-Sequence",
+        r"wrong last sequence|\b(10071|10164)\b",
+        "It must be the last sequence of the stream.",
+    ),
+    _header(
+        "Nats-Expected-Last-Subject-Sequence-Subject",
+        r"missing sequence for expected last sequence|\b10193\b",
+        "It needs Nats-Expected-Last-Subject-Sequence too.",
+    ),
+    _header(
+        "Nats-Expected-Last-Msg-Id",
+        r"wrong last msg ID|\b10070\b",
+        "It must be the Nats-Msg-Id of the last message of the stream.",
+        Unit.HIDDEN,
+    ),
+    Field(
+        "Nats-Msg-Id",
+        operations=_WRITE,
+        effect="The stream acknowledges a message whose ID it has seen within that window as a duplicate, and drops it.",
+        fix="Let the client give each different message another ID in this header",
+        unit=Unit.HIDDEN,
+        fails=c.has_only_duplicates,
+        is_suspect=c.has_duplicates,
+        evidence=c.duplicates,
+        words=r"duplicate message id|\b(10158|10201)\b",
+    ),
+    Field(
+        "Nats-Rollup",
+        operations=_WRITE,
+        effect="With sub, the message replaces all others on its subject. With all, it replaces the whole stream.",
+        fix=_EDIT_HEADER,
+        is_suspect=c.rolls_up_stream,
+        words="rollup (value invalid|not permitted)",
+    ),
+    Field(
+        "Nats-TTL",
+        operations=_WRITE,
+        effect="The stream removes the message after that time. It must be never, or at least a second.",
+        fix=_EDIT_HEADER,
+        is_suspect=c.is_short_ttl,
+        words=r"per-message TTL|\b10165\b",
+    ),
+    _header("Nats-Incr", r"counter (increment is invalid|has payload)", "It must be a number, without a payload."),
+    _header("Nats-Batch-Id", r"atomic publish (batch ID|is disabled)", "It names a batch of messages."),
+    _header("Nats-Batch-Sequence", r"atomic publish (sequence|batch is incomplete)", "It counts from 1 in a batch."),
+    _header("Nats-Batch-Commit", "atomic publish batch commit", "It must be 1 or eob."),
+    _header("Nats-Schedule", r"schedules pattern", "It must be a time, an interval or a cron pattern."),
+    _header("Nats-Schedule-Target", "schedules target", "It must be another subject of the stream."),
+    _header("Nats-Schedule-TTL", "schedules invalid per-message TTL", "It must be a duration of at least a second."),
+    _header("Nats-Schedule-Rollup", "schedules invalid rollup", "It must be sub."),
+    _header("Nats-Schedule-Source", "schedules source", "It must be a subject of the stream."),
+    _header("Nats-Schedule-Time-Zone", "schedules time zone", "It must name a time zone."),
+    _header("Nats-Scheduler", "schedules invalid scheduler", "It must be the subject of a schedule."),
+    _header("Nats-Stream-Source", "stream source header is not allowed", "Only servers may set it."),
+    _header("Nats-Required-Api-Level", r"minimum api level|\b10185\b", "These servers have a lower level."),
+    Field(
+        "Nats-Trace-Only",
+        operations=_WRITE,
+        effect="The servers only trace such a message, and do not store it.",
+        fix="Remove this header from the client",
+        is_suspect=c.always,
+    ),
+    Field(
+        "KV-Operation",
+        operations=_WRITE,
+        effect="Such a message is a marker that the key is deleted.",
+        fix="If the client means to put a value, remove this header",
+        is_suspect=c.has_error,
+    ),
+)
+
+FIELDS: Final[dict[Kind, tuple[Field, ...]]] = {
+    Kind.USER: _USER,
+    Kind.ACCOUNT: _ACCOUNT,
+    Kind.STORAGE: _STORAGE,
+    Kind.EXPORT: _EXPORT,
+    Kind.MAPPING: _MAPPING,
+    Kind.STREAM: _STREAM,
+    Kind.OTHER_STREAM: _OTHER_STREAM,
+    Kind.ORIGIN: _ORIGIN,
+    Kind.CONSUMER: _CONSUMER,
+    Kind.SERVER: _SERVER,
+    Kind.HEADERS: _HEADERS,
+}
+"""The rows for each kind of owner. Among equally certain causes, an earlier row comes first."""
+
+
+def kinds_that_cause(error: str) -> set[Kind]:
+    """Return the kinds of owners that have a setting which can cause an error."""
+    kinds = set()
+    for kind, fields in FIELDS.items():
+        if any(field.causes(error) for field in fields):
+            kinds.add(kind)
+    return kinds

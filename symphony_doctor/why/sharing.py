@@ -1,0 +1,172 @@
+"""Follows a subject through the imports of an account, and names the field of the import or export that stops it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from difflib import SequenceMatcher
+
+from symphony_doctor.formats.nats.jwt import JwtError, decode
+from symphony_doctor.model.jetstream import Stream
+from symphony_doctor.model.subjects import covers, overlap
+from symphony_doctor.model.words import cut_middle, first_few
+from symphony_doctor.why.complaint import Complaint
+from symphony_doctor.why.context import Note, RequestContext, failed, gaps, unseen
+from symphony_doctor.why.paths import Origin
+from symphony_doctor.why.responses import AccountState, Share
+
+_ACTIVATE = "Give the import a new activation token of the exporter (`nsc generate activation`), and push its account"
+
+
+def imports_for(context: RequestContext, account: str, subject: str, kind: str = "") -> list[Share]:
+    """Return the imports in an account's JWT that match a subject. ``kind`` is ``service``, ``stream`` or empty."""
+    declared = context.live.declared(account) or AccountState()
+    return [share for share in declared.imports if overlap(share.local, subject) and kind in {"", share.type}]
+
+
+def origin_stream(context: RequestContext, stream: Stream, origin: Origin) -> Stream | None:
+    """Return the stream that a mirror or a source copies, if it was seen."""
+    if not origin.api_prefix:
+        return context.cluster.stream(stream.account, origin.name)
+    imports = imports_for(context, stream.account, origin.request_subject(origin.api_prefix), "service")
+    return context.cluster.stream(imports[0].account, origin.name) if imports else None
+
+
+def judge_imports(context: RequestContext, account: str, subject: str, kind: str = "") -> Iterator[Note]:
+    """Compare the declared imports of a subject with those in effect. Yield nothing if none is declared."""
+    declared = context.live.declared(account)
+    if declared is None:
+        # shown as "no JWT of ... was read"; if the servers were not asked at all, the reason for that is shown
+        yield unseen(
+            f"JWT of {context.account_name(account)} was read" if context.live.accounts else context.live.lacking
+        )
+        return
+    for share in imports_for(context, account, subject, kind):
+        yield from _judge_import(context, account, share, declared.imports)
+
+
+def _judge_import(
+    context: RequestContext, account: str, declared_import: Share, all_imports: tuple[Share, ...]
+) -> Iterator[Note]:
+    """Yield for each server that has loaded an account whether one of its declared imports is in effect.
+
+    ``all_imports`` are all that the account's JWT declares.
+    """
+    state_by_node = context.live.in_effect(account)
+    if account_gaps := gaps(context.live.accounts[account].items()):
+        yield from account_gaps
+    elif not state_by_node:
+        yield unseen("server has the account in use")
+    exporter = context.account_name(declared_import.account)
+    label = f"{declared_import.type} import of {declared_import.local} from {exporter}"
+    title = f"The {label} is not in effect for {context.account_name(account)}"
+    for node, state in state_by_node.items():
+        if _is_in_effect(declared_import, state):
+            yield Note(f"the {label} is in effect", node)
+            continue
+        if reason := _refusal(context, account, declared_import):
+            detail, fix = reason
+            yield failed(title, fix, detail, node)
+        broken_imports = [other for other in all_imports if not _is_in_effect(other, state)]
+        # the check AC011 describes only one broken import of an account, so with several it may be about another
+        if len(broken_imports) == 1:
+            yield from context.finding_notes("AC011", about=Complaint(account=account))
+        yield from context.finding_notes("AC011", about=Complaint(account=declared_import.account), is_sure=False)
+        fix = f"Export this {declared_import.type} from {exporter}. Then push both accounts"
+        yield failed(title, fix, node=node)
+
+
+def _is_in_effect(declared: Share, state: AccountState) -> bool:
+    """Tell whether a server has a valid import that matches one in the account's JWT."""
+    for active in state.imports:
+        if active.invalid or (active.account, active.type) != (declared.account, declared.type):
+            continue
+        if overlap(active.local, declared.local) or active.subject == declared.subject:
+            return True
+    return False
+
+
+def _refusal(context: RequestContext, importer: str, share: Share) -> tuple[str, str] | None:
+    """Return why no export admits an import, and the remedy; ``None`` if the JWTs show no reason.
+
+    The rules are those of nats-server (accounts.go, checkAuth).
+    """
+    name = context.account_name(share.account)
+    exporter = context.live.declared(share.account)
+    if exporter is None:
+        is_unknown = context.cluster.accounts and context.cluster.account(share.account) is None
+        if not is_unknown:
+            return None
+        detail = f"The import has account = {cut_middle(share.account)}, and no node that was read has its JWT."
+        return detail, "Correct the account in the import, or push the JWT of the exporter"
+    expires_at = context.live.claims[share.account].get("exp") or 0
+    if 0 < expires_at <= context.cluster.observed_at:
+        return f"The JWT of account {name} has expired: its exp has passed.", f"Reissue and push the JWT of {name}"
+    covering = [export for export in exporter.exports if covers(export.subject, share.remote)]
+    fitting = [export for export in covering if export.type == share.type]
+    if fitting:
+        return _refusal_by_export(context, importer, share, fitting[0])
+    if covering:
+        detail = f"The import has type = {share.type}, and the export has type = {covering[0].type}."
+        return detail, "Give both the same type: service for requests, stream for messages without a reply"
+    subjects = sorted(
+        (export.subject for export in exporter.exports), key=lambda text: -_similarity(text, share.remote)
+    )
+    offered = f"The nearest of its exports has subject = {subjects[0]}." if subjects else "Its JWT has no exports."
+    field = "to" if share.remote != share.subject else "subject"
+    detail = f"The import has {field} = {share.remote} and account = {name}. No export there covers it. {offered}"
+    return detail, f"Correct the import, or export this {share.type} from {name}. Then push both accounts"
+
+
+def _refusal_by_export(context: RequestContext, importer: str, share: Share, export: Share) -> tuple[str, str] | None:
+    """Return why an export does not admit this importer, and the remedy."""
+    position = export.account_token_position
+    if position:
+        if share.remote.split(".")[position - 1 : position] == [importer]:
+            return None
+        detail = f"The export has account_token_position = {position}, and the import's subject lacks its key there."
+        return detail, "Put the key of the importing account at that place in the import's subject"
+    if not export.token_req:
+        return None
+    if not share.token:
+        return "The export has token_req = true, and the import has no token.", _ACTIVATE
+    with suppress(JwtError):
+        activation = decode(share.token, "activation")
+        revoked_until = [until for key, until in (export.revocations or {}).items() if key in {importer, "*"}]
+        if any((activation.issued_at or 0) <= until for until in revoked_until):
+            return "The revocations of the export include the token of this import.", _ACTIVATE
+        if 0 < (activation.expires_at or 0) <= context.cluster.observed_at:
+            return "The token of the import has expired.", _ACTIVATE
+    return "The export has token_req = true, and the server does not accept the token of the import.", _ACTIVATE
+
+
+def nearest_import(context: RequestContext, account: str, subject: str, kind: str) -> str:
+    """Describe the import of an account that comes closest to one of a subject and a ``kind`` that it lacks."""
+    declared = context.live.declared(account)
+    if declared is None:
+        return ""
+    if not declared.imports:
+        return f"The JWT of account {context.account_name(account)} has no imports."
+
+    def closeness(share: Share) -> tuple[bool, bool, float]:
+        is_matching = overlap(share.local, subject) or overlap(share.subject, subject)
+        return (
+            is_matching,
+            share.type == kind,
+            max(_similarity(share.local, subject), _similarity(share.subject, subject)),
+        )
+
+    share = max(declared.imports, key=closeness)
+    fields = [f"type = {share.type}"] if share.type != kind else []
+    fields.append(f"subject = {share.subject}")
+    if share.to:
+        fields.append(f"to = {share.to}")
+    elif share.local_subject:
+        fields.append(f"local_subject = {share.local_subject}")
+    elif not overlap(share.subject, subject):
+        fields.append("no local_subject")
+    return f"Of its imports, the nearest has {first_few(fields, 3)}."
+
+
+def _similarity(one_text: str, other_text: str) -> float:
+    return SequenceMatcher(None, one_text, other_text).ratio()
