@@ -81,6 +81,7 @@ from .former_cluster import streams_by_former_name
     needs=(Kind.STREAMS,),
     # a server cannot copy a stream whose files are gone
     explained_by=(*of_same_account("AC005"), EXPIRED, *of_same_subject("JS002"), *anywhere("CF013"), *UNCHANGEABLE),
+    affects_requests=RequestEffect.NONE,
 )
 def replicas_too_low(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A stream on disk has too few replicas for the size of the cluster.

@@ -26,6 +26,11 @@ def capitalised(text: str) -> str:
     return text[:1].upper() + text[1:]
 
 
+def uncapitalised(text: str) -> str:
+    """Return a sentence as a part of another one."""
+    return text[:1].lower() + text[1:]
+
+
 def plural(count: int, word: str) -> str:
     """Return ``1 node`` or ``2 nodes``."""
     return f"{count} {word}" if count == 1 else f"{count} {word}s"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import islice
 
 from symphony_doctor.formats.nats.jwt import Jwt
 from symphony_doctor.formats.nats.known_errors import known_error
@@ -14,7 +15,7 @@ from symphony_doctor.model.probe import NOT_TRIED, ProbeStep
 from symphony_doctor.model.words import first_few
 from symphony_doctor.probe.client import is_limit_of_user
 from symphony_doctor.why import account_storage
-from symphony_doctor.why.clients import recently_disconnected
+from symphony_doctor.why.clients import recently_disconnected, refused_strangers
 from symphony_doctor.why.context import (
     Note,
     RequestContext,
@@ -125,6 +126,10 @@ def login_link(context: RequestContext) -> Iterator[Note]:
             # with a user of --as, the doctor's own login decides, so a past refusal is only a possible cause
             is_sure = context.error.first_link == "login" and not live.user
             yield _refused(context, user, node, f"The server refused {peer.label}.", is_sure=is_sure)
+    if context.complaint.account and context.error.first_link == "login" and not live.user:
+        # its JWT does not show that it is meant for this account
+        for node, peer, stranger in islice(refused_strangers(context), 1):
+            yield _refused(context, stranger, node, f"The server refused {peer.label}.", is_sure=False)
     if live.logins:
         yield from _untried_logins(context)
     else:

@@ -13,7 +13,7 @@ from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.evidence import State
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import ReportedFinding, Status
-from symphony_doctor.model.words import join_names, plural
+from symphony_doctor.model.words import join_names, plural, uncapitalised
 from symphony_doctor.why import access_links, listened_link, stream_links, subject_links
 from symphony_doctor.why.context import LinkState, Note, RequestContext, failed, gaps, possible, unchecked, unseen
 from symphony_doctor.why.copies_link import copies_link
@@ -307,12 +307,12 @@ def _ranked_causes(notes: list[Note], restrictions: Restrictions) -> list[Note]:
 
 
 def _explaining_setting(first: Note, restrictions: Restrictions) -> str:
-    """Return a sentence on the setting that can explain a symptom. A finding of a check needs a certain setting."""
+    """Return a sentence on the setting that can explain a symptom. That of a node or a route needs a certain one."""
     if first.is_setting or first.cause is None:
         return ""
     for _, note in restrictions.causes:
         if note.state is LinkState.FAILED:
             return f"{note.text}."
-        if not first.cause.code:
-            return f"A possible reason: {note.text[0].lower()}{note.text[1:]}."
+        if first.cause.finding.subject.kind in {"request", "account", "stream", "consumer"}:
+            return f"A possible reason: {uncapitalised(note.text)}."
     return ""

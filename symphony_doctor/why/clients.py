@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from enum import Enum, auto
 from typing import Final
 
@@ -10,9 +11,10 @@ from msgspec import Struct
 
 from symphony_doctor.formats.nats.jwt import Jwt
 from symphony_doctor.why.context import RECENT_SECONDS, RequestContext
-from symphony_doctor.why.responses import Peer, clients_in
+from symphony_doctor.why.responses import REFUSED_LOGIN, Peer, clients_in
 from symphony_doctor.why.users import user_in
 
+_NEVER: Final = datetime.fromtimestamp(0, UTC)
 _NORMAL_CLOSE_REASONS: Final = frozenset({"", "Client Closed", "Read Error", "Write Error", "Server Shutdown"})
 
 
@@ -110,6 +112,24 @@ def recently_disconnected(context: RequestContext) -> Iterator[tuple[str, Peer, 
             continue
         user = user_in(peer.jwt)
         is_of_account = context.complaint.account in {"", account_of(user) if user else None}
+        if user is not None and not is_of_account:
+            is_of_account = context.complaint.account in _signing_accounts(context, user)
         is_of_user = context.live.user is None or context.live.user == user
         if is_of_account and is_of_user:
+            yield node, peer, user
+
+
+def _signing_accounts(context: RequestContext, user: Jwt) -> list[str]:
+    """Return the accounts that have the key which has signed a user."""
+    accounts = context.cluster.accounts
+    return [account.key for account in accounts if user.issuer in {account.key, *account.token.signing_keys}]
+
+
+def refused_strangers(context: RequestContext) -> Iterator[tuple[str, Peer, Jwt]]:
+    """Yield node, client and user of each recent refused login of a user that belongs to no account, the last first."""
+    refusals = [(node, peer) for node, peer in clients_in(context.live.closed) if peer.reason == REFUSED_LOGIN]
+    refusals.sort(key=lambda node_and_peer: node_and_peer[1].stop or _NEVER, reverse=True)
+    for node, peer in refusals:
+        user = user_in(peer.jwt) if _is_recent(context, peer) and context.cluster.accounts else None
+        if user and not _signing_accounts(context, user) and context.cluster.account(account_of(user)) is None:
             yield node, peer, user

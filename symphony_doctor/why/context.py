@@ -28,6 +28,8 @@ from symphony_doctor.why.users import user_in
 RECENT_SECONDS: Final = 300.0
 """Seconds for which a refusal or a warning counts, as in SV010 and SV013."""
 
+MISSPELT: Final = "If the client has a wrong name, the nearest:"
+
 _SLOW_CONSUMERS: Final = "SV005"
 _CLIENTS_REFUSED: Final = "SV010"
 _CLIENT_PERMISSIONS: Final = "SV013"
@@ -116,8 +118,8 @@ def gaps(evidence_by_node: Iterable[tuple[str, Evidence[object]]]) -> list[Note]
     return notes
 
 
-def nearest(name: str, candidates: Iterable[str], min_similarity: float = 0.0) -> str:
-    """Return a sentence with up to three candidates that resemble a name; empty if none does.
+def nearest(name: str, candidates: Iterable[str], min_similarity: float = 0.0, lead: str = "The nearest:") -> str:
+    """Return a sentence that begins with ``lead``, with up to three candidates that resemble a name; empty if none does.
 
     A similarity is from 0 to 1. ``min_similarity`` applies only if no candidate reaches 0.5.
     """
@@ -127,7 +129,7 @@ def nearest(name: str, candidates: Iterable[str], min_similarity: float = 0.0) -
         matches = get_close_matches(name.lower(), by_lower_case, n=3, cutoff=min_similarity)
     if not matches:
         return ""
-    return f"The nearest: {', '.join(by_lower_case[match] for match in matches)}."
+    return f"{lead} {', '.join(by_lower_case[match] for match in matches)}."
 
 
 class RequestContext(Struct, frozen=True):

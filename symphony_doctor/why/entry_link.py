@@ -14,12 +14,10 @@ from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.timing import NANOSECONDS
 from symphony_doctor.model.words import cut_middle, plural
 from symphony_doctor.reports._words import clock, duration
-from symphony_doctor.why.context import Note, RequestContext, failed, nearest, possible, unchecked, unseen
+from symphony_doctor.why.context import MISSPELT, Note, RequestContext, failed, nearest, possible, unchecked, unseen
 from symphony_doctor.why.entry_names import is_valid_key
+from symphony_doctor.why.operations import NO_MESSAGE
 from symphony_doctor.why.stored import BucketEntry, InfoConfig, ObjectDescription, Operation, Revision
-
-_NO_MESSAGE: Final = 10037
-"""The code of the known error "key not found"."""
 
 _WRONG_LAST_SEQUENCE: Final = 10071
 
@@ -75,7 +73,7 @@ def is_read(context: RequestContext) -> bool:
     With an error, that is so for "key not found". Without one, a subject of a bucket means a write.
     """
     if context.complaint.error:
-        return _NO_MESSAGE in context.error.codes
+        return NO_MESSAGE in context.error.codes
     return not context.complaint.subject.startswith(("$KV.", "$O."))
 
 
@@ -153,7 +151,7 @@ def _absent(context: RequestContext, entry: BucketEntry) -> Note:
     is_sure = entry.is_from_leader and isinstance(entry.info, Seen)
     title = f"{entry.stream} has no message for {label}" if is_sure else f"A get of {label} finds no message"
     sentences = [_possible_removals(entry)]
-    if similar_names := nearest(context.complaint.entry, items_of(entry.other_names), min_similarity=0.5):
+    if similar_names := nearest(context.complaint.entry, items_of(entry.other_names), 0.5, MISSPELT):
         sentences.append(similar_names)
     if isinstance(entry.other_names, Missing):
         sentences.append(f"Similar names were not searched: {entry.other_names.why}.")
@@ -230,7 +228,7 @@ def _present(context: RequestContext, entry: BucketEntry, last: Revision) -> Ite
         detail = f"Its lifetime is {duration(lifetime)}. {history}"
         # a late expiry does not explain a known error, so it is then only a possible cause
         yield failed(title, fix, detail, is_sure=not context.error.cause)
-    elif lifetime == math.inf and _NO_MESSAGE not in context.error.codes:
+    elif lifetime == math.inf and NO_MESSAGE not in context.error.codes:
         # a value that never expires may be the complaint, unless the error is "key not found"
         yield from _without_lifetime(context, entry, last, history)
     if _is_object(context):

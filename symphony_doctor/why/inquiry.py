@@ -25,7 +25,7 @@ from symphony_doctor.model.keys import operator_keys, system_account
 from symphony_doctor.model.lookup import items_of, meta_view, node_of, reported_consumers
 from symphony_doctor.model.names import is_account_key
 from symphony_doctor.model.probe import NOT_TRIED, ProbeStep
-from symphony_doctor.model.subjects import overlap
+from symphony_doctor.model.subjects import any_overlap
 from symphony_doctor.operations.shell import NodeFailed
 from symphony_doctor.probe.client import Client, StepError
 from symphony_doctor.probe.login import Logins
@@ -365,7 +365,8 @@ class Inquiry:
         if any(origin.api_prefix for origin in origins):
             imports = sorted(declared.imports, key=lambda share: "CONSUMER" not in share.subject)
         else:
-            imports = [share for share in declared.imports if overlap(share.local, complaint.subject)]
+            subjects = [hop.subject for hop in self._live.hops if hop.account == complaint.account]
+            imports = [share for share in declared.imports if any_overlap((share.local,), subjects)]
         for exporter in list(dict.fromkeys(share.account for share in imports))[:_MAX_HOPS]:
             await self._read_account(exporter)
 

@@ -14,6 +14,8 @@ from symphony_doctor.model.log import Log
 from symphony_doctor.model.lookup import by_key, items_of
 from symphony_doctor.sources.files.file_system import LOCAL, LogFiles
 from symphony_doctor.sources.logs.parts import tail_of
+from symphony_doctor.sources.nats.connection import OWN_NAME
+from symphony_doctor.why.complaint import Complaint
 
 _WITHOUT_NUMBERS = str.maketrans("", "", '0123456789\\"')
 
@@ -58,9 +60,13 @@ def contains(line: str, error: str) -> bool:
 
 
 def search(
-    error: str, cluster: Cluster, log_files: Mapping[Log, LogFiles], bundles: Iterable[Path], mask: Callable[[str], str]
+    complaint: Complaint,
+    cluster: Cluster,
+    log_files: Mapping[Log, LogFiles],
+    bundles: Iterable[Path],
+    mask: Callable[[str], str],
 ) -> dict[str, list[str]]:
-    """Return the lines with an error, for each node whose log can be read.
+    """Return the lines with a complaint's error, for each node whose log can be read.
 
     Only the last line keeps its text, masked and without client data. The others are empty, and only counted.
 
@@ -72,7 +78,9 @@ def search(
     for node, texts in by_key(tails).items():
         matches = []
         for text in texts:
-            matches += [line for line in text.split("\n") if contains(line, error) and not _is_trace(line)]
+            matches += [
+                line for line in text.split("\n") if contains(line, complaint.error) and _counts(line, complaint)
+            ]
         lines = [""] * len(matches)
         if matches:
             lines[-1] = CLIENT_DATA.sub("…", mask(matches[-1]), 1)[:300]
@@ -80,9 +88,15 @@ def search(
     return lines_by_node
 
 
-def _is_trace(line: str) -> bool:
-    """Tell whether a log line is a protocol trace, which can contain a payload."""
-    return re.search(r"\bTRC\b|<<-|->>", line) is not None
+def _counts(line: str, complaint: Complaint) -> bool:
+    """Tell whether a line can be about a complaint: not if it is about the doctor, or a client of another account.
+
+    A protocol trace does not count either, because it can contain a payload.
+    """
+    is_trace = re.search(r"\bTRC\b|<<-|->>", line)
+    client_account = re.search(r' - cid:\d+ - .*"(A[A-Z2-7]{55})/', line)
+    is_of_other_account = client_account and complaint.account not in {"", client_account[1]}
+    return not (is_trace or is_of_other_account or f":{OWN_NAME}" in line)
 
 
 def _tails_in_bundles(bundles: Iterable[Path]) -> list[tuple[str, str]]:

@@ -15,7 +15,7 @@ from symphony_doctor.model.log import LogEvent, LogKind
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.subjects import overlap
 from symphony_doctor.model.timing import NANOSECONDS
-from symphony_doctor.model.words import cut_middle, first_few
+from symphony_doctor.model.words import cut_middle, first_few, join_names
 from symphony_doctor.sources.nats.connection import OWN_NAME
 from symphony_doctor.why.clients import KnownUser, account_of, known_users
 from symphony_doctor.why.consumers import consumers_of
@@ -77,8 +77,19 @@ def _missing_permission(context: RequestContext, user: Jwt, needed: _NeededPermi
     is_inbox = needed.verb == "subscribe" and needed.subject.upper().startswith("_INBOX")
     target = "_INBOX.>, which replies need" if is_inbox else needed.subject
     title = f"User {user.name} may not {needed.verb} to {target}"
-    detail = denying_setting(context, user, needed.verb, needed.subject)
+    detail = denying_setting(context, user, needed.verb, needed.subject) + _other_kind_of_get(context, user, needed)
     return failed(title, _permission_fix(needed.verb, needed.subject), detail, is_sure=needed.is_sure)
+
+
+def _other_kind_of_get(context: RequestContext, user: Jwt, needed: _NeededPermission) -> str:
+    """Name allow_direct, if it has led the library to a denied kind of get and the user may send the other kind."""
+    stream = context.complaint.stream
+    from_leader = f"$JS.API.STREAM.MSG.GET.{stream}"
+    direct = ".".join((f"$JS.API.DIRECT.GET.{stream}", *written_subjects(context.complaint)[:1]))
+    for denied, other, value in ((from_leader, direct, "false"), (direct, from_leader, "true")):
+        if needed.subject.lower() == denied.lower() and not denying_setting(context, user, "publish", other):
+            return f" Libraries use this kind of get because the stream has allow_direct = {value}."
+    return ""
 
 
 def denying_setting(context: RequestContext, user: Jwt, verb: str, subject: str) -> str:
@@ -102,7 +113,8 @@ def denying_setting(context: RequestContext, user: Jwt, verb: str, subject: str)
         seconds = value_words(responses.get("ttl") or _DEFAULT_RESPONSE_TTL, Unit.NANOSECONDS)
         return f"The JWT of {owner} has {prefix}resp.max = {count} and {prefix}resp.ttl = {seconds}."
     if verb == "publish" and responses is not None and not (rights.get("pub") or {}).get("allow"):
-        return f"The JWT of {owner} has {prefix}resp and no {field}.allow, which allows only replies."
+        parts = [f"{prefix}resp.{key}" for key in ("max", "ttl") if key in responses] or [f"{prefix}resp"]
+        return f"The JWT of {owner} has {join_names(parts)}. Without {field}.allow, that allows only replies."
     if denying := [pattern for pattern in rules.deny or () if _matches(pattern, subject)]:
         return f"The JWT of {owner} has {field}.deny = {denying[0]}."
     # a pattern with a queue group allows only subscriptions in that group

@@ -13,7 +13,7 @@ from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.command import doctor_command, shell_line
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report
-from symphony_doctor.model.words import first_few, plural
+from symphony_doctor.model.words import capitalised, first_few, plural
 from symphony_doctor.reports._next_steps import NextStep
 from symphony_doctor.reports._problems import Problem, problems_of, usual_repairs
 from symphony_doctor.reports.text.page import Span, cut
@@ -141,6 +141,8 @@ def _judged(links: tuple[Link, ...]) -> list[Link]:
 
 def _label(link: Link) -> str:
     """Return the state of a link as the screen names it."""
+    if link.state is LinkState.PASSED:
+        return "ruled out"
     return "no fault seen" if link.shows_no_fault else link.state
 
 
@@ -193,9 +195,8 @@ def _main_lines(lines: list[_Line], count: int, *, shows_settings: bool) -> list
     has_cause = lines[0].is_cause
     listings = [line for line in lines if line.is_listing and shows_settings and not has_cause][:_MAX_OWNERS]
     first = [line for line in lines if not (line.is_quotation or line.is_listing)][:count]
-    if quotations or listings:
-        first = [line for line in first if not line.is_unchecked]
-    return [*first, *quotations, *listings]
+    # that a link was not examined is worth a row only if it has no other
+    return [*(line for line in first if not line.is_unchecked), *quotations, *listings] or first[:1]
 
 
 def _node_prefix(node_names: list[str], report: Report) -> str:
@@ -298,8 +299,7 @@ def _open_verdict(answer: Answer, *, has_possible_cause: bool) -> str:
     """Return the last line of an answer in which no link fails. It lists the links by their state."""
     verdict = "The cause above is possible, but not proven." if has_possible_cause else "No cause found."
     names_by_label = by_key((_label(link), link.name) for link in _judged(answer.links))
-    headings = {"passed": "Ruled out", "no fault seen": "No fault seen", "not seen": "Not seen"}
-    for label, heading in headings.items():
+    for label in ("ruled out", "no fault seen", "not seen"):
         if label in names_by_label:
-            verdict += f" {heading}: {', '.join(names_by_label[label])}."
+            verdict += f" {capitalised(label)}: {', '.join(names_by_label[label])}."
     return verdict

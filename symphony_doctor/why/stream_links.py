@@ -16,7 +16,17 @@ from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.reports._words import duration
 from symphony_doctor.why import pull_notes
 from symphony_doctor.why.consumers import consumers_of, requested_consumers
-from symphony_doctor.why.context import Note, RequestContext, failed, gaps, nearest, possible, unchecked, unseen
+from symphony_doctor.why.context import (
+    MISSPELT,
+    Note,
+    RequestContext,
+    failed,
+    gaps,
+    nearest,
+    possible,
+    unchecked,
+    unseen,
+)
 from symphony_doctor.why.existence import gaps_in_streams, listed_streams, unanswered_streams
 from symphony_doctor.why.history import memory_loss
 from symphony_doctor.why.responses import ConsumerState, clients_in
@@ -113,7 +123,7 @@ def _absent_stream(context: RequestContext) -> Iterator[Note]:
         title = f"Account {context.account_name()} has no stream {complaint.stream}"
     else:
         title = f"No account has a stream {complaint.stream}"
-    detail = nearest(complaint.stream, stream_names)
+    detail = nearest(complaint.stream, stream_names, lead=MISSPELT)
     if _may_refuse_creation(context):
         yield Note(f"{title}. {detail}")
         return
@@ -250,7 +260,7 @@ def _absent_consumer(context: RequestContext, other_names: list[str], consumer_g
         yield Note(title)
         return
     detail = "Servers delete a consumer that has no client for its inactive_threshold: 5 s unless it is durable. "
-    detail += nearest(complaint.consumer, other_names)
+    detail += nearest(complaint.consumer, other_names, lead=MISSPELT)
     fix = "Check the name. Else create the consumer again, as a durable one or with a longer inactive_threshold"
     yield failed(title, fix, detail)
 

@@ -19,7 +19,10 @@ from symphony_doctor.model.logins import login_fault
 from symphony_doctor.model.words import cut_middle, first_few
 from symphony_doctor.sources.node.tokens import token_of
 
-_NO_LIMITS = {"subs": -1, "payload": -1}
+TEMPLATE = "signing_keys.template."
+"""The place in an account's JWT of the permissions and limits of a scoped user."""
+
+NO_LIMITS = {"subs": -1, "payload": -1}
 """The limits in the template of a scoped signing key that omits them. In a user's own JWT, they are 0."""
 
 _CLAIMS_OF_SCOPE = (
@@ -50,25 +53,25 @@ def rights_of(user: Jwt, account_claims: Mapping[str, Any]) -> dict[str, Any]:
     The template of a scoped signing key replaces those in its JWT. A user without permissions gets the account's
     default permissions.
     """
-    template = _template_of(user, account_claims)
+    template = template_of(user, account_claims)
     if template is None:
         rights = dict(claims_of(user).get("nats") or {})
     else:
-        rights = _NO_LIMITS | _filled_template(template, user)
+        rights = NO_LIMITS | _filled_template(template, user)
     defaults = account_claims.get("default_permissions")
     return rights | defaults if isinstance(defaults, dict) and not _has_permissions(rights) else rights
 
 
 def prefix_of_permissions(user: Jwt, account_claims: Mapping[str, Any]) -> str:
     """Return the place of a user's permissions in the JWT of its account; empty if they are in its own."""
-    template = _template_of(user, account_claims)
+    template = template_of(user, account_claims)
     if template is not None and _has_permissions(template):
-        return "signing_keys.template."
+        return TEMPLATE
     has_own = template is None and _has_permissions(claims_of(user).get("nats") or {})
     return "" if has_own else "default_permissions."
 
 
-def _template_of(user: Jwt, account_claims: Mapping[str, Any]) -> dict[str, Any] | None:
+def template_of(user: Jwt, account_claims: Mapping[str, Any]) -> dict[str, Any] | None:
     """Return the template of the key that has signed a user, if that key is scoped."""
     for key in account_claims.get("signing_keys") or ():
         if isinstance(key, dict) and key.get("key") == user.issuer:
@@ -136,7 +139,10 @@ def _issuer_faults(cluster: Cluster, user: Jwt, user_name: str, now: float) -> I
     signers = [signer for signer in cluster.accounts if user.issuer in {signer.key, *signer.token.signing_keys}]
     if signers and signers[0] is not account and user.issuer_account:
         title = f"The JWT of user {user_name} has an issuer_account that has not signed it"
-        yield Refusal(title, f"Set it to {signers[0].key}")
+        setting = f"Its iss is a key of account {signers[0].name}."
+        yield Refusal(
+            title, "Reissue it with a key of the right account, and with that account as issuer_account", setting
+        )
     elif signers and account is None:
         title = f"A signing key signed user {user_name}, but its JWT lacks issuer_account"
         yield Refusal(title, f"Set it to {signers[0].key}")

@@ -17,7 +17,7 @@ from symphony_doctor.model.access import Means
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Reason
-from symphony_doctor.model.finding import Remedy, Severity
+from symphony_doctor.model.finding import Remedy, Risk, Severity
 from symphony_doctor.model.judging import Threshold
 from symphony_doctor.model.log import Log
 from symphony_doctor.model.report import Report, ReportedFinding, root_id
@@ -81,16 +81,16 @@ async def find_cause(
         report, cluster = await diagnose_with_snapshot(
             diagnosis_request, checks, secrets, problems=problems, stoppable=True, hosts=hosts, confirms=True
         )
+        complaint = _resolved(complaint, user, cluster)
         # search the logs for an unknown error, and for one whose text always has the same cause (`is_exact`)
         is_unknown_error = not error.text
         if complaint.error and (error.is_exact or is_unknown_error):
             live.log_lines = await asyncio.to_thread(
-                search, complaint.error, cluster, log_files, request.bundles, secrets.redact
+                search, complaint, cluster, log_files, request.bundles, secrets.redact
             )
         if not request.bundles and not report.is_interrupted:
             live.warnings = await asyncio.to_thread(read_warnings, cluster, log_files, secrets.redact)
 
-    complaint = _resolved(complaint, user, cluster)
     if request.network and not report.is_interrupted:
         is_interrupted = await _inquire(request, cluster, live, lambda inquiry: inquiry.follow(complaint, user))
         if is_interrupted:
@@ -223,7 +223,9 @@ def _as_shown(roots: list[ReportedFinding], answer: Answer) -> list[ReportedFind
         first = replace(
             first, finding=replace(first.finding, detail=f"{first.finding.detail} {answer.setting}".strip())
         )
-    return [first if answer.failed else _without_fix(first), *map(_without_fix, others)]
+    # a repair that deletes data needs a decision, which one failing request cannot justify
+    is_destructive = any(remedy.risk is Risk.DESTRUCTIVE for remedy in first.finding.remedies[:1])
+    return [first if answer.failed and not is_destructive else _without_fix(first), *map(_without_fix, others)]
 
 
 def _without_fix(reported: ReportedFinding) -> ReportedFinding:

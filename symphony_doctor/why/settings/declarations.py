@@ -27,6 +27,10 @@ _REFUSAL: Final = (
 )
 """The errors in which the name of a field means that a server has refused it."""
 
+_SAME_VALUES: Final = (
+    "Let the client declare the same values, or only open it. If its values are the right ones, update it"
+)
+
 _DEFAULT_DUPLICATE_WINDOW: Final = 120 * NANOSECONDS
 _MAX_NAMED_FIELDS: Final = 2
 
@@ -145,7 +149,7 @@ def _difference_note(differences: list[tuple[Setting, Setting]]) -> Note:
         if not _without_empty(requested.owner.get(requested.field.name)) and not isinstance(requested.value, bool):
             asked = f"does not set {requested.name}, which means {_effective_words(requested)}"
         sentences.append(f"The client {asked}; {existing.label} has {_effective_words(current)}.")
-    fix = f"Let the client send the values of {existing.label}, or only open it. Else update it to the client's values"
+    fix = _SAME_VALUES
     return failed(f"The client's declaration differs from {existing.label} in {names}", fix, " ".join(sentences))
 
 
@@ -163,7 +167,7 @@ def _unseen_difference(context: RequestContext, existing: Owner) -> Note:
     detail = "A declaration must have the same value in each field. One that it omits gets the server's default."
     if changed:
         detail += f" These are not the default: {first_few((setting.assignment for setting in changed), 4)}."
-    fix = f"Let the client send the values of {existing.label}, or only open it. Else update it to the client's values"
+    fix = _SAME_VALUES
     note = failed(f"The client declares {existing.label} with other settings than it has", fix, detail)
     return replace(note, asks_to_listen=True)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from symphony_doctor.formats.nats.jwt_change import claims_of
 from symphony_doctor.model.cluster import Node
@@ -22,7 +22,7 @@ from symphony_doctor.why.paths import document_of, origins_of
 from symphony_doctor.why.responses import AccountLimits, AccountState, AccountUsage
 from symphony_doctor.why.settings.model import Kind, MappedSubject, Owner
 from symphony_doctor.why.sharing import origin_stream
-from symphony_doctor.why.users import rights_of
+from symphony_doctor.why.users import NO_LIMITS, TEMPLATE, rights_of, template_of
 
 _MAX_CONSUMERS: Final = 20
 _LONGEST_NAME: Final = 40
@@ -60,23 +60,29 @@ def _requests(context: RequestContext) -> Iterator[Owner]:
 
 
 def _users(context: RequestContext) -> Iterator[Owner]:
+    """Yield each user. If its signing key is scoped, yield the template of that key too, which has its limits."""
     for user in known_users(context):
         account_claims = context.live.claims.get(user.account, {})
         claims = claims_of(user.jwt)
         validity = {"exp": claims.get("exp"), "nbf": claims.get("nbf")}
-        values = rights_of(user.jwt, account_claims) | validity
+        rights = rights_of(user.jwt, account_claims)
         if not user.is_subscriber:
-            values.pop("resp", None)  # it concerns only a client that replies
-        yield Owner(
+            rights.pop("resp", None)  # it concerns only a client that replies
+        owner = Owner(
             kind=Kind.USER,
             label=f"user {cut_middle(user.name, _LONGEST_NAME)}",
             link="client",
-            values=values,
+            values=rights | validity,
             is_jwt=True,
             involvement=user.involvement,
             account=user.account,
             peer=user.peer,
         )
+        if template_of(user.jwt, account_claims) is None:
+            yield owner
+            continue
+        yield replace(owner, values=NO_LIMITS | validity)
+        yield replace(owner, label=f"account {context.account_name(user.account)}", values=rights, prefix=TEMPLATE)
 
 
 def _account(context: RequestContext, account: str) -> Iterator[Owner]:

@@ -12,14 +12,15 @@ from msgspec.structs import replace
 from symphony_doctor.model.evidence import Reason
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.sizes import size_words
-from symphony_doctor.model.words import first_few
+from symphony_doctor.model.words import first_few, uncapitalised
 from symphony_doctor.why.clients import Involvement, known_users, was_ended_for_fault
 from symphony_doctor.why.context import LinkState, Note, RequestContext, failed
 from symphony_doctor.why.responses import DUPLICATE, STORED
 from symphony_doctor.why.settings.declarations import refused_fields
 from symphony_doctor.why.settings.model import Kind, Owner, Setting, Unit
 from symphony_doctor.why.settings.owners import owners_of
-from symphony_doctor.why.settings.table import FIELDS, kinds_that_cause
+from symphony_doctor.why.settings.table import EDIT_ACCOUNT, FIELDS, REISSUE_USER, kinds_that_cause
+from symphony_doctor.why.users import TEMPLATE
 
 _REACHED_SHARE_OF_BYTES: Final = 0.5
 """The share of a storage limit from which it explains a refusal. The size of the refused request is often unknown."""
@@ -173,7 +174,11 @@ def _cause(setting: Setting, settings: list[Setting], alternatives: list[Setting
     if _is_omitted_limit(setting) and len(omitted) > 1:
         sentences.append(f"It omits {first_few((other.name for other in omitted if other is not setting), 2)} too.")
     sentences += [f"{alternative.statement}." for alternative in alternatives]
-    fix = field.fix.replace("{name}", setting.name)
+    fix = field.fix
+    if setting.owner.prefix == TEMPLATE:
+        sentences.insert(0, "The signing key of the client's user gives it this setting.")
+        fix = fix.replace(REISSUE_USER, EDIT_ACCOUNT).replace(uncapitalised(REISSUE_USER), uncapitalised(EDIT_ACCOUNT))
+    fix = fix.replace("{name}", setting.name)
     return failed(setting.statement, fix, " ".join(filter(None, sentences)), is_sure=is_sure)
 
 

@@ -10,9 +10,28 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from symphony_doctor.model.timing import NANOSECONDS
+from symphony_doctor.model.words import uncapitalised
 from symphony_doctor.why.operations import Operation
-from symphony_doctor.why.settings import conditions as c
+from symphony_doctor.why.settings.conditions import delivery, limits, logins, routing, streams, writes
+from symphony_doctor.why.settings.conditions.values import (
+    always,
+    below,
+    both,
+    either,
+    has_error,
+    has_error_about,
+    has_no_error,
+    has_timed_out,
+    is_about_client,
+    is_future,
+    is_limited,
+    is_off,
+    is_past,
+    is_positive,
+)
 from symphony_doctor.why.settings.model import Field, Kind, Unit, is_changed
 
 _ALL: Final = frozenset(Operation)
@@ -42,8 +61,8 @@ _SMALL_PAYLOAD: Final = 256
 _FEW_SUBSCRIPTIONS: Final = 2
 """A client needs one subscription for replies, and a further one for a service, a watch or a fetch."""
 
-_REISSUE_USER: Final = "Reissue the user with another {name}, and give its client the new credentials"
-_EDIT_ACCOUNT: Final = "Change {name} in the account's JWT (`nsc edit account`), and push it"
+REISSUE_USER: Final = "Reissue the user with another {name}, and give its client the new credentials"
+EDIT_ACCOUNT: Final = "Change {name} in the account's JWT (`nsc edit account`), and push it"
 _EDIT_STREAM: Final = "If this is not intended, change {name} of the stream (`nats stream edit`)"
 _NEW_STREAM: Final = "If this is not intended, copy the data to a stream with another {name}. This one cannot change it"
 _EDIT_CONSUMER: Final = "If this is not intended, change {name} of the consumer, and in the client that creates it"
@@ -56,12 +75,14 @@ def _payload(name: str, absent: int, fix: str, usual: int | None = None) -> Fiel
         name,
         absent=absent,
         operations=_ALL,
-        effect="The server disconnects a client that sends a larger payload. The smallest limit of the user, the account and "
+        effect="The server disconnects a client that sends a larger payload. The smallest limit of the user, "
+        "the account and "
         "the server applies.",
-        fix=f"Send smaller messages, or use an object store. Else: {fix}. A client learns the limit when it connects",
+        fix=f"Send smaller messages, or use an object store. Otherwise {uncapitalised(fix)}. "
+        "A client learns the limit when it connects",
         unit=Unit.BYTES,
-        restricts=c.is_limited,
-        is_suspect=c.below(_SMALL_PAYLOAD),
+        restricts=is_limited,
+        is_suspect=below(_SMALL_PAYLOAD),
         errors=_PAYLOAD,
         is_limit=True,
         usual=usual,
@@ -77,12 +98,12 @@ def _subscriptions(name: str, fix: str, *, zero_is_none: bool = False) -> Field:
         if not zero_is_none
         else "A connection may have that many subscriptions. Replies need one.",
         fix=f"{fix}. If the client only forgets to unsubscribe, correct that instead",
-        restricts=c.is_positive if zero_is_none else c.is_limited,
-        fails=c.below(1),
-        is_suspect=c.both(c.below(_FEW_SUBSCRIPTIONS + 1), c.has_error),
+        restricts=is_positive if zero_is_none else is_limited,
+        fails=below(1),
+        is_suspect=both(below(_FEW_SUBSCRIPTIONS + 1), has_error),
         errors=_SUBSCRIPTIONS,
         is_limit=True,
-        evidence=c.most_subscriptions,
+        evidence=logins.most_subscriptions,
     )
 
 
@@ -99,8 +120,8 @@ def _validity(owner: str, fix: str) -> tuple[Field, Field]:
             effect=expired,
             fix=fix,
             unit=Unit.UNIX_TIME,
-            restricts=c.is_past,
-            fails=c.always,
+            restricts=is_past,
+            fails=always,
             errors=errors,
             link="login",
         ),
@@ -111,8 +132,8 @@ def _validity(owner: str, fix: str) -> tuple[Field, Field]:
             effect=early,
             fix=f"Check the clock of the issuer. {fix}",
             unit=Unit.UNIX_TIME,
-            restricts=c.is_future,
-            fails=c.always,
+            restricts=is_future,
+            fails=always,
             errors=errors,
             link="login",
         ),
@@ -120,13 +141,13 @@ def _validity(owner: str, fix: str) -> tuple[Field, Field]:
 
 
 _USER: Final = (
-    *_validity("credentials", _REISSUE_USER),
+    *_validity("credentials", REISSUE_USER),
     Field(
         "proxy_required",
         absent=False,
         operations=_ALL,
         effect="The servers accept this user only through a trusted proxy.",
-        fix=f"Connect through the proxy. Else: {_REISSUE_USER}",
+        fix=f"Connect through the proxy. Otherwise {uncapitalised(REISSUE_USER)}",
         errors=rf"{_REFUSED_LOGIN}|proxy (is )?required",
         link="login",
     ),
@@ -136,8 +157,8 @@ _USER: Final = (
         operations=_ALL,
         effect="Its account forbids that with limits.disallow_bearer = true.",
         fix="Reissue the user without bearer_token, or allow it in the account's JWT",
-        restricts=c.is_forbidden_bearer,
-        fails=c.always,
+        restricts=logins.is_forbidden_bearer,
+        fails=always,
         errors=_REFUSED_LOGIN,
         link="login",
     ),
@@ -145,8 +166,8 @@ _USER: Final = (
         "allowed_connection_types",
         operations=_ALL,
         effect="The servers refuse other kinds of connections. A plain client is STANDARD.",
-        fix=f"Connect in an allowed way. Else: {_REISSUE_USER}",
-        restricts=c.both(is_changed, c.excludes_plain_clients),
+        fix=f"Connect in an allowed way. Otherwise {uncapitalised(REISSUE_USER)}",
+        restricts=both(is_changed, logins.excludes_plain_clients),
         errors=_REFUSED_LOGIN,
         link="login",
     ),
@@ -154,33 +175,33 @@ _USER: Final = (
         "src",
         operations=_ALL,
         effect="The servers refuse logins from other addresses. Behind a load balancer, they see its address.",
-        fix=_REISSUE_USER,
-        restricts=c.both(is_changed, c.excludes_address),
+        fix=REISSUE_USER,
+        restricts=both(is_changed, logins.excludes_address),
         errors=_REFUSED_LOGIN,
-        evidence=c.address_of_client,
+        evidence=logins.address_of_client,
         link="login",
     ),
     Field(
         "times",
         operations=_ALL,
         effect="The servers refuse logins at other times of day.",
-        fix=_REISSUE_USER,
-        restricts=c.both(is_changed, c.excludes_now),
+        fix=REISSUE_USER,
+        restricts=both(is_changed, logins.excludes_now),
         errors=_REFUSED_LOGIN,
-        evidence=c.zone_of_times,
+        evidence=logins.zone_of_times,
         link="login",
     ),
-    _subscriptions("subs", _REISSUE_USER),
-    _payload("payload", 0, _REISSUE_USER),
+    _subscriptions("subs", REISSUE_USER),
+    _payload("payload", 0, REISSUE_USER),
     Field(
         "resp.ttl",
         absent=0,
         operations=_CALL,
         effect="The user may reply only for that long after a request.",
-        fix=_REISSUE_USER,
+        fix=REISSUE_USER,
         unit=Unit.NANOSECONDS,
-        restricts=c.is_positive,
-        is_suspect=c.below(NANOSECONDS // 10),
+        restricts=is_positive,
+        is_suspect=below(NANOSECONDS // 10),
         link="permission",
     ),
     Field(
@@ -188,8 +209,8 @@ _USER: Final = (
         absent=1,
         operations=_CALL,
         effect="The user may send that many replies to a request.",
-        fix=_REISSUE_USER,
-        restricts=c.both(c.has_responses, c.is_limited),
+        fix=REISSUE_USER,
+        restricts=both(logins.has_responses, is_limited),
         link="permission",
     ),
 )
@@ -199,9 +220,11 @@ _ACCOUNT: Final = (
     Field(
         "authorization.auth_users",
         operations=_ALL,
-        effect="The account has an auth callout. The servers refuse all other users, unless its service admits them in time.",
-        fix="Check that the callout service runs, and read its log. If none is intended, remove authorization from the JWT",
-        restricts=c.both(is_changed, c.has_not_logged_in),
+        effect="The account has an auth callout. The servers refuse all other users, "
+        "unless its service admits them in time.",
+        fix="Check that the callout service runs, and read its log. If none is intended, "
+        "remove authorization from the JWT",
+        restricts=both(is_changed, logins.has_not_logged_in),
         errors=rf"{_REFUSED_LOGIN}|authentication time ?out",
         link="login",
     ),
@@ -211,23 +234,23 @@ _ACCOUNT: Final = (
         operations=_ALL,
         effect="The account may have that many connections on all servers together. Only -1 means no limit.",
         fix="Close connections, or raise the limit in its JWT (`nsc edit account --conns`)",
-        restricts=c.is_limited,
-        fails=c.either(c.below(1), c.both(c.has_no_connection_left, c.has_no_error)),
-        is_suspect=c.has_no_connection_left,
+        restricts=is_limited,
+        fails=either(below(1), both(logins.has_no_connection_left, has_no_error)),
+        is_suspect=logins.has_no_connection_left,
         errors=r"max(imum)? account (active )?connections",
         is_limit=True,
-        usage=c.connection_count,
-        evidence=c.busiest_clients,
+        usage=logins.connection_count,
+        evidence=logins.busiest_clients,
         link="login",
     ),
-    _subscriptions("limits.subs", _EDIT_ACCOUNT),
-    _payload("limits.payload", 0, _EDIT_ACCOUNT),
+    _subscriptions("limits.subs", EDIT_ACCOUNT),
+    _payload("limits.payload", 0, EDIT_ACCOUNT),
     Field(
         "limits.tiered_limits",
         operations=_JETSTREAM,
         effect="A stream needs the tier for its number of replicas, such as R3.",
         fix="Request the replicas of an existing tier, or add the tier with `nsc edit account --js-tier`",
-        is_suspect=c.lacks_tier,
+        is_suspect=limits.lacks_tier,
         errors=r"tiered limit|\b10120\b",
     ),
 )
@@ -239,13 +262,14 @@ def _storage(name: str, errors: str) -> Field:
         absent=0,
         operations=_DECLARE | _WRITE,
         effect="Each stream takes its max_bytes in full, or else its size. 0 means no such storage, and -1 no limit.",
-        fix=f"Lower max_bytes in the client's request or of other streams, or delete data. Else: {_EDIT_ACCOUNT}",
+        fix="Lower max_bytes in the client's request or of other streams, or delete data. "
+        f"Otherwise {uncapitalised(EDIT_ACCOUNT)}",
         unit=Unit.BYTES,
-        restricts=c.both(c.is_limited, c.is_storage_in_question),
-        fails=c.lacks_storage_of_stream,
+        restricts=both(is_limited, limits.is_storage_in_question),
+        fails=limits.lacks_storage_of_stream,
         errors=errors,
-        usage=c.account_bytes,
-        evidence=c.largest_streams,
+        usage=limits.account_bytes,
+        evidence=limits.largest_streams,
     )
 
 
@@ -255,11 +279,11 @@ def _stream_bytes(name: str) -> Field:
         absent=0,
         operations=_DECLARE,
         effect="The servers refuse a declaration with a larger max_bytes.",
-        fix=f"Lower max_bytes in the client. Else: {_EDIT_ACCOUNT}",
+        fix=f"Lower max_bytes in the client. Otherwise {uncapitalised(EDIT_ACCOUNT)}",
         unit=Unit.BYTES,
-        restricts=c.both(c.is_positive, c.is_storage_in_question),
+        restricts=both(is_positive, limits.is_storage_in_question),
         errors=r"exceeds account limit max stream bytes|\b10122\b",
-        evidence=c.requested_size,
+        evidence=limits.requested_size,
     )
 
 
@@ -269,12 +293,12 @@ def _consumer_count(name: str, absent: int, fix: str) -> Field:
         absent=absent,
         operations=_WATCH,
         effect="A stream may have that many consumers. Each watcher of a bucket is one.",
-        fix=f"Stop watchers, and delete consumers that are not needed. Else: {fix}",
-        restricts=c.is_positive,
+        fix=f"Stop watchers, and delete consumers that are not needed. Otherwise {uncapitalised(fix)}",
+        restricts=is_positive,
         errors=_CONSUMERS,
         is_limit=True,
-        usage=c.consumer_count,
-        evidence=c.names_of_consumers,
+        usage=limits.consumer_count,
+        evidence=limits.names_of_consumers,
     )
 
 
@@ -284,8 +308,8 @@ def _ack_pending(name: str, fix: str) -> Field:
         absent=0,
         operations=_WATCH,
         effect="The servers refuse a request for a consumer with a higher max_ack_pending.",
-        fix=f"Lower max_ack_pending in the client. Else: {fix}",
-        restricts=c.is_positive,
+        fix=f"Lower max_ack_pending in the client. Otherwise {uncapitalised(fix)}",
+        restricts=is_positive,
         errors=_ACK_PENDING,
         is_limit=True,
     )
@@ -300,13 +324,13 @@ _STORAGE: Final = (
         operations=_DECLARE,
         effect="The account may have that many streams and buckets.",
         fix="Delete streams that are not needed, or raise the limit with `nsc edit account --js-streams`",
-        restricts=c.is_positive,
+        restricts=is_positive,
         errors=r"maximum number of streams|\b10027\b",
         is_limit=True,
-        usage=c.stream_count,
+        usage=limits.stream_count,
     ),
-    _consumer_count("consumer", 0, _EDIT_ACCOUNT),
-    _ack_pending("max_ack_pending", _EDIT_ACCOUNT),
+    _consumer_count("consumer", 0, EDIT_ACCOUNT),
+    _ack_pending("max_ack_pending", EDIT_ACCOUNT),
     _stream_bytes("disk_max_stream_bytes"),
     _stream_bytes("mem_max_stream_bytes"),
     Field(
@@ -314,7 +338,7 @@ _STORAGE: Final = (
         absent=False,
         operations=_DECLARE,
         effect="The servers refuse a declaration of a stream or a bucket without max_bytes.",
-        fix=f"Set max_bytes in the client. Else: {_EDIT_ACCOUNT}",
+        fix=f"Set max_bytes in the client. Otherwise {uncapitalised(EDIT_ACCOUNT)}",
         errors=r"have max bytes set|\b10113\b",
     ),
 )
@@ -329,8 +353,8 @@ _EXPORT: Final = (
         effect="The server drops replies that take longer.",
         fix=_EDIT_EXPORT,
         unit=Unit.NANOSECONDS,
-        restricts=c.is_positive,
-        is_suspect=c.either(c.below(NANOSECONDS // 10), c.has_timed_out),
+        restricts=is_positive,
+        is_suspect=either(below(NANOSECONDS // 10), has_timed_out),
     ),
     Field(
         "response_type",
@@ -339,9 +363,9 @@ _EXPORT: Final = (
         effect="Only the first reply to a request reaches the importing account.",
         fix="If the client expects several replies, set response_type = Stream in the export, and push its account. "
         "Then push the importing account again",
-        restricts=c.passes_one_reply,
-        is_suspect=c.has_several_replies,
-        evidence=c.replies_of_service,
+        restricts=routing.passes_one_reply,
+        is_suspect=routing.has_several_replies,
+        evidence=routing.replies_of_service,
     ),
 )
 
@@ -352,10 +376,10 @@ _MAPPING: Final = (
         "cluster",
         absent="",
         operations=_ALL,
-        effect="No server is in a cluster of that name, so the client's messages keep their subject.",
+        effect="No server is in a cluster of that name, so the mapping does not lead to this destination.",
         fix=_EDIT_MAPPING,
-        restricts=c.is_other_cluster,
-        is_suspect=c.misses_mapping,
+        restricts=routing.is_other_cluster,
+        is_suspect=either(routing.misses_mapping, has_error),
     ),
     Field(
         "weight",
@@ -363,18 +387,18 @@ _MAPPING: Final = (
         operations=_ALL,
         effect="That percentage of the messages goes to its destination.",
         fix=_EDIT_MAPPING,
-        restricts=c.both(c.is_positive, c.below(100)),
-        is_suspect=c.loses_rest,
-        evidence=c.rest_of_mapping,
+        restricts=both(is_positive, below(100)),
+        is_suspect=routing.loses_rest,
+        evidence=routing.rest_of_mapping,
     ),
     Field(
         "subject",
         operations=_ALL,
         effect="The account's mappings send the client's messages to that subject, where nothing handles them.",
         fix=_EDIT_MAPPING,
-        restricts=c.applies_here,
-        is_suspect=c.leads_nowhere,
-        evidence=c.rest_of_mapping,
+        restricts=routing.applies_here,
+        is_suspect=routing.leads_nowhere,
+        evidence=routing.rest_of_mapping,
     ),
 )
 
@@ -387,16 +411,16 @@ def _capacity(name: str, unit: Unit, errors: str) -> Field:
         effect="At this limit, the stream removes old messages. With discard new, it refuses further ones.",
         fix=_EDIT_STREAM,
         unit=unit,
-        restricts=c.is_positive,
-        is_suspect=c.pushes_out,
+        restricts=is_positive,
+        is_suspect=streams.pushes_out,
         errors=errors,
-        evidence=c.removed_messages,
+        evidence=streams.removed_messages,
     )
 
 
 def _feature(name: str, header: str, errors: str) -> Field:
     effect = f"The stream refuses a request with the header {header}."
-    return Field(name, absent=False, effect=effect, fix=_ENABLE, restricts=c.is_off, errors=errors)
+    return Field(name, absent=False, effect=effect, fix=_ENABLE, restricts=is_off, errors=errors)
 
 
 _STREAM: Final = (
@@ -407,9 +431,9 @@ _STREAM: Final = (
         "subjects",
         operations=_WRITE,
         fix="Correct the subject in the client, or add it to the stream",
-        restricts=c.lacks_subject,
-        fails=c.always,
-        evidence=c.untaken_subject,
+        restricts=streams.lacks_subject,
+        fails=always,
+        evidence=streams.untaken_subject,
         words=r"invalid subject|subjects? .*overlap|contain subjects|duplicate subjects|capturing all subjects",
     ),
     Field(
@@ -418,7 +442,7 @@ _STREAM: Final = (
         operations=_WRITE,
         effect="The stream refuses messages and changes.",
         fix="Write to another stream. A seal cannot be removed",
-        fails=c.always,
+        fails=always,
         errors=r"sealed stream|\b10109\b",
         words=r"\bsealed\b",
     ),
@@ -428,16 +452,17 @@ _STREAM: Final = (
         operations=_WRITE,
         effect="The stream stores a message without a response, so publishers time out.",
         fix=_EDIT_STREAM,
-        fails=c.has_timed_out,
-        is_suspect=c.always,
+        fails=has_timed_out,
+        is_suspect=always,
     ),
     Field(
         "allow_msg_counter",
         absent=False,
         operations=_WRITE,
-        effect="A stream with counters takes only requests with the header Nats-Incr, and other streams take none of these.",
+        effect="A stream with counters takes only requests with the header Nats-Incr, "
+        "and other streams take none of these.",
         fix="Write to a stream of the other kind. This setting cannot change",
-        restricts=c.either(is_changed, c.has_error_about("counters is disabled")),
+        restricts=either(is_changed, has_error_about("counters is disabled")),
         errors=r"counter increment is missing|counters is disabled|\b(10168|10169)\b",
         words="counter stream|message counter setting|calculate counters",
     ),
@@ -447,10 +472,11 @@ _STREAM: Final = (
         operations=_STORED,
         effect="The stream removes a message once its consumers have acknowledged it. "
         "A consumer of a work queue must deliver all messages, and acknowledge each.",
-        fix="Create the consumers before clients publish, with explicit acknowledgements. Else use limits retention",
-        is_suspect=c.drops_unread,
+        fix="Create the consumers before clients publish, with explicit acknowledgements. "
+        "Otherwise use limits retention",
+        is_suspect=streams.drops_unread,
         errors=r"work ?queue stream requires|(deliver all|ack policy) on work ?queue|\b(10084|10098|10101)\b",
-        evidence=c.consumers_of_queue,
+        evidence=streams.consumers_of_queue,
         words=r"\bretention\b",
     ),
     Field(
@@ -460,7 +486,7 @@ _STREAM: Final = (
         effect="The stream refuses a request with a larger payload, headers included.",
         fix="Send smaller messages, or raise max_msg_size. For a bucket it is the maximum value size",
         unit=Unit.BYTES,
-        restricts=c.is_positive,
+        restricts=is_positive,
         errors=r"message size exceeds maximum|\b10054\b",
         words="max message size",
     ),
@@ -473,9 +499,9 @@ _STREAM: Final = (
         effect="The stream removes older messages.",
         fix=_EDIT_STREAM,
         unit=Unit.NANOSECONDS,
-        restricts=c.is_positive,
-        is_suspect=c.expires_too_soon,
-        evidence=c.removed_messages,
+        restricts=is_positive,
+        is_suspect=streams.expires_too_soon,
+        evidence=streams.removed_messages,
     ),
     Field(
         "max_msgs_per_subject",
@@ -483,10 +509,10 @@ _STREAM: Final = (
         operations=_STORED,
         effect="A subject keeps that many messages. A key-value bucket needs at least 1, and an object store no limit.",
         fix=_EDIT_STREAM,
-        restricts=c.limits_subjects,
-        is_suspect=c.either(c.unfits_bucket, c.both(c.has_removed, c.is_not_found)),
+        restricts=streams.limits_subjects,
+        is_suspect=either(streams.unfits_bucket, both(streams.has_removed, streams.is_not_found)),
         errors=r"bad ?bucket|not a valid key.value",
-        evidence=c.removed_messages,
+        evidence=streams.removed_messages,
     ),
     Field(
         "subject_transform.dest",
@@ -494,7 +520,7 @@ _STREAM: Final = (
         operations=_STORED,
         effect="The stream stores messages under that subject, and not under the one that the client has written.",
         fix=_EDIT_STREAM,
-        is_suspect=c.both(c.renames_subject, c.either(c.is_bucket, c.is_not_found)),
+        is_suspect=either(streams.is_bucket, streams.is_not_found),
         words="stream transform",
     ),
     Field("subject_transform.src", absent="", words="stream transform source"),
@@ -502,11 +528,12 @@ _STREAM: Final = (
         "allow_direct",
         absent=False,
         operations=_GET,
-        effect="A direct get has no responders. A library uses it if the stream allowed it when the client opened the bucket.",
+        effect="A direct get has no responders. "
+        "A library uses it if the stream allowed it when the client opened the bucket.",
         fix="Set allow_direct on the stream, or let the client open the bucket again",
-        restricts=c.both(c.is_off, c.either(c.gets_directly, c.may_get_directly)),
-        fails=c.gets_directly,
-        is_suspect=c.always,
+        restricts=both(is_off, either(streams.gets_directly, streams.may_get_directly)),
+        fails=streams.gets_directly,
+        is_suspect=always,
     ),
     Field(
         "discard_new_per_subject",
@@ -522,11 +549,12 @@ _STREAM: Final = (
         "consumer_limits.inactive_threshold",
         absent=0,
         operations=_DELIVERY,
-        effect="The servers delete a consumer that has no client for that long, and refuse a request for a longer time.",
+        effect="The servers delete a consumer that has no client for that long, "
+        "and refuse a request for a longer time.",
         fix=_EDIT_STREAM,
         unit=Unit.NANOSECONDS,
-        restricts=c.is_positive,
-        is_suspect=c.either(c.is_consumer_missing, c.below(NANOSECONDS)),
+        restricts=is_positive,
+        is_suspect=either(delivery.is_consumer_missing, below(NANOSECONDS)),
         errors=r"inactive threshold exceeds|\b10153\b",
     ),
     Field(
@@ -535,9 +563,9 @@ _STREAM: Final = (
         operations=_DECLARE,
         effect="Each replica needs another node.",
         fix="Request at most as many replicas as there are nodes",
-        restricts=c.exceeds_nodes,
+        restricts=streams.exceeds_nodes,
         errors=_NO_PEERS,
-        evidence=c.size_of_cluster,
+        evidence=streams.size_of_cluster,
         words=r"maximum replicas|replicas (count cannot|> 1|configuration)",
     ),
     Field(
@@ -546,7 +574,7 @@ _STREAM: Final = (
         operations=_DECLARE,
         effect="No server is in a cluster of that name.",
         fix="Remove the placement from the client, or name this cluster",
-        restricts=c.is_other_cluster,
+        restricts=routing.is_other_cluster,
         errors=_NO_PEERS,
     ),
     Field(
@@ -554,7 +582,7 @@ _STREAM: Final = (
         operations=_DECLARE,
         effect="Fewer servers have these tags than the stream needs replicas.",
         fix="Request tags that the nodes have in server_tags",
-        restricts=c.lacks_tagged_nodes,
+        restricts=streams.lacks_tagged_nodes,
         errors=_NO_PEERS,
         words="tags not matched",
     ),
@@ -567,7 +595,7 @@ _STREAM: Final = (
         "allow_batched",
         absent=False,
         fix=_EDIT_STREAM,
-        restricts=c.is_off,
+        restricts=is_off,
         errors=r"batch publish is disabled|\b10205\b",
     ),
     Field(
@@ -615,15 +643,15 @@ def _filter(name: str, fix: str) -> Field:
         operations=_STORED,
         effect="It takes only the messages whose subjects match.",
         fix=fix,
-        is_suspect=c.either(c.selects_no_subject, c.both(c.is_in_question, c.skips_all_messages)),
-        evidence=c.subjects_of_stream,
+        is_suspect=either(delivery.selects_no_subject, both(delivery.is_in_question, delivery.skips_all_messages)),
+        evidence=delivery.subjects_of_stream,
     )
 
 
 def _starts(fix: str) -> tuple[Field, Field]:
     """Return the rows for the point at which a consumer, a mirror or a source begins."""
     effect = "It skips all earlier messages."
-    is_skipping = c.both(c.is_in_question, c.skips_messages)
+    is_skipping = both(delivery.is_in_question, delivery.skips_messages)
     return (
         Field(
             "opt_start_seq",
@@ -631,8 +659,8 @@ def _starts(fix: str) -> tuple[Field, Field]:
             operations=_STORED,
             effect=effect,
             fix=fix,
-            is_suspect=c.either(c.is_beyond_stream, is_skipping),
-            evidence=c.skipped_messages,
+            is_suspect=either(delivery.is_beyond_stream, is_skipping),
+            evidence=delivery.skipped_messages,
             words="optional start sequence|start seq",
         ),
         Field(
@@ -640,8 +668,8 @@ def _starts(fix: str) -> tuple[Field, Field]:
             operations=_STORED,
             effect=effect,
             fix=fix,
-            is_suspect=c.either(c.is_future, is_skipping),
-            evidence=c.skipped_messages,
+            is_suspect=either(is_future, is_skipping),
+            evidence=delivery.skipped_messages,
             words="start time",
         ),
     )
@@ -664,13 +692,22 @@ def _pull_limit(name: str, unit: Unit, errors: str) -> Field:
         effect="The consumer refuses a pull that asks for more.",
         fix="Let the client's fetch keep to this limit, or raise {name} of the consumer",
         unit=unit,
-        restricts=c.is_positive,
+        restricts=is_positive,
         errors=errors,
     )
 
 
 _CONSUMER: Final = (
-    Field("durable_name", absent="", words=r"durable name|Durable and Name"),
+    Field(
+        "durable_name",
+        absent="",
+        operations=_WATCH,
+        effect="A durable consumer continues where it ended, so a client's next watch lacks the current values.",
+        fix="Let the client watch without a durable name",
+        restricts=delivery.is_durable_watcher,
+        is_suspect=delivery.is_in_question,
+        words=r"durable name|Durable and Name",
+    ),
     Field("name", absent="", words=r"consumer name (is too long|can not|in subject)"),
     Field("description", absent="", unit=Unit.HIDDEN, words="consumer description is too long"),
     Field("metadata", unit=Unit.HIDDEN, words="consumer metadata exceeds"),
@@ -679,8 +716,8 @@ _CONSUMER: Final = (
         operations=_DELIVERY,
         effect="It is paused, and delivers nothing until then.",
         fix="Resume it (`nats consumer resume`)",
-        restricts=c.is_future,
-        fails=c.always,
+        restricts=is_future,
+        fails=always,
     ),
     *_starts(_NEW_CONSUMER),
     _filter("filter_subject", _EDIT_CONSUMER),
@@ -689,9 +726,9 @@ _CONSUMER: Final = (
         "filter_subject",
         effect="A work queue allows one consumer for each subject. One without a filter has all subjects.",
         fix="Let the workers share that consumer, use filters that do not overlap, or use interest retention",
-        restricts=c.is_existing,
+        restricts=delivery.is_existing,
         errors=_UNIQUE_FILTER,
-        evidence=c.filters_of_consumer,
+        evidence=delivery.filters_of_consumer,
         words="filtered subject|filter subject",
     ),
     Field(
@@ -700,8 +737,8 @@ _CONSUMER: Final = (
         operations=_DELIVERY,
         effect="It skips messages that the stream had when a client created the consumer.",
         fix=_NEW_CONSUMER,
-        is_suspect=c.both(c.is_in_question, c.skips_messages),
-        evidence=c.skipped_messages,
+        is_suspect=both(delivery.is_in_question, delivery.skips_messages),
+        evidence=delivery.skipped_messages,
         words="deliver(y)? policy",
     ),
     Field(
@@ -710,19 +747,20 @@ _CONSUMER: Final = (
         operations=_DELIVERY,
         effect="It delivers only to subscribers in that queue group.",
         fix="Let the client subscribe with this queue",
-        is_suspect=c.both(c.is_in_question, c.is_unbound),
+        is_suspect=both(delivery.is_in_question, delivery.is_unbound),
         errors="deliver group|queue subscription",
     ),
     Field(
         "deliver_subject",
         operations=frozenset({Operation.CONSUME}),
-        effect="With a deliver_subject it is a push consumer, which refuses pulls. Without a deliver_group it has one client.",
+        effect="With a deliver_subject it is a push consumer, which refuses pulls. "
+        "Without a deliver_group it has one client.",
         fix="Subscribe in the way that the consumer was created for, or use a consumer of another name",
-        restricts=c.is_push_in_conflict,
-        is_suspect=c.both(c.is_named, c.both(c.is_unbound, c.has_backlog)),
+        restricts=delivery.is_push_in_conflict,
+        is_suspect=both(delivery.is_named, both(delivery.is_unbound, delivery.has_backlog)),
         errors=r"(push|pull) based$|is (push|pull) based|(must use|cannot) pull subscribe|not a (pull|push) consumer"
         r"|already bound|duplicate subscription",
-        evidence=c.readers,
+        evidence=delivery.readers,
     ),
     Field(
         "headers_only",
@@ -730,16 +768,17 @@ _CONSUMER: Final = (
         operations=_DELIVERY,
         effect="It delivers messages without their payload.",
         fix=_EDIT_CONSUMER,
-        is_suspect=c.is_in_question,
+        is_suspect=delivery.is_in_question,
     ),
     Field(
         "max_ack_pending",
         absent=1000,
         operations=_DELIVERY,
-        effect="With that many unacknowledged messages, it delivers no more until the server records an acknowledgement.",
+        effect="With that many unacknowledged messages, "
+        "it delivers no more until the server records an acknowledgement.",
         fix="Check whether the client acknowledges each message. If it only needs more time, raise max_ack_pending",
-        restricts=c.is_positive,
-        is_suspect=c.both(c.is_named, c.waits_for_acknowledgements),
+        restricts=is_positive,
+        is_suspect=both(delivery.is_named, delivery.waits_for_acknowledgements),
         usual=1000,
     ),
     Field(
@@ -747,10 +786,10 @@ _CONSUMER: Final = (
         absent=-1,
         operations=_DELIVERY,
         effect="After that many deliveries without an acknowledgement, it gives up a message.",
-        fix="Check that the client acknowledges in time. Else raise max_deliver",
-        restricts=c.both(c.is_positive, c.needs_acknowledgements),
-        is_suspect=c.both(c.is_named, c.has_given_up),
-        evidence=c.redeliveries,
+        fix="Check that the client acknowledges in time. Otherwise raise max_deliver",
+        restricts=both(is_positive, delivery.needs_acknowledgements),
+        is_suspect=both(delivery.is_named, delivery.has_given_up),
+        evidence=delivery.redeliveries,
     ),
     Field(
         "backoff",
@@ -758,8 +797,8 @@ _CONSUMER: Final = (
         effect="These times replace ack_wait: it delivers a message again that is not acknowledged within them.",
         fix=_EDIT_CONSUMER,
         unit=Unit.NANOSECONDS,
-        is_suspect=c.both(c.is_named, c.either(c.starts_early, c.has_redelivered)),
-        evidence=c.redeliveries,
+        is_suspect=both(delivery.is_named, either(delivery.starts_early, delivery.has_redelivered)),
+        evidence=delivery.redeliveries,
         words=r"\bback ?off\b",
     ),
     Field(
@@ -769,9 +808,9 @@ _CONSUMER: Final = (
         effect="It delivers a message again that is not acknowledged in that time.",
         fix="Acknowledge in time, fetch fewer messages at once, or raise ack_wait",
         unit=Unit.NANOSECONDS,
-        restricts=c.both(c.is_positive, c.needs_acknowledgements),
-        is_suspect=c.both(c.is_named, c.either(c.below(NANOSECONDS), c.has_redelivered)),
-        evidence=c.redeliveries,
+        restricts=both(is_positive, delivery.needs_acknowledgements),
+        is_suspect=both(delivery.is_named, either(below(NANOSECONDS), delivery.has_redelivered)),
+        evidence=delivery.redeliveries,
         usual=30 * NANOSECONDS,
     ),
     Field(
@@ -780,8 +819,8 @@ _CONSUMER: Final = (
         operations=frozenset({Operation.CONSUME}),
         effect="It takes no acknowledgements, and never delivers a message again.",
         fix=_NEW_CONSUMER,
-        restricts=c.ignores_acknowledgements,
-        is_suspect=c.both(c.is_named, c.has_error),
+        restricts=delivery.ignores_acknowledgements,
+        is_suspect=both(delivery.is_named, has_error),
     ),
     Field(
         "replay_policy",
@@ -789,7 +828,7 @@ _CONSUMER: Final = (
         operations=_DELIVERY,
         effect="It delivers messages with the pauses that were between them.",
         fix=_NEW_CONSUMER,
-        is_suspect=c.has_backlog,
+        is_suspect=delivery.has_backlog,
     ),
     Field(
         "rate_limit_bps",
@@ -797,7 +836,7 @@ _CONSUMER: Final = (
         operations=_DELIVERY,
         effect="It delivers at most that many bits in a second.",
         fix=_EDIT_CONSUMER,
-        is_suspect=c.has_backlog,
+        is_suspect=delivery.has_backlog,
         words="rate limit",
     ),
     Field(
@@ -807,8 +846,8 @@ _CONSUMER: Final = (
         effect="The servers delete it after that time without a client.",
         fix=_EDIT_CONSUMER,
         unit=Unit.NANOSECONDS,
-        restricts=c.is_positive,
-        is_suspect=c.below(NANOSECONDS),
+        restricts=is_positive,
+        is_suspect=below(NANOSECONDS),
     ),
     _pull_limit("max_batch", Unit.PLAIN, "exceeded max ?(request)? ?batch|max ?batch exceeded"),
     _pull_limit("max_expires", Unit.NANOSECONDS, "exceeded max ?(request)? ?expires"),
@@ -819,7 +858,7 @@ _CONSUMER: Final = (
         operations=frozenset({Operation.CONSUME}),
         effect="The consumer refuses a pull while that many are waiting.",
         fix="Use fewer simultaneous fetches, or create the consumer again with a higher max_waiting",
-        restricts=c.is_positive,
+        restricts=is_positive,
         errors="exceeded max ?waiting|max ?waiting exceeded",
         usual=512,
     ),
@@ -848,12 +887,13 @@ def _server_storage(name: str, errors: str) -> Field:
     return Field(
         name,
         effect="Each replica on the server takes its max_bytes in full, or else its size.",
-        fix=f"Lower max_bytes in the client's request or of other streams, or delete data. Else: {_EDIT_SERVERS}",
+        fix="Lower max_bytes in the client's request or of other streams, or delete data. "
+        f"Otherwise {uncapitalised(_EDIT_SERVERS)}",
         unit=Unit.BYTES,
-        restricts=c.is_positive,
+        restricts=is_positive,
         errors=errors,
-        usage=c.server_bytes,
-        evidence=c.requested_size,
+        usage=limits.server_bytes,
+        evidence=limits.requested_size,
     )
 
 
@@ -864,13 +904,14 @@ _SERVER: Final = (
         "max_control_line",
         absent=4096,
         operations=_ALL,
-        effect="A message on a route lists all queue groups of its subject. The server closes the route if that control line "
+        effect="A message on a route lists all queue groups of its subject. "
+        "The server closes the route if that control line "
         "is 16 times as long.",
         fix="End the subscriptions that are not needed, and let the client use one name for its queue group",
         unit=Unit.BYTES,
-        restricts=c.overflows_route_line,
-        fails=c.always,
-        evidence=c.queue_groups,
+        restricts=routing.overflows_route_line,
+        fails=always,
+        evidence=routing.queue_groups,
         link="subscriber",
     ),
     Field(
@@ -878,9 +919,9 @@ _SERVER: Final = (
         absent=4096,
         operations=_ALL,
         effect="The server disconnects a client that sends a longer line: a login with a large JWT, or a long subject.",
-        fix=f"Shorten the subject, or the permission lists of the user. Else: {_EDIT_SERVERS}",
+        fix=f"Shorten the subject, or the permission lists of the user. Otherwise {uncapitalised(_EDIT_SERVERS)}",
         unit=Unit.BYTES,
-        restricts=c.both(c.is_positive, c.is_about_client),
+        restricts=both(is_positive, is_about_client),
         errors=r"max(imum)? control line",
         usual=4096,
     ),
@@ -889,10 +930,10 @@ _SERVER: Final = (
         absent=65536,
         operations=_ALL,
         effect="The server refuses further clients.",
-        fix=f"Close connections that are not needed. Else: {_EDIT_SERVERS}",
-        restricts=c.is_positive,
+        fix=f"Close connections that are not needed. Otherwise {uncapitalised(_EDIT_SERVERS)}",
+        restricts=is_positive,
         errors=r"max(imum)? connections exceeded",
-        usage=c.server_connections,
+        usage=logins.server_connections,
         usual=65536,
     ),
     Field(
@@ -900,21 +941,21 @@ _SERVER: Final = (
         absent=64 * 1024**2,
         operations=_ALL,
         effect="The server disconnects a client for which more data waits.",
-        fix=f"Let the client read faster. Else: {_EDIT_SERVERS}",
+        fix=f"Let the client read faster. Otherwise {uncapitalised(_EDIT_SERVERS)}",
         unit=Unit.BYTES,
-        restricts=c.below(64 * 1024**2),
+        restricts=below(64 * 1024**2),
         errors="slow consumer(?!.{0,20}dropped)",
     ),
     _server_storage("jetstream.max_file", rf"insufficient storage|\b10047\b|{_OVER_LIMIT} for server"),
     _server_storage("jetstream.max_mem", _NO_MEMORY),
-    _consumer_count("jetstream.limits.default_max_consumers", 0, _EDIT_SERVERS),
+    replace(_consumer_count("jetstream.limits.default_max_consumers", 0, _EDIT_SERVERS), usual=1000),
     _ack_pending("jetstream.limits.max_ack_pending", _EDIT_SERVERS),
     Field(
         "jetstream.limits.max_request_batch",
         absent=0,
         operations=_DELIVERY,
         effect="New pull consumers get this max_batch, and the servers refuse a request for a higher one.",
-        fix=f"Lower the batch in the client. Else: {_EDIT_SERVERS}",
+        fix=f"Lower the batch in the client. Otherwise {uncapitalised(_EDIT_SERVERS)}",
         errors=r"max request batch exceeds|\b10125\b",
     ),
     Field(
@@ -922,9 +963,9 @@ _SERVER: Final = (
         absent=0,
         operations=_DECLARE | _WATCH,
         effect="A server may have that many streams and consumers with several replicas.",
-        fix=f"Delete streams and consumers that are not needed. Else: {_EDIT_SERVERS}",
+        fix=f"Delete streams and consumers that are not needed. Otherwise {uncapitalised(_EDIT_SERVERS)}",
         errors=rf"ha asset|{_NO_PEERS}|insufficient resources",
-        usage=c.replicated_assets,
+        usage=limits.replicated_assets,
     ),
     Field(
         "tls",
@@ -932,16 +973,16 @@ _SERVER: Final = (
         effect="The client port requires TLS, and the client does not use it.",
         fix="Give the client a tls:// address and the CA certificate",
         errors="secure connection (- tls )?required|tls (is )?required",
-        evidence=c.client_address,
+        evidence=logins.client_address,
     ),
     Field(
         "tls",
         absent=False,
         effect="The client requires TLS, and the client port does not.",
         fix="Add a tls block to nats.config on all nodes, or remove the TLS options from the client",
-        restricts=c.is_off,
+        restricts=is_off,
         errors="secure connection not available|server does not support tls|tls .{0,20}not (available|supported)",
-        evidence=c.client_address,
+        evidence=logins.client_address,
     ),
 )
 
@@ -979,12 +1020,13 @@ _HEADERS: Final = (
     Field(
         "Nats-Msg-Id",
         operations=_WRITE,
-        effect="The stream acknowledges a message whose ID it has seen within that window as a duplicate, and drops it.",
+        effect="The stream acknowledges a message whose ID it has seen within that window as a duplicate, "
+        "and drops it.",
         fix="Let the client give each different message another ID in this header",
         unit=Unit.HIDDEN,
-        fails=c.has_only_duplicates,
-        is_suspect=c.has_duplicates,
-        evidence=c.duplicates,
+        fails=writes.has_only_duplicates,
+        is_suspect=writes.has_duplicates,
+        evidence=writes.duplicates,
         words=r"duplicate message id|\b(10158|10201)\b",
     ),
     Field(
@@ -992,7 +1034,7 @@ _HEADERS: Final = (
         operations=_WRITE,
         effect="With sub, the message replaces all others on its subject. With all, it replaces the whole stream.",
         fix=_EDIT_HEADER,
-        is_suspect=c.rolls_up_stream,
+        is_suspect=writes.rolls_up_stream,
         words="rollup (value invalid|not permitted)",
     ),
     Field(
@@ -1000,7 +1042,7 @@ _HEADERS: Final = (
         operations=_WRITE,
         effect="The stream removes the message after that time. It must be never, or at least a second.",
         fix=_EDIT_HEADER,
-        is_suspect=c.is_short_ttl,
+        is_suspect=writes.is_short_ttl,
         words=r"per-message TTL|\b10165\b",
     ),
     _header("Nats-Incr", r"counter (increment is invalid|has payload)", "It must be a number, without a payload."),
@@ -1021,14 +1063,14 @@ _HEADERS: Final = (
         operations=_WRITE,
         effect="The servers only trace such a message, and do not store it.",
         fix="Remove this header from the client",
-        is_suspect=c.always,
+        is_suspect=always,
     ),
     Field(
         "KV-Operation",
         operations=_WRITE,
         effect="Such a message is a marker that the key is deleted.",
         fix="If the client means to put a value, remove this header",
-        is_suspect=c.has_error,
+        is_suspect=has_error,
     ),
 )
 

@@ -15,8 +15,8 @@ Method
    once the field is restored. Restoring also recreates the streams, because a setting can have removed messages.
    A draw is rejected if only the other party fails, such as the producer of a consumer's messages.
 4. The kept draw is repeated in new accounts, so that `why` sees nothing of the search in them (`trial`). `why` gets
-   the client's error, the names in the client's program and the operator's access. If it names no failing link and
-   suggests `--listen`, it is asked again while the client retries (`asking`).
+   the client's error, the names in the client's program and the operator's access. If its screen offers a command
+   with `--listen`, it is asked again while the client retries (`asking`).
 5. The `judge` compares the answers with the draw.
 
 Limits

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 import os
+import re
 import sys
 from asyncio.subprocess import DEVNULL, PIPE
 from pathlib import Path
@@ -32,10 +33,9 @@ def question(deployment: Deployment, error: str, *, has_credentials: bool) -> li
 
 
 async def follow_screen(doctor: Path, deployment: Deployment, words: list[str]) -> list[Answer]:
-    """Ask, and ask again with `--listen` if the answer has no failing link and suggests that."""
+    """Ask, and ask again with `--listen` if the screen offers that."""
     first = await ask(doctor, deployment, words)
-    report = first.report or {}
-    if report.get("failed_link") is None and "--listen" in (report.get("next_command") or ""):
+    if re.search(r"(?m)^ +\S*symphony-doctor why .* --listen ", first.screen):
         second, _ = await ask_listening(doctor, deployment, words)
         return [first, second]
     return [first]

@@ -1,0 +1,190 @@
+"""Conditions and evidence for the settings that select and deliver the messages of a stream."""
+
+from __future__ import annotations
+
+import re
+
+from symphony_doctor.model import retention
+from symphony_doctor.model.lookup import items_of
+from symphony_doctor.model.subjects import any_overlap, stored_subjects
+from symphony_doctor.model.timing import NANOSECONDS
+from symphony_doctor.model.words import first_few, plural
+from symphony_doctor.why.clients import Involvement
+from symphony_doctor.why.consumers import consumers_of
+from symphony_doctor.why.context import RECENT_SECONDS
+from symphony_doctor.why.responses import clients_in
+from symphony_doctor.why.settings.conditions.streams import is_bucket, state_of
+from symphony_doctor.why.settings.conditions.values import has_error
+from symphony_doctor.why.settings.model import Setting, value_words
+
+
+def _filters(setting: Setting) -> list[str]:
+    """Return the subject filters in a setting, which can be one, a list, or a list of transforms."""
+    parts = setting.value if isinstance(setting.value, list) else [setting.value]
+    return [str(part.get("src") or ">") if isinstance(part, dict) else str(part) for part in parts]
+
+
+def selects_no_subject(setting: Setting) -> bool:
+    """Hold for filters that match no subject under which their stream stores messages."""
+    stream = setting.owner.stream
+    stored = stored_subjects(stream.config) if stream else None
+    if stored is None:
+        return False
+    return not any_overlap(_filters(setting), stored)
+
+
+def subjects_of_stream(setting: Setting) -> str:
+    """Name the subjects under which the stream stores messages."""
+    stream = setting.owner.stream
+    stored = stored_subjects(stream.config) if stream else None
+    if stream is None or stored is None:
+        return ""
+    transform = retention.setting(stream.config, "subject_transform.dest")
+    reason = f", because of its subject_transform.dest = {transform}" if transform else ""
+    return f"The subjects in stream {stream.name} are {first_few(stored, 3)}{reason}."
+
+
+def _taken_messages(setting: Setting) -> int | None:
+    """Return how many messages a consumer has selected, or a mirror has copied; ``None`` if that is unknown."""
+    consumer = setting.owner.consumer
+    if consumer is not None:
+        delivered = consumer.delivered.get("consumer_seq")
+        return None if consumer.is_of_follower or delivered is None else delivered + consumer.num_pending
+    copy = retention.led_state(setting.context.stream)
+    return copy.messages if copy and setting.owner.stream is not setting.context.stream else None
+
+
+def skips_messages(setting: Setting) -> bool:
+    """Hold if a consumer or a copy has none of the messages of its stream, or is new and lacks some of them."""
+    state = state_of(setting)
+    taken = _taken_messages(setting)
+    if state is None or taken is None or taken >= state.messages:
+        return False
+    consumer = setting.owner.consumer
+    copy = retention.led_state(setting.context.stream)
+    created_at = consumer.created.timestamp() if consumer and consumer.created else 0.0
+    if consumer is None and copy is not None:
+        created_at = copy.created_at
+    return not taken or setting.context.cluster.observed_at - created_at < RECENT_SECONDS
+
+
+def skips_all_messages(setting: Setting) -> bool:
+    """Hold if a consumer or a copy has none of the messages of its stream."""
+    return skips_messages(setting) and not _taken_messages(setting)
+
+
+def skipped_messages(setting: Setting) -> str:
+    """Compare the messages of a consumer or a copy with those of its stream."""
+    state = state_of(setting)
+    taken = _taken_messages(setting)
+    if state is None or taken is None or taken >= state.messages:
+        return ""
+    return f"It has {taken:,} of the {plural(state.messages, 'message')} in stream {state.config.name}."
+
+
+def is_beyond_stream(setting: Setting) -> bool:
+    """Hold for a start sequence that is later than the next message of the stream."""
+    state = state_of(setting)
+    return state is not None and setting.number > state.last_sequence + 1
+
+
+def is_named(setting: Setting) -> bool:
+    """Hold for an owner that the complaint names."""
+    return setting.owner.involvement is Involvement.CERTAIN and not setting.owner.is_request
+
+
+def is_in_question(setting: Setting) -> bool:
+    """Hold for an owner that the complaint names, and after an error for any: healthy watchers skip messages too."""
+    return is_named(setting) or has_error(setting)
+
+
+def is_existing(setting: Setting) -> bool:
+    """Hold for a consumer that exists, other than the one that the client requests."""
+    consumer = setting.owner.consumer
+    return consumer is not None and consumer.name != setting.context.complaint.consumer
+
+
+def filters_of_consumer(setting: Setting) -> str:
+    """Name the several filters of a consumer."""
+    filters = setting.owner.get("filter_subjects")
+    return f"It has filter_subjects = {value_words(filters)}." if filters else ""
+
+
+def ignores_acknowledgements(setting: Setting) -> bool:
+    """Hold for a consumer with the ack_policy none."""
+    return setting.owner.get("ack_policy") in {None, "none"}
+
+
+def needs_acknowledgements(setting: Setting) -> bool:
+    """Hold for a consumer that waits for acknowledgements."""
+    return not ignores_acknowledgements(setting)
+
+
+def has_backlog(setting: Setting) -> bool:
+    """Hold for a consumer with messages that it has not delivered."""
+    consumer = setting.owner.consumer
+    return consumer is not None and not consumer.is_of_follower and consumer.num_pending > 0
+
+
+def is_durable_watcher(setting: Setting) -> bool:
+    """Hold for a durable name of a push consumer of a bucket that does not wait for acknowledgements."""
+    is_watcher = is_bucket(setting) and setting.owner.get("deliver_subject") and ignores_acknowledgements(setting)
+    return bool(setting.value and is_watcher)
+
+
+def is_unbound(setting: Setting) -> bool:
+    """Hold for a push consumer without a subscriber."""
+    consumer = setting.owner.consumer
+    return consumer is not None and not consumer.is_of_follower and not consumer.push_bound
+
+
+def is_push_in_conflict(setting: Setting) -> bool:
+    """Hold for a push consumer, and for a pull consumer if the error is that it is one."""
+    error = setting.context.complaint.error
+    if re.search(r"(?i)already bound|duplicate subscription", error):
+        return bool(clients_in(setting.context.live.readers)) or bool(setting.value and not is_unbound(setting))
+    return bool(setting.value) or re.search(r"(?i)pull based|must use pull|not a push", error) is not None
+
+
+def readers(setting: Setting) -> str:
+    """Name the clients of a push consumer."""
+    labels = [peer.label for _, peer in clients_in(setting.context.live.readers)]
+    return f"It is read by {first_few(labels, 2)}." if labels else ""
+
+
+def waits_for_acknowledgements(setting: Setting) -> bool:
+    """Hold if a consumer has further messages, and as many unacknowledged ones as it allows."""
+    consumer = setting.owner.consumer
+    return consumer is not None and has_backlog(setting) and consumer.num_ack_pending >= setting.number
+
+
+def has_redelivered(setting: Setting) -> bool:
+    """Hold for a consumer that has delivered some of its unacknowledged messages again."""
+    consumer = setting.owner.consumer
+    return consumer is not None and consumer.num_redelivered > 0
+
+
+def redeliveries(setting: Setting) -> str:
+    """Describe the messages that a consumer has delivered again."""
+    consumer = setting.owner.consumer
+    if consumer is None or not consumer.num_redelivered:
+        return ""
+    return f"It has redelivered {plural(consumer.num_redelivered, 'message')}."
+
+
+def has_given_up(setting: Setting) -> bool:
+    """Hold if a consumer has used up the deliveries of a message. That counts as redelivered, but not as pending."""
+    consumer = setting.owner.consumer
+    return consumer is not None and consumer.num_redelivered > consumer.num_ack_pending
+
+
+def is_consumer_missing(setting: Setting) -> bool:
+    """Hold if the complaint names a consumer that the stream does not have."""
+    name = setting.context.complaint.consumer
+    return bool(name) and all(consumer.name != name for consumer in items_of(consumers_of(setting.context)))
+
+
+def starts_early(setting: Setting) -> bool:
+    """Hold for a backoff whose first wait is less than a second."""
+    waits = setting.value if isinstance(setting.value, list) else []
+    return bool(waits) and isinstance(waits[0], int) and waits[0] < NANOSECONDS

@@ -1,0 +1,111 @@
+"""Conditions and evidence for the settings of logins and connections."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections import Counter
+from contextlib import suppress
+from datetime import UTC, datetime
+
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.lookup import node_of
+from symphony_doctor.model.words import first_few
+from symphony_doctor.why.responses import REFUSED_LOGIN, answered, clients_in
+from symphony_doctor.why.settings.model import Setting, value_words
+
+
+def excludes_plain_clients(setting: Setting) -> bool:
+    """Hold for connection types without STANDARD, or if the user's latest login was refused all the same."""
+    peer = setting.owner.peer
+    is_refused = peer is not None and peer.reason == REFUSED_LOGIN and setting.context.live.user is not None
+    has_logged_in = any(login.is_passed for login in setting.context.live.logins.values())
+    return "STANDARD" not in str(setting.value).upper() or (is_refused and has_logged_in)
+
+
+def has_not_logged_in(setting: Setting) -> bool:
+    """Hold unless the doctor could log in to the account."""
+    return not any(login.is_passed for login in setting.context.live.logins.values())
+
+
+def has_responses(setting: Setting) -> bool:
+    """Hold for a user that may reply to requests regardless of its other permissions."""
+    return setting.owner.get("resp") is not None
+
+
+def excludes_address(setting: Setting) -> bool:
+    """Hold for source networks, unless one contains the address of the user's latest connection."""
+    peer = setting.owner.peer
+    networks = setting.value.split(",") if isinstance(setting.value, str) else setting.value
+    with suppress(ValueError, TypeError):
+        address = ipaddress.ip_address(peer.ip if peer else "")
+        return not any(address in ipaddress.ip_network(network.strip(), strict=False) for network in networks)
+    return True
+
+
+def address_of_client(setting: Setting) -> str:
+    """Describe the address from which the user has last connected."""
+    peer = setting.owner.peer
+    return f"The server saw its client at {peer.ip}." if peer and peer.ip else ""
+
+
+def excludes_now(setting: Setting) -> bool:
+    """Hold for times of day, unless they are known to be in UTC and one contains the present moment."""
+    if setting.owner.get("times_location") != "UTC":
+        return True
+    now = datetime.fromtimestamp(setting.context.cluster.observed_at, UTC).strftime("%H:%M:%S")
+    with suppress(KeyError, TypeError):
+        return not any(span["start"] <= now < span["end"] for span in setting.value)
+    return True
+
+
+def zone_of_times(setting: Setting) -> str:
+    """Describe the time zone of a user's times of day."""
+    zone = setting.owner.get("times_location")
+    return f"They are in times_location = {value_words(zone)}." if zone else "They are in the server's time zone."
+
+
+def is_forbidden_bearer(setting: Setting) -> bool:
+    """Hold for a bearer token in an account that forbids these."""
+    limits = setting.context.live.claims.get(setting.owner.account, {}).get("limits") or {}
+    return bool(setting.value and limits.get("disallow_bearer"))
+
+
+def connection_count(setting: Setting) -> int | None:
+    """Return the client connections of an account."""
+    live = setting.context.live
+    is_counted = answered(live.accounts.get(setting.owner.account, {}))
+    return live.connection_count(setting.owner.account) if is_counted else None
+
+
+def has_no_connection_left(setting: Setting) -> bool:
+    """Hold if an account has as many connections as it may."""
+    return (connection_count(setting) or 0) >= setting.number
+
+
+def busiest_clients(setting: Setting) -> str:
+    """Name the clients with the most connections."""
+    counts = Counter(peer.label for _, peer in clients_in(setting.context.live.clients))
+    return " ".join(f"{count} of {label}." for label, count in counts.most_common(3))
+
+
+def most_subscriptions(setting: Setting) -> str:
+    """Name the client that has the most subscriptions."""
+    peers = [peer for _, peer in clients_in(setting.context.live.clients) if peer.subscriptions]
+    if not peers:
+        return ""
+    peer = max(peers, key=lambda peer: peer.subscriptions)
+    return f"The most has {peer.label}: {peer.subscriptions:,}."
+
+
+def server_connections(setting: Setting) -> int | None:
+    """Return the client connections of a server."""
+    server = node_of(setting.context.cluster, setting.owner.node).server
+    return server.value.connections if isinstance(server, Seen) else None
+
+
+def client_address(setting: Setting) -> str:
+    """Name the addresses of the client ports that have the same value."""
+    nodes = setting.context.cluster.nodes
+    alike = [node for node in nodes if isinstance(node.greeting, Seen)]
+    urls = [node.client_url for node in alike if node.greeting.get().tls_required == setting.value]
+    return f"The client ports: {first_few(filter(None, urls), 3)}."

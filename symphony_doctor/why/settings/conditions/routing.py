@@ -1,0 +1,155 @@
+"""Conditions and evidence for the settings that route a message: exports, mappings and routes."""
+
+from __future__ import annotations
+
+from collections import Counter
+from itertools import chain
+from typing import Final
+
+from symphony_doctor.formats.nats.known_errors import is_between_servers
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.words import plural
+from symphony_doctor.why.complaint import takes_subject
+from symphony_doctor.why.paths import apply_mapping
+from symphony_doctor.why.responses import answered, clients_in, subscriptions_in
+from symphony_doctor.why.settings.model import MappedSubject, Setting
+
+_ROUTE_LINE_FACTOR: Final = 16
+"""A line on a route may be so many times as long as max_control_line (parser.go, overMaxControlLineLimit)."""
+
+
+def _queue_name_bytes(setting: Setting) -> int:
+    """Estimate the bytes of the names of all queue groups on the request's subject, on the server that has most."""
+    sizes = [0]
+    for hop in setting.context.live.hops:
+        for _, response in answered(hop.subscriptions):
+            listed = response.subscriptions_list
+            names = {subscription.qgroup for subscription in listed} - {""}
+            # a server lists only the first page
+            sizes.append(sum(len(name) + 1 for name in names) * max(response.total, len(listed)) // max(1, len(listed)))
+    return max(sizes)
+
+
+def overflows_route_line(setting: Setting) -> bool:
+    """Hold if the queue groups of the subject do not fit into a line on a route, and a server has logged that."""
+    warnings = chain.from_iterable(setting.context.live.warnings.values())
+    is_logged = any(is_between_servers(line) and "control line" in line for line in warnings)
+    return is_logged and _queue_name_bytes(setting) > _ROUTE_LINE_FACTOR * setting.number
+
+
+def queue_groups(setting: Setting) -> str:
+    """Describe the queue groups of the request's subject, if they are too many for a route."""
+    if not overflows_route_line(setting):
+        return ""
+    subscribers = Counter[str]()
+    for hop in setting.context.live.hops:
+        subscribers.update({peer.label: peer.subscriptions for _, peer in clients_in(hop.clients)})
+    culprits = [f" {label} has {plural(count, 'subscription')}." for label, count in subscribers.most_common(1)]
+    size = size_words(_queue_name_bytes(setting))
+    return f"The names of its queue groups take about {size}.{''.join(culprits)}"
+
+
+def _repliers(setting: Setting) -> tuple[int, bool]:
+    """Return how many subscribers get each request to an export, and whether one sends several messages for each."""
+    hop = setting.owner.hop
+    if hop is None:
+        return 0, False
+    peers = {(node, peer.cid): peer for node, peer in clients_in(hop.clients)}
+    groups: set[object] = set()
+    for node, subscription in subscriptions_in(hop.subscriptions):
+        if (node, subscription.cid) in peers:
+            # a queue group gets each request once
+            groups.add(subscription.qgroup or (node, subscription.cid))
+    return len(groups), any(peer.in_msgs >= 2 * peer.out_msgs > 0 for peer in peers.values())
+
+
+def has_several_replies(setting: Setting) -> bool:
+    """Hold if an exported service has several subscribers, or one that sends more messages than it receives."""
+    count, sends_several = _repliers(setting)
+    return count > 1 or sends_several
+
+
+def replies_of_service(setting: Setting) -> str:
+    """Describe the signs that a request to an exported service gets several replies."""
+    count, sends_several = _repliers(setting)
+    if count > 1:
+        return f"{count} subscribers get each request."
+    return "Its subscriber sends at least twice as many messages as it receives." if sends_several else ""
+
+
+def passes_one_reply(setting: Setting) -> bool:
+    """Hold for the response type of an export that carries the client's own requests, and only one reply to each."""
+    return setting.value == "Singleton" and not setting.context.complaint.stream
+
+
+def _is_dead_end(setting: Setting, subject: str) -> bool:
+    """Tell whether the request cannot work if it arrives on a subject."""
+    context = setting.context
+    mapped = setting.owner.mapped
+    if mapped is None:
+        return False
+    # libraries expect the subjects of the API, of buckets and of replies as they are
+    if mapped.subject.startswith(("$JS.API.", "$JS.ACK.", "$KV.", "$O.", "_INBOX.")):
+        return subject != mapped.subject
+    if context.stream is not None and setting.owner.account == context.stream.account:
+        return not takes_subject(context.stream, subject)
+    hops = [hop for hop in context.live.hops if (hop.account, hop.subject) == (setting.owner.account, subject)]
+    return any(answered(hop.subscriptions) and not subscriptions_in(hop.subscriptions) for hop in hops)
+
+
+def applies_here(setting: Setting) -> bool:
+    """Hold for the destination of a mapping, unless it is for another cluster."""
+    return not _is_foreign(setting, setting.owner.get("cluster"))
+
+
+def leads_nowhere(setting: Setting) -> bool:
+    """Hold for the destination of a mapping on which the request cannot work."""
+    mapped = setting.owner.mapped
+    if mapped is None:
+        return False
+    destination = apply_mapping(mapped.subject, mapped.source, str(setting.value))
+    return "*" not in destination and _is_dead_end(setting, destination)
+
+
+def _weight_of_rest(mapped: MappedSubject) -> int:
+    """Return the percentage of the messages for which a mapping has no destination."""
+    return max(0, 100 - sum(destination.weight or 100 for destination in mapped.destinations))
+
+
+def _drops_rest(mapped: MappedSubject) -> bool:
+    """Tell whether a mapping drops the rest. That needs its own subject as a destination; otherwise the rest stays."""
+    return any(destination.subject == mapped.source for destination in mapped.destinations)
+
+
+def loses_rest(setting: Setting) -> bool:
+    """Hold if the weights of a mapping add up to less than 100, and the other messages are lost."""
+    mapped = setting.owner.mapped
+    if mapped is None or not _weight_of_rest(mapped):
+        return False
+    return _drops_rest(mapped) or _is_dead_end(setting, mapped.subject)
+
+
+def rest_of_mapping(setting: Setting) -> str:
+    """Describe the messages for which a mapping has no destination."""
+    mapped = setting.owner.mapped
+    if mapped is None or not _weight_of_rest(mapped):
+        return ""
+    fate = "are dropped" if _drops_rest(mapped) else "keep their subject"
+    return f"By the weight of its destinations, {_weight_of_rest(mapped)} % of the messages {fate}."
+
+
+def misses_mapping(setting: Setting) -> bool:
+    """Hold if the request cannot work on the subject that it has without a mapping."""
+    mapped = setting.owner.mapped
+    return mapped is not None and _is_dead_end(setting, mapped.subject)
+
+
+def is_other_cluster(setting: Setting) -> bool:
+    """Hold for the name of a cluster that no server has."""
+    return _is_foreign(setting, setting.value)
+
+
+def _is_foreign(setting: Setting, cluster_name: object) -> bool:
+    servers = [node.server.value for node in setting.context.cluster.nodes if isinstance(node.server, Seen)]
+    return bool(cluster_name and servers) and all(server.cluster_name != cluster_name for server in servers)

@@ -1,0 +1,156 @@
+"""Conditions and evidence for the settings of a stream."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from symphony_doctor.formats.nats.buckets import Bucket
+from symphony_doctor.model import retention
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.jetstream import StreamState
+from symphony_doctor.model.timing import NANOSECONDS
+from symphony_doctor.model.words import first_few, plural
+from symphony_doctor.why.complaint import takes_subject
+from symphony_doctor.why.operations import NO_MESSAGE, written_subjects
+from symphony_doctor.why.settings.conditions.values import is_positive
+from symphony_doctor.why.settings.model import Setting
+
+SHORT_LIFETIME: Final = 5 * NANOSECONDS
+"""A max_age within which a client can hardly read what another has written."""
+
+
+def state_of(setting: Setting) -> StreamState | None:
+    """Return the state of the stream of a setting's owner, if its leader has reported it."""
+    return retention.led_state(setting.owner.stream)
+
+
+def is_bucket(setting: Setting) -> bool:
+    """Hold for a key-value bucket or an object store."""
+    stream = setting.owner.stream
+    return stream is not None and stream.name.startswith(("KV_", "OBJ_"))
+
+
+def is_not_found(setting: Setting) -> bool:
+    """Hold if the client's error is that a message or a key was not found."""
+    return NO_MESSAGE in setting.context.error.codes
+
+
+def _untaken_subjects(setting: Setting) -> list[str]:
+    """Return the subjects that the client writes, after mappings and imports, and that its stream does not take."""
+    context = setting.context
+    stream = setting.owner.stream
+    if stream is None or stream is not context.stream or stream.config.mirror or stream.config.sources:
+        return []
+    subjects = written_subjects(context.complaint)
+    if context.complaint.subject and any(takes_subject(stream, hop.subject) for hop in context.live.hops):
+        return []
+    # without a key, any subject of the bucket will do
+    if subjects and not (context.complaint.subject or context.complaint.entry):
+        subjects = (Bucket(stream.name).prefix() + ">",)
+    return [subject for subject in subjects if not takes_subject(stream, subject)]
+
+
+def lacks_subject(setting: Setting) -> bool:
+    """Hold if a stream does not take a subject that the client writes."""
+    return bool(_untaken_subjects(setting))
+
+
+def untaken_subject(setting: Setting) -> str:
+    """Name the subject that the client writes."""
+    return f"It does not take {first_few(_untaken_subjects(setting), 1)}, the subject of the client."
+
+
+def drops_unread(setting: Setting) -> bool:
+    """Hold for a retention that removes messages which the client expects to find later."""
+    state = state_of(setting)
+    has_no_interest = setting.value == "interest" and state is not None and not state.consumers
+    is_origin = setting.owner.stream is not setting.context.stream
+    return has_no_interest or is_origin or is_bucket(setting) or is_not_found(setting)
+
+
+def consumers_of_queue(setting: Setting) -> str:
+    """Describe an interest stream without consumers."""
+    state = state_of(setting)
+    if setting.value == "interest" and state is not None and not state.consumers:
+        return "It has interest retention and no consumer, so it drops each message."
+    return ""
+
+
+def has_removed(setting: Setting) -> bool:
+    """Hold if a stream has fewer messages than it has stored."""
+    state = state_of(setting)
+    first_sequence = retention.number(state.config, "first_seq") if state else 0
+    return state is not None and state.last_sequence - max(0, first_sequence - 1) > state.messages
+
+
+def removed_messages(setting: Setting) -> str:
+    """Describe how many of its messages a stream still has."""
+    state = state_of(setting)
+    if state is None or not has_removed(setting):
+        return ""
+    return f"It has {plural(state.messages, 'message')}, and its last sequence is {state.last_sequence:,}."
+
+
+def expires_too_soon(setting: Setting) -> bool:
+    """Hold if max_age is short, has emptied the stream, or can have removed a message that was not found."""
+    state = state_of(setting)
+    if state is None or not has_removed(setting):
+        return False
+    # a queue is normally empty, and an expiry does not explain a transient error such as a timeout
+    is_emptied = not state.messages and not retention.removes_acknowledged(state.config)
+    is_explained = is_emptied and not setting.context.error.is_transient
+    return setting.number <= SHORT_LIFETIME or is_explained or is_not_found(setting)
+
+
+def pushes_out(setting: Setting) -> bool:
+    """Hold if a stream at this limit removes old messages that a client can still expect."""
+    state = state_of(setting)
+    if state is None or retention.refuses_when_full(state.config) or not has_removed(setting):
+        return False
+    is_tiny = state.messages <= 1
+    is_reached = retention.reached_limit(state) == setting.field.name or not state.messages
+    return is_reached and (is_tiny or is_bucket(setting) or is_not_found(setting))
+
+
+def unfits_bucket(setting: Setting) -> bool:
+    """Hold if max_msgs_per_subject is none in a key-value bucket, or limits the chunks of an object."""
+    stream = setting.owner.stream
+    name = stream.name if stream else ""
+    return setting.number < 1 if name.startswith("KV_") else name.startswith("OBJ_") and setting.number > 0
+
+
+def limits_subjects(setting: Setting) -> bool:
+    """Hold if max_msgs_per_subject is a limit that the client does not know as the history of its bucket."""
+    return unfits_bucket(setting) or (is_positive(setting) and not is_bucket(setting))
+
+
+def gets_directly(setting: Setting) -> bool:
+    """Hold if the subject or the error of the complaint is that of a direct get."""
+    complaint = setting.context.complaint
+    return ".DIRECT.GET." in f"{complaint.subject} {complaint.error}".upper()
+
+
+def may_get_directly(setting: Setting) -> bool:
+    """Hold if a read of a key has had no responders."""
+    return bool(setting.context.complaint.entry) and setting.context.error.first_link == "subscriber"
+
+
+def exceeds_nodes(setting: Setting) -> bool:
+    """Hold for more replicas than the cluster has nodes."""
+    return setting.number > setting.context.cluster.size > 0
+
+
+def size_of_cluster(setting: Setting) -> str:
+    """Describe the number of nodes."""
+    return f"The cluster has {plural(setting.context.cluster.size, 'node')}."
+
+
+def lacks_tagged_nodes(setting: Setting) -> bool:
+    """Hold for placement tags that fewer servers have than the stream has replicas."""
+    if not isinstance(setting.value, list):
+        return False
+    wanted = {str(tag).lower() for tag in setting.value}
+    servers = [node.server.value for node in setting.context.cluster.nodes if isinstance(node.server, Seen)]
+    tagged = [server for server in servers if server.tags is None or wanted.issubset(server.tags)]
+    replicas = setting.owner.get("num_replicas")
+    return len(tagged) < (replicas if isinstance(replicas, int) else 1) <= len(servers)

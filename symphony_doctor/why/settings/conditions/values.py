@@ -1,0 +1,91 @@
+"""Conditions on the value of a setting and on the client's error, and their combinations."""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from datetime import datetime
+
+from symphony_doctor.formats.nats.known_errors import is_between_servers
+from symphony_doctor.why.settings.model import Condition, Setting
+
+
+def always(_: Setting) -> bool:
+    """Hold for each setting."""
+    return True
+
+
+def is_limited(setting: Setting) -> bool:
+    """Hold for a limit of which only -1 means none."""
+    return setting.number >= 0
+
+
+def is_positive(setting: Setting) -> bool:
+    """Hold for a limit of which both 0 and -1 mean none."""
+    return setting.number > 0
+
+
+def is_off(setting: Setting) -> bool:
+    """Hold for false, 0 and empty values."""
+    return not setting.value
+
+
+def below(bound: float) -> Condition:
+    """Return the condition that a number is less than ``bound``."""
+    return lambda setting: 0 <= setting.number < bound
+
+
+def both(first: Condition, second: Condition) -> Condition:
+    """Return the condition that two others hold."""
+    return lambda setting: first(setting) and second(setting)
+
+
+def either(first: Condition, second: Condition) -> Condition:
+    """Return the condition that one of two others holds."""
+    return lambda setting: first(setting) or second(setting)
+
+
+def is_past(setting: Setting) -> bool:
+    """Hold for a time that has passed."""
+    moment = _unix_time(setting.value)
+    return moment is not None and moment <= setting.context.cluster.observed_at
+
+
+def is_future(setting: Setting) -> bool:
+    """Hold for a time that has not come yet."""
+    moment = _unix_time(setting.value)
+    return moment is not None and moment > setting.context.cluster.observed_at
+
+
+def _unix_time(value: object) -> float | None:
+    """Return a time of a JWT or of the JetStream API in Unix seconds; ``None`` if the value is not one."""
+    if isinstance(value, int):
+        return value or None
+    with suppress(ValueError, OverflowError):
+        return datetime.fromisoformat(str(value)).timestamp()
+    return None
+
+
+def has_error(setting: Setting) -> bool:
+    """Hold if the client has reported an error."""
+    return bool(setting.context.complaint.error)
+
+
+def has_error_about(words: str) -> Condition:
+    """Return the condition that the client's error contains some words."""
+    return lambda setting: words in setting.context.complaint.error
+
+
+def has_timed_out(setting: Setting) -> bool:
+    """Hold if the client's error is a timeout."""
+    return re.search(r"(?i)time ?out|timed out|deadline exceeded", setting.context.complaint.error) is not None
+
+
+def is_about_client(setting: Setting) -> bool:
+    """Hold unless the error is a line of a server's log about a connection to another server."""
+    return not is_between_servers(setting.context.complaint.error)
+
+
+def has_no_error(setting: Setting) -> bool:
+    """Hold if the client has reported no error."""
+    return not has_error(setting)
