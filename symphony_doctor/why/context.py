@@ -119,7 +119,7 @@ def gaps(evidence_by_node: Iterable[tuple[str, Evidence[object]]]) -> list[Note]
 
 
 def nearest(name: str, candidates: Iterable[str], min_similarity: float = 0.0, lead: str = "The nearest:") -> str:
-    """Return a sentence that begins with ``lead``, with up to three candidates that resemble a name; empty if none does.
+    """Return ``lead`` with up to three candidates that resemble a name; empty if none does.
 
     A similarity is from 0 to 1. ``min_similarity`` applies only if no candidate reaches 0.5.
     """

@@ -275,6 +275,13 @@ class Inquiry:
             live.permissions = None  # the unread JWT of the account can override those in the user's JWT
         return clients
 
+    async def with_permissions(self, account: str, credentials: Credentials) -> Credentials:
+        """Return the credentials of a user with the permissions that it has by its JWT and that of its account."""
+        await self._read_account(account)
+        credentials = self._record_user(account, credentials)
+        self._live.accounts.pop(account, None)  # so that ``follow`` reads its later state
+        return credentials
+
     def _record_user(self, account: str, credentials: Credentials) -> Credentials:
         """Record the JWT and the permissions of a user in ``live``. Return its credentials with these permissions."""
         live = self._live

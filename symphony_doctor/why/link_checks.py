@@ -61,7 +61,7 @@ def findings_on_path(context: RequestContext) -> Iterator[tuple[str, Note]]:
 
 def _is_on_path(context: RequestContext, reported: ReportedFinding) -> bool:
     """Tell whether a finding can affect the request of the complaint."""
-    if not context.is_about(reported, context.complaint):
+    if reported.traits.affects_requests is RequestEffect.NONE or not context.is_about(reported, context.complaint):
         return False
     if reported.traits.affects_requests is RequestEffect.ONLY_ERRORS:
         return reported.severity >= Severity.ERROR
@@ -70,4 +70,4 @@ def _is_on_path(context: RequestContext, reported: ReportedFinding) -> bool:
     if reported.finding.subject.kind in {"stream", "consumer"}:
         # without a stream name, infer from the error whether the request uses JetStream
         return bool(context.complaint.stream) or context.error.concerns("stream") or context.error.concerns("consumer")
-    return reported.traits.affects_requests is not RequestEffect.NONE
+    return True

@@ -10,6 +10,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.words import first_few, plural
+from symphony_doctor.why.consumers import consumers_of
 from symphony_doctor.why.context import LinkState, Note, RequestContext, failed, gaps, possible
 from symphony_doctor.why.listened import stored_while_listening
 from symphony_doctor.why.pull_notes import count_of_pulls
@@ -124,10 +125,12 @@ def _pulls_by_consumer(context: RequestContext, listened: Listened) -> Counter[s
     """Return the known numbers of pulls during `--listen`: for the named consumer, or else for all."""
     named_consumer = context.complaint.consumer
     names = [named_consumer] if named_consumer else [*listened.consumers, *listened.counted_pulls]
+    consumers = items_of(consumers_of(context))
+    push_consumers = {consumer.name for consumer in consumers if consumer.config.get("deliver_subject")}
     counts = Counter[str]()
     for name in names:
         count = count_of_pulls(context, name)
-        if count is not None:
+        if count or (count == 0 and name not in push_consumers):
             counts[name] = count
     return counts
 

@@ -264,7 +264,9 @@ async def _log_in(
     if stream := inquiry.cluster.stream(complaint.account, complaint.stream):
         subscribe += (INBOXES, *own_subjects(stream.config))
     own_user = await inquiry.user_of(complaint.account, publish, subscribe, extra_seconds=seconds)
-    user = own_user or given
+    user = own_user
+    if user is None and given is not None:
+        user = await inquiry.with_permissions(complaint.account, given)
     if user is None:
         return NO_USER
     if await _has_one_connection_left(inquiry, complaint.account):

@@ -19,7 +19,7 @@ from symphony_doctor.model.words import cut_middle, first_few, join_names
 from symphony_doctor.sources.nats.connection import OWN_NAME
 from symphony_doctor.why.clients import KnownUser, account_of, known_users
 from symphony_doctor.why.consumers import consumers_of
-from symphony_doctor.why.context import RECENT_SECONDS, Note, RequestContext, failed, unchecked_gaps, unseen
+from symphony_doctor.why.context import RECENT_SECONDS, Note, RequestContext, failed, gaps, unchecked_gaps, unseen
 from symphony_doctor.why.inquiry import NO_USER
 from symphony_doctor.why.operations import api_subjects, written_subjects
 from symphony_doctor.why.responses import answered, subscriptions_in
@@ -60,8 +60,10 @@ def permission_link(context: RequestContext) -> Iterator[Note]:
         rules = permissions.publish if needed.verb == "publish" else permissions.subscribe
         if rules.permits(needed.subject):
             allowed_subjects.append(needed.subject.removesuffix(".x.*"))  # the sample inbox is shown as _INBOX
-        else:
+        elif needed.is_sure or not _would_be_logged(context):
             yield _missing_permission(context, user, needed)
+        else:
+            yield Note(f"{user.name} may not {needed.verb} to {needed.subject}")
     if allowed_subjects:
         yield Note(f"{user.name} may use {first_few(allowed_subjects, 3)}")
     else:
@@ -70,6 +72,11 @@ def permission_link(context: RequestContext) -> Iterator[Note]:
     if is_restricted:
         # the client may use further subjects, whose violations only the logs show
         yield from unchecked_gaps((node.name, node.log) for node in context.cluster.nodes)
+
+
+def _would_be_logged(context: RequestContext) -> bool:
+    """Tell whether the logs would show a recent attempt of the client. With an error, it may have been earlier."""
+    return not context.complaint.error and not gaps((node.name, node.log) for node in context.cluster.nodes)
 
 
 def _missing_permission(context: RequestContext, user: Jwt, needed: _NeededPermission) -> Note:

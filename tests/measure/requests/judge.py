@@ -92,7 +92,8 @@ def judge(truth: Truth, answers: list[Answer]) -> set[str]:
 
 def judge_healthy(answers: list[Answer]) -> set[str]:
     """Return the defects of the answers about a workload that works."""
-    has_alarm = any(answer.findings or any(answer.statuses) for answer in answers)
+    # the status 3 reports missing evidence, as with credentials that may not read, and blames nothing
+    has_alarm = any(answer.findings or 1 in answer.statuses for answer in answers)
     return ({FALSE_ALARM} if has_alarm else set()).union(*map(_defects_of_form, answers))
 
 
