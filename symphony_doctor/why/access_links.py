@@ -12,10 +12,10 @@ from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.names import is_account_key
 from symphony_doctor.model.probe import NOT_TRIED, ProbeStep
-from symphony_doctor.model.words import first_few
+from symphony_doctor.model.words import capitalised, first_few
 from symphony_doctor.probe.client import is_limit_of_user
 from symphony_doctor.why import account_storage
-from symphony_doctor.why.clients import recently_disconnected, refused_strangers
+from symphony_doctor.why.clients import recently_disconnected, refused_invalid_jwts, refused_strangers
 from symphony_doctor.why.context import (
     Note,
     RequestContext,
@@ -126,7 +126,11 @@ def login_link(context: RequestContext) -> Iterator[Note]:
             # with a user of --as, the doctor's own login decides, so a past refusal is only a possible cause
             is_sure = context.error.first_link == "login" and not live.user
             yield _refused(context, user, node, f"The server refused {peer.label}.", is_sure=is_sure)
-    if context.complaint.account and context.error.first_link == "login" and not live.user:
+    is_of_unknown_user = context.error.first_link == "login" and not live.user
+    for node, peer, fault in refused_invalid_jwts(context):
+        title = f"The user JWT of {peer.label} is not valid"
+        yield failed(title, "Reissue the user", f"{capitalised(fault)}.", node, is_sure=is_of_unknown_user)
+    if context.complaint.account and is_of_unknown_user:
         # its JWT does not show that it is meant for this account
         for node, peer, stranger in islice(refused_strangers(context), 1):
             yield _refused(context, stranger, node, f"The server refused {peer.label}.", is_sure=False)

@@ -310,9 +310,10 @@ def _explaining_setting(first: Note, restrictions: Restrictions) -> str:
     """Return a sentence on the setting that can explain a symptom. That of a node or a route needs a certain one."""
     if first.is_setting or first.cause is None:
         return ""
-    for _, note in restrictions.causes:
-        if note.state is LinkState.FAILED:
-            return f"{note.text}."
-        if first.cause.finding.subject.kind in {"request", "account", "stream", "consumer"}:
-            return f"A possible reason: {uncapitalised(note.text)}."
-    return ""
+    notes = [note for _, note in restrictions.causes]
+    if notes and notes[0].state is LinkState.FAILED:
+        return f"{notes[0].text}."
+    if not notes or first.cause.finding.subject.kind not in {"request", "account", "stream", "consumer"}:
+        return ""
+    reasons = list(dict.fromkeys(uncapitalised(note.text) for note in notes))[:2]
+    return f"A possible reason: {'. Another: '.join(reasons)}."

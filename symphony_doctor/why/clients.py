@@ -12,7 +12,7 @@ from msgspec import Struct
 from symphony_doctor.formats.nats.jwt import Jwt
 from symphony_doctor.why.context import RECENT_SECONDS, RequestContext
 from symphony_doctor.why.responses import REFUSED_LOGIN, Peer, clients_in
-from symphony_doctor.why.users import user_in
+from symphony_doctor.why.users import invalid_user_in, user_in
 
 _NEVER: Final = datetime.fromtimestamp(0, UTC)
 _NORMAL_CLOSE_REASONS: Final = frozenset({"", "Client Closed", "Read Error", "Write Error", "Server Shutdown"})
@@ -133,3 +133,12 @@ def refused_strangers(context: RequestContext) -> Iterator[tuple[str, Peer, Jwt]
         user = user_in(peer.jwt) if _is_recent(context, peer) and context.cluster.accounts else None
         if user and not _signing_accounts(context, user) and context.cluster.account(account_of(user)) is None:
             yield node, peer, user
+
+
+def refused_invalid_jwts(context: RequestContext) -> Iterator[tuple[str, Peer, str]]:
+    """Yield node, client and fault of each recent refused login with an invalid JWT that names the account."""
+    for node, peer in clients_in(context.live.closed):
+        if peer.reason == REFUSED_LOGIN and _is_recent(context, peer) and (invalid := invalid_user_in(peer.jwt)):
+            account, fault = invalid
+            if context.complaint.account in {"", account}:
+                yield node, peer, fault

@@ -67,6 +67,12 @@ class Complaint(Struct, frozen=True):
         return bool(self.bucket) or self.stream.startswith(("KV_", "OBJ_"))
 
     @property
+    def stream_words(self) -> str:
+        """Return ``stream NAME``, followed by the bucket that the client knows it as."""
+        is_of_bucket = self.bucket and self.bucket != self.stream
+        return f"stream {self.stream} (bucket {self.bucket})" if is_of_bucket else f"stream {self.stream}"
+
+    @property
     def is_read(self) -> bool:
         """Tell whether the names are those of a read: a consumer, or a key or an object without a subject."""
         return bool(self.consumer or (self.entry and not self.subject))

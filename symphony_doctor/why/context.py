@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 from difflib import get_close_matches
 from enum import StrEnum
@@ -30,6 +31,7 @@ RECENT_SECONDS: Final = 300.0
 
 MISSPELT: Final = "If the client has a wrong name, the nearest:"
 
+_REPEATED_LINES: Final = "LG005"
 _SLOW_CONSUMERS: Final = "SV005"
 _CLIENTS_REFUSED: Final = "SV010"
 _CLIENT_PERMISSIONS: Final = "SV013"
@@ -234,7 +236,7 @@ class RequestContext(Struct, frozen=True):
                 return self.live.user is None and self._names_refused_user(subject, complaint.account)
             if reported.code == _SLOW_CONSUMERS and subject.kind == "node":
                 return self._may_have_slow_consumer(complaint.account)
-            if account_of(subject) not in {None, complaint.account}:
+            if account_of(subject) not in {None, complaint.account} or self._quotes_other_account(reported):
                 return False
         if subject.kind not in {"stream", "consumer"}:
             return True
@@ -243,6 +245,14 @@ class RequestContext(Struct, frozen=True):
         is_other_stream = complaint.stream != stream and bool(complaint.stream or complaint.subject)
         is_other_consumer = bool(consumer) and complaint.consumer not in {"", consumer}
         return not (is_other_stream or is_other_consumer)
+
+    def _quotes_other_account(self, reported: ReportedFinding) -> bool:
+        """Tell whether a finding is about repeated lines of a log that name only accounts which the request avoids."""
+        if reported.code != _REPEATED_LINES:
+            return False
+        quoted = " ".join(evidence.actual for evidence in reported.finding.evidence)
+        keys = set(re.findall(r"\bA[A-Z2-7]{55}\b", quoted))
+        return bool(keys) and keys.isdisjoint({self.complaint.account, *self.live.accounts})
 
     def _names_refused_user(self, subject: Subject, account: str) -> bool:
         """Tell whether the subject of a finding names a user of an account that a server refused or disconnected."""

@@ -36,7 +36,7 @@ def past_events(context: RequestContext) -> Iterator[Note]:
     incidents = [episode for episode in _episodes(context) if episode.is_incident and not episode.is_open]
     if incidents and now - incidents[-1].until < _RECENT_SECONDS:
         yield _incident(incidents[-1], now)
-    if changes := _recent_changes(context):
+    if changes := recent_changes(context):
         fix = f"Let the client retry. {doctor_command('restart')} moves the leaders away before it stops a node"
         yield possible(
             join_names(changes), fix, "Requests fail until clients have reconnected and leaders are elected."
@@ -60,7 +60,7 @@ def _incident(episode: Episode, now: float) -> Note:
     return possible(f"{duration(now - episode.at)} ago, {headline_of(episode)}", fix)
 
 
-def _recent_changes(context: RequestContext) -> list[str]:
+def recent_changes(context: RequestContext) -> list[str]:
     """Describe the recent restarts of nodes, and a recent change of the leader of the request's stream."""
     now = context.cluster.observed_at
     stream_creation_times = [stream.state.created_at for stream in context.cluster.streams if stream.state]

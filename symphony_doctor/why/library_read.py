@@ -15,9 +15,12 @@ from symphony_doctor.model.subjects import covers
 from symphony_doctor.model.words import plural
 from symphony_doctor.probe.client import NO_RESPONDERS, Client, Message, StepError
 from symphony_doctor.why.complaint import Complaint
-from symphony_doctor.why.context import Note, RequestContext, failed, unchecked
+from symphony_doctor.why.context import Note, RequestContext, failed, possible, unchecked
+from symphony_doctor.why.history import recent_changes
 from symphony_doctor.why.operations import NO_MESSAGE, is_read_api, library_reads
 from symphony_doctor.why.responses import LiveEvidence, Read, parsed
+
+DOMAIN_FIX: Final = "Check that a server has this jetstream.domain, or remove the domain from the client"
 
 _NOT_FOUND_CODES: Final = frozenset({10014, NO_MESSAGE, 10059})
 _NOT_FOUND_STATUS: Final = 404
@@ -113,3 +116,17 @@ def read_link(context: RequestContext) -> Iterator[Note]:
             yield failed(title, fix, "The doctor sent it as a client library does.")
         else:
             yield Note(f"{request} returns {read.response}")
+    yield from _other_api(context)
+
+
+def _other_api(context: RequestContext) -> Iterator[Note]:
+    """Yield a possible cause if the client had no responders, although its stream responds and nothing restarted."""
+    state = retention.led_state(context.stream)
+    reads = context.live.reads
+    has_no_responders = context.error.is_transient and context.error.example.startswith("no responders")
+    if state is None or not has_no_responders or not reads or not all(read.has_succeeded for read in reads):
+        return
+    if not recent_changes(context):
+        title = "The client got no responders, but the same read of the doctor gets a response"
+        detail = "A client with a JetStream domain or an API prefix sends its requests to other subjects."
+        yield possible(title, DOMAIN_FIX, detail)

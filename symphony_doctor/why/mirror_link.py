@@ -12,9 +12,10 @@ from symphony_doctor.model.words import plural
 from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.context import Note, RequestContext, failed, gaps, nearest, possible, unseen
 from symphony_doctor.why.existence import gaps_in_streams, listed_streams
+from symphony_doctor.why.library_read import DOMAIN_FIX
 from symphony_doctor.why.paths import API_PREFIX, Origin, exported_subject, origins_of
 from symphony_doctor.why.sharing import imports_for, judge_imports, nearest_import
-from symphony_doctor.why.subject_links import DOMAIN_FIX, can_leave_cluster
+from symphony_doctor.why.subject_links import can_leave_cluster
 
 
 def mirror_link(context: RequestContext) -> Iterator[Note]:

@@ -19,7 +19,18 @@ from symphony_doctor.model.words import cut_middle, first_few, join_names
 from symphony_doctor.sources.nats.connection import OWN_NAME
 from symphony_doctor.why.clients import KnownUser, account_of, known_users
 from symphony_doctor.why.consumers import consumers_of
-from symphony_doctor.why.context import RECENT_SECONDS, Note, RequestContext, failed, gaps, unchecked_gaps, unseen
+from symphony_doctor.why.context import (
+    MISSPELT,
+    RECENT_SECONDS,
+    Note,
+    RequestContext,
+    failed,
+    gaps,
+    nearest,
+    unchecked_gaps,
+    unseen,
+)
+from symphony_doctor.why.existence import gaps_in_streams, listed_streams
 from symphony_doctor.why.inquiry import NO_USER
 from symphony_doctor.why.operations import api_subjects, written_subjects
 from symphony_doctor.why.responses import answered, subscriptions_in
@@ -84,18 +95,26 @@ def _missing_permission(context: RequestContext, user: Jwt, needed: _NeededPermi
     is_inbox = needed.verb == "subscribe" and needed.subject.upper().startswith("_INBOX")
     target = "_INBOX.>, which replies need" if is_inbox else needed.subject
     title = f"User {user.name} may not {needed.verb} to {target}"
-    detail = denying_setting(context, user, needed.verb, needed.subject) + _other_kind_of_get(context, user, needed)
+    sentences = (denying_setting(context, user, needed.verb, needed.subject), _origin_of_subject(context, user, needed))
+    detail = " ".join(filter(None, sentences))
     return failed(title, _permission_fix(needed.verb, needed.subject), detail, is_sure=needed.is_sure)
 
 
-def _other_kind_of_get(context: RequestContext, user: Jwt, needed: _NeededPermission) -> str:
-    """Name allow_direct, if it has led the library to a denied kind of get and the user may send the other kind."""
-    stream = context.complaint.stream
-    from_leader = f"$JS.API.STREAM.MSG.GET.{stream}"
-    direct = ".".join((f"$JS.API.DIRECT.GET.{stream}", *written_subjects(context.complaint)[:1]))
+def _origin_of_subject(context: RequestContext, user: Jwt, needed: _NeededPermission) -> str:
+    """Describe what has led the client to a denied subject, if that may be the mistake and not the permission."""
+    complaint = context.complaint
+    # a library subscribes to PREFIX.ID or PREFIX.ID.* for its replies
+    is_inbox = needed.verb == "subscribe" and re.search(r"\.[A-Za-z0-9]{22}(\.\*)?$", needed.subject)
+    if is_inbox and not needed.subject.upper().startswith("_INBOX."):
+        return "It has the form of an inbox, as of a client with another inbox_prefix."
+    from_leader = f"$JS.API.STREAM.MSG.GET.{complaint.stream}"
+    direct = ".".join((f"$JS.API.DIRECT.GET.{complaint.stream}", *written_subjects(complaint)[:1]))
     for denied, other, value in ((from_leader, direct, "false"), (direct, from_leader, "true")):
         if needed.subject.lower() == denied.lower() and not denying_setting(context, user, "publish", other):
-            return f" Libraries use this kind of get because the stream has allow_direct = {value}."
+            return f"Libraries use this kind of get because the stream has allow_direct = {value}."
+    if complaint.stream and context.stream is None and not gaps_in_streams(context):
+        similar = nearest(complaint.stream, listed_streams(context), lead=MISSPELT)
+        return f"The account has no {complaint.stream_words}. {similar}" if similar else ""
     return ""
 
 

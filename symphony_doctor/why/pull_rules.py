@@ -16,7 +16,7 @@ from symphony_doctor.why.responses import PullRefusal, parsed
 _HIGHEST_PRIORITY: Final = 9
 _PUSH: Final = PullRefusal(
     "push",
-    "it is a push consumer",
+    "it has a deliver_subject, which makes it a push consumer",
     "Subscribe to its deliver_subject, or use a pull consumer of another name",
 )
 _INVALID: Final = PullRefusal(
@@ -85,7 +85,7 @@ def limits_in(config: Mapping[str, Any]) -> list[str]:
     if size := config.get("max_bytes"):
         limits.append(f"max_bytes = {size}")
     if _priority_policy(config) != "none":
-        limits.append(f"priority_groups = {_format_groups(config)}")
+        limits.append(f"priority_groups = {_format_groups(config)} for its priority_policy")
     return limits
 
 
@@ -94,7 +94,7 @@ def _heartbeat_refusal(pull: Pull) -> PullRefusal | None:
     if pull.idle_heartbeat <= 0 or 2 * pull.idle_heartbeat <= pull.expires:
         return None
     heartbeat = _in_seconds(pull.idle_heartbeat)
-    reason = f"their heartbeat of {heartbeat} exceeds half their expiry of {_in_seconds(pull.expires)}"
+    reason = f"their idle_heartbeat of {heartbeat} exceeds half their expires of {_in_seconds(pull.expires)}"
     return PullRefusal("heartbeat", reason, "Let the client set an expiry of at least twice its idle heartbeat")
 
 
@@ -104,21 +104,21 @@ def _limit_refusal(pull: Pull, config: Mapping[str, Any]) -> PullRefusal | None:
     if 0 < max_batch < pull.batch:
         return PullRefusal(
             "max_batch",
-            f"they ask for {pull.batch} messages, and its max_batch is {max_batch}",
+            f"their batch is {pull.batch} messages, and its max_batch is {max_batch}",
             f"Let the client fetch a batch of at most {max_batch}, or raise max_batch of the consumer",
         )
     max_expires = config.get("max_expires", 0)
     if 0 < max_expires < pull.expires:
         return PullRefusal(
             "max_expires",
-            f"they wait {_in_seconds(pull.expires)}, and its max_expires is {_in_seconds(max_expires)}",
+            f"their expires is {_in_seconds(pull.expires)}, and its max_expires is {_in_seconds(max_expires)}",
             f"Let the client wait at most {_in_seconds(max_expires)} in a fetch, or raise max_expires of the consumer",
         )
     max_bytes = config.get("max_bytes", 0)
     if 0 < max_bytes < pull.max_bytes:
         return PullRefusal(
             "max_bytes",
-            f"they ask for {pull.max_bytes} bytes, and its max_bytes is {max_bytes}",
+            f"their max_bytes is {pull.max_bytes}, and its max_bytes is {max_bytes}",
             f"Let the client fetch at most {max_bytes} bytes, or raise max_bytes of the consumer",
         )
     return None
@@ -135,7 +135,7 @@ def _priority_refusal(pull: Pull, config: Mapping[str, Any]) -> PullRefusal | No
         reason = "they set min_pending or min_ack_pending, and its priority_policy is not overflow"
         return PullRefusal("overflow", reason, "Remove these options from the client, or use an overflow consumer")
     if pull.id and policy != "pinned_client":
-        reason = "they have a pin ID, and its priority_policy is not pinned_client"
+        reason = "they have the id of a pin, and its priority_policy is not pinned_client"
         return PullRefusal("pinned", reason, "Restart the client, or use a consumer with that policy")
     if version in PULL_PRIORITIES and not 0 <= pull.priority <= _HIGHEST_PRIORITY:
         return PullRefusal("priority", f"their priority is {pull.priority}", "Use a priority from 0 to 9 in the client")

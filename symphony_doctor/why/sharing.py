@@ -109,9 +109,7 @@ def _refusal(context: RequestContext, importer: str, share: Share) -> tuple[str,
     if covering:
         detail = f"The import has type = {share.type}, and the export has type = {covering[0].type}."
         return detail, "Give both the same type: service for requests, stream for messages without a reply"
-    subjects = sorted(
-        (export.subject for export in exporter.exports), key=lambda text: -_similarity(text, share.remote)
-    )
+    subjects = sorted((export.subject for export in exporter.exports), key=lambda text: -similarity(text, share.remote))
     offered = f"The nearest of its exports has subject = {subjects[0]}." if subjects else "Its JWT has no exports."
     field = "to" if share.remote != share.subject else "subject"
     detail = f"The import has {field} = {share.remote} and account = {name}. No export there covers it. {offered}"
@@ -153,7 +151,7 @@ def nearest_import(context: RequestContext, account: str, subject: str, kind: st
         return (
             is_matching,
             share.type == kind,
-            max(_similarity(share.local, subject), _similarity(share.subject, subject)),
+            max(similarity(share.local, subject), similarity(share.subject, subject)),
         )
 
     share = max(declared.imports, key=closeness)
@@ -168,5 +166,6 @@ def nearest_import(context: RequestContext, account: str, subject: str, kind: st
     return f"Of its imports, the nearest has {first_few(fields, 3)}."
 
 
-def _similarity(one_text: str, other_text: str) -> float:
-    return SequenceMatcher(None, one_text, other_text).ratio()
+def similarity(one_text: str, other_text: str) -> float:
+    """Return how alike two texts are, from 0 to 1."""
+    return SequenceMatcher(None, one_text.lower(), other_text.lower()).ratio()

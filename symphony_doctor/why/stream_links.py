@@ -120,9 +120,9 @@ def _absent_stream(context: RequestContext) -> Iterator[Note]:
             yield unchecked(f"{complaint.stream} is not among the streams that were seen. {similar}")
         return
     if complaint.account:
-        title = f"Account {context.account_name()} has no stream {complaint.stream}"
+        title = f"Account {context.account_name()} has no {complaint.stream_words}"
     else:
-        title = f"No account has a stream {complaint.stream}"
+        title = f"No account has a {complaint.stream_words}"
     detail = nearest(complaint.stream, stream_names, lead=MISSPELT)
     if _may_refuse_creation(context):
         yield Note(f"{title}. {detail}")
@@ -259,7 +259,7 @@ def _absent_consumer(context: RequestContext, other_names: list[str], consumer_g
         # the error may have refused the creation: the absence is then only its result
         yield Note(title)
         return
-    detail = "Servers delete a consumer that has no client for its inactive_threshold: 5 s unless it is durable. "
+    detail = "Servers delete a consumer without a client after its inactive_threshold: 5 s if it has no durable_name. "
     detail += nearest(complaint.consumer, other_names, lead=MISSPELT)
     fix = "Check the name. Else create the consumer again, as a durable one or with a longer inactive_threshold"
     yield failed(title, fix, detail)

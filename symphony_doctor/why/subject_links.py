@@ -21,6 +21,7 @@ from symphony_doctor.why.context import (
     unseen,
 )
 from symphony_doctor.why.existence import gaps_in_streams, unanswered_streams
+from symphony_doctor.why.library_read import DOMAIN_FIX
 from symphony_doctor.why.permission_link import denying_setting
 from symphony_doctor.why.responses import (
     CLIENT,
@@ -35,10 +36,8 @@ from symphony_doctor.why.responses import (
     clients_in,
     subscriptions_in,
 )
-from symphony_doctor.why.sharing import imports_for, judge_imports, nearest_import
+from symphony_doctor.why.sharing import imports_for, judge_imports, nearest_import, similarity
 from symphony_doctor.why.users import permissions_in, rights_of, user_in
-
-DOMAIN_FIX = "Check that a server has this jetstream.domain, or remove the domain from the client"
 
 
 def import_link(context: RequestContext) -> Iterator[Note]:
@@ -354,23 +353,48 @@ def _unserved(context: RequestContext, hop: Hop, *, is_sure: bool) -> Note:
     # the API of a JetStream domain: $JS.DOMAIN.API
     if re.match(r"\$JS\.[^.]+\.API\.", hop.subject):
         return failed(title, DOMAIN_FIX)
-    import_words = nearest_import(context, complaint.account, complaint.subject, "service")
+    is_in_own_account = hop.account == complaint.account
+    sentences = [_way_to(context, hop)]
     if accounts := first_few(_other_subscribing_accounts(context), 3):
+        sentences.append(f"It has a subscriber in account {accounts}, and no import leads there.")
+        sentences.append(nearest_import(context, complaint.account, hop.subject, "service"))
         fix = "Connect with a user of that account, or export the subject there and import it here"
-        detail = f"It has a subscriber in account {accounts}, and no import leads there. {import_words}"
-        return failed(title, fix, detail.strip())
-    detail = nearest(hop.subject, _served_subjects(context, hop), min_similarity=0.4)
-    declared = context.live.declared(complaint.account) or AccountState()
+        return failed(title, fix, " ".join(filter(None, sentences)))
+    sentences.append(nearest(hop.subject, _served_subjects(context, hop), min_similarity=0.4))
+    if is_in_own_account and not complaint.stream:
+        sentences += _nearest_settings(context, hop.subject)
+    fix = "Correct the subject, start the service that responds, or add the subject to a stream"
+    return failed(title, fix, " ".join(filter(None, sentences)), is_sure=is_sure)
+
+
+def _way_to(context: RequestContext, hop: Hop) -> str:
+    """Describe the import or the mapping through which the client's subject has become that of a hop."""
+    complaint = context.complaint
     if hop.account != complaint.account:
         imports = imports_for(context, complaint.account, context.live.hops[0].subject, "service")
         fields = f", by its account and its subject = {imports[0].subject}" if imports else ""
-        detail = f"An import of {context.account_name()} leads {complaint.subject} there{fields}. {detail}"
-    elif hop.subject != complaint.subject:
-        detail = f"{context.account_name()} maps {complaint.subject} to this subject. {detail}"
-    elif not complaint.stream and any(not share.subject.startswith("$") for share in declared.imports):
-        detail = f"{detail} {import_words}".strip()
-    fix = "Correct the subject, start the service that responds, or add the subject to a stream"
-    return failed(title, fix, detail, is_sure=is_sure)
+        return f"An import of {context.account_name()} leads {complaint.subject} there{fields}."
+    return "" if hop.subject == complaint.subject else f"{context.account_name()} maps {complaint.subject} to it."
+
+
+def _nearest_settings(context: RequestContext, subject: str) -> Iterator[str]:
+    """Yield the import, the mapping and the stream of the account that come closest to a subject without a receiver."""
+    account = context.complaint.account
+    declared = context.live.declared(account) or AccountState()
+    if any(not share.subject.startswith("$") for share in declared.imports):
+        yield nearest_import(context, account, subject, "service")
+    if declared.mappings and subject == context.complaint.subject:
+        yield nearest(subject, declared.mappings, lead="None of its mappings matches. The nearest is that of")
+    streams = [
+        stream for stream in context.cluster.streams if stream.account == account and own_subjects(stream.config)
+    ]
+    streams = [stream for stream in streams if not stream.name.startswith(("KV_", "OBJ_"))]
+    # a timeout or "no responders" can be of a service, so a stream is named only if the error is that of a publish
+    if streams and re.search("(?i)stream", context.complaint.error):
+        stream = max(
+            streams, key=lambda stream: similarity(" ".join((stream.name, *own_subjects(stream.config))), subject)
+        )
+        yield f"The nearest stream, {stream.name}, has subjects = {first_few(own_subjects(stream.config), 2)}."
 
 
 def _matching_imports(live: LiveEvidence, account: str, subject: str, kind: str) -> list[Share]:

@@ -11,9 +11,9 @@ import msgspec
 from msgspec import Struct
 
 from symphony_doctor.formats.nats.jwt import Jwt, JwtError, decode
-from symphony_doctor.formats.nats.jwt_change import claims_of
+from symphony_doctor.formats.nats.jwt_change import claims_of, issuing_accounts
 from symphony_doctor.formats.nats.permissions import Permissions, Subjects
-from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.cluster import Account, Cluster
 from symphony_doctor.model.keys import operators_of
 from symphony_doctor.model.logins import login_fault
 from symphony_doctor.model.words import cut_middle, first_few
@@ -44,6 +44,16 @@ def user_in(text: str) -> Jwt | None:
     """Decode the JWT of a client; ``None`` if it has no valid one."""
     with suppress(JwtError):
         return decode(text, "user")
+    return None
+
+
+def invalid_user_in(text: str) -> tuple[str, str] | None:
+    """Return the account that an invalid user JWT names, and its fault. ``None`` if it is valid, or names none."""
+    try:
+        decode(text, "user")
+    except JwtError as error:
+        accounts = issuing_accounts(text)
+        return (accounts[0], error.detail) if accounts else None
     return None
 
 
@@ -118,7 +128,8 @@ def refusal_reasons(cluster: Cluster, user: Jwt, account_claims: Mapping[str, An
         fix = "Reissue the user. In a shell, put a subject that begins with $ in single quotation marks"
         yield Refusal(f"The permissions of user {name} have the invalid subject {subject[:100]!r}", fix)
     fix = "Check that the client signs with the seed of this JWT. Else reissue both"
-    yield Refusal(f"The server refuses user {name}", fix)
+    setting = "The doctor sees no fault in the user's JWT. The client's seed may not be that of the key in its sub."
+    yield Refusal(f"The server refuses user {name}", fix, setting)
 
 
 def _invalid_subjects(rights: Mapping[str, Any]) -> Iterator[str]:
@@ -157,8 +168,18 @@ def _issuer_faults(cluster: Cluster, user: Jwt, user_name: str, now: float) -> I
         setting = f"The revocations in the JWT of account {account.name} include this user."
     elif not signers and not is_expired:
         fix += ". If the account or its key is new, push the account JWT instead (`nsc push`)"
-        setting = f"The user's JWT has iss = {cut_middle(user.issuer)}, which no account has among its signing_keys."
+        setting = f"The iss of the user's JWT is {cut_middle(user.issuer)}. {_keys_of(account, user)}"
     yield Refusal(f"{before_name}{user_name}{after_name}", fix, setting)
+
+
+def _keys_of(account: Account | None, user: Jwt) -> str:
+    """Describe the keys that could have signed a user whose issuer is unknown."""
+    if account is None:
+        field = "Its issuer_account is not an account" if user.issuer_account else "It has no issuer_account"
+        return f"{field}, and no account has that key among its signing_keys."
+    keys = first_few(map(cut_middle, account.token.signing_keys), 2)
+    field = "signing_keys.key" if account.token.scoped_keys else "signing_keys"
+    return f"Account {account.name} has {field} = {keys}." if keys else f"Account {account.name} has no signing_keys."
 
 
 def _signing_faults(cluster: Cluster, user: Jwt, user_name: str) -> Iterator[Refusal]:
@@ -167,7 +188,13 @@ def _signing_faults(cluster: Cluster, user: Jwt, user_name: str) -> Iterator[Ref
     account = cluster.account(token.account or "")
     claims = claims_of(user).get("nats") or {}
     is_scoped = account is not None and user.issuer in account.token.scoped_keys
-    forbidden = [claim for claim in _CLAIMS_OF_SCOPE if claims.get(claim)]
+    forbidden = []
+    for claim in _CLAIMS_OF_SCOPE:
+        value = claims.get(claim)
+        if isinstance(value, dict):
+            forbidden += [f"{claim}.{key}" for key in ("allow", "deny", "max", "ttl") if key in value]
+        elif value:
+            forbidden.append(claim)
     if is_scoped and forbidden:
         title = f"User {user_name} has permissions or limits, which its scoped signing key forbids"
         setting = f"The account's signing_keys have a template for it, and the user has {first_few(forbidden, 4)}."

@@ -74,6 +74,15 @@ def claims_of(jwt: Jwt) -> dict[str, Any]:
     return _claims_in(jwt.text)
 
 
+def issuing_accounts(text: str) -> list[str]:
+    """Return the ``issuer_account`` and the issuer of a user JWT, without verifying it."""
+    try:
+        claims = _claims_in(text)
+        return [str(key) for key in ((claims.get("nats") or {}).get("issuer_account"), claims.get("iss")) if key]
+    except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+        return []
+
+
 def named_accounts(request: bytes) -> list[object]:
     """Return the accounts that a request to the resolvers updates or deletes, without verifying it."""
     try:

@@ -125,11 +125,26 @@ def _differences(context: RequestContext, request: Owner, existing: Owner) -> li
         current = Setting(field, existing, context)
         is_unread = field.unit is Unit.HIDDEN and request.kind is Kind.STREAM and not context.live.stream_config
         if not is_unread and _effective(requested) != _effective(current):
-            differences.append((requested, current))
+            differences += _differing_parts(requested, current)
     # the default of duplicate_window follows max_age, and a field that the error names is the one that was refused
     differences.sort(key=lambda pair: pair[0].field.name == "duplicate_window")
     differences.sort(key=lambda pair: not _is_named_in(context.complaint.error, pair[0].field))
     return differences
+
+
+def _differing_parts(requested: Setting, current: Setting) -> list[tuple[Setting, Setting]]:
+    """Return the parts in which two objects differ, such as ``republish.dest``. Other values have only one part."""
+    values = (_effective(requested), _effective(current))
+    if requested.field.unit is Unit.HIDDEN or not all(isinstance(value, Mapping | None) for value in values):
+        return [(requested, current)]
+    parts = []
+    for key in sorted({*(values[0] or ()), *(values[1] or ())}):
+        field = Field(f"{requested.field.name}.{key}")
+        requested_part = replace(requested, field=field)
+        current_part = replace(current, field=field)
+        if _effective(requested_part) != _effective(current_part):
+            parts += _differing_parts(requested_part, current_part)
+    return parts
 
 
 def _effective_words(setting: Setting) -> str:
@@ -166,7 +181,8 @@ def _unseen_difference(context: RequestContext, existing: Owner) -> Note:
         changed.sort(key=lambda setting: (setting.name in _OF_EACH_BUCKET, setting.name == "num_replicas"))
     detail = "A declaration must have the same value in each field. One that it omits gets the server's default."
     if changed:
-        detail += f" These are not the default: {first_few((setting.assignment for setting in changed), 4)}."
+        values = (f"{setting.name} ({_effective_words(setting)})" for setting in changed)
+        detail += f" These are not the default: {first_few(values, 4)}."
     fix = _SAME_VALUES
     note = failed(f"The client declares {existing.label} with other settings than it has", fix, detail)
     return replace(note, asks_to_listen=True)
@@ -197,7 +213,10 @@ def _named_fields(context: RequestContext, owners: list[Owner], kind: Kind) -> l
         owner = seen[0] if seen else unseen
         named = [Setting(field, owner, context) for field in _fields(request_kind) if _is_named_in(error, field)]
         if named:
-            return [setting for setting in named if not setting.is_absent] or named
+            present = [setting for setting in named if not setting.is_absent]
+            # a rule can be about a field that a declaration lacks
+            absent = [setting for setting in named if setting.is_absent and request_kind is not Kind.HEADERS]
+            return [*present, *absent] or named
     return []
 
 
@@ -207,7 +226,8 @@ def _named_note(context: RequestContext, named: list[Setting], existing: Owner |
     first = named[0]
     is_header = first.owner.kind is Kind.HEADERS
     is_seen = bool(first.owner.values)
-    names = [setting.name if setting.is_absent else setting.assignment for setting in named]
+    lack = "the lack of " if is_seen and not is_header else ""
+    names = [f"{lack}{setting.name}" if setting.is_absent else setting.assignment for setting in named]
     # an error can fit two headers, but it names two fields of a declaration together
     what = f"the header {' or '.join(names)}" if is_header else join_names(names)
     sentences = [first.field.effect] if is_header else ["The error states the rule."]

@@ -18,10 +18,10 @@ from symphony_doctor.why.consumers import consumers_of, requested_consumers
 from symphony_doctor.why.context import RequestContext
 from symphony_doctor.why.listened import declaration_in
 from symphony_doctor.why.operations import Operation, api_subjects, written_subjects
-from symphony_doctor.why.paths import document_of, origins_of
-from symphony_doctor.why.responses import AccountLimits, AccountState, AccountUsage
+from symphony_doctor.why.paths import document_of, exported_subject, origins_of
+from symphony_doctor.why.responses import AccountLimits, AccountState, AccountUsage, Hop
 from symphony_doctor.why.settings.model import Kind, MappedSubject, Owner
-from symphony_doctor.why.sharing import origin_stream
+from symphony_doctor.why.sharing import imports_for, origin_stream
 from symphony_doctor.why.users import NO_LIMITS, TEMPLATE, rights_of, template_of
 
 _MAX_CONSUMERS: Final = 20
@@ -153,19 +153,29 @@ def _as_claims(limits: AccountLimits) -> dict[str, Any]:
     }
 
 
+def _subjects_of_client(context: RequestContext) -> list[str]:
+    """Return the subjects on which the client, or the writer of its messages, may publish. Some are patterns."""
+    complaint = context.complaint
+    subjects = [*written_subjects(complaint), *api_subjects(complaint, context.stream), "_INBOX.x.x"]
+    if complaint.subject:
+        return [complaint.subject, *subjects]
+    if complaint.stream and not complaint.consumer:
+        subjects += [f"$JS.API.{kind}.CREATE.{complaint.stream}" for kind in ("STREAM", "CONSUMER")]
+        subjects.append(f"$JS.API.CONSUMER.CREATE.{complaint.stream}.>")
+    if context.stream is not None and not complaint.key:
+        subjects += own_subjects(context.stream.config)
+    return subjects
+
+
 def _mappings(context: RequestContext, account: str, account_label: str) -> Iterator[Owner]:
     """Yield each destination of the mappings that match a subject of the request in an account."""
-    complaint = context.complaint
-    if account == complaint.account:
-        subjects = [complaint.subject, *written_subjects(complaint), *api_subjects(complaint, context.stream)]
-        if complaint.stream and not (complaint.subject or complaint.consumer):
-            subjects += [f"$JS.API.{kind}.CREATE.{complaint.stream}" for kind in ("STREAM", "CONSUMER")]
-        subjects.append("_INBOX.x.x")
+    if account == context.complaint.account:
+        subjects = _subjects_of_client(context)
     else:
         subjects = [hop.subject for hop in context.live.hops if hop.account == account]
     declared = context.live.declared(account) or AccountState()
     for source, destinations in declared.mappings.items():
-        matches = [subject for subject in subjects if subject and covers(source, subject)]
+        matches = [subject for subject in subjects if overlap(source, subject)]
         if not matches:
             continue
         for destination in destinations:
@@ -175,15 +185,19 @@ def _mappings(context: RequestContext, account: str, account_label: str) -> Iter
                 link="import",
                 values=asdict(destination),
                 account=account,
-                mapped=MappedSubject(matches[0], source, destinations),
+                mapped=MappedSubject(matches[0] if covers(source, matches[0]) else source, source, destinations),
             )
 
 
 def _exports(context: RequestContext) -> Iterator[Owner]:
-    """Yield the service exports through which the request enters other accounts."""
-    for hop in context.live.hops:
-        if hop.account == context.complaint.account:
-            continue
+    """Yield the service exports through which the request, or that of a mirror or a source, enters other accounts."""
+    own_account = context.complaint.account
+    hops = [hop for hop in context.live.hops if hop.account != own_account]
+    for origin in origins_of(context.stream):
+        request = origin.request_subject(origin.api_prefix)
+        for share in imports_for(context, own_account, request, "service"):
+            hops.append(Hop(share.account, exported_subject(share, request), {}, {}))
+    for hop in hops:
         for export in context.live.claims.get(hop.account, {}).get("exports") or ():
             if export.get("type") == "service" and overlap(export.get("subject", ""), hop.subject):
                 label = f"the export of {export['subject']} in account {context.account_name(hop.account)}"

@@ -59,6 +59,10 @@ def restrictions_of(context: RequestContext) -> Restrictions:
     causes += refused_fields(context, owners)
     if context.is_error_vague:
         causes += _causes_without_error(settings)
+    elif context.error.first_link == "permission":
+        # a server checks the permissions after a mapping, so the denied subject may not be the client's
+        mappings = [setting for setting in settings if setting.owner.kind is Kind.MAPPING]
+        causes += _causes_without_error(mappings)
     causes.sort(key=lambda link_and_note: link_and_note[1].state is not LinkState.FAILED)
     return Restrictions(
         causes=[(link, replace(note, is_setting=True)) for link, note in causes],
@@ -192,7 +196,7 @@ def _listings(context: RequestContext, settings: list[Setting]) -> Iterator[tupl
     for setting in settings:
         owner = setting.owner
         is_involved = owner.involvement is Involvement.CERTAIN or (
-            owner.involvement is Involvement.LIKELY and owner.kind is not Kind.CONSUMER
+            owner.involvement is Involvement.LIKELY and owner.consumer is None
         )
         if is_involved and setting.field.operations & context.operations and setting.value != setting.field.usual:
             label = "server" if owner.kind is Kind.SERVER else owner.label.rstrip(",")

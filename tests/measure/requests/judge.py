@@ -187,6 +187,8 @@ def _last_owner(text: str) -> str | None:
 
 
 def _defects_of_form(answer: Answer) -> set[str]:
+    if answer.statuses == (2, 2) and "is not a valid credentials file" in answer.errors:
+        return set()  # `why` refuses such a file, which is a miss
     if answer.report is None or "Traceback" in answer.errors or not set(answer.statuses) <= {0, 1, 3}:
         return {CRASH}
     defects = {

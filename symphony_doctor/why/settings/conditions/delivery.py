@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from typing import Final
 
 from symphony_doctor.model import retention
 from symphony_doctor.model.lookup import items_of
@@ -16,6 +17,8 @@ from symphony_doctor.why.responses import clients_in
 from symphony_doctor.why.settings.conditions.streams import is_bucket, state_of
 from symphony_doctor.why.settings.conditions.values import has_error
 from symphony_doctor.why.settings.model import Setting, value_words
+
+_SMALL_BATCH: Final = 10
 
 
 def _filters(setting: Setting) -> list[str]:
@@ -156,6 +159,13 @@ def waits_for_acknowledgements(setting: Setting) -> bool:
     """Hold if a consumer has further messages, and as many unacknowledged ones as it allows."""
     consumer = setting.owner.consumer
     return consumer is not None and has_backlog(setting) and consumer.num_ack_pending >= setting.number
+
+
+def cuts_batches(setting: Setting) -> bool:
+    """Hold if a consumer has a backlog and no waiting pull, and allows fewer unacknowledged messages than a batch."""
+    consumer = setting.owner.consumer
+    is_idle = consumer is not None and not (consumer.num_waiting or consumer.push_bound)
+    return is_idle and has_backlog(setting) and setting.number < _SMALL_BATCH
 
 
 def has_redelivered(setting: Setting) -> bool:

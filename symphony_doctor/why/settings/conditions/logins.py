@@ -5,7 +5,8 @@ from __future__ import annotations
 import ipaddress
 from collections import Counter
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import datetime
+from zoneinfo import ZoneInfo, available_timezones
 
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.lookup import node_of
@@ -49,13 +50,20 @@ def address_of_client(setting: Setting) -> str:
 
 
 def excludes_now(setting: Setting) -> bool:
-    """Hold for times of day, unless they are known to be in UTC and one contains the present moment."""
-    if setting.owner.get("times_location") != "UTC":
-        return True
-    now = datetime.fromtimestamp(setting.context.cluster.observed_at, UTC).strftime("%H:%M:%S")
-    with suppress(KeyError, TypeError):
+    """Hold for times of day, unless their zone is known and one of them contains the present moment."""
+    with suppress(KeyError, TypeError, ValueError, OSError):
+        zone = ZoneInfo(setting.owner.get("times_location"))
+        now = datetime.fromtimestamp(setting.context.cluster.observed_at, zone).strftime("%H:%M:%S")
         return not any(span["start"] <= now < span["end"] for span in setting.value)
     return True
+
+
+def is_unknown_zone(setting: Setting) -> bool:
+    """Hold for a time zone that the database of this machine lacks, if it has one."""
+    if setting.value in ("", "UTC", "Local"):
+        return False
+    zones = available_timezones()
+    return bool(zones) and str(setting.value) not in zones
 
 
 def zone_of_times(setting: Setting) -> str:

@@ -104,12 +104,13 @@ def applies_here(setting: Setting) -> bool:
 
 
 def leads_nowhere(setting: Setting) -> bool:
-    """Hold for the destination of a mapping on which the request cannot work."""
+    """Hold for the destination of a mapping on which the request cannot work, or that the client's error names."""
     mapped = setting.owner.mapped
     if mapped is None:
         return False
     destination = apply_mapping(mapped.subject, mapped.source, str(setting.value))
-    return "*" not in destination and _is_dead_end(setting, destination)
+    is_denied = destination != mapped.subject and f'"{destination}"'.lower() in setting.context.complaint.error.lower()
+    return is_denied or ("*" not in destination and _is_dead_end(setting, destination))
 
 
 def _weight_of_rest(mapped: MappedSubject) -> int:

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from symphony_doctor.formats.nats.buckets import Bucket
 from symphony_doctor.model import retention
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import StreamState
+from symphony_doctor.model.lookup import items_of
+from symphony_doctor.model.subjects import any_overlap, own_subjects, stored_subjects
 from symphony_doctor.model.timing import NANOSECONDS
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.why.complaint import takes_subject
+from symphony_doctor.why.consumers import consumers_of
 from symphony_doctor.why.operations import NO_MESSAGE, written_subjects
 from symphony_doctor.why.settings.conditions.values import is_positive
 from symphony_doctor.why.settings.model import Setting
@@ -105,7 +109,10 @@ def expires_too_soon(setting: Setting) -> bool:
 def pushes_out(setting: Setting) -> bool:
     """Hold if a stream at this limit removes old messages that a client can still expect."""
     state = state_of(setting)
-    if state is None or retention.refuses_when_full(state.config) or not has_removed(setting):
+    if state is None or not has_removed(setting):
+        return False
+    # a stream that refuses further messages still removes old ones when its limit is lowered
+    if retention.refuses_when_full(state.config) and not is_not_found(setting):
         return False
     is_tiny = state.messages <= 1
     is_reached = retention.reached_limit(state) == setting.field.name or not state.messages
@@ -122,6 +129,22 @@ def unfits_bucket(setting: Setting) -> bool:
 def limits_subjects(setting: Setting) -> bool:
     """Hold if max_msgs_per_subject is a limit that the client does not know as the history of its bucket."""
     return unfits_bucket(setting) or (is_positive(setting) and not is_bucket(setting))
+
+
+def hides_messages(setting: Setting) -> bool:
+    """Hold for the destination of a transform under which readers do not look for the messages.
+
+    That is so in a bucket, after "not found", if it merges all subjects, or if the named consumer filters the old ones.
+    """
+    context = setting.context
+    stream = setting.owner.stream
+    if stream is None or is_bucket(setting) or is_not_found(setting) or not re.search(r"[*>$]|\{\{", setting.value):
+        return stream is not None
+    for consumer in items_of(consumers_of(context)):
+        if consumer.name == context.complaint.consumer:
+            is_missed = not any_overlap(consumer.filters, stored_subjects(stream.config) or (">",))
+            return is_missed and any_overlap(consumer.filters, own_subjects(stream.config))
+    return False
 
 
 def gets_directly(setting: Setting) -> bool:
