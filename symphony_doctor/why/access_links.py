@@ -7,7 +7,7 @@ from itertools import islice
 
 from symphony_doctor.formats.nats.jwt import Jwt
 from symphony_doctor.formats.nats.known_errors import known_error
-from symphony_doctor.model.evidence import Missing, Reason
+from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.names import is_account_key
@@ -119,6 +119,10 @@ def _jetstream(context: RequestContext) -> Iterator[Note]:
 def login_link(context: RequestContext) -> Iterator[Note]:
     """Judge the doctor's own logins, and the recent ones of the account's clients."""
     live = context.live
+    addresses = [node.client_url for node in context.cluster.nodes if isinstance(node.greeting, Seen)]
+    if addresses and context.error.links == ("servers", "login"):
+        # the client has reached no server, so its address may be wrong
+        yield Note(f"the client ports respond at {first_few(filter(None, addresses), 3)}")
     for node, attempt in live.logins.items():
         yield from _judge_own_login(context, node, attempt)
     for node, peer, user in recently_disconnected(context):

@@ -294,8 +294,10 @@ def _ranked_causes(notes: list[Note], restrictions: Restrictions) -> list[Note]:
     Beside a certain cause, only the findings of checks stay. The notes that `why` makes itself have no check code.
     """
     failures = [note for note in notes if note.cause and note.state is LinkState.FAILED]
-    settings = [note for _, note in restrictions.causes]
-    causes = [*settings, *(note for note in notes if note.cause and not note.is_setting)]
+    causes = [note for _, note in restrictions.causes]
+    causes += [note for note in notes if note.cause and not note.is_setting]
+    # a field of a request that was not seen is only inferred from the error
+    causes.sort(key=lambda note: note.asks_to_listen)
     # errors come first: a warning can be about a state that is intended
     causes.sort(key=lambda note: note.cause is None or note.cause.severity < Severity.ERROR)
     if failures:

@@ -17,6 +17,7 @@ from symphony_doctor.reports._words import clock, duration
 from symphony_doctor.why.context import MISSPELT, Note, RequestContext, failed, nearest, possible, unchecked, unseen
 from symphony_doctor.why.entry_names import is_valid_key
 from symphony_doctor.why.operations import NO_MESSAGE
+from symphony_doctor.why.settings.model import Unit, value_words
 from symphony_doctor.why.stored import BucketEntry, InfoConfig, ObjectDescription, Operation, Revision
 
 _WRONG_LAST_SEQUENCE: Final = 10071
@@ -172,7 +173,7 @@ def _possible_removals(entry: BucketEntry) -> str:
         )
     causes = []
     if config.max_age:
-        causes.append(f"max_age ({duration(config.max_age / NANOSECONDS)})")
+        causes.append(f"max_age ({value_words(config.max_age, Unit.NANOSECONDS)})")
     if config.allow_msg_ttl:
         causes.append("its TTL")
     causes.append("a purge or a limit")

@@ -16,10 +16,7 @@ _LIMIT_FIX: Final = "Let the client's fetch keep to these settings, or raise the
 
 
 def refused_pulls(context: RequestContext, *, is_sure: bool) -> Iterator[Note]:
-    """Yield the rules that pulls have broken during `--listen`, then the consumers that have reached max_waiting.
-
-    With ``is_sure`` a broken rule fails the link. All else is only a possible cause.
-    """
+    """Yield the rules that pulls have broken during `--listen`. With ``is_sure``, they fail the link."""
     consumers = context.live.listened.consumers if context.live.listened else {}
     for name, watched in consumers.items():
         for rule, refusal in watched.refusals.items():
@@ -27,9 +24,6 @@ def refused_pulls(context: RequestContext, *, is_sure: bool) -> Iterator[Note]:
             pulls = plural(watched.pulls, "pull")
             detail = f"It refused {watched.refused[rule]} of {pulls}. {_TIMEOUT_HINT}{_receivers(watched)}"
             yield failed(title, refusal.fix, detail, is_sure=is_sure)
-    for name, watched in consumers.items():
-        if watched.was_full and watched.pulls and watched.state is not None:
-            yield _max_waiting_reached(name, watched.state)
 
 
 def unreceived_pulls(context: RequestContext) -> Iterator[Note]:
@@ -56,8 +50,8 @@ def unreceived_pulls(context: RequestContext) -> Iterator[Note]:
 def without_delivery(context: RequestContext, consumer: ConsumerState) -> Iterator[Note]:
     """Yield what can explain why a pull consumer delivers nothing, if no pull was seen to break a rule.
 
-    The possible causes: it has reached max_waiting; its pulls are unknown, and it has limits that can refuse them; or
-    it got pulls during `--listen`, and delivered nothing. The last two need pending messages and no waiting pull.
+    The possible causes: its pulls are unknown, and it has limits that can refuse them; or it got pulls during
+    `--listen`, and delivered nothing. Both need pending messages and no waiting pull.
     """
     complaint = context.complaint
     listened = context.live.listened
@@ -67,9 +61,6 @@ def without_delivery(context: RequestContext, consumer: ConsumerState) -> Iterat
     is_explained = consumer.paused or (watched and watched.refusals)
     if is_publish or is_push_consumer or is_explained:
         return
-    # with max_waiting = 1, a single healthy client reaches the limit
-    if 1 < consumer.config.get("max_waiting", 0) <= consumer.num_waiting:
-        yield _max_waiting_reached(consumer.name, consumer)
     # None if unknown, as without --listen
     pull_count = count_of_pulls(context, consumer.name)
     if pull_count == 0 or not consumer.num_pending or consumer.num_waiting:
@@ -132,12 +123,6 @@ def count_of_pulls(context: RequestContext, consumer: str) -> int | None:
     if watched is not None and (watched.pulls or not watched.lacking):
         return watched.pulls
     return listened.counted_pulls.get(consumer)
-
-
-def _max_waiting_reached(name: str, consumer: ConsumerState) -> Note:
-    title = f"Consumer {name} had as many waiting pulls as it allows: max_waiting = {consumer.config['max_waiting']}"
-    fix = "Use fewer simultaneous fetches, or create the consumer again with a higher max_waiting"
-    return possible(title, fix, f"It refuses further pulls. {_TIMEOUT_HINT}")
 
 
 def _receivers(watched: WatchedConsumer) -> str:

@@ -13,7 +13,8 @@ from msgspec import Struct
 from symphony_doctor.formats.nats.jwt import Jwt, JwtError, decode
 from symphony_doctor.formats.nats.jwt_change import claims_of, issuing_accounts
 from symphony_doctor.formats.nats.permissions import Permissions, Subjects
-from symphony_doctor.model.cluster import Account, Cluster
+from symphony_doctor.model.accounts import Account
+from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.keys import operators_of
 from symphony_doctor.model.logins import login_fault
 from symphony_doctor.model.words import cut_middle, first_few

@@ -141,4 +141,4 @@ def test_why_has_its_table_of_errors(tmp_path: Path) -> None:
 
     done = run(PROGRAM, "why", "10059", "--offline", "--node", tmp_path)
 
-    assert "This error means:" in done.stdout, done
+    assert "Usual cause of this error:" in done.stdout, done

@@ -5,10 +5,15 @@ import json
 import pytest
 
 from symphony_doctor.formats.nats.known_errors import known_errors
+from symphony_doctor.why.settings.declarations import can_refuse_declaration
+from symphony_doctor.why.settings.table import kinds_that_cause
 from tests.support.program import call
 from tests.support.recordings import recording, recordings
 
 BUCKET = ("--account", "alice", "--bucket", "ext_jobs")
+WITHOUT_SETTING = [
+    error for error in known_errors() if not (kinds_that_cause(error.example) or can_refuse_declaration(error.example))
+]
 
 
 def why(fault, *words, view="both"):
@@ -61,7 +66,7 @@ def test_a_name_that_may_be_on_a_stopped_node_is_not_called_missing():
 
 
 @pytest.mark.quick_cases(8)
-@pytest.mark.parametrize("error", [each for each in known_errors() if not each.needs], ids=lambda each: each.example)
+@pytest.mark.parametrize("error", WITHOUT_SETTING, ids=lambda error: error.example)
 def test_an_error_alone_fails_no_link(error):
     answer = why("lab/resolver-interval", error.example, *BUCKET)
     assert answer["failed_link"] is None

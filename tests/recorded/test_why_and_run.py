@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from symphony_doctor.model.traits import RequestEffect
 from symphony_doctor.workflows import check_selection
 from tests.support.program import call
 from tests.support.recordings import recording, recordings
@@ -42,14 +43,16 @@ def findings_of_streams(bundle):
 
 
 @pytest.mark.extended
-def test_a_finding_about_the_named_stream_is_in_the_answer():
+def test_a_finding_about_the_named_stream_is_in_the_answer_unless_it_is_only_a_risk():
+    checks = check_selection.load_checks(()).checks
+    only_risks = {check.code for check in checks if check.traits.affects_requests is RequestEffect.NONE}
     asked = set()
     missed = []
     for bundle in FAULTS:
         for code, finding in findings_of_streams(bundle).items():
             asked.add(code)
             answer = report_of("why", "timeout", *names_of(finding), "--bundle", bundle)
-            if code not in {found["code"] for found in answer["findings"]}:
+            if (code in {found["code"] for found in answer["findings"]}) == (code in only_risks):
                 missed.append((bundle, code))
     assert len(asked) > 15
     assert missed == []
@@ -74,7 +77,8 @@ def test_a_dropped_response_only_weakens_the_answer(fault, words):
 def test_the_comparison_notices_a_link_that_is_ruled_out_wrongly():
     broken = report_of("why", *BUCKET, "--bundle", recording("lab/replica-diverged").bundle("both"))
     healthy = report_of("why", *BUCKET, "--bundle", recording("lab/resolver-interval").bundle("both"))
-    assert "rules out stream" in stronger_statements(broken, healthy)
+    ruled_out = healthy | {"links": [link | {"state": "passed"} for link in healthy["links"]]}
+    assert "rules out stream" in stronger_statements(broken, ruled_out)
     assert any(statement.startswith("fails stream") for statement in stronger_statements(healthy, broken))
 
 

@@ -149,7 +149,7 @@ def test_the_input_of_a_loop_over_names_is_left_alone(monkeypatch: pytest.Monkey
 
 def test_a_long_error_keeps_its_meaning_on_the_screen() -> None:
     screen = call("why", f"err_code=10058 {'word ' * 700}", "--bundle", BUNDLE).stdout.splitlines()
-    assert "This error means" in " ".join(screen[-24:])
+    assert "Usual cause of this error" in " ".join(screen[-24:])
 
 
 @pytest.fixture
@@ -162,7 +162,9 @@ def _without_cluster(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 def test_without_a_cluster_the_error_is_explained() -> None:
     done = call("why", "10039", "--no-inventory")
     assert (done.returncode, "No cluster specified" in done.stderr) == (2, True)
-    assert all(text in done.stdout for text in ("This error means", "Nothing was examined", QUESTIONS["account"]))
+    assert all(
+        text in done.stdout for text in ("Usual cause of this error", "Nothing was examined", QUESTIONS["account"])
+    )
     assert QUESTIONS["mirror"] not in done.stdout
     document = json.loads(call("why", "10039", "--no-inventory", "--json").stdout)
     assert ("JWT" in document["meaning"], {link["state"] for link in document["links"]}) == (True, {"not seen"})

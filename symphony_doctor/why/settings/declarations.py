@@ -230,7 +230,9 @@ def _named_note(context: RequestContext, named: list[Setting], existing: Owner |
     names = [f"{lack}{setting.name}" if setting.is_absent else setting.assignment for setting in named]
     # an error can fit two headers, but it names two fields of a declaration together
     what = f"the header {' or '.join(names)}" if is_header else join_names(names)
-    sentences = [first.field.effect] if is_header else ["The error states the rule."]
+    sentences = ["The error states the rule."]
+    if is_header:
+        sentences = [re.sub("^It ", f"{setting.name} ", setting.field.effect) for setting in named]
     if existing is not None:
         sentences += [f"{Setting(setting.field, existing, context).statement}." for setting in named]
     fix = first.field.fix if is_header else f"Correct {join_names([setting.name for setting in named])} in the client"

@@ -195,8 +195,8 @@ def _exports(context: RequestContext) -> Iterator[Owner]:
     hops = [hop for hop in context.live.hops if hop.account != own_account]
     for origin in origins_of(context.stream):
         request = origin.request_subject(origin.api_prefix)
-        for share in imports_for(context, own_account, request, "service"):
-            hops.append(Hop(share.account, exported_subject(share, request), {}, {}))
+        imports = imports_for(context, own_account, request, "service")
+        hops += [Hop(share.account, exported_subject(share, request), {}, {}) for share in imports]
     for hop in hops:
         for export in context.live.claims.get(hop.account, {}).get("exports") or ():
             if export.get("type") == "service" and overlap(export.get("subject", ""), hop.subject):

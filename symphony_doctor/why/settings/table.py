@@ -111,7 +111,7 @@ def _validity(owner: str, fix: str) -> tuple[Field, Field]:
     """Return the rows for the period in which the JWT of a user or an account is valid."""
     errors = rf"{_REFUSED_LOGIN}|account (has )?expired"
     expired = f"The {owner} have expired, so the servers refuse the login."
-    early = f"The {owner} are not valid yet, so the servers refuse the login."
+    early = f"The {owner} are not valid before that time, so the servers refuse an earlier login."
     return (
         Field(
             "exp",
@@ -132,8 +132,8 @@ def _validity(owner: str, fix: str) -> tuple[Field, Field]:
             effect=early,
             fix=f"Check the clock of the issuer. {fix}",
             unit=Unit.UNIX_TIME,
-            restricts=is_future,
-            fails=always,
+            restricts=logins.is_early,
+            fails=is_future,
             errors=errors,
             link="login",
         ),
@@ -271,7 +271,7 @@ def _storage(name: str, errors: str) -> Field:
         name,
         absent=0,
         operations=_DECLARE | _WRITE,
-        effect="Each stream takes its max_bytes in full, or else its size. 0 means no such storage, and -1 no limit.",
+        effect="Each stream takes its max_bytes in full, or else its size. With 0, JetStream has no such storage.",
         fix="Lower max_bytes in the client's request or of other streams, or delete data. "
         f"Otherwise {uncapitalised(EDIT_ACCOUNT)}",
         unit=Unit.BYTES,
@@ -404,7 +404,7 @@ _MAPPING: Final = (
     Field(
         "subject",
         operations=_ALL,
-        effect="The account's mappings send the client's messages to that subject, where nothing handles them.",
+        effect="The account's mappings send the client's messages to that subject instead of their own.",
         fix=_EDIT_MAPPING,
         restricts=routing.applies_here,
         is_suspect=routing.leads_nowhere,
@@ -729,6 +729,17 @@ _CONSUMER: Final = (
         restricts=is_future,
         fails=always,
     ),
+    Field(
+        "max_waiting",
+        absent=512,
+        operations=frozenset({Operation.CONSUME}),
+        effect="The consumer refuses a pull while that many are waiting. Some libraries report a timeout.",
+        fix="Use fewer simultaneous fetches, or create the consumer again with a higher max_waiting",
+        restricts=is_positive,
+        is_suspect=delivery.has_too_many_pulls,
+        errors="exceeded max ?waiting|max ?waiting exceeded",
+        usual=512,
+    ),
     *_starts(_NEW_CONSUMER),
     _filter("filter_subject", _EDIT_CONSUMER),
     _filter("filter_subjects", _EDIT_CONSUMER),
@@ -862,16 +873,6 @@ _CONSUMER: Final = (
     _pull_limit("max_batch", Unit.PLAIN, "exceeded max ?(request)? ?batch|max ?batch exceeded"),
     _pull_limit("max_expires", Unit.NANOSECONDS, "exceeded max ?(request)? ?expires"),
     _pull_limit("max_bytes", Unit.BYTES, "exceeded max ?(request)? ?max ?bytes"),
-    Field(
-        "max_waiting",
-        absent=512,
-        operations=frozenset({Operation.CONSUME}),
-        effect="The consumer refuses a pull while that many are waiting.",
-        fix="Use fewer simultaneous fetches, or create the consumer again with a higher max_waiting",
-        restricts=is_positive,
-        errors="exceeded max ?waiting|max ?waiting exceeded",
-        usual=512,
-    ),
     Field(
         "priority_groups",
         operations=frozenset({Operation.CONSUME}),

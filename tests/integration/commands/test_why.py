@@ -38,7 +38,8 @@ async def test_a_working_request_has_no_cause_and_nothing_is_delivered(tenant):
     for names in (("--subject", "orders.new"), ("--stream", "ORDERS")):
         answer = await tenant.why(*names, "--as", tenant.creds)
         assert_no_cause(answer)
-        assert set(answer["states"].values()) == {"passed"}
+        # no write was tried, so only the login is ruled out
+        assert [link for link, state in answer["states"].items() if state == "passed"] == ["login"]
         assert ("accepts a traced message" in answer["text"]) == (client.connected_server_version.minor > 10)
     assert (await client.jetstream().stream_info("ORDERS")).state.last_seq == watcher.pending_msgs == 0
 
@@ -119,7 +120,7 @@ async def test_refused_logins_get_their_reason(tenant):
         "192.0.2.0/24": tenant.user("distant", nats={"src": ["192.0.2.0/24"]}),
     }
     error = await error_of(tenant.connect("nightly", users["have expired"]))
-    assert_cause(await tenant.why(error), "login", "late have expired", "nightly at 127.0.0.1")
+    assert_cause(await tenant.why(error), "login", "user late has exp = ", "have expired")
     for words, creds in users.items():
         assert_cause(await tenant.why(error, "--as", creds), "login", words)
     assert (await tenant.why(error, "--as", tenant.creds))["failed_link"] is None
@@ -160,9 +161,13 @@ async def test_a_refusal_gets_the_settings_in_effect(tenant):
     error = await error_of(js.publish("orders.new", bytes(2000)))
     assert_cause(await tenant.why(error, "--subject", "orders.new"), "stream", "max_msg_size = 1")
     error = await error_of(js.add_consumer("ORDERS", durable_name="second", filter_subject="orders.new"))
-    assert_cause(await tenant.why(error, "--stream", "ORDERS", "--consumer", "second"), "consumer", "worker (orders.*)")
+    assert_cause(
+        await tenant.why(error, "--stream", "ORDERS", "--consumer", "second"),
+        "consumer",
+        "worker has filter_subject = orders.*",
+    )
     error = await error_of(js.add_stream(name="MORE", subjects=["orders.eu"]))
-    assert_cause(await tenant.why(error, "--stream", "MORE"), "stream", "ORDERS (orders.>)")
+    assert_cause(await tenant.why(error, "--stream", "MORE"), "stream", "ORDERS has subjects = orders.>")
     error = await error_of(js.add_stream(name="LARGE", max_bytes=2**22))
     assert_cause(await tenant.why(error, "--stream", "LARGE"), "stream", "disk_storage = 4", "reserved")
     await js.publish("orders.new", b"1")
@@ -175,7 +180,7 @@ async def test_an_account_without_jetstream(tenant):
     assert_cause(await tenant.why("10039"), "account", "JetStream")
     assert_no_cause(await tenant.why("10039", "--account", "alice"))
     access = ("--server", ",".join(tenant.lab.urls()))
-    assert_cause(await tenant.why("10039", "--as", tenant.creds, access=access), "account", "storage limits")
+    assert_cause(await tenant.why("10039", "--as", tenant.creds, access=access), "account", "disk_storage")
 
 
 @with_tenant_and_drops
@@ -209,7 +214,7 @@ async def test_listening_shows_the_refused_request_and_its_client(tenant):
             await client.request("$JS.API.STREAM.CREATE.ORDERS", json.dumps(config).encode())
         await asyncio.sleep(0.3)
     answer = asking.result()
-    assert_cause(answer, "stream", "stream.max_msgs = 10; request.max_msgs = 20")
+    assert_cause(answer, "stream", "sends max_msgs = 20; stream ORDERS has 10")
     assert "app at 127.0.0.1: STREAM.CREATE.ORDERS" in answer["text"]
     assert "confidential" not in answer["text"]
 
@@ -254,7 +259,9 @@ async def test_the_client_that_holds_a_push_consumer_is_named(tenant):
 @with_tenant_and_drops
 async def test_errors_of_a_connection_get_the_client_ports(tenant):
     address = tenant.lab.urls("node1")[0].rpartition("/")[2]
-    assert_cause(await tenant.why("no servers available for connection"), None, "another address", address)
+    answer = await tenant.why("no servers available for connection")
+    assert_no_cause(answer)
+    assert ("another address" in answer["meaning"], address in answer["text"]) == (True, True)
     assert_cause(await tenant.why("secure connection not available"), "login", "requires TLS", address)
     assert_no_cause(await tenant.why("secure connection required"))
 
@@ -268,7 +275,7 @@ async def test_a_mirror_lacks_an_import(tenant):
     await tenant.stream(
         "COPY", subjects=[], mirror={"name": "ORDERS", "external": {"api": "from.API", "deliver": "to"}}
     )
-    assert_cause(await tenant.why("--stream", "COPY"), "mirror", "no stream import of to.>")
+    assert_cause(await tenant.why("--stream", "COPY"), "mirror", "no stream import of to.M.*")
 
 
 def test_a_restart_explains_an_error_that_has_passed(start):
@@ -288,7 +295,7 @@ async def test_an_account_that_no_server_has_loaded_keeps_its_imports(tenant):
     await tenant.push(imports=[export | {"account": provider.key}])
     answer = await tenant.why("--subject", "prices", access=Doctor(tenant.lab).arguments("nats"))
     assert_no_cause(answer)
-    assert (answer["states"]["import"], answer["states"]["subscriber"]) == ("not seen", "passed")
+    assert all(words in answer["text"] for words in ("no server has the account in use", "subscribes to prices"))
     assert "hunter2" not in answer["text"]
 
 
@@ -336,4 +343,4 @@ async def test_a_scoped_user_has_the_permissions_of_its_template(tenant):
     template = {"pub": {"allow": ["u.{{name()}}.>"]}}
     await tenant.push(signing_keys=[{"kind": "user_scope", "key": public_of_seed(seed), "template": template}])
     creds = tenant.user("one", seed, issuer_account=tenant.key, scoped=True)
-    assert_cause(await tenant.why("--subject", "u.two.x", "--as", creds), "permission", "Allowed: u.one.>")
+    assert_cause(await tenant.why("--subject", "u.two.x", "--as", creds), "permission", "template.pub.allow = u.one.>")

@@ -74,7 +74,7 @@ def test_a_full_account_is_not_ruled_out(start, version, is_tiered):
         for _ in range(35):
             await buckets.put(client, "orders.new", bytes(10_000))
         assert_no_cause(await as_user(tenant, *ORDERS))
-        assert (await tenant.why(*ORDERS))["states"]["account"] == "passed"
+        assert "of its disk limit" in (await tenant.why(*ORDERS))["text"]
         error = await fill_account(client)
         await asyncio.sleep(2)  # the servers exchange their usage
         for answer in (await as_user(tenant, *ORDERS), await tenant.why(*ORDERS), await tenant.why(error, *ORDERS)):

@@ -252,7 +252,7 @@ async def test_a_refused_publish_is_not_denied(tenant, client):
 
     answer, _ = await listen(tenant, attempt, "--subject", "full", "--as", tenant.creds)
     assert answer["states"]["advisories"] == "not seen"
-    assert all(words in answer["text"] for words in ("FULL stored no message", "a refused publish"))
+    assert all(words in answer["text"] for words in ("FULL stored no message", "refuses a write to full: maximum"))
 
 
 @with_orders

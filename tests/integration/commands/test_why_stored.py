@@ -18,6 +18,7 @@ from symphony_doctor.why.entry_names import subject_of
 from tests.support.diagnosing import Doctor
 from tests.support.program import call, doctor
 from tests.support.servers import NEWEST, OLDEST
+from tests.support.tenants import Tenant
 from tests.support.why_cases import assert_cause, assert_no_cause, lab_of, with_tenant, with_tenant_and_drops
 
 pytestmark = [pytest.mark.cluster, pytest.mark.drawn("lab")]
@@ -102,7 +103,7 @@ async def test_a_key_with_a_value_has_no_cause_and_the_bucket_stays_unchanged(te
     assert await state_of(client, "KV_jobs") == before
 
 
-@with_tenant_and_drops
+@with_tenant
 async def test_each_replica_is_asked_for_a_key(tenant):
     client = await make_bucket(tenant)
     if not has_ttl(client):
@@ -115,6 +116,9 @@ async def test_each_replica_is_asked_for_a_key(tenant):
 
     # a follower subscribes to direct gets some seconds after its start
     await until(have_all_responded)
+    # before that, a later run can see more replicas, and so claim more with less evidence
+    with patch.object(Tenant, "drops_responses", new=True):
+        assert await have_all_responded()
 
 
 @with_tenant
@@ -125,7 +129,7 @@ async def test_deleted_purged_and_unknown_keys(tenant):
     answer = await ask(tenant, "--bucket", "jobs", "--key", "deleted")
     assert_cause(answer, "key", "was deleted by a client", "the value of revision 1")
     answer = await ask(tenant, "--bucket", "jobs", "--key", "delted", is_alone=True)
-    assert_cause(answer, "key", "no message for key delted", "The nearest: deleted", "have no gap")
+    assert_cause(answer, "key", "no message for key delted", "the nearest: deleted", "have no gap")
     await write(client, "purged")
     await write(client, "purged", "", KV_Operation="PURGE", Nats_Rollup="sub")
     assert_cause(await ask(tenant, "get $KV.jobs.purged: nats: key not found"), "key", "was purged by a client")
@@ -319,7 +323,7 @@ async def test_objects(tenant):
         "torn": "only 1 of its 3 chunks",
         "old": "was deleted by a client",
         "dangling": "a link to old in files, which does not exist",
-        "year1.pdf": "The nearest: year 1.pdf",
+        "year1.pdf": "the nearest: year 1.pdf",
     }
     for name, words in faults.items():
         assert_cause(await ask(tenant, "--bucket", "files", "--object", name), "object", words)
@@ -427,7 +431,7 @@ async def test_a_refused_reservation_names_the_streams_that_reserve_the_most(ten
     await tenant.push({"disk_storage": 4 * 2**20})
     await tenant.stream(max_bytes=2**20)
     answer = await ask(tenant, "insufficient storage resources available", "--stream", "MORE")
-    assert_cause(answer, "stream", "ORDERS (reserves 3 MB)")
+    assert_cause(answer, "stream", "ORDERS (3 MB reserved)")
 
 
 @pytest.mark.skipif(shutil.which("nats") is None, reason="needs the nats command line")
@@ -462,7 +466,8 @@ async def test_an_error_about_the_content_of_an_object_does_not_rule_it_out(tena
     _, store = await make_store(tenant)
     await store.put("report", bytes(100))
     report = ("--bucket", "files", "--object", "report")
-    assert_cause(await ask(tenant, "SHA-256 digest mismatch", *report), "object", "Put the object again")
+    answer = await ask(tenant, "SHA-256 digest mismatch", *report)
+    assert (answer["states"]["object"], "Put the object again" in answer["meaning"]) == ("not seen", True)
     assert (await ask(tenant, "the file is garbled", *report))["states"]["object"] == "not seen"
 
 

@@ -161,6 +161,17 @@ def waits_for_acknowledgements(setting: Setting) -> bool:
     return consumer is not None and has_backlog(setting) and consumer.num_ack_pending >= setting.number
 
 
+def has_too_many_pulls(setting: Setting) -> bool:
+    """Hold if a consumer has as many waiting pulls as it allows, or had while further ones came during `--listen`."""
+    consumer = setting.owner.consumer
+    listened = setting.context.live.listened
+    if consumer is None:
+        return False
+    watched = listened.consumers.get(consumer.name) if listened else None
+    # with max_waiting = 1, a single healthy client reaches the limit
+    return 1 < setting.number <= consumer.num_waiting or bool(watched and watched.was_full and watched.pulls)
+
+
 def cuts_batches(setting: Setting) -> bool:
     """Hold if a consumer has a backlog and no waiting pull, and allows fewer unacknowledged messages than a batch."""
     consumer = setting.owner.consumer

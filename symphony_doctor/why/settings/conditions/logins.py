@@ -12,7 +12,15 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.lookup import node_of
 from symphony_doctor.model.words import first_few
 from symphony_doctor.why.responses import REFUSED_LOGIN, answered, clients_in
+from symphony_doctor.why.settings.conditions.values import is_future
 from symphony_doctor.why.settings.model import Setting, value_words
+
+
+def is_early(setting: Setting) -> bool:
+    """Hold for a time that has not come yet, or had not when a server last refused the user."""
+    peer = setting.owner.peer
+    was_early = peer and peer.reason == REFUSED_LOGIN and peer.start and peer.start.timestamp() < setting.number
+    return bool(was_early) or is_future(setting)
 
 
 def excludes_plain_clients(setting: Setting) -> bool:
