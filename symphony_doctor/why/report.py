@@ -30,6 +30,7 @@ _MARKS = {
     LinkState.NOT_SEEN: ("\N{EN DASH}", "dim"),
 }
 _NO_FAULT_SEEN: Span = ("\N{MIDDLE DOT}", "green")
+_POSSIBLE_CAUSE: Span = ("?", "bold yellow")
 _MAX_ADVISORIES = 3
 _MAX_OWNERS = 2
 _MAX_QUOTATIONS = 2
@@ -117,6 +118,8 @@ def _add_links_by_state(page: ReportPage, result: Result) -> None:
     for label, group in links_by_label.items():
         names = ", ".join(link.name for link in group)
         page.wrap([_mark_of_link(group[0]), (f" {label}: {names}", "")], indent=2, hanging=2)
+    if suspects := [link.name for link in links if link not in _judged(links)]:
+        page.wrap([_POSSIBLE_CAUSE, (f" possible cause: {', '.join(suspects)}", "")], indent=2, hanging=2)
     for link in links:
         if link.name == "advisories" or any(note.is_quotation for note in link.notes):
             _add_link(page, link, result.report, verbose=False, shows_settings=False)
@@ -217,7 +220,7 @@ def _mark(line: _Line, link: Link, *, stands_for_link: bool) -> Span:
     if line.state is not LinkState.PASSED:
         return _MARKS[line.state]
     if line.is_cause:
-        return "?", "bold yellow"
+        return _POSSIBLE_CAUSE
     return _mark_of_link(link) if stands_for_link or link.shows_no_fault else _MARKS[line.state]
 
 

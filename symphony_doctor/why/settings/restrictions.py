@@ -183,7 +183,18 @@ def _cause(setting: Setting, settings: list[Setting], alternatives: list[Setting
         sentences.insert(0, "The signing key of the client's user gives it this setting.")
         fix = fix.replace(REISSUE_USER, EDIT_ACCOUNT).replace(uncapitalised(REISSUE_USER), uncapitalised(EDIT_ACCOUNT))
     fix = fix.replace("{name}", setting.name)
-    return failed(setting.statement, fix, " ".join(filter(None, sentences)), is_sure=is_sure)
+    return failed(
+        _with_alike_servers(setting, settings).statement, fix, " ".join(filter(None, sentences)), is_sure=is_sure
+    )
+
+
+def _with_alike_servers(setting: Setting, settings: list[Setting]) -> Setting:
+    """Return the setting of a server as one of each server, if all have it and its usage does not tell them apart."""
+    alike = [other for other in settings if other.field is setting.field and other.value == setting.value]
+    is_of_all = setting.owner.kind is Kind.SERVER and len(alike) == len(setting.context.cluster.nodes) > 1
+    if not is_of_all or setting.field.usage:
+        return setting
+    return replace(setting, owner=replace(setting.owner, label="each server"))
 
 
 def _is_omitted_limit(setting: Setting) -> bool:

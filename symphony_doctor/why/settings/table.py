@@ -61,7 +61,7 @@ _SMALL_PAYLOAD: Final = 256
 _FEW_SUBSCRIPTIONS: Final = 2
 """A client needs one subscription for replies, and a further one for a service, a watch or a fetch."""
 
-REISSUE_USER: Final = "Reissue the user with another {name}, and give its client the new credentials"
+REISSUE_USER: Final = "Reissue the user with a corrected {name}, and give its client the new credentials"
 EDIT_ACCOUNT: Final = "Change {name} in the account's JWT (`nsc edit account`), and push it"
 _EDIT_STREAM: Final = "If this is not intended, change {name} of the stream (`nats stream edit`)"
 _NEW_STREAM: Final = "If this is not intended, copy the data to a stream with another {name}. This one cannot change it"
@@ -97,7 +97,7 @@ def _subscriptions(name: str, fix: str, *, zero_is_none: bool = False) -> Field:
         effect="A connection may have that many subscriptions. Replies need one. Only -1 means no limit."
         if not zero_is_none
         else "A connection may have that many subscriptions. Replies need one.",
-        fix=f"{fix}. If the client only forgets to unsubscribe, correct that instead",
+        fix=f"{fix}. A client that leaks subscriptions reaches any limit",
         restricts=is_positive if zero_is_none else is_limited,
         fails=below(1),
         is_suspect=both(below(_FEW_SUBSCRIPTIONS + 1), has_error),
@@ -226,7 +226,7 @@ _USER: Final = (
 )
 
 _ACCOUNT: Final = (
-    *_validity("claims of the account", "Reissue the account's JWT with another {name}, and push it"),
+    *_validity("claims of the account", "Reissue the account's JWT with a corrected {name}, and push it"),
     Field(
         "authorization.auth_users",
         operations=_ALL,
