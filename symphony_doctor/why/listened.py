@@ -41,9 +41,12 @@ def _declaration(request: Event) -> Declaration | None:
     body = parsed(text, dict[str, Any]) or {}
     if re.match(r"\$JS\.API\.STREAM\.(CREATE|UPDATE)\.", request.subject):
         return Declaration(body, is_of_stream=True, is_refused=bool(request.error))
-    if isinstance(body.get("config"), dict):
-        return Declaration(body["config"], is_of_stream=False, is_refused=bool(request.error))
-    return None
+    config = body.get("config")
+    if not isinstance(config, dict):
+        return None
+    # a server requests such a consumer for a mirror or a source
+    is_of_server = config.get("direct") and re.search(r"\.[MS]\.[^.]+$", str(config.get("deliver_subject")))
+    return None if is_of_server else Declaration(config, is_of_stream=False, is_refused=bool(request.error))
 
 
 def stored_while_listening(context: RequestContext) -> int | None:

@@ -53,10 +53,8 @@ def _write_notes(listened: Listened) -> Iterator[Note]:
     """Yield the writes that were seen, with the names of their headers and the responses to them."""
     if not listened.writes:
         return
-    header_names: set[str] = set()
-    for write in listened.writes:
-        header_names.update(write.headers)
-    headers = f" with {first_few(sorted(header_names), 3)}" if header_names else ""
+    header_names = listened.header_names()
+    headers = f" with {first_few(header_names, 3)}" if header_names else ""
     responses = Counter(write.response for write in listened.writes if write.response)
     outcome = ", ".join(f"{count} {response}" for response, count in responses.most_common(3))
     unseen_responses = listened.writes_lacking.why if listened.writes_lacking else "no response was seen"

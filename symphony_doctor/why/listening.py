@@ -44,7 +44,6 @@ class _Sender(Struct, frozen=True):
     """The connection that has sent a request to the JetStream API, as the server describes it."""
 
     acc: str = ""
-    kind: str = ""
 
 
 class _Advisories:
@@ -160,8 +159,7 @@ async def _watch_declarations(inquiry: Inquiry, complaint: Complaint, listened: 
 
     def keep(message: Message) -> None:
         sender = parsed(headers_in(message.headers).get("Nats-Request-Info", ""), _Sender) or _Sender()
-        # a server requests the consumers of mirrors itself
-        if sender.acc == complaint.account and sender.kind in {"", "Client"}:
+        if sender.acc == complaint.account:
             listened.declarations.append(Event(subject=message.subject, request=message.data.decode(errors="replace")))
 
     client = inquiry.system_client

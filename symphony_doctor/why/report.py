@@ -5,6 +5,7 @@ from __future__ import annotations
 import html
 import json
 import re
+from collections.abc import Iterator
 
 from msgspec import Struct
 from msgspec.structs import asdict, replace
@@ -82,22 +83,31 @@ def to_screen(result: Result, width: int, *, color: bool, verbose: bool) -> str:
     """Return the links, then the conclusion. Unless ``verbose``, both are shortened to fit on one screen."""
     page = ReportPage(width)
     page.add((_headline(result.complaint, width), "bold"))
-    conclusion = _conclusion(result, width, verbose=verbose)
-    # while the screen is too long, drop the settings, then the notes of the links, and then the next step
-    for shows_settings in (True, False):
-        link_lines = ReportPage(width)
-        for link in result.answer.links:
-            _add_link(link_lines, link, result.report, verbose=verbose, shows_settings=shows_settings)
-        if verbose or page.rows() + link_lines.rows() + conclusion.rows() <= ROWS:
-            page.extend(link_lines)
+    for links, conclusion in _layouts(result, width, verbose=verbose):
+        if verbose or page.rows() + links.rows() + conclusion.rows() <= ROWS:
             break
-    else:
-        _add_links_by_state(page, result)
-    for shorter in (result, replace(result, next_step=("", ()))):
-        if not verbose and page.rows() + conclusion.rows() > ROWS:
-            conclusion = _conclusion(shorter, width, verbose=False, is_short=True)
+    page.extend(links)
     page.extend(conclusion)
     return page.text(color=color)
+
+
+def _layouts(result: Result, width: int, *, verbose: bool) -> Iterator[tuple[ReportPage, ReportPage]]:
+    """Yield the links and the conclusion in ever shorter forms.
+
+    The settings go first, then the notes of the links, the further causes, the advisories, and last the next step.
+    """
+    conclusion = _conclusion(result, width, verbose=verbose)
+    for shows_settings in (True, False):
+        links = ReportPage(width)
+        for link in result.answer.links:
+            _add_link(links, link, result.report, verbose=verbose, shows_settings=shows_settings)
+        yield links, conclusion
+    yield _links_by_state(result, width, shows_events=True), conclusion
+    conclusion = _conclusion(result, width, verbose=False, is_short=True)
+    yield _links_by_state(result, width, shows_events=True), conclusion
+    links = _links_by_state(result, width, shows_events=False)
+    yield links, conclusion
+    yield links, _conclusion(replace(result, next_step=("", ())), width, verbose=False, is_short=True)
 
 
 def _headline(complaint: Complaint, width: int) -> str:
@@ -111,8 +121,9 @@ def _headline(complaint: Complaint, width: int) -> str:
     return cut(one_line(f"Why: {', '.join(parts)}"), width)
 
 
-def _add_links_by_state(page: ReportPage, result: Result) -> None:
-    """Add the short form of the links: one line of names for each state. Advisories and warnings stay."""
+def _links_by_state(result: Result, width: int, *, shows_events: bool) -> ReportPage:
+    """Return the short form of the links: one line of names for each state, and perhaps advisories and warnings."""
+    page = ReportPage(width)
     links = result.answer.links
     links_by_label = by_key((_label(link), link) for link in _judged(links))
     for label, group in links_by_label.items():
@@ -121,8 +132,10 @@ def _add_links_by_state(page: ReportPage, result: Result) -> None:
     if suspects := [link.name for link in links if link not in _judged(links)]:
         page.wrap([_POSSIBLE_CAUSE, (f" possible cause: {', '.join(suspects)}", "")], indent=2, hanging=2)
     for link in links:
-        if link.name == "advisories" or any(note.is_quotation for note in link.notes):
+        has_events = link.name == "advisories" or any(note.is_quotation for note in link.notes)
+        if has_events and shows_events:
             _add_link(page, link, result.report, verbose=False, shows_settings=False)
+    return page
 
 
 def embedded(screen: str, format_: str) -> str:

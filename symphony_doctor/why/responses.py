@@ -289,6 +289,13 @@ class Listened(Struct):
     writes_lacking: Missing | None = None
     """the reason why writes, or the responses to them, were not watched"""
 
+    def header_names(self) -> list[str]:
+        """Return the names of the headers of all writes, sorted."""
+        names: set[str] = set()
+        for write in self.writes:
+            names.update(write.headers)
+        return sorted(names)
+
 
 class LiveEvidence(Struct):
     """The evidence that a diagnosis lacks. ``lacking`` is the reason for everything that was not requested."""

@@ -198,7 +198,7 @@ def _user(text: str) -> jwt.Jwt | str:
     try:
         user = jwt.decode(jwt.undecorated(text), "user")
     except jwt.JwtError as error:
-        return f"its JWT is not valid ({error.reason.value})"
+        return f"its JWT is not valid ({error.reason.value}: {error.detail})"
     seeds = nkey.seeds_of(text, nkey.Kind.USER)
     if not seeds:
         return "it contains no user seed"

@@ -16,6 +16,7 @@ from symphony_doctor.model.words import first_few, uncapitalised
 from symphony_doctor.why.clients import Involvement, known_users, was_ended_for_fault
 from symphony_doctor.why.context import LinkState, Note, RequestContext, failed
 from symphony_doctor.why.responses import DUPLICATE, STORED
+from symphony_doctor.why.settings.conditions.writes import seen_headers
 from symphony_doctor.why.settings.declarations import refused_fields
 from symphony_doctor.why.settings.model import Kind, Owner, Setting, Unit
 from symphony_doctor.why.settings.owners import owners_of
@@ -117,7 +118,8 @@ def _causes_of_symptom(
     note = _cause(best, settings, others[:1], is_sure=is_sure)
     is_of_error = symptom.text == context.complaint.error and context.error.first_link and symptom.is_certain
     # the size that a declaration requests decides whether a limit of bytes is reached
-    asks_to_listen = not _is_reached(best) and best.field.unit is Unit.BYTES
+    needs_size = not _is_reached(best) and best.field.unit is Unit.BYTES
+    asks_to_listen = needs_size or (best.field.evidence is seen_headers and bool(context.live.logins))
     yield context.error.first_link if is_of_error else best.link, replace(note, asks_to_listen=asks_to_listen)
 
 

@@ -3,7 +3,7 @@
 The facts are from nats-server (stream.go, consumer.go, accounts.go, client.go) and its JWT library. A row without
 ``operations`` and ``errors`` restricts nothing. It is listed because a declaration must repeat its value.
 
-Permissions and imports are lists of subjects, and are judged by ``permissions`` and ``sharing``.
+Permissions and imports are lists of subjects, and are judged by ``permission_link`` and ``sharing``.
 """
 
 from __future__ import annotations
@@ -76,8 +76,7 @@ def _payload(name: str, absent: int, fix: str, usual: int | None = None) -> Fiel
         absent=absent,
         operations=_ALL,
         effect="The server disconnects a client that sends a larger payload. The smallest limit of the user, "
-        "the account and "
-        "the server applies.",
+        "the account and the server applies.",
         fix=f"Send smaller messages, or use an object store. Otherwise {uncapitalised(fix)}. "
         "A client learns the limit when it connects",
         unit=Unit.BYTES,
@@ -90,13 +89,12 @@ def _payload(name: str, absent: int, fix: str, usual: int | None = None) -> Fiel
 
 
 def _subscriptions(name: str, fix: str, *, zero_is_none: bool = False) -> Field:
+    unlimited = "0" if zero_is_none else "Only -1"
     return Field(
         name,
         absent=0,
         operations=_ALL,
-        effect="A connection may have that many subscriptions. Replies need one. Only -1 means no limit."
-        if not zero_is_none
-        else "A connection may have that many subscriptions. Replies need one.",
+        effect=f"A connection may have that many subscriptions. Replies need one. {unlimited} means no limit.",
         fix=f"{fix}. A client that leaks subscriptions reaches any limit",
         restricts=is_positive if zero_is_none else is_limited,
         fails=below(1),
@@ -429,8 +427,10 @@ def _capacity(name: str, unit: Unit, errors: str) -> Field:
 
 
 def _feature(name: str, header: str, errors: str) -> Field:
-    effect = f"The stream refuses a request with the header {header}."
-    return Field(name, absent=False, effect=effect, fix=_ENABLE, restricts=is_off, errors=errors)
+    effect = f"The stream refuses a request with a header such as {header}."
+    return Field(
+        name, absent=False, effect=effect, fix=_ENABLE, restricts=is_off, errors=errors, evidence=writes.seen_headers
+    )
 
 
 _STREAM: Final = (
@@ -497,6 +497,7 @@ _STREAM: Final = (
         fix="Send smaller messages, or raise max_msg_size. For a bucket it is the maximum value size",
         unit=Unit.BYTES,
         restricts=is_positive,
+        is_suspect=streams.is_smaller_than_origin,
         errors=r"message size exceeds maximum|\b10054\b",
         words="max message size",
     ),
@@ -967,6 +968,7 @@ _SERVER: Final = (
         operations=_DELIVERY,
         effect="New pull consumers get this max_batch, and the servers refuse a request for a higher one.",
         fix=f"Lower the batch in the client. Otherwise {uncapitalised(_EDIT_SERVERS)}",
+        is_suspect=delivery.limits_waiting_consumer,
         errors=r"max request batch exceeds|\b10125\b",
     ),
     Field(

@@ -95,7 +95,8 @@ def test_a_healthy_workload_must_give_no_finding_and_status_0():
     quiet = replace(answer(""), statuses=(0, 0))
     assert judge.judge_healthy([quiet]) == set()
     assert judge.judge_healthy([quiet, replace(answer(), statuses=(0, 0))]) == {judge.FALSE_ALARM}
-    assert judge.judge_healthy([replace(quiet, statuses=(3, 3))]) == {judge.FALSE_ALARM}
+    assert judge.judge_healthy([replace(quiet, statuses=(1, 1))]) == {judge.FALSE_ALARM}
+    assert judge.judge_healthy([replace(quiet, statuses=(3, 3))]) == set()
 
 
 def test_twenty_seeds_have_each_workload_with_and_without_credentials():

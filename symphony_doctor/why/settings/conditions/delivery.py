@@ -172,6 +172,14 @@ def has_too_many_pulls(setting: Setting) -> bool:
     return 1 < setting.number <= consumer.num_waiting or bool(watched and watched.was_full and watched.pulls)
 
 
+def limits_waiting_consumer(setting: Setting) -> bool:
+    """Hold if the named consumer has this small max_batch, a backlog, and no waiting pull."""
+    for consumer in items_of(consumers_of(setting.context)):
+        if consumer.name == setting.context.complaint.consumer and consumer.config.get("max_batch") == setting.value:
+            return bool(consumer.num_pending) and not consumer.num_waiting and setting.number < _SMALL_BATCH
+    return False
+
+
 def cuts_batches(setting: Setting) -> bool:
     """Hold if a consumer has a backlog and no waiting pull, and allows fewer unacknowledged messages than a batch."""
     consumer = setting.owner.consumer

@@ -16,8 +16,12 @@ from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.why.complaint import takes_subject
 from symphony_doctor.why.consumers import consumers_of
 from symphony_doctor.why.operations import NO_MESSAGE, written_subjects
+from symphony_doctor.why.paths import origins_of
 from symphony_doctor.why.settings.conditions.values import is_positive
 from symphony_doctor.why.settings.model import Setting
+from symphony_doctor.why.sharing import origin_stream
+
+_RECORD_OVERHEAD_BYTES: Final = 100
 
 SHORT_LIFETIME: Final = 5 * NANOSECONDS
 """A max_age within which a client can hardly read what another has written."""
@@ -129,6 +133,17 @@ def unfits_bucket(setting: Setting) -> bool:
 def limits_subjects(setting: Setting) -> bool:
     """Hold if max_msgs_per_subject is a limit that the client does not know as the history of its bucket."""
     return unfits_bucket(setting) or (is_positive(setting) and not is_bucket(setting))
+
+
+def is_smaller_than_origin(setting: Setting) -> bool:
+    """Hold if the average message in the origin of a mirror or a source is larger than a limit."""
+    stream = setting.owner.stream
+    for origin in origins_of(stream):
+        state = retention.led_state(origin_stream(setting.context, stream, origin)) if stream else None
+        # the stored size includes the subject and some overhead
+        if state and state.messages and state.stored_bytes / state.messages > setting.number + _RECORD_OVERHEAD_BYTES:
+            return True
+    return False
 
 
 def hides_messages(setting: Setting) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from symphony_doctor.model import retention
 from symphony_doctor.model.timing import NANOSECONDS
-from symphony_doctor.model.words import plural
+from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.why.listened import stored_while_listening
 from symphony_doctor.why.responses import DUPLICATE, Write
 from symphony_doctor.why.settings.conditions.streams import SHORT_LIFETIME
@@ -50,6 +50,13 @@ def duplicates(setting: Setting) -> str:
     else:
         seen = f"{_duplicate_count(setting)} of {plural(len(writes), 'write')} repeated the ID of an earlier one."
     return f"{seen} Stream {stream.name} has duplicate_window = {window}."
+
+
+def seen_headers(setting: Setting) -> str:
+    """Name the headers that the client's writes had during `--listen`."""
+    listened = setting.context.live.listened
+    names = listened.header_names() if listened else []
+    return f"The client's requests have {first_few(names, 3)}." if names else ""
 
 
 def rolls_up_stream(setting: Setting) -> bool:
