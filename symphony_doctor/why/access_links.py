@@ -28,7 +28,7 @@ from symphony_doctor.why.context import (
     unseen,
 )
 from symphony_doctor.why.inquiry import NO_USER
-from symphony_doctor.why.responses import REFUSED_LOGIN, clients_in
+from symphony_doctor.why.responses import clients_in
 from symphony_doctor.why.users import refusal_reasons, rights_of
 
 
@@ -126,7 +126,7 @@ def login_link(context: RequestContext) -> Iterator[Note]:
     for node, attempt in live.logins.items():
         yield from _judge_own_login(context, node, attempt)
     for node, peer, user in recently_disconnected(context):
-        if peer.reason == REFUSED_LOGIN and user:
+        if peer.is_refused and user:
             # with a user of --as, the doctor's own login decides, so a past refusal is only a possible cause
             is_sure = context.error.first_link == "login" and not live.user
             yield _refused(context, user, node, f"The server refused {peer.label}.", is_sure=is_sure)

@@ -309,13 +309,14 @@ def _ranked_causes(notes: list[Note], restrictions: Restrictions) -> list[Note]:
 
 
 def _explaining_setting(first: Note, restrictions: Restrictions) -> str:
-    """Return a sentence on the setting that can explain a symptom. That of a node or a route needs a certain one."""
+    """Return a sentence on the setting that can explain a symptom. A failed node or route needs a certain one."""
     if first.is_setting or first.cause is None:
         return ""
     notes = [note for _, note in restrictions.causes]
     if notes and notes[0].state is LinkState.FAILED:
         return f"{notes[0].text}."
-    if not notes or first.cause.finding.subject.kind not in {"request", "account", "stream", "consumer"}:
+    is_of_request = first.cause.finding.subject.kind in {"request", "account", "stream", "consumer"}
+    if not notes or (first.state is LinkState.FAILED and not is_of_request):
         return ""
     reasons = list(dict.fromkeys(uncapitalised(note.text) for note in notes))[:2]
     return f"A possible reason: {'. Another: '.join(reasons)}."

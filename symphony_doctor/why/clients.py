@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from symphony_doctor.formats.nats.jwt import Jwt
 from symphony_doctor.why.context import RECENT_SECONDS, RequestContext
-from symphony_doctor.why.responses import REFUSED_LOGIN, Peer, clients_in
+from symphony_doctor.why.responses import Peer, clients_in
 from symphony_doctor.why.users import invalid_user_in, user_in
 
 _NEVER: Final = datetime.fromtimestamp(0, UTC)
@@ -127,7 +127,7 @@ def _signing_accounts(context: RequestContext, user: Jwt) -> list[str]:
 
 def refused_strangers(context: RequestContext) -> Iterator[tuple[str, Peer, Jwt]]:
     """Yield node, client and user of each recent refused login of a user that belongs to no account, the last first."""
-    refusals = [(node, peer) for node, peer in clients_in(context.live.closed) if peer.reason == REFUSED_LOGIN]
+    refusals = [(node, peer) for node, peer in clients_in(context.live.closed) if peer.is_refused]
     refusals.sort(key=lambda node_and_peer: node_and_peer[1].stop or _NEVER, reverse=True)
     for node, peer in refusals:
         user = user_in(peer.jwt) if _is_recent(context, peer) and context.cluster.accounts else None
@@ -138,7 +138,7 @@ def refused_strangers(context: RequestContext) -> Iterator[tuple[str, Peer, Jwt]
 def refused_invalid_jwts(context: RequestContext) -> Iterator[tuple[str, Peer, str]]:
     """Yield node, client and fault of each recent refused login with an invalid JWT that names the account."""
     for node, peer in clients_in(context.live.closed):
-        if peer.reason == REFUSED_LOGIN and _is_recent(context, peer) and (invalid := invalid_user_in(peer.jwt)):
+        if peer.is_refused and _is_recent(context, peer) and (invalid := invalid_user_in(peer.jwt)):
             account, fault = invalid
             if context.complaint.account in {"", account}:
                 yield node, peer, fault

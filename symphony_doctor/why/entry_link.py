@@ -186,6 +186,8 @@ def _removed(context: RequestContext, entry: BucketEntry, marker: Revision) -> N
     label = label_of(context)
     title = f"{label[0].upper()}{label[1:]} {_REMOVALS[marker.operation]} {age_of(marker, now)}"
     detail = f"The marker is revision {marker.sequence} of {clock(marker.stored_at)} UTC."
+    if marker.operation in {Operation.DELETED, Operation.PURGED} and not _is_object(context):
+        detail += " Any write with the header KV-Operation is such a marker."
     earlier_values = [revision for revision in entry.earlier if revision.operation is Operation.WRITTEN]
     if marker.operation is Operation.EXPIRED:
         fix = "Write it again. To keep it, let its client write it before its TTL or the bucket's max_age ends"

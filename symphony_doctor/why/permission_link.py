@@ -107,6 +107,8 @@ def _origin_of_subject(context: RequestContext, user: Jwt, needed: _NeededPermis
     is_inbox = needed.verb == "subscribe" and re.search(r"\.[A-Za-z0-9]{22}(\.\*)?$", needed.subject)
     if is_inbox and not needed.subject.upper().startswith("_INBOX."):
         return "It has the form of an inbox, as of a client with another inbox_prefix."
+    if domain := re.match(r"(?i)\$JS\.([^.]+)\.API\.", needed.subject):
+        return f"The client sends it because it has the JetStream domain {domain[1]}."
     from_leader = f"$JS.API.STREAM.MSG.GET.{complaint.stream}"
     direct = ".".join((f"$JS.API.DIRECT.GET.{complaint.stream}", *written_subjects(complaint)[:1]))
     for denied, other, value in ((from_leader, direct, "false"), (direct, from_leader, "true")):

@@ -95,6 +95,7 @@ def _layouts(result: Result, width: int, *, verbose: bool) -> Iterator[tuple[Rep
     """Yield the links and the conclusion in ever shorter forms.
 
     The settings go first, then the notes of the links, the further causes, the advisories, and last the next step.
+    If only that step can show the cause, the count of other problems goes instead.
     """
     conclusion = _conclusion(result, width, verbose=verbose)
     for shows_settings in (True, False):
@@ -107,6 +108,9 @@ def _layouts(result: Result, width: int, *, verbose: bool) -> Iterator[tuple[Rep
     yield _links_by_state(result, width, shows_events=True), conclusion
     links = _links_by_state(result, width, shows_events=False)
     yield links, conclusion
+    if result.answer.asks_to_listen:
+        yield links, _conclusion(replace(result, other_problems=0), width, verbose=False, is_short=True)
+        return
     yield links, _conclusion(replace(result, next_step=("", ())), width, verbose=False, is_short=True)
 
 

@@ -25,8 +25,8 @@ CLIENT: Final = 0
 ROUTE: Final = 1
 """The ``kind`` of a connection in a message trace."""
 
-REFUSED_LOGIN: Final = "Authentication Failure"
-"""The ``reason`` of a closed connection."""
+_REFUSED_LOGINS: Final = frozenset({"Authentication Failure", "Proxy Required", "Proxy Not Trusted"})
+"""Values of the ``reason`` of a closed connection."""
 
 
 class Share(Struct, frozen=True):
@@ -104,6 +104,11 @@ class Peer(Struct, frozen=True):
     reason: str = ""
     start: Time | None = None
     stop: Time | None = None
+
+    @property
+    def is_refused(self) -> bool:
+        """Tell whether a server has closed the connection, because it has refused the login."""
+        return self.reason in _REFUSED_LOGINS
 
     @property
     def label(self) -> str:

@@ -381,7 +381,7 @@ def _nearest_settings(context: RequestContext, subject: str) -> Iterator[str]:
     """Yield the import, the mapping and the stream of the account that come closest to a subject without a receiver."""
     account = context.complaint.account
     declared = context.live.declared(account) or AccountState()
-    if any(not share.subject.startswith("$") for share in declared.imports):
+    if not declared.imports or any(not share.subject.startswith("$") for share in declared.imports):
         yield nearest_import(context, account, subject, "service")
     if declared.mappings and subject == context.complaint.subject:
         yield nearest(subject, declared.mappings, lead="None of its mappings matches. The nearest is that of")

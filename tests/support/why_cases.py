@@ -4,7 +4,10 @@ import asyncio
 from contextlib import AsyncExitStack, contextmanager
 from unittest.mock import patch
 
+import pytest
+
 from symphony_doctor.lab.cluster import Lab
+from symphony_doctor.polling import poll
 from tests.support.servers import server_of
 from tests.support.tenants import Tenant
 
@@ -41,6 +44,13 @@ def with_tenant_and_drops(case):
             run_with_tenant(lab, case)
 
     return test
+
+
+async def until(condition):
+    async for _ in poll(30, 0.1):
+        if await condition():
+            return
+    pytest.fail("the condition was not reached")
 
 
 def assert_cause(answer, link, *words):

@@ -69,6 +69,8 @@ _LONG_HISTORY: Final = 10_000
 _IDENTIFYING: Final = frozenset({b"Starting nats-server", b"Name:   ", b"Initiating Shutdown"})
 _REPEATS: Final = 3
 """Minimum number of lines for keeping an unknown complaint."""
+
+_MAX_REFUSED_CONNECTIONS: Final = 50
 _POOL: Final = 2
 """Number of route connections in a pool."""
 _SETTLED: Final = 5.0
@@ -125,6 +127,18 @@ class _Service(Struct):
     crashes: tuple[float, ...] = ()
     starts: tuple[float, ...] = ()
     history: HistoryBuilder = field(default_factory=HistoryBuilder)
+    refused_connections: tuple[str, ...] = ()
+    """the last few connections whose login has failed, as a line names them"""
+
+
+def _notice_refusal(service: _Service, connection: str, message: str) -> None:
+    if connection and message.startswith("authentication error"):
+        service.refused_connections = (*service.refused_connections[-_MAX_REFUSED_CONNECTIONS:], connection)
+
+
+def _is_of_refused_login(service: _Service, message: str) -> bool:
+    """Tell whether a slow connection has only waited for its login, as for an auth callout that does not respond."""
+    return any(connection in message for connection in service.refused_connections)
 
 
 class LogDigest:
@@ -284,6 +298,9 @@ class LogDigest:
             if complaint := read_complaint(line.message):
                 # use only this line's timestamp: a borrowed one would make old lines look recent
                 self._service(line).tallies.add(*complaint, line.at, where)
+                _notice_refusal(self._service(line), *complaint)
+            return
+        if statement.kind is LogKind.STALLED and _is_of_refused_login(self._service(line), line.message):
             return
         self._order += 1
         at = line.at

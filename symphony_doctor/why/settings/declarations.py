@@ -12,6 +12,7 @@ from symphony_doctor.model.timing import NANOSECONDS
 from symphony_doctor.model.words import first_few, join_names
 from symphony_doctor.why.context import Note, RequestContext, failed
 from symphony_doctor.why.operations import Operation
+from symphony_doctor.why.settings.conditions.writes import seen_headers
 from symphony_doctor.why.settings.model import Field, Kind, Owner, Setting, Unit, value_words
 from symphony_doctor.why.settings.table import FIELDS
 
@@ -237,5 +238,9 @@ def _named_note(context: RequestContext, named: list[Setting], existing: Owner |
         sentences += [f"{Setting(setting.field, existing, context).statement}." for setting in named]
     fix = first.field.fix if is_header else f"Correct {join_names([setting.name for setting in named])} in the client"
     title = f"The servers refuse {what} in {first.owner.label}"
+    if all(setting.is_absent for setting in named) and (is_header or not is_seen):
+        title = f"The error points to {what} in {first.owner.label}"
+    if is_header and is_seen:
+        sentences.append(seen_headers(first))
     note = failed(title, fix, " ".join(sentences), is_sure=not context.error.is_routine)
     return replace(note, asks_to_listen=not is_seen)

@@ -132,6 +132,8 @@ class Field(Struct, frozen=True):
     """whether the state suggests that it causes a timeout or a wrong result, but it can be intended"""
     errors: str = ""
     """a regular expression for the errors that the setting causes"""
+    depends_on_connection: bool = False
+    """it can refuse the doctor and admit the client, or the reverse"""
     is_limit: bool = False
     """of several limits that cause the same error, the smallest applies"""
     usage: Callable[[Setting], int | None] | None = None
@@ -184,7 +186,9 @@ class Setting(Struct, frozen=True):
 
     @property
     def assignment(self) -> str:
-        """Return ``name = value``."""
+        """Return ``name = value``; for an object, that of each of its parts."""
+        if isinstance(self.value, Mapping) and self.value and self.field.unit is not Unit.HIDDEN:
+            return first_few((f"{self.name}.{key} = {value_words(part)}" for key, part in self.value.items()), 3)
         return f"{self.name} = {value_words(self.value, self.field.unit)}"
 
     @property

@@ -276,6 +276,11 @@ def _server(node: Node) -> Owner:
     jetstream: dict[str, Any] = {}
     if isinstance(node.greeting, Seen):
         values["tls"] = node.greeting.value.tls_required
+    # no server reports this limit
+    settings = node.nats_config.value.settings if isinstance(node.nats_config, Seen) else ()
+    for setting in settings:
+        if setting.key in {"max_subscription_tokens", "max_sub_tokens"} and setting.shown.isdecimal():
+            values["max_subscription_tokens"] = int(setting.shown)
     if isinstance(node.server, Seen):
         values |= {key: int(text) for key, text in node.server.value.settings if text.isdecimal()}
         jetstream["limits"] = dict(node.server.value.jetstream_limits)

@@ -15,6 +15,7 @@ from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import first_few, uncapitalised
 from symphony_doctor.why.clients import Involvement, known_users, was_ended_for_fault
 from symphony_doctor.why.context import LinkState, Note, RequestContext, failed
+from symphony_doctor.why.log_warnings import warning_notes
 from symphony_doctor.why.responses import DUPLICATE, STORED
 from symphony_doctor.why.settings.conditions.writes import seen_headers
 from symphony_doctor.why.settings.declarations import refused_fields
@@ -45,6 +46,8 @@ class _Symptom(Struct, frozen=True):
 
     text: str
     is_certain: bool
+    is_of_doctor: bool = False
+    """the doctor has got it with the client's credentials, from its own machine"""
 
 
 def restrictions_of(context: RequestContext) -> Restrictions:
@@ -89,13 +92,16 @@ def _symptoms(context: RequestContext) -> Iterator[_Symptom]:
         yield _Symptom(context.complaint.error, is_certain=not context.error.is_transient)
     if not context.is_error_vague:
         return
-    texts = [user.peer.reason for user in known_users(context) if user.peer and was_ended_for_fault(user.peer)]
     for login in live.logins.values():
-        if login.failure is not None:
+        if login.failure is not None and live.user is not None:
             is_refused = login.failure.reason is Reason.CREDENTIALS_REFUSED
-            texts.append("Authorization Violation" if is_refused else login.failure.detail)
+            text = "Authorization Violation" if is_refused else login.failure.detail
+            yield _Symptom(text, is_certain=False, is_of_doctor=True)
+            break
+    texts = [user.peer.reason for user in known_users(context) if user.peer and was_ended_for_fault(user.peer)]
     if live.listened is not None:
         texts += [write.response for write in live.listened.writes if write.response not in {"", STORED, DUPLICATE}]
+    texts += [note.text for note in warning_notes(context)]
     for text in dict.fromkeys(texts):
         yield _Symptom(text, is_certain=False)
 
@@ -113,8 +119,11 @@ def _causes_of_symptom(
     best = candidates[0]
     is_tied = best.owner.involvement is not Involvement.UNKNOWN
     always_fails = best.owner.involvement is Involvement.CERTAIN and best.field.fails(best)
-    is_sure = is_tied and _is_reached(best) and (symptom.is_certain or always_fails)
-    others = [other for other in candidates if other.value != other.field.usual and other.assignment != best.assignment]
+    is_reproduced = symptom.is_of_doctor and not best.field.depends_on_connection
+    is_sure = is_tied and _is_reached(best) and (symptom.is_certain or always_fails or is_reproduced)
+    others = [
+        other for other in candidates if _is_reached(other) and other.value not in (other.field.usual, best.value)
+    ]
     note = _cause(best, settings, others[:1], is_sure=is_sure)
     is_of_error = symptom.text == context.complaint.error and context.error.first_link and symptom.is_certain
     # the size that a declaration requests decides whether a limit of bytes is reached

@@ -147,6 +147,7 @@ _USER: Final = (
         effect="The servers accept this user only through a trusted proxy.",
         fix=f"Connect through the proxy. Otherwise {uncapitalised(REISSUE_USER)}",
         errors=rf"{_REFUSED_LOGIN}|proxy (is )?required",
+        depends_on_connection=True,
         link="login",
     ),
     Field(
@@ -167,6 +168,7 @@ _USER: Final = (
         fix=f"Connect in an allowed way. Otherwise {uncapitalised(REISSUE_USER)}",
         restricts=both(is_changed, logins.excludes_plain_clients),
         errors=_REFUSED_LOGIN,
+        depends_on_connection=True,
         link="login",
     ),
     Field(
@@ -177,6 +179,7 @@ _USER: Final = (
         restricts=both(is_changed, logins.excludes_address),
         errors=_REFUSED_LOGIN,
         evidence=logins.address_of_client,
+        depends_on_connection=True,
         link="login",
     ),
     Field(
@@ -197,6 +200,7 @@ _USER: Final = (
         restricts=both(is_changed, logins.excludes_now),
         errors=_REFUSED_LOGIN,
         evidence=logins.zone_of_times,
+        depends_on_connection=True,
         link="login",
     ),
     _subscriptions("subs", REISSUE_USER),
@@ -521,7 +525,7 @@ _STREAM: Final = (
         effect="A subject keeps that many messages. A key-value bucket needs at least 1, and an object store no limit.",
         fix=_EDIT_STREAM,
         restricts=streams.limits_subjects,
-        is_suspect=either(streams.unfits_bucket, both(streams.has_removed, streams.is_not_found)),
+        is_suspect=either(streams.unfits_bucket, streams.cuts_subjects),
         errors=r"bad ?bucket|not a valid key.value",
         evidence=streams.removed_messages,
     ),
@@ -556,6 +560,14 @@ _STREAM: Final = (
     ),
     _consumer_count("max_consumers", -1, "Raise {name} of the stream"),
     _ack_pending("consumer_limits.max_ack_pending", "Raise {name} of the stream"),
+    Field(
+        "consumer_limits.max_ack_pending",
+        absent=0,
+        effect="A new consumer gets this value if its client sets none. The servers then refuse one without "
+        "acknowledgements, as for a watch or an object.",
+        fix="Remove {name} from the stream, and set max_ack_pending on the consumers that need it",
+        errors=r"requires ack policy for max ack pending|\b10082\b",
+    ),
     Field(
         "consumer_limits.inactive_threshold",
         absent=0,
@@ -938,6 +950,15 @@ _SERVER: Final = (
         usual=4096,
     ),
     Field(
+        "max_subscription_tokens",
+        absent=0,
+        operations=_ALL,
+        effect="The server refuses a subscription to a subject with more tokens. The inbox of a client has three.",
+        fix=_EDIT_SERVERS,
+        restricts=is_positive,
+        errors="too many tokens",
+    ),
+    Field(
         "max_connections",
         absent=65536,
         operations=_ALL,
@@ -1069,6 +1090,7 @@ _HEADERS: Final = (
     _header("Nats-Schedule-Source", "schedules source", "It must be a subject of the stream."),
     _header("Nats-Schedule-Time-Zone", "schedules time zone", "It must name a time zone."),
     _header("Nats-Scheduler", "schedules invalid scheduler", "It must be the subject of a schedule."),
+    _header("Nats-Schedule-Next", "schedules invalid scheduler", "It is for servers, or ends a schedule with purge."),
     _header("Nats-Stream-Source", "stream source header is not allowed", "Only servers may set it."),
     _header("Nats-Required-Api-Level", r"minimum api level|\b10185\b", "These servers have a lower level."),
     Field(

@@ -10,8 +10,7 @@ from nats.errors import Error
 
 from symphony_doctor.lab import buckets
 from tests.support.servers import MIDDLE, NEWEST, OLDEST
-from tests.support.waits import until
-from tests.support.why_cases import assert_cause, assert_no_cause, lab_of, with_tenant, with_tenant_and_drops
+from tests.support.why_cases import assert_cause, assert_no_cause, lab_of, until, with_tenant, with_tenant_and_drops
 
 pytestmark = [pytest.mark.cluster, pytest.mark.drawn("lab")]
 

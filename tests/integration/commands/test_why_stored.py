@@ -19,7 +19,7 @@ from tests.support.diagnosing import Doctor
 from tests.support.program import call, doctor
 from tests.support.servers import NEWEST, OLDEST
 from tests.support.tenants import Tenant
-from tests.support.why_cases import assert_cause, assert_no_cause, lab_of, with_tenant, with_tenant_and_drops
+from tests.support.why_cases import assert_cause, assert_no_cause, lab_of, until, with_tenant, with_tenant_and_drops
 
 pytestmark = [pytest.mark.cluster, pytest.mark.drawn("lab")]
 
@@ -63,13 +63,6 @@ async def publish(client, subject, value, headers=None):
             await client.jetstream().publish(subject, value.encode(), headers=headers)
             return
     pytest.fail(f"no stream takes {subject}")
-
-
-async def until(condition):
-    async for _ in poll(30, 0.1):
-        if await condition():
-            return
-    pytest.fail("the condition was not reached")
 
 
 async def state_of(client, stream):

@@ -24,6 +24,9 @@ from .identities import Identities, account_claims
 from .servers import ADMIN_NODE, CLIENT_NODE, SYSTEM_NODE, RefusedError
 from .values import SECOND
 
+_CREATE_ATTEMPTS = 3
+_NOT_ENABLED = 10039
+
 STORED_VALUE = b"stored ".ljust(2000, b".")
 _OTHER_KEY = "status"
 _SERVICE_DELAY = 0.01
@@ -158,7 +161,16 @@ class Deployment:
             await self._wait_for_mirror()
 
     async def _create_stream(self, config: dict[str, Any], role: str) -> None:
-        _require_success(await self.api(f"STREAM.CREATE.{config['name']}", config, role))
+        # a server can lack a new account, or drop the request, for a moment
+        for _ in range(_CREATE_ATTEMPTS - 1):
+            with contextlib.suppress(RefusedError):
+                response = await self.api(f"STREAM.CREATE.{config['name']}", config, role)
+                if response.get("error", {}).get("err_code") != _NOT_ENABLED:
+                    break
+                await asyncio.sleep(0.3)
+        else:
+            response = await self.api(f"STREAM.CREATE.{config['name']}", config, role)
+        _require_success(response)
         await asyncio.sleep(0.02)  # its subscriptions must reach the other nodes
 
     async def _fill(self, role: str) -> None:

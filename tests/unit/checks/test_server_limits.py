@@ -168,6 +168,17 @@ def test_sv009_a_server_that_stalls_is_also_slow_for_each_request() -> None:
     assert only("SV009", with_log(healthy(3), *lines)).title == "node2 stalls for seconds at a time"
 
 
+def test_sv009_near_miss_logins_wait_for_an_auth_callout() -> None:
+    """A server logs the wait for a callout that does not respond as processing time of that connection."""
+    lines = []
+    for ago in (90, 60, 30):
+        connection = f"127.0.0.1:39468 - cid:{ago} -"
+        lines.append((ago, f'[ERR] {connection} authentication error - JWT User "UBG3"'))
+        lines.append((ago, f"[WRN] {connection} Readloop processing time: 2.001412487s"))
+    assert silent("SV009", with_log(healthy(3), *lines))
+    assert only("SV009", with_log(healthy(3), *lines[1::2])).title == "node2 stalls for seconds at a time"
+
+
 def test_sv009_absent() -> None:
     """No server stalls; a CPU limit alone does no harm."""
     assert silent("SV009", stalled(periods=1000, throttled=660))

@@ -11,7 +11,7 @@ from zoneinfo import ZoneInfo, available_timezones
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.lookup import node_of
 from symphony_doctor.model.words import first_few
-from symphony_doctor.why.responses import REFUSED_LOGIN, answered, clients_in
+from symphony_doctor.why.responses import answered, clients_in
 from symphony_doctor.why.settings.conditions.values import is_future
 from symphony_doctor.why.settings.model import Setting, value_words
 
@@ -19,14 +19,14 @@ from symphony_doctor.why.settings.model import Setting, value_words
 def is_early(setting: Setting) -> bool:
     """Hold for a time that has not come yet, or had not when a server last refused the user."""
     peer = setting.owner.peer
-    was_early = peer and peer.reason == REFUSED_LOGIN and peer.start and peer.start.timestamp() < setting.number
+    was_early = peer and peer.is_refused and peer.start and peer.start.timestamp() < setting.number
     return bool(was_early) or is_future(setting)
 
 
 def excludes_plain_clients(setting: Setting) -> bool:
     """Hold for connection types without STANDARD, or if the user's latest login was refused all the same."""
     peer = setting.owner.peer
-    is_refused = peer is not None and peer.reason == REFUSED_LOGIN and setting.context.live.user is not None
+    is_refused = peer is not None and peer.is_refused and setting.context.live.user is not None
     has_logged_in = any(login.is_passed for login in setting.context.live.logins.values())
     return "STANDARD" not in str(setting.value).upper() or (is_refused and has_logged_in)
 
@@ -105,12 +105,12 @@ def busiest_clients(setting: Setting) -> str:
 
 
 def most_subscriptions(setting: Setting) -> str:
-    """Name the client that has the most subscriptions."""
-    peers = [peer for _, peer in clients_in(setting.context.live.clients) if peer.subscriptions]
+    """Name a client that has as many subscriptions as a limit allows."""
+    peers = [peer for _, peer in clients_in(setting.context.live.clients) if peer.subscriptions >= setting.number > 1]
     if not peers:
         return ""
     peer = max(peers, key=lambda peer: peer.subscriptions)
-    return f"The most has {peer.label}: {peer.subscriptions:,}."
+    return f"The client {peer.label} has {peer.subscriptions:,}."
 
 
 def server_connections(setting: Setting) -> int | None:

@@ -22,6 +22,7 @@ from symphony_doctor.why.settings.model import Setting
 from symphony_doctor.why.sharing import origin_stream
 
 _RECORD_OVERHEAD_BYTES: Final = 100
+_FEW_MESSAGES: Final = 10
 
 SHORT_LIFETIME: Final = 5 * NANOSECONDS
 """A max_age within which a client can hardly read what another has written."""
@@ -104,6 +105,8 @@ def expires_too_soon(setting: Setting) -> bool:
     state = state_of(setting)
     if state is None or not has_removed(setting):
         return False
+    if setting.context.cluster.observed_at - state.created_at < setting.number / NANOSECONDS:
+        return False
     # a queue is normally empty, and an expiry does not explain a transient error such as a timeout
     is_emptied = not state.messages and not retention.removes_acknowledged(state.config)
     is_explained = is_emptied and not setting.context.error.is_transient
@@ -118,7 +121,7 @@ def pushes_out(setting: Setting) -> bool:
     # a stream that refuses further messages still removes old ones when its limit is lowered
     if retention.refuses_when_full(state.config) and not is_not_found(setting):
         return False
-    is_tiny = state.messages <= 1
+    is_tiny = state.messages <= 1 or (bool(setting.context.complaint.consumer) and state.messages < _FEW_MESSAGES)
     is_reached = retention.reached_limit(state) == setting.field.name or not state.messages
     return is_reached and (is_tiny or is_bucket(setting) or is_not_found(setting))
 
@@ -128,6 +131,12 @@ def unfits_bucket(setting: Setting) -> bool:
     stream = setting.owner.stream
     name = stream.name if stream else ""
     return setting.number < 1 if name.startswith("KV_") else name.startswith("OBJ_") and setting.number > 0
+
+
+def cuts_subjects(setting: Setting) -> bool:
+    """Hold if a limit for each subject has removed messages that were not found, or leaves a consumer only a few."""
+    is_queue_of_few = bool(setting.context.complaint.consumer) and setting.number < _FEW_MESSAGES
+    return has_removed(setting) and (is_not_found(setting) or is_queue_of_few)
 
 
 def limits_subjects(setting: Setting) -> bool:
