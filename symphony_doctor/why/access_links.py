@@ -161,7 +161,9 @@ def _judge_own_login(context: RequestContext, node: str, attempt: ProbeStep) -> 
         name = user.name if user else "a user of the account"
         yield Note(f"{name} can log in", node)
     elif limit_error:
-        yield failed(limit_error.cause, limit_error.advice, f"Reported by the server: {failure.detail}", node)
+        yield failed(
+            f"A login gets the error {failure.detail}", limit_error.advice, f"Usual cause: {limit_error.cause}.", node
+        )
     elif failure.reason is Reason.CREDENTIALS_REFUSED and user:
         # the checks for nodes with different identities, and for a wrong resolver
         yield from context.finding_notes("ID001", "ID004", "ID007", "CF004")

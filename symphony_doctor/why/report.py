@@ -133,7 +133,7 @@ def _links_by_state(result: Result, width: int, *, shows_events: bool) -> Report
     for label, group in links_by_label.items():
         names = ", ".join(link.name for link in group)
         page.wrap([_mark_of_link(group[0]), (f" {label}: {names}", "")], indent=2, hanging=2)
-    if suspects := [link.name for link in links if link not in _judged(links)]:
+    if suspects := [link.name for link in links if link.has_cause and link.state is not LinkState.FAILED]:
         page.wrap([_POSSIBLE_CAUSE, (f" possible cause: {', '.join(suspects)}", "")], indent=2, hanging=2)
     for link in links:
         has_events = link.name == "advisories" or any(note.is_quotation for note in link.notes)
@@ -155,8 +155,12 @@ def embedded(screen: str, format_: str) -> str:
 
 
 def _judged(links: tuple[Link, ...]) -> list[Link]:
-    """Return the links that have failed or have no cause. A link with only a possible cause has no verdict."""
-    return [link for link in links if link.state is LinkState.FAILED or not link.has_cause]
+    """Return the links that have failed or have no cause. A link with only a possible cause has no verdict.
+
+    Nor have the logs and the advisories, which are evidence about the other links.
+    """
+    without_cause = {link.name for link in links if not link.has_cause} - {"logs", "advisories"}
+    return [link for link in links if link.state is LinkState.FAILED or link.name in without_cause]
 
 
 def _label(link: Link) -> str:
@@ -197,7 +201,9 @@ def _add_link(page: ReportPage, link: Link, report: Report, *, verbose: bool, sh
             # the indent, the mark and the name of the link take 15 columns, and wrapping leaves some unused
             text = cut(text, (page.width - 15) * max_rows - 10 * (max_rows - 1))
         mark = _mark(line, link, stands_for_link=is_advisories or not verbose)
-        if index and (line.is_listing or line.is_quotation):
+        if line.is_quotation:
+            mark = ("!", "yellow")
+        elif index and line.is_listing:
             mark = (" ", "")
         heading = link.name if index == 0 else ""
         page.wrap([mark, (f" {heading:<11}", ""), (text, "")], indent=2, hanging=13)

@@ -13,7 +13,7 @@ from symphony_doctor.model.evidence import Reason
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import first_few, uncapitalised
-from symphony_doctor.why.clients import Involvement, known_users, was_ended_for_fault
+from symphony_doctor.why.clients import Involvement, known_users, recently_disconnected, was_ended_for_fault
 from symphony_doctor.why.context import LinkState, Note, RequestContext, failed
 from symphony_doctor.why.log_warnings import warning_notes
 from symphony_doctor.why.responses import DUPLICATE, STORED
@@ -98,7 +98,9 @@ def _symptoms(context: RequestContext) -> Iterator[_Symptom]:
             text = "Authorization Violation" if is_refused else login.failure.detail
             yield _Symptom(text, is_certain=False, is_of_doctor=True)
             break
-    texts = [user.peer.reason for user in known_users(context) if user.peer and was_ended_for_fault(user.peer)]
+    peers = [user.peer for user in known_users(context) if user.peer and was_ended_for_fault(user.peer)]
+    peers += [peer for _, peer, _ in recently_disconnected(context)]
+    texts = [peer.reason for peer in peers]
     if live.listened is not None:
         texts += [write.response for write in live.listened.writes if write.response not in {"", STORED, DUPLICATE}]
     texts += [note.text for note in warning_notes(context)]
@@ -111,8 +113,12 @@ def _causes_of_symptom(
 ) -> Iterator[tuple[str, Note]]:
     """Yield the setting that best explains an error. The other candidates are named in its detail."""
     candidates = [setting for setting in settings if setting.field.causes(symptom.text)]
-    # a default of the servers that is far from its limit contradicts the error
-    candidates = [setting for setting in candidates if _is_reached(setting) or setting.value != setting.field.usual]
+    # a default of the servers is blamed only for the client's own error, and not if it is far from its limit
+    candidates = [
+        setting
+        for setting in candidates
+        if setting.value != setting.field.usual or (symptom.is_certain and _is_reached(setting))
+    ]
     if not candidates:
         return
     candidates.sort(key=lambda setting: _rank(setting, symptom))
@@ -125,11 +131,13 @@ def _causes_of_symptom(
         other for other in candidates if _is_reached(other) and other.value not in (other.field.usual, best.value)
     ]
     note = _cause(best, settings, others[:1], is_sure=is_sure)
-    is_of_error = symptom.text == context.complaint.error and context.error.first_link and symptom.is_certain
+    link = "login" if symptom.is_of_doctor else best.link
+    if symptom.is_certain and context.error.first_link:
+        link = context.error.first_link
     # the size that a declaration requests decides whether a limit of bytes is reached
     needs_size = not _is_reached(best) and best.field.unit is Unit.BYTES
     asks_to_listen = needs_size or (best.field.evidence is seen_headers and bool(context.live.logins))
-    yield context.error.first_link if is_of_error else best.link, replace(note, asks_to_listen=asks_to_listen)
+    yield link, replace(note, asks_to_listen=asks_to_listen)
 
 
 def _is_reached(setting: Setting) -> bool:

@@ -902,6 +902,7 @@ _CONSUMER: Final = (
     Field("num_replicas", absent=0, words="replica count exceeds|config replicas must|replicas count cannot"),
     Field("mem_storage", absent=False, words="storage type"),
     Field("direct", absent=False, words="consumer direct"),
+    Field("sourcing", absent=False),
 )
 
 _EDIT_SERVERS: Final = "Raise {name} in nats.config on all nodes"

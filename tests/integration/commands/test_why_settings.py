@@ -49,7 +49,7 @@ async def test_a_user_jwt_that_omits_its_limits(tenant):
     for more in (("--as", creds), ()):
         answer = await tenant.why("nats: maximum subscriptions exceeded", *more)
         assert_cause(answer, "client", "JWT of user reporter omits subs", "omits payload too")
-    assert_cause(await tenant.why("--as", creds), "client", "omits subs")
+    assert_cause(await tenant.why("--as", creds), "login", "omits subs")
 
 
 @with_tenant

@@ -26,7 +26,7 @@ DRAWS = [
     ("call", "import.imports", None),
     ("mirror", "import.local_subject", "other.API.CONSUMER.>"),
     ("call-many", "export.response_type", None),
-    ("mirror", "export.type", "stream"),
+    ("call", "export.type", "stream"),
     ("publish", "mapping.weight", 1),
     ("watch", "stream.max_age", 200_000_000),
     ("watch", "stream.consumer_limits.max_ack_pending", 1),
