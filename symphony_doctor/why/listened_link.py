@@ -62,7 +62,7 @@ def _write_notes(listened: Listened) -> Iterator[Note]:
 
 
 def _causes(context: RequestContext, evidence: Evidence[list[Event]], listened: Listened) -> Iterator[Note]:
-    """Yield as causes the first refused request or write, and the first consumer that has given up messages.
+    """Yield as causes the first refusal of a request and of a write, deletions, and messages that were given up.
 
     ``evidence`` has the advisories. A refusal is certain if it is the user's error, unless working clients get it too.
     """
@@ -80,6 +80,12 @@ def _causes(context: RequestContext, evidence: Evidence[list[Event]], listened: 
         error = known_error(write.response) or KnownError()
         title = f"The stream refuses a write to {write.subject}: {write.response}"
         yield failed(title, error.advice or "Correct this request in the client", is_sure=error == context.error)
+    named = (context.complaint.stream, context.complaint.consumer)
+    deletions = [event for event in events if event.action == "delete" and (event.stream, event.consumer) == named]
+    if deletions:
+        what = f"Consumer {named[1]}" if named[1] else f"Stream {named[0]}"
+        title = f"{what} was deleted {plural(len(deletions), 'time')} in {listened.seconds:g} s"
+        yield possible(title, "Find the client that deletes it. Two clients that each create it again need two names")
     losses = [event for event in events if event.type.endswith(("max_deliver", "terminated"))]
     if losses:
         loss = losses[0]

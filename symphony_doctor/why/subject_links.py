@@ -83,7 +83,23 @@ def _not_imported(context: RequestContext, subject: str) -> Iterator[Note]:
             )
             detail = nearest_import(context, context.complaint.account, subject, declared_import.type)
             yield failed(title, f"Use {declared_import.local}", detail, is_sure=has_no_subscriber)
+    yield from _unused_exports(context, subject)
     yield Note(f"{account_name} has no import of {subject}" if subject else f"{account_name} has no import")
+
+
+def _unused_exports(context: RequestContext, subject: str) -> Iterator[Note]:
+    """Yield a possible cause if subscribers here have received nothing, and another account exports their subject."""
+    hops = context.live.hops
+    subscriptions = [subscription for _, subscription in subscriptions_in(hops[0].subscriptions)] if hops else []
+    if not subscriptions or context.stream or any(subscription.msgs for subscription in subscriptions):
+        return
+    for account in context.cluster.accounts:
+        exports = [share for share in account.token.shares or () if not share.account and share.type == "stream"]
+        matching = [export.subject for export in exports if overlap(export.subject, subject)]
+        if matching and account.key != context.complaint.account:
+            title = f"Account {account.name} exports {matching[0]}, and {context.account_name()} has no import of it"
+            yield possible(title, "If the messages come from there, import it", "Its subscribers have received none.")
+            return
 
 
 def _is_proven_unsubscribed(hop: Hop) -> bool:
@@ -312,6 +328,8 @@ def _reply_faults(context: RequestContext, hop: Hop, peer: Peer, subscription: S
         )
     elif subscription.msgs and not peer.in_msgs:
         detail = f"It has received {plural(subscription.msgs, 'message')} on {subscription.subject}, and sent none."
+        if not is_imported and not gaps_in_streams(context):
+            detail += " No stream takes this subject, so a JetStream publish gets no response either."
         fix = "Check that the service runs and replies. A client that only listens turns 'no responders' into a timeout"
         yield possible(f"The subscriber {peer.label} does not reply", fix, detail)
 

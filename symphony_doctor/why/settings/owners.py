@@ -10,6 +10,7 @@ from msgspec.structs import asdict, replace
 from symphony_doctor.formats.nats.jwt_change import claims_of
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Evidence, Seen
+from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.subjects import any_overlap, covers, overlap, own_subjects
 from symphony_doctor.model.words import cut_middle
@@ -105,7 +106,9 @@ def _account(context: RequestContext, account: str) -> Iterator[Owner]:
         )
         yield from _mappings(context, account, label)
     storage_limits = limits if claims is not None else _reported_limits(context.live.usage)
-    if is_own and storage_limits is not None and context.operations != {Operation.CALL}:
+    # the system account cannot have JetStream, whatever its limits
+    may_use_jetstream = context.operations != {Operation.CALL} and account != system_account(context.cluster)
+    if is_own and storage_limits is not None and may_use_jetstream:
         for prefix, values in _tiers(context, storage_limits):
             yield Owner(
                 kind=Kind.STORAGE,

@@ -268,21 +268,32 @@ _ACCOUNT: Final = (
 )
 
 
-def _storage(name: str, errors: str) -> Field:
-    return Field(
+def _storage(name: str, errors: str) -> tuple[Field, Field]:
+    """Return the rows for a kind of storage that an account lacks, and for one that it has with a limit."""
+    lacking = Field(
         name,
         absent=0,
         operations=_DECLARE | _WRITE,
-        effect="Each stream takes its max_bytes in full, or else its size. With 0, JetStream has no such storage.",
+        effect="With 0, the account has no such JetStream storage. -1 means no limit.",
+        fix=EDIT_ACCOUNT,
+        restricts=both(below(1), both(limits.is_storage_in_question, limits.disables_jetstream)),
+        fails=limits.lacks_storage_of_stream,
+        errors=f"{errors}|{_NO_JETSTREAM}",
+    )
+    limited = Field(
+        name,
+        absent=0,
+        operations=_DECLARE | _WRITE,
+        effect="Each stream takes its max_bytes in full, or else its size.",
         fix="Lower max_bytes in the client's request or of other streams, or delete data. "
         f"Otherwise {uncapitalised(EDIT_ACCOUNT)}",
         unit=Unit.BYTES,
-        restricts=both(is_limited, limits.is_storage_in_question),
-        fails=limits.lacks_storage_of_stream,
+        restricts=both(is_positive, limits.is_storage_in_question),
         errors=errors,
         usage=limits.account_bytes,
         evidence=limits.largest_streams,
     )
+    return lacking, limited
 
 
 def _stream_bytes(name: str) -> Field:
@@ -328,8 +339,8 @@ def _ack_pending(name: str, fix: str) -> Field:
 
 
 _STORAGE: Final = (
-    _storage("disk_storage", f"{_NO_DISK}|{_OVER_LIMIT}|{_NO_JETSTREAM}"),
-    _storage("mem_storage", f"{_NO_MEMORY}|{_OVER_LIMIT}"),
+    *_storage("disk_storage", f"{_NO_DISK}|{_OVER_LIMIT}"),
+    *_storage("mem_storage", f"{_NO_MEMORY}|{_OVER_LIMIT}"),
     Field(
         "streams",
         absent=0,
@@ -813,6 +824,7 @@ _CONSUMER: Final = (
         fix="Check whether the client acknowledges each message. If it only needs more time, raise max_ack_pending",
         restricts=is_positive,
         is_suspect=both(delivery.is_named, either(delivery.waits_for_acknowledgements, delivery.cuts_batches)),
+        evidence=delivery.redeliveries,
         usual=1000,
     ),
     Field(

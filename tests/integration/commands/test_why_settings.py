@@ -97,6 +97,38 @@ async def test_an_export_passes_only_the_first_reply(tenant):
 
 
 @with_tenant
+async def test_the_system_account_is_not_advised_to_get_storage(tenant):
+    answer = await tenant.why("10039", "--as", str(tenant.lab.system_credentials))
+    assert_cause(answer, "account", "is the system account")
+    assert "disk_storage" not in answer["text"]
+
+
+@with_tenant
+async def test_an_export_that_is_not_imported(tenant):
+    await tenant.subscribe("weather.today")
+    assert_no_cause(await tenant.why("--subject", "weather.today"))
+    provider = await tenant.other(exports=[{"subject": "weather.>", "type": "stream"}])
+    assert_cause(await tenant.why("--subject", "weather.today"), None, f"{provider.name} exports weather.>")
+    client = await tenant.connect()
+    await client.publish("weather.today")
+    await client.flush()
+    assert_no_cause(await tenant.why("--subject", "weather.today"))
+
+
+@with_tenant
+async def test_listening_counts_the_deletions_of_a_consumer(tenant):
+    client = await tenant.stream()
+
+    async def recreate():
+        await buckets.request(client, "CONSUMER.DELETE.ORDERS.worker", {})
+        await tenant.consumer(client)
+
+    await tenant.consumer(client)
+    answer, _ = await listen(tenant, recreate, "--stream", "ORDERS", "--consumer", "worker", "--as", tenant.creds)
+    assert "Consumer worker was deleted" in texts(answer, "advisories")
+
+
+@with_tenant
 async def test_a_declaration_is_compared_in_both_directions(tenant):
     client = await tenant.stream("KV_jobs", **BUCKET, max_age=HOUR, duplicate_window=HOUR)
     declaration = BUCKET | {"name": "KV_jobs", "num_replicas": 3, "max_age": HOUR}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from typing import Final
 
 from symphony_doctor.model import retention
 from symphony_doctor.model.evidence import Seen
@@ -15,6 +16,8 @@ from symphony_doctor.why.consumers import consumers_of
 from symphony_doctor.why.existence import gaps_in_streams
 from symphony_doctor.why.listened import declaration_in
 from symphony_doctor.why.settings.model import Setting
+
+_NOT_ENABLED: Final = 10039
 
 
 def _streams_of_limit(setting: Setting) -> list[Stream]:
@@ -101,6 +104,12 @@ def is_storage_in_question(setting: Setting) -> bool:
     is_memory_error = re.search(r"(?i)memory|\b10028\b", setting.context.complaint.error) is not None
     # the error for a stream that is too large is the same for both kinds
     return is_of_disk != is_memory_error or setting.field.name.endswith("stream_bytes")
+
+
+def disables_jetstream(setting: Setting) -> bool:
+    """Hold unless the error is that JetStream is not enabled, while the account has the other kind of storage."""
+    has_storage = setting.owner.get("disk_storage") or setting.owner.get("mem_storage")
+    return not (has_storage and _NOT_ENABLED in setting.context.error.codes)
 
 
 def lacks_storage_of_stream(setting: Setting) -> bool:
