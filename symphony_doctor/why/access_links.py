@@ -110,7 +110,7 @@ def _jetstream(context: RequestContext) -> Iterator[Note]:
         yield failed(f"The JWT of account {context.account_name()} does not allow JetStream", fix, detail)
     elif uses_jetstream and account_storage.lacks_jetstream(context):
         fix = "Set storage limits in its JWT (`nsc edit account --js-disk-storage`), and push it to all servers"
-        detail = "The JWT that the server has grants no storage. Retries help only if a newer JWT is on its way."
+        detail = "The server's JWT of it has no disk_storage or mem_storage. Retries help only if a newer one comes."
         yield failed(f"JetStream is not enabled for account {context.account_name()}", fix, detail)
     elif uses_jetstream or context.error.first_link == "stream":
         yield from account_storage.storage(context)

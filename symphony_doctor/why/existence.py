@@ -1,4 +1,4 @@
-"""Decides whether the evidence proves that an account has no further streams."""
+"""Decides whether the evidence proves that an account has no further streams, or a subject no subscriber."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.jetstream import StreamListing
 from symphony_doctor.model.lookup import items_of, meta_view
 from symphony_doctor.why.context import Note, RequestContext, gaps, unseen
+from symphony_doctor.why.responses import Hop, subscriptions_in
 
 
 def _listing(context: RequestContext) -> StreamListing | None:
@@ -59,3 +60,8 @@ def gaps_in_streams(context: RequestContext) -> list[Note]:
     if any(view.size > len(nodes) for view in meta_group_views):
         notes.append(unseen("response from a further peer of the meta group"))
     return notes
+
+
+def is_proven_unsubscribed(hop: Hop) -> bool:
+    """Tell whether all servers have responded, and none has a subscription to the subject of a hop."""
+    return not subscriptions_in(hop.subscriptions) and not gaps(hop.subscriptions.items())

@@ -20,7 +20,7 @@ from symphony_doctor.why.context import (
     unchecked_gaps,
     unseen,
 )
-from symphony_doctor.why.existence import gaps_in_streams, unanswered_streams
+from symphony_doctor.why.existence import gaps_in_streams, is_proven_unsubscribed, unanswered_streams
 from symphony_doctor.why.library_read import DOMAIN_FIX
 from symphony_doctor.why.permission_link import denying_setting
 from symphony_doctor.why.responses import (
@@ -74,7 +74,7 @@ def _not_imported(context: RequestContext, subject: str) -> Iterator[Note]:
     """
     account_name = context.account_name()
     declared = context.live.declared(context.complaint.account) or AccountState()
-    has_no_subscriber = all(_is_proven_unsubscribed(hop) for hop in context.live.hops)
+    has_no_subscriber = all(is_proven_unsubscribed(hop) for hop in context.live.hops)
     for declared_import in declared.imports:
         if overlap(declared_import.subject, subject) and not subject.startswith("$JS."):
             title = (
@@ -100,11 +100,6 @@ def _unused_exports(context: RequestContext, subject: str) -> Iterator[Note]:
             title = f"Account {account.name} exports {matching[0]}, and {context.account_name()} has no import of it"
             yield possible(title, "If the messages come from there, import it", "Its subscribers have received none.")
             return
-
-
-def _is_proven_unsubscribed(hop: Hop) -> bool:
-    """Tell whether all servers have responded, and none has a subscription to the subject of a hop."""
-    return not subscriptions_in(hop.subscriptions) and not gaps(hop.subscriptions.items())
 
 
 def subscriber_link(context: RequestContext) -> Iterator[Note]:
@@ -266,7 +261,7 @@ def _receiving_streams(context: RequestContext, hop: Hop) -> Iterator[Note]:
                 "JS004", "JS036", about=Complaint(account=stream.account, stream=stream.name)
             )
         yield Note(f"stream {stream.name}{_account_suffix(context, hop)} has this subject")
-        if _is_proven_unsubscribed(hop):
+        if is_proven_unsubscribed(hop):
             yield unchecked(f"no server reports a subscription of {stream.name}")
 
 

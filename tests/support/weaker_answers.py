@@ -150,10 +150,11 @@ def stronger_statements(full, partial):
 def violations(arguments):
     """Return the number of answers with a dropped response, and what they claim beyond the full answer."""
     full = _Run(arguments)
+    partial_answers = list(_partial_answers(arguments, full))
+    # the followers of a new stream begin to answer gets only after some seconds, so the full answer can improve
+    later = _Run(arguments, full.snapshot)
     found = {}
-    count = 0
-    for dropped, answer in _partial_answers(arguments, full):
-        count += 1
-        for statement in stronger_statements(full.answer, answer):
+    for dropped, answer in partial_answers:
+        for statement in set(stronger_statements(full.answer, answer)) & set(stronger_statements(later.answer, answer)):
             found.setdefault(statement, dropped)
-    return count, found
+    return len(partial_answers), found

@@ -69,7 +69,7 @@ def test_sv010_fault_refused_clients(start: Callable[..., Lab], tmp_path: Path) 
     assert {(each["code"], each["title"]) for each in report["findings"]} == {
         ("SV010", "The credentials of late have expired"),
         ("SV010", "The credentials of stranger are of an account that this cluster does not have"),
-        ("SV010", "The messages of alice exceed max_payload"),
+        ("SV010", "The messages of alice exceed their limit"),
     }
 
 

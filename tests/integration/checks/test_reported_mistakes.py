@@ -63,13 +63,13 @@ def test_a_mirror_that_stalls_on_flow_control_needs_an_import(start):
     create(lab, "reader", "COPY", mirror={"name": "READINGS", "external": {"api": "other", "deliver": "handover"}})
     time.sleep(20)
     (remedy,) = remedies(lab, "AC011")
-    assert remedy.startswith("Export $JS.FC.> as a service from origin")
+    assert "First: Export $JS.FC.> as a service from origin" in remedy
 
 
 def test_the_jwt_of_an_account_whose_clients_are_refused_is_not_moved_aside(start):
     lab = start(nodes=1, user_accounts=0)
     push(lab, create_user_account(lab.keys.identity, "billing"), signer=create_seed(Kind.OPERATOR))
-    assert remedies(lab, "AC003")[0].startswith("If the account is no longer needed")
+    assert remedies(lab, "AC003")[0].endswith("If: the account is no longer needed")
     with pytest.raises((LabError, nats.errors.Error), match="Authorization"):
         create(lab, "billing", "ANY")
     assert remedies(lab, "AC003")[0].startswith("Reissue the account's JWT with a key that the operator JWT")

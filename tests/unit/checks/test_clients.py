@@ -49,8 +49,8 @@ def test_sv010_absent() -> None:
         (client(), "The servers refuse the credentials of reporter"),
         (client(None), "The servers refuse reports: no valid credentials"),
         (client(None, program=""), "The servers refuse 10.0.0.7: no valid credentials"),
-        (client(reason="Maximum Message Payload Exceeded"), "The messages of reporter exceed max_payload"),
-        (client(reason="Maximum Subscriptions Exceeded"), "The subscriptions of reporter exceed max_subscriptions"),
+        (client(reason="Maximum Message Payload Exceeded"), "The messages of reporter exceed their limit"),
+        (client(reason="Maximum Subscriptions Exceeded"), "The subscriptions of reporter exceed their limit"),
     ],
 )
 def test_sv010_says_why(lost: LostClient, title: str) -> None:
@@ -81,7 +81,7 @@ def test_sv010_one_finding_for_each_cause() -> None:
     findings = found("SV010", losing(client(), client(other), client(reason="Maximum Subscriptions Exceeded")))
     assert [each.title for each in findings] == [
         "The servers refuse the credentials of reporter and importer",
-        "The subscriptions of reporter exceed max_subscriptions",
+        "The subscriptions of reporter exceed their limit",
     ]
 
 

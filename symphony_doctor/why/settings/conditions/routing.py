@@ -11,6 +11,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import plural
 from symphony_doctor.why.complaint import takes_subject
+from symphony_doctor.why.existence import is_proven_unsubscribed
 from symphony_doctor.why.paths import apply_mapping
 from symphony_doctor.why.responses import answered, clients_in, subscriptions_in
 from symphony_doctor.why.settings.model import MappedSubject, Setting
@@ -95,7 +96,7 @@ def _is_dead_end(setting: Setting, subject: str) -> bool:
     if context.stream is not None and setting.owner.account == context.stream.account:
         return not takes_subject(context.stream, subject)
     hops = [hop for hop in context.live.hops if (hop.account, hop.subject) == (setting.owner.account, subject)]
-    return any(answered(hop.subscriptions) and not subscriptions_in(hop.subscriptions) for hop in hops)
+    return any(hop.subscriptions and is_proven_unsubscribed(hop) for hop in hops)
 
 
 def applies_here(setting: Setting) -> bool:
