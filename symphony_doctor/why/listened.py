@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from typing import Any
+from itertools import accumulate
+from typing import Any, Final
 
 from msgspec import Struct
 
@@ -11,6 +12,9 @@ from symphony_doctor.model import retention
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.why.context import RequestContext
 from symphony_doctor.why.responses import Event, parsed
+
+_MAX_DEPTH: Final = 20
+"""Levels of JSON. Any client can send more, and no configuration has them."""
 
 
 class Declaration(Struct, frozen=True):
@@ -38,6 +42,9 @@ def declaration_in(context: RequestContext) -> Declaration | None:
 def _declaration(request: Event) -> Declaration | None:
     # in a cluster, headers precede the body
     _, _, text = request.request.rpartition("\r\n\r\n")
+    depths = accumulate(1 if bracket in "{[" else -1 for bracket in re.findall(r"[][{}]", text))
+    if max(depths, default=0) > _MAX_DEPTH:
+        return None
     body = parsed(text, dict[str, Any]) or {}
     if re.match(r"\$JS\.API\.STREAM\.(CREATE|UPDATE)\.", request.subject):
         return Declaration(body, is_of_stream=True, is_refused=bool(request.error))

@@ -135,7 +135,7 @@ def denying_setting(context: RequestContext, user: Jwt, verb: str, subject: str)
     owner = f"account {context.account_name(account)}" if prefix else f"user {user.name}"
     rules = permissions.publish if verb == "publish" else permissions.subscribe
     field = f"{prefix}{verb[:3]}"
-    responses = rights.get("resp")
+    responses = rights.get("resp") if isinstance(rights.get("resp"), dict) else None
     if verb == "publish" and responses is not None and subject.startswith(_REPLY_PREFIXES):
         count = responses.get("max") or 1
         seconds = value_words(responses.get("ttl") or _DEFAULT_RESPONSE_TTL, Unit.NANOSECONDS)

@@ -96,10 +96,12 @@ class WriteWatch:
                 write.response = self._responses.get(reply, "")
 
     def notice(self, advisory: Event) -> None:
-        """Check at once after a consumer was created, or the stream has changed."""
-        if advisory.consumer and advisory.action == "create":
+        """Check at once after the first consumer was created, or the stream has changed."""
+        if advisory.consumer and advisory.action == "create" and not self._may_have_consumers:
             self._may_have_consumers = True
-        if advisory.action or advisory.type.endswith("quorum_lost"):
+            self._wake.set()
+        is_of_stream = advisory.stream == self._complaint.stream and not advisory.consumer
+        if is_of_stream and (advisory.action or advisory.type.endswith("quorum_lost")):
             self._wake.set()
 
     def stop(self) -> None:

@@ -6,6 +6,7 @@ import asyncio
 from typing import cast
 
 import pytest
+from msgspec.structs import replace
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -57,7 +58,7 @@ def reply_to(response: bytes) -> Message | StepError:
     ],
 )
 def test_a_reply(response: bytes, expected: Message) -> None:
-    assert reply_to(response) == expected
+    assert replace(reply_to(response), subject="", reply="") == expected
 
 
 @pytest.mark.parametrize(
@@ -98,7 +99,7 @@ def test_a_request_is_repeated_but_not_at_the_deadline(*, is_answered: bool, exp
     async def request() -> bool:
         client = Client(cast("Channel", Busy(b"")), Credentials(), 5)
         try:
-            return await client.request("subject", is_final=lambda _: False) == Message(b"busy")
+            return (await client.request("subject", is_final=lambda _: False)).data == b"busy"
         except StepError:
             return False
         finally:

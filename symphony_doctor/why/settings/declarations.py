@@ -29,7 +29,8 @@ _REFUSAL: Final = (
 """The errors in which the name of a field means that a server has refused it."""
 
 _SAME_VALUES: Final = (
-    "Let the client declare the same values, or only open it. If its values are the right ones, update it"
+    "Let the client declare the same values, or only open it. "
+    "An update to the client's values cures it too, but a lower limit then deletes messages"
 )
 
 _DEFAULT_DUPLICATE_WINDOW: Final = 120 * NANOSECONDS

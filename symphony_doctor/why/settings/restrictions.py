@@ -126,7 +126,8 @@ def _causes_of_symptom(
     is_tied = best.owner.involvement is not Involvement.UNKNOWN
     always_fails = best.owner.involvement is Involvement.CERTAIN and best.field.fails(best)
     is_reproduced = symptom.is_of_doctor and not best.field.depends_on_connection
-    is_sure = is_tied and _is_reached(best) and (symptom.is_certain or always_fails or is_reproduced)
+    is_consistent = _is_reached(best) and not _has_only_admitted(best)
+    is_sure = is_tied and is_consistent and (symptom.is_certain or always_fails or is_reproduced)
     others = [
         other for other in candidates if _is_reached(other) and other.value not in (other.field.usual, best.value)
     ]
@@ -140,6 +141,13 @@ def _causes_of_symptom(
     yield link, replace(note, asks_to_listen=asks_to_listen)
 
 
+def _has_only_admitted(setting: Setting) -> bool:
+    """Tell whether a restriction of logins has admitted the doctor, and was not seen to refuse the user."""
+    peer = setting.owner.peer
+    has_logged_in = any(login.is_passed for login in setting.context.live.logins.values())
+    return setting.field.depends_on_connection and has_logged_in and not (peer and peer.is_refused)
+
+
 def _is_reached(setting: Setting) -> bool:
     """Tell whether a limit is used up. That is assumed if its usage is unknown."""
     used = setting.field.usage(setting) if setting.field.usage else None
@@ -149,17 +157,14 @@ def _is_reached(setting: Setting) -> bool:
     return used >= share * setting.number
 
 
-def _rank(setting: Setting, symptom: _Symptom) -> tuple[bool, bool, bool, bool, int]:
+def _rank(setting: Setting, symptom: _Symptom) -> tuple[bool, bool, bool, int, bool]:
     """Return a sort key that puts first the setting which is most likely to have caused an error."""
     # a server names the limit that applies, as in "exceeds system limit of 1000"
     is_quoted = re.search(rf"(?i)(limit|batch) of {setting.number}\b", symptom.text) is not None
-    return (
-        not _is_reached(setting),
-        not is_quoted,
-        setting.owner.involvement is Involvement.UNKNOWN and setting.value == setting.field.usual,
-        not setting.field.fails(setting) and not setting.field.is_limit,
-        setting.number if setting.field.is_limit else 0,
-    )
+    always_applies = setting.field.is_limit or setting.field.fails(setting)
+    limit = setting.number if setting.field.is_limit else 0
+    is_of_unknown_user = setting.owner.involvement is Involvement.UNKNOWN
+    return not _is_reached(setting), not is_quoted, not always_applies, limit, is_of_unknown_user
 
 
 def _causes_without_error(settings: list[Setting]) -> Iterator[tuple[str, Note]]:
@@ -240,6 +245,6 @@ def _has_seen_all_causes(context: RequestContext, owners: list[Owner]) -> bool:
     """Tell whether settings can cause the client's error, and an owner of each kind that has these was seen."""
     error = context.complaint.error
     kinds = kinds_that_cause(error)
-    # a refused login has other causes too, and the settings of a declaration are known only with --listen
+    # an error such as a refused login has causes that are not settings too
     has_other_causes = not context.error.is_exact
     return bool(kinds) and not has_other_causes and kinds <= {owner.kind for owner in owners}

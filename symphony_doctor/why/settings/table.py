@@ -534,7 +534,7 @@ _STREAM: Final = (
         absent=-1,
         operations=_STORED,
         effect="A subject keeps that many messages. A key-value bucket needs at least 1, and an object store no limit.",
-        fix=_EDIT_STREAM,
+        fix=f"{_EDIT_STREAM}. A lower limit deletes older messages",
         restricts=streams.limits_subjects,
         is_suspect=either(streams.unfits_bucket, streams.cuts_subjects),
         errors=r"bad ?bucket|not a valid key.value",
@@ -709,7 +709,9 @@ def _starts(fix: str) -> tuple[Field, Field]:
     )
 
 
-_NEW_COPY: Final = "If this is not intended, declare the copy with another {name}. A mirror must be created again"
+_NEW_COPY: Final = (
+    "If this is not intended, declare a new copy with another {name}. The old one may have other messages"
+)
 
 _ORIGIN: Final = (
     *_starts(_NEW_COPY),

@@ -151,6 +151,25 @@ async def test_a_declaration_is_compared_in_both_directions(tenant):
     assert set(results) == {None}
 
 
+@with_tenant
+async def test_a_declaration_of_any_form_is_only_data(tenant):
+    client = await tenant.stream("KV_jobs", **BUCKET)
+    deep = '{"name": "KV_jobs", "republish": ' + '{"a": ' * 600 + "1" + "}" * 601
+    odd = {key: [{"\x1b[2J": None}] for key in ("subjects", "max_age", "num_replicas", "placement", "mirror")}
+    consumer = dict.fromkeys(("filter_subjects", "backoff", "opt_start_time", "pause_until", "name"), 10**30)
+    for subject, body in (
+        ("STREAM.CREATE.KV_jobs", deep),
+        ("STREAM.CREATE.KV_jobs", json.dumps(odd)),
+        ("CONSUMER.CREATE.KV_jobs", json.dumps({"config": consumer})),
+    ):
+
+        async def send(subject=subject, body=body):
+            await client.request(f"$JS.API.{subject}", body.encode(), 5)
+
+        answer, _ = await listen(tenant, send, "stream name already in use", "--bucket", "jobs")
+        assert answer["failed_link"] == "stream"
+
+
 @with_tenant_and_drops
 async def test_the_read_of_a_library_is_tried(tenant):
     client = await tenant.stream("KV_jobs", **BUCKET)
