@@ -80,6 +80,16 @@ async def test_each_link_shows_its_settings_with_their_owner(tenant):
 
 
 @with_tenant
+async def test_the_limits_of_an_empty_work_queue_are_no_cause(tenant):
+    client = await tenant.stream(retention="workqueue", max_bytes=2**24, max_msgs=100, max_msgs_per_subject=1)
+    await tenant.consumer(client)
+    await buckets.put(client, "orders.new", b"job")
+    [message] = await (await client.jetstream().pull_subscribe_bind("worker", "ORDERS")).fetch()
+    await message.ack_sync()
+    assert_no_cause(await tenant.why("--stream", "ORDERS", "--consumer", "worker"))
+
+
+@with_tenant
 async def test_an_export_passes_only_the_first_reply(tenant):
     export = {"subject": "stock", "type": "service"}
     provider = await tenant.other(exports=[export])

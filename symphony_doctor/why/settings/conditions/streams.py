@@ -18,11 +18,12 @@ from symphony_doctor.why.consumers import consumers_of
 from symphony_doctor.why.operations import NO_MESSAGE, written_subjects
 from symphony_doctor.why.paths import origins_of
 from symphony_doctor.why.settings.conditions.values import is_positive
-from symphony_doctor.why.settings.model import Setting
+from symphony_doctor.why.settings.model import Setting, Unit
 from symphony_doctor.why.sharing import origin_stream
 
 _RECORD_OVERHEAD_BYTES: Final = 100
 _FEW_MESSAGES: Final = 10
+_LARGE_MESSAGE_BYTES: Final = 64 * 1024
 
 SHORT_LIFETIME: Final = 5 * NANOSECONDS
 """A max_age within which a client can hardly read what another has written."""
@@ -122,7 +123,9 @@ def pushes_out(setting: Setting) -> bool:
     if retention.refuses_when_full(state.config) and not is_not_found(setting):
         return False
     is_tiny = state.messages <= 1 or (bool(setting.context.complaint.consumer) and state.messages < _FEW_MESSAGES)
-    is_reached = retention.reached_limit(state) == setting.field.name or not state.messages
+    # a stream removes at once a message that is larger than its max_bytes
+    fits_no_message = not state.messages and setting.field.unit is Unit.BYTES and setting.number < _LARGE_MESSAGE_BYTES
+    is_reached = retention.reached_limit(state) == setting.field.name or fits_no_message
     return is_reached and (is_tiny or is_bucket(setting) or is_not_found(setting))
 
 
@@ -135,8 +138,12 @@ def unfits_bucket(setting: Setting) -> bool:
 
 def cuts_subjects(setting: Setting) -> bool:
     """Hold if a limit for each subject has removed messages that were not found, or leaves a consumer only a few."""
-    is_queue_of_few = bool(setting.context.complaint.consumer) and setting.number < _FEW_MESSAGES
-    return has_removed(setting) and (is_not_found(setting) or is_queue_of_few)
+    state = state_of(setting)
+    # a queue lacks the messages that were acknowledged
+    if state is None or retention.removes_acknowledged(state.config):
+        return False
+    leaves_few = bool(setting.context.complaint.consumer) and setting.number < _FEW_MESSAGES
+    return has_removed(setting) and (is_not_found(setting) or leaves_few)
 
 
 def limits_subjects(setting: Setting) -> bool:
