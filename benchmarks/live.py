@@ -66,6 +66,8 @@ def commands(lab: Lab, folder: Path) -> dict[str, Sequence[str]]:
     nodes = [word for node in lab.nodes for word in ("--node", str(node.directory))]
     found["run with files"] = [*found["run, NATS alone"], *nodes]
     found["why with files"] = [*found["why"], *nodes]
+    user = str(lab.root / "credentials" / "bench00000.creds")
+    found["why --as"] = [*found["why with files"], "--as", user]
     nats = shutil.which("nats")
     if nats is not None:
         access = [nats, "--server", servers, "--creds", credentials]
@@ -94,6 +96,7 @@ def main(rounds: int, accounts: int, streams: int) -> None:
     print_ratio("run / round trip", ratios(run, seconds["round trip"]), most=MAX_RATIO_TO_A_ROUND_TRIP)
     print_ratio("why / run", ratios(seconds["why"], run), most=1.5)
     print_ratio("why / run, with files", ratios(seconds["why with files"], seconds["run with files"]), most=1.5)
+    print_ratio("why --as / run, with files", ratios(seconds["why --as"], seconds["run with files"]), most=1.5)
     if "audit" not in seconds:
         print("  nats audit, nats stream report: no nats command line on the path")
         return
