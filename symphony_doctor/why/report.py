@@ -270,10 +270,10 @@ def _conclusion(result: Result, width: int, *, verbose: bool, is_short: bool = F
     if not verbose and not is_short:
         for other in problems[1:3]:
             page.add((cut(f"Also (-v): {other.title}", page.width), ""))
-    if result.other_problems:
+    if reasons := _reasons_to_run(result):
         # `run` needs the credentials of --as if they were the only access to the servers
         run = doctor_command("run", "--creds", result.user_file) if result.user_file else doctor_command("run")
-        page.wrap([(f"{run} reports {plural(result.other_problems, 'other problem')}.", "yellow")])
+        page.wrap([(f"{run} {', and '.join(reasons)}.", "yellow")])
     if result.answer.failed:
         if result.answer.asks_to_listen:
             _add_next_step(page, result)
@@ -282,6 +282,17 @@ def _conclusion(result: Result, width: int, *, verbose: bool, is_short: bool = F
         _add_hints(page, result)
         page.wrap([(_open_verdict(result.answer, has_possible_cause=bool(problems)), "bold yellow")])
     return page
+
+
+def _reasons_to_run(result: Result) -> list[str]:
+    """Return what `run` would add: the repair of a possible cause, which `why` does not offer, and other problems."""
+    reasons = []
+    first = next(iter(result.report.findings), None)
+    if first and not result.answer.failed and any(remedy.action for remedy in first.finding.remedies[:1]):
+        reasons.append(f"shows the repair of {first.code}")
+    if result.other_problems:
+        reasons.append(f"reports {plural(result.other_problems, 'other problem')}")
+    return reasons
 
 
 def _gains_from_more_nodes(problem: Problem) -> bool:

@@ -64,7 +64,7 @@ def test_fix_is_offered_only_for_a_link_that_fails():
     assert "fix --select AC001" in call("why", "10039", "--bundle", bundle).stdout
     # the same finding is only a possible cause if the account is unknown and the error is another
     screen = call("why", "err_code=10058", "--bundle", bundle, "-v").stdout
-    assert ("AC001" in screen, " fix " in screen) == (True, False)
+    assert ("shows the repair of AC001" in " ".join(screen.split()), " fix " in screen) == (True, False)
 
 
 def test_a_name_that_may_be_on_a_stopped_node_is_not_called_missing():
