@@ -155,7 +155,7 @@ class RequestContext(Struct, frozen=True):
 
     @property
     def is_error_vague(self) -> bool:
-        """Tell whether there is no error, or one that has many causes, such as a timeout or "not found"."""
+        """Tell whether the error is absent, or has many causes, such as a timeout or "not found"."""
         return not self.error.cause or self.error.is_transient or self.error.is_routine
 
     def account_name(self, account: str = "") -> str:

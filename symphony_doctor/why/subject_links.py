@@ -301,8 +301,8 @@ def _receiving_clients(context: RequestContext, hop: Hop) -> Iterator[Note]:
 def _reply_faults(context: RequestContext, hop: Hop, peer: Peer, subscription: Subscription) -> Iterator[Note]:
     """Yield the signs that ``peer``, a subscriber in the account of ``hop``, does not respond.
 
-    They are no permission to reply, or messages received and none sent. They matter only for a request to a service,
-    which is assumed if the complaint has an error and no stream.
+    It may lack the permission to reply, or have received messages and sent none. That matters only for a request to a
+    service, which is assumed if the complaint has an error and no stream.
     """
     if context.complaint.stream or not context.complaint.error:
         return

@@ -229,7 +229,7 @@ def _as_shown(roots: list[ReportedFinding], answer: Answer) -> list[ReportedFind
 
 
 def _without_fix(reported: ReportedFinding) -> ReportedFinding:
-    """Remove the offers of `fix` from a finding whose repair is not known to cure the request."""
+    """Remove the offers of `fix` from a finding whose repair may not cure the request."""
     return reported.with_remedies(replace(remedy, fix_arguments=()) for remedy in reported.finding.remedies)
 
 

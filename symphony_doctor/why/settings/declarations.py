@@ -223,7 +223,7 @@ def _named_fields(context: RequestContext, owners: list[Owner], kind: Kind) -> l
 
 
 def _named_note(context: RequestContext, named: list[Setting], existing: Owner | None) -> Note:
-    """Return the fault that a server refuses some fields of the request. ``existing`` is what it would change."""
+    """Return the fault that a server refuses some fields of the request. ``existing`` is its target."""
     named = named[:_MAX_NAMED_FIELDS]
     first = named[0]
     is_header = first.owner.kind is Kind.HEADERS

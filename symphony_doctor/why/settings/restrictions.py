@@ -213,7 +213,7 @@ def _cause(setting: Setting, settings: list[Setting], alternatives: list[Setting
 
 
 def _with_alike_servers(setting: Setting, settings: list[Setting]) -> Setting:
-    """Return the setting of a server as one of each server, if all have it and its usage does not tell them apart."""
+    """Return the setting of a server as one of each server, if all have it and its usage is not measured."""
     alike = [other for other in settings if other.field is setting.field and other.value == setting.value]
     is_of_all = setting.owner.kind is Kind.SERVER and len(alike) == len(setting.context.cluster.nodes) > 1
     if not is_of_all or setting.field.usage:
