@@ -32,8 +32,10 @@ def test_from_the_complaint_to_the_repair(tmp_path, documented: Documented):
         assert "No cause found" in (blind := typed(subject)).out
         assert follow(blind).status == 0
         assert "No client or stream subscribes to orders.new" in typed(subject).out
-        assert "partly seen; KV_ext_jobs has 5 messages" in typed(bucket).out
-        assert "✓ stream" in typed(f"{bucket} --ssh --timeout 15s").out
+        assert "· stream     KV_ext_jobs has 5 messages" in typed(bucket).out
+        for more, lacks_evidence in (("", True), ("--ssh --timeout 15s", False)):
+            stream_link = typed(f"{bucket} -v {more}").out.partition(" stream  ")[2].partition(" client  ")[0]
+            assert ("skipped" in stream_link) == lacks_evidence, stream_link
         node1.write("/run/api-key.creds", lab.credentials_of("alice").read_text())
         listened = typed(listen.replace("api-key", "/run/api-key").replace("30s", "1s"))
         assert "in 1 s: no API error was reported" in listened.out
