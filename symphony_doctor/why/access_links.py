@@ -125,12 +125,11 @@ def login_link(context: RequestContext) -> Iterator[Note]:
         yield Note(f"the client ports respond at {first_few(filter(None, addresses), 3)}")
     for node, attempt in live.logins.items():
         yield from _judge_own_login(context, node, attempt)
+    # with a user of --as, the doctor's own login decides, so a past refusal is only a possible cause
+    is_of_unknown_user = context.error.first_link == "login" and not live.user
     for node, peer, user in recently_disconnected(context):
         if peer.is_refused and user:
-            # with a user of --as, the doctor's own login decides, so a past refusal is only a possible cause
-            is_sure = context.error.first_link == "login" and not live.user
-            yield _refused(context, user, node, f"The server refused {peer.label}.", is_sure=is_sure)
-    is_of_unknown_user = context.error.first_link == "login" and not live.user
+            yield _refused(context, user, node, f"The server refused {peer.label}.", is_sure=is_of_unknown_user)
     for node, peer, fault in refused_invalid_jwts(context):
         title = f"The user JWT of {peer.label} is not valid"
         yield failed(title, "Reissue the user", f"{capitalised(fault)}.", node, is_sure=is_of_unknown_user)

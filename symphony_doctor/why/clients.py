@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from enum import Enum, auto
@@ -53,6 +54,7 @@ def known_users(context: RequestContext) -> list[KnownUser]:
     for hop in live.hops:
         subscriber_jwts.update(peer.jwt for _, peer in clients_in(hop.clients))
     latest = _latest_connections(context)
+    users_by_account = Counter(account_of(jwt) for _, jwt in latest)
     users = []
     if live.user is not None:
         peers = [peer for peer, jwt in latest if jwt.subject == live.user.subject]
@@ -62,7 +64,7 @@ def known_users(context: RequestContext) -> list[KnownUser]:
         is_replaced_by_given = live.user is not None and account_of(jwt) == account
         if is_replaced_by_given and (not is_subscriber or jwt == live.user):
             continue
-        is_alone = sum(1 for _, other in latest if account_of(other) == account_of(jwt)) == 1
+        is_alone = users_by_account[account_of(jwt)] == 1
         is_likely = is_subscriber or is_alone or was_ended_for_fault(peer)
         involvement = Involvement.LIKELY if is_likely else Involvement.UNKNOWN
         users.append(KnownUser(jwt, account_of(jwt), involvement, peer, is_subscriber))

@@ -106,7 +106,7 @@ def _has_given_up(context: RequestContext) -> bool:
 
     Such messages still count as redelivered, but no longer as unacknowledged.
     """
-    return any(consumer.num_redelivered > consumer.num_ack_pending for consumer in items_of(consumers_of(context)))
+    return any(consumer.has_given_up for consumer in items_of(consumers_of(context)))
 
 
 def _full_subjects(state: StreamState, contents: Contents, *, is_refused: bool) -> Iterator[Note]:

@@ -35,6 +35,7 @@ from symphony_doctor.sources.nats.own_users import LIFETIME, READ_SUBJECTS, USER
 from symphony_doctor.sources.request import Request
 from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.library_read import send_reads
+from symphony_doctor.why.operations import ACCOUNT_INFO, NOT_ENABLED_FOR_ACCOUNT
 from symphony_doctor.why.paths import import_targets, mapped_subjects, origins_of
 from symphony_doctor.why.responses import (
     CLIENT,
@@ -58,8 +59,6 @@ from symphony_doctor.why.users import permissions_in, rights_of, user_in
 T = TypeVar("T")
 
 NO_USER: Final = Missing.of(Reason.NOT_GIVEN, detail="credentials of the user; use --as CREDS")
-_ACCOUNT_INFO: Final = "$JS.API.INFO"
-_NOT_ENABLED_FOR_ACCOUNT: Final = 10039
 _LOADING: Final = 1.0
 """Seconds in which a server loads an account."""
 _MAX_HOPS = 8
@@ -125,7 +124,7 @@ class Inquiry:
         await self._read_exporters(complaint)
 
         consumer_list_subject = f"$JS.API.CONSUMER.LIST.{complaint.stream}"
-        publish_permissions = [_ACCOUNT_INFO]
+        publish_permissions = [ACCOUNT_INFO]
         if complaint.stream:
             publish_permissions += (consumer_list_subject, f"$JS.API.CONSUMER.INFO.{complaint.stream}.*")
         if is_traceable:
@@ -508,15 +507,15 @@ async def _call(client: Client, subject: str, /, **options: object) -> Evidence[
 async def _read_usage(client: Client) -> Evidence[AccountUsage]:
     """Request the JetStream usage and limits of a client's account."""
     try:
-        reply = await client.request(_ACCOUNT_INFO)
+        reply = await client.request(ACCOUNT_INFO)
         usage = parsed(reply.data, AccountUsage)
     except StepError as error:
         return error.failure
-    if usage is not None and usage.error.get("err_code") == _NOT_ENABLED_FOR_ACCOUNT:
-        return Missing.of(Reason.ACCOUNT_LIMIT, _ACCOUNT_INFO, "JetStream is not enabled")
+    if usage is not None and usage.error.get("err_code") == NOT_ENABLED_FOR_ACCOUNT:
+        return Missing.of(Reason.ACCOUNT_LIMIT, ACCOUNT_INFO, "JetStream is not enabled")
     if usage is None or usage.error:
-        return Missing.of(Reason.UNEXPECTED_RESPONSE, _ACCOUNT_INFO, "no limits")
-    return Seen(usage, _ACCOUNT_INFO)
+        return Missing.of(Reason.UNEXPECTED_RESPONSE, ACCOUNT_INFO, "no limits")
+    return Seen(usage, ACCOUNT_INFO)
 
 
 async def _trace(client: Client, subject: str) -> Evidence[list[Event]]:

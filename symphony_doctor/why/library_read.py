@@ -17,12 +17,12 @@ from symphony_doctor.probe.client import NO_RESPONDERS, Client, Message, StepErr
 from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.context import Note, RequestContext, failed, possible, unchecked
 from symphony_doctor.why.history import recent_changes
-from symphony_doctor.why.operations import NO_MESSAGE, is_read_api, library_reads
-from symphony_doctor.why.responses import LiveEvidence, Read, parsed
+from symphony_doctor.why.operations import NO_CONSUMER, NO_MESSAGE, NO_STREAM, is_read_api, library_reads
+from symphony_doctor.why.responses import LiveEvidence, Read, api_error_text, parsed
 
 DOMAIN_FIX: Final = "Check that a server has this jetstream.domain, or remove the domain from the client"
 
-_NOT_FOUND_CODES: Final = frozenset({10014, NO_MESSAGE, 10059})
+_NOT_FOUND_CODES: Final = frozenset({NO_CONSUMER, NO_MESSAGE, NO_STREAM})
 _NOT_FOUND_STATUS: Final = 404
 
 
@@ -93,7 +93,7 @@ def _read_of(subject: str, reply: Message) -> Read:
     response = parsed(reply.data, _Response) or _Response()
     if error := response.error:
         is_not_found = error.get("err_code") in _NOT_FOUND_CODES
-        text = f"{error.get('description')} ({error.get('err_code')})"
+        text = api_error_text(error)
         return Read(subject, text, is_refused=not is_not_found, is_not_found=is_not_found)
     if response.message is not None:
         return Read(subject, f"the message with sequence {response.message.seq}")

@@ -13,8 +13,13 @@ from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.entry_names import is_valid_key, subject_of
 
+ACCOUNT_INFO: Final = "$JS.API.INFO"
+
+# error codes of the JetStream API
+NO_CONSUMER: Final = 10014
 NO_MESSAGE: Final = 10037
-"""The code of the known error "key not found"."""
+NOT_ENABLED_FOR_ACCOUNT: Final = 10039
+NO_STREAM: Final = 10059
 
 _READ_API: Final = (
     r"\$JS\.API\.(INFO|STREAM\.(NAMES|LIST|INFO\.[^.]+)|CONSUMER\.((NAMES|LIST)\.[^.]+|INFO\.[^.]+\.[^.]+)"

@@ -203,6 +203,7 @@ def _logged_violations(context: RequestContext) -> Iterator[Note]:
     account_clients = context.client_names(of_user=False)
     is_permission_error = context.error.links == ("permission",)
     has_subscriber = bool(live.hops and subscriptions_in(live.hops[-1].subscriptions))
+    candidates = known_users(context)
     for node, event in denials:
         verb, _, subject = event.about.partition(" to ")
         if event.peer == OWN_NAME or not _is_denial_of_request(context, verb, subject):
@@ -216,7 +217,7 @@ def _logged_violations(context: RequestContext) -> Iterator[Note]:
             if queue := re.search(r', Queue: \\?"([^"\\]*)', event.text):
                 title += f" in queue group {queue[1]}"
             fix = _permission_fix(verb, subject)
-            users = (user.jwt for user in known_users(context) if _is_client(user, {event.peer}))
+            users = (user.jwt for user in candidates if _is_client(user, {event.peer}))
             settings = filter(None, (denying_setting(context, user, verb, subject) for user in users))
             detail = f"The server has logged it. {next(settings, '')}".strip()
             yield failed(title, fix, detail, node, is_sure=is_involved or is_permission_error)

@@ -18,6 +18,7 @@ from msgspec import Struct
 
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.probe.client import NO_RESPONDERS, Client, Message, StepError
+from symphony_doctor.why.operations import NO_CONSUMER, NO_STREAM
 from symphony_doctor.why.pull_rules import pull_in, refusal_of
 from symphony_doctor.why.responses import ConsumerState, Event, Listened, PullRefusal, WatchedConsumer, parsed
 
@@ -28,8 +29,7 @@ _MAX_PULLS: Final = 1000
 """A server delays the publishers of a subscriber that is far behind. So many pulls fit into every buffer."""
 _CHECK_INTERVAL_SECONDS = 0.5
 _LEADER_TIMEOUT_SECONDS = 1.0
-_NOT_FOUND: Final = frozenset({10014, 10059})
-"""The error codes for a missing consumer and a missing stream."""
+_NOT_FOUND: Final = frozenset({NO_CONSUMER, NO_STREAM})
 _SHORTEST_ACK_BYTES: Final = len("$JS.ACK...1.1.1.1700000000000000000.0")
 """The reply subject of a message without the two names. It counts for max_bytes."""
 _NO_REPLY: Final = PullRefusal("reply", "they have no reply subject", "Let the client send each pull as a request")

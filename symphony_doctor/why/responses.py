@@ -142,6 +142,11 @@ class ConsumerState(Struct, frozen=True):
             return [subject]
         return self.config.get("filter_subjects") or [">"]
 
+    @property
+    def has_given_up(self) -> bool:
+        """Tell whether messages have reached max_deliver. They count as redelivered, but not as unacknowledged."""
+        return self.num_redelivered > self.num_ack_pending
+
 
 class AccountLimits(Struct, frozen=True):
     """The bytes, streams and consumers that an account may have; -1 without a limit."""
@@ -344,6 +349,11 @@ class LiveEvidence(Struct):
     warnings: dict[str, list[str]] = {}
     """the recent warnings and errors in the log of each node, masked"""
 
+    @property
+    def has_logged_in(self) -> bool:
+        """Tell whether the doctor has logged in to the account on any node."""
+        return any(login.is_passed for login in self.logins.values())
+
     def declared(self, account: str) -> AccountState | None:
         """Return the imports, exports and mappings in the JWT of an account; ``None`` if they are unknown."""
         with suppress(KeyError, ValidationError):
@@ -394,3 +404,8 @@ def parsed(text: str | bytes, kind: type[T]) -> T | None:
     with suppress(*NOT_JSON):
         return json.decode(text, type=kind)
     return None
+
+
+def api_error_text(error: dict[str, Any]) -> str:
+    """Return the description of a JetStream API error, with its code."""
+    return f"{error.get('description')} ({error.get('err_code')})"

@@ -18,6 +18,7 @@ from symphony_doctor.formats.nats.buckets import Bucket
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.probe.client import NO_RESPONDERS, Client, Message, StepError
 from symphony_doctor.sources.nats.monitoring import Time
+from symphony_doctor.why.operations import NO_MESSAGE, NO_STREAM
 from symphony_doctor.why.responder import TraceReport, is_whole_trace, responder_in
 from symphony_doctor.why.responses import parsed
 from symphony_doctor.why.stored import DirectRead, ObjectDescription, Operation, Revision, SourcePosition, StreamInfo
@@ -28,8 +29,6 @@ READ_REQUESTS: Final = ("$JS.API.STREAM.INFO.*", "$JS.API.STREAM.MSG.GET.*", "$J
 MAX_SUBJECTS: Final = 20_000
 """The most subjects that are listed. A server collects and sorts all subjects for each page, and blocks writes."""
 
-_NO_MESSAGE = 10037
-_NO_STREAM = 10059
 _NOT_FOUND = 404
 _MAX_SUBJECT_BYTES: Final = 2048
 """Bytes that are safe in a protocol line. A server closes the connection at 4 KB."""
@@ -178,7 +177,7 @@ class StreamReader:
         response = parsed(reply.data, _ApiResponse) or _ApiResponse()
         if response.message is not None:
             return Seen(_revision(response.message), request)
-        if response.error is not None and response.error.err_code == _NO_MESSAGE:
+        if response.error is not None and response.error.err_code == NO_MESSAGE:
             return Seen(None, request)
         return self._refusal(request, reply)
 
@@ -193,7 +192,7 @@ class StreamReader:
         """Return why a reply has no result: the stream does not exist, or the response is unexpected."""
         response = parsed(reply.data, _ApiResponse) or _ApiResponse()
         error = response.error
-        if error is not None and error.err_code == _NO_STREAM:
+        if error is not None and error.err_code == NO_STREAM:
             return Missing.of(Reason.NOT_FOUND, f"stream {self.stream}")
         return _unexpected(request, reply, error.description if error else "")
 

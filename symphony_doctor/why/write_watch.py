@@ -19,8 +19,17 @@ from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.subjects import selects_all
 from symphony_doctor.probe.client import Client, Message, StepError
 from symphony_doctor.why.complaint import Complaint
-from symphony_doctor.why.operations import written_subjects
-from symphony_doctor.why.responses import DUPLICATE, STORED, AccountUsage, Event, Listened, Write, parsed
+from symphony_doctor.why.operations import ACCOUNT_INFO, written_subjects
+from symphony_doctor.why.responses import (
+    DUPLICATE,
+    STORED,
+    AccountUsage,
+    Event,
+    Listened,
+    Write,
+    api_error_text,
+    parsed,
+)
 from symphony_doctor.why.stream_reader import headers_in
 
 _T = TypeVar("_T")
@@ -28,7 +37,6 @@ _T = TypeVar("_T")
 INBOXES: Final = "_INBOX.*.*"
 """The subjects on which the libraries expect the responses to their requests."""
 
-_ACCOUNT_INFO: Final = "$JS.API.INFO"
 _CHECK_INTERVAL_SECONDS: Final = 0.5
 _LEADER_TIMEOUT_SECONDS: Final = 1.0
 _MESSAGES_PER_CHECK: Final = 16
@@ -54,7 +62,7 @@ class _Acknowledgement(Struct, frozen=True):
 
 def needed_subjects(stream: str) -> tuple[str, ...]:
     """Return the subjects of the requests that watching the writes needs. None of them changes anything."""
-    return f"$JS.API.STREAM.INFO.{stream}", _ACCOUNT_INFO
+    return f"$JS.API.STREAM.INFO.{stream}", ACCOUNT_INFO
 
 
 class WriteWatch:
@@ -121,7 +129,7 @@ class WriteWatch:
         subjects = [subject for subject in self._subjects(info) if self._client.permissions.subscribe.permits(subject)]
         if not subjects:
             return False
-        usage = None if self._may_have_consumers else await self._ask(_ACCOUNT_INFO, AccountUsage)
+        usage = None if self._may_have_consumers else await self._ask(ACCOUNT_INFO, AccountUsage)
         tiers = usage.tiers.values() if usage else ()
         if usage is None or usage.error or usage.consumers or any(tier.consumers for tier in tiers):
             self._may_have_consumers = True
@@ -169,7 +177,7 @@ class WriteWatch:
         elif acknowledgement := parsed(message.data, _Acknowledgement):
             error = acknowledgement.error
             outcome = DUPLICATE if acknowledgement.duplicate else STORED
-            refusal = f"{error.get('description')} ({error.get('err_code')})"[:200]
+            refusal = api_error_text(error)[:200]
             self._responses[message.subject] = refusal if error else outcome
 
 

@@ -290,7 +290,7 @@ def _next_step(
         return "To see more, get access to the system account, and ask again", context.report.credentials_command
     why = _why_arguments(given, user)
     has_listened = context.live.advisories is not None
-    can_log_in = any(login.is_passed for login in context.live.logins.values())
+    can_log_in = context.live.has_logged_in
     # the system account sees the declarations of all accounts
     sees_declarations = bool(context.complaint.stream and answered(context.live.closed))
     if (can_log_in or sees_declarations) and not has_listened:

@@ -144,7 +144,7 @@ def _causes_of_symptom(
 def _has_only_admitted(setting: Setting) -> bool:
     """Tell whether a restriction of logins has admitted the doctor, and was not seen to refuse the user."""
     peer = setting.owner.peer
-    has_logged_in = any(login.is_passed for login in setting.context.live.logins.values())
+    has_logged_in = setting.context.live.has_logged_in
     return setting.field.depends_on_connection and has_logged_in and not (peer and peer.is_refused)
 
 

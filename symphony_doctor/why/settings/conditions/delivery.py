@@ -204,7 +204,7 @@ def redeliveries(setting: Setting) -> str:
 def has_given_up(setting: Setting) -> bool:
     """Hold if a consumer has used up the deliveries of a message. That counts as redelivered, but not as pending."""
     consumer = setting.owner.consumer
-    return consumer is not None and consumer.num_redelivered > consumer.num_ack_pending
+    return consumer is not None and consumer.has_given_up
 
 
 def is_consumer_missing(setting: Setting) -> bool:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Final
 
 from symphony_doctor.model import retention
 from symphony_doctor.model.evidence import Seen
@@ -15,9 +14,8 @@ from symphony_doctor.model.words import first_few
 from symphony_doctor.why.consumers import consumers_of
 from symphony_doctor.why.existence import gaps_in_streams
 from symphony_doctor.why.listened import declaration_in
+from symphony_doctor.why.operations import NOT_ENABLED_FOR_ACCOUNT
 from symphony_doctor.why.settings.model import Setting
-
-_NOT_ENABLED: Final = 10039
 
 
 def _streams_of_limit(setting: Setting) -> list[Stream]:
@@ -109,7 +107,7 @@ def is_storage_in_question(setting: Setting) -> bool:
 def disables_jetstream(setting: Setting) -> bool:
     """Hold unless the error is that JetStream is not enabled, while the account has the other kind of storage."""
     has_storage = setting.owner.get("disk_storage") or setting.owner.get("mem_storage")
-    return not (has_storage and _NOT_ENABLED in setting.context.error.codes)
+    return not (has_storage and NOT_ENABLED_FOR_ACCOUNT in setting.context.error.codes)
 
 
 def lacks_storage_of_stream(setting: Setting) -> bool:

@@ -27,13 +27,13 @@ def excludes_plain_clients(setting: Setting) -> bool:
     """Hold for connection types without STANDARD, or if the user's latest login was refused all the same."""
     peer = setting.owner.peer
     is_refused = peer is not None and peer.is_refused and setting.context.live.user is not None
-    has_logged_in = any(login.is_passed for login in setting.context.live.logins.values())
+    has_logged_in = setting.context.live.has_logged_in
     return "STANDARD" not in str(setting.value).upper() or (is_refused and has_logged_in)
 
 
 def has_not_logged_in(setting: Setting) -> bool:
     """Hold unless the doctor could log in to the account."""
-    return not any(login.is_passed for login in setting.context.live.logins.values())
+    return not setting.context.live.has_logged_in
 
 
 def has_responses(setting: Setting) -> bool:
