@@ -101,14 +101,14 @@ def _missing_permission(context: RequestContext, user: Jwt, needed: _NeededPermi
 
 
 def _origin_of_subject(context: RequestContext, user: Jwt, needed: _NeededPermission) -> str:
-    """Describe what has led the client to a denied subject, if that may be the mistake and not the permission."""
+    """Explain why a client may use a denied subject by mistake. Return an empty text if nothing suggests it."""
     complaint = context.complaint
     # a library subscribes to PREFIX.ID or PREFIX.ID.* for its replies
     is_inbox = needed.verb == "subscribe" and re.search(r"\.[A-Za-z0-9]{22}(\.\*)?$", needed.subject)
     if is_inbox and not needed.subject.upper().startswith("_INBOX."):
         return "It has the form of an inbox, as of a client with another inbox_prefix."
     if domain := re.match(r"(?i)\$JS\.([^.]+)\.API\.", needed.subject):
-        return f"The client sends it because it has the JetStream domain {domain[1]}."
+        return f"A client uses this subject if its JetStream domain is {domain[1]}."
     from_leader = f"$JS.API.STREAM.MSG.GET.{complaint.stream}"
     direct = ".".join((f"$JS.API.DIRECT.GET.{complaint.stream}", *written_subjects(complaint)[:1]))
     for denied, other, value in ((from_leader, direct, "false"), (direct, from_leader, "true")):

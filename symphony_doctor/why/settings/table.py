@@ -1048,7 +1048,7 @@ _HEADERS: Final = (
     _header(
         "Nats-Expected-Last-Subject-Sequence",
         r"wrong last sequence|\b(10071|10164)\b",
-        "It must be the sequence of the last message on the subject, or 0 if there is no such message.",
+        "It must match the subject's last sequence number. Use 0 for a subject without messages.",
     ),
     _header(
         "Nats-Expected-Last-Sequence",
