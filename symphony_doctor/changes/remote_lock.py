@@ -48,7 +48,11 @@ async def _hold_lock(shell: NodeShell) -> AsyncIterator[None]:
     path = f"{shell.working_directory}/{NAME}"
     # the id distinguishes this lock from a later one, and shows a doctor on that host that its holder is remote
     content = json.dumps({**holder(), "id": secrets.token_hex(8)})
-    async with shell.started(script("hold_lock"), path, content) as process:
+    async with contextlib.AsyncExitStack() as stack:
+        try:
+            process = await stack.enter_async_context(shell.started(script("hold_lock"), path, content))
+        except NodeFailed:
+            raise UsageError(f"cannot lock {shell.place.place}: the host does not respond") from None
         reader = process.stdout
         writer = process.stdin
         if reader is None or writer is None:

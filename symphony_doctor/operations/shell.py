@@ -31,7 +31,7 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.container_host import ContainerHost, harmless_line
 from symphony_doctor.sources.remote.host import SshHost
 from symphony_doctor.sources.remote.remote_sudo import remote_command, remote_input, sudo_obstacle, unlock_sudo
-from symphony_doctor.sources.remote.ssh_client import choose_login, ssh_command, ssh_environment
+from symphony_doctor.sources.remote.ssh_client import log_in, ssh_command, ssh_environment
 from symphony_doctor.sources.sudo_password import requires_password
 from symphony_doctor.steps.containers import (
     fails_to_start,
@@ -376,11 +376,12 @@ class NodeShell(Struct, frozen=True):
             yield process
 
     async def _log_in(self) -> Mapping[str, str]:
-        """Prepare SSH and sudo for the node's host, and return the environment for ``command``."""
+        """Prepare SSH and sudo, and return the environment for ``command``. Raises ``NodeFailed``."""
         host = self.place.host
         if not isinstance(host, SshHost):
             return self.environment
-        await choose_login(host, self.environment)
+        if failure := await log_in(host, self.environment):
+            raise self.failure("cannot connect", failure.errors, failure.status)
         await unlock_sudo((host,), self.environment)
         return ssh_environment(host, self.environment)
 

@@ -101,8 +101,7 @@ def test_a_host_that_cannot_be_read_changes_nothing(lab: HostLab, obstacle: str)
         lab[node].sh(OBSTACLES[obstacle])
     with counting_logins(lab, "node2") as logins:
         assert_as_without_ssh(operator, at_terminal(operator))
-        # under sudo, one login finds out whose key works
-        assert logins() == (2 if "sudo" in obstacle else 1)
+        assert logins() == 1
 
 
 def test_a_host_that_drops_packets_leaves_the_other_one_to_read(lab: HostLab) -> None:

@@ -1,4 +1,4 @@
-"""Why a forwarded connection failed. A control master reports that only in its log."""
+"""Why a login or a forwarded connection failed. A control master reports that only in its log."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import errno
 import os
 import re
 import socket
+from collections import deque
 from typing import Final
 
 from symphony_doctor.errors import NotForwardedError
@@ -15,6 +16,11 @@ from symphony_doctor.sources.remote.container_host import harmless_line
 _REQUESTED: Final = re.compile(r"channel_connect_stdio_fwd:? (.+):(\d+)$")
 _CREATED: Final = re.compile(r"channel (\d+): new .*stdio-forward")
 _FAILED: Final = re.compile(r"channel (\d+): open failed: (.*)")
+
+_BELOW_ERRORS: Final = ("debug1:", "OpenSSH_", "Warning: Permanently added")
+"""The beginnings of the usual lines that ssh omits at ``LogLevel=ERROR``."""
+
+_MAX_MESSAGES: Final = 40
 
 # the words of glibc, musl and BSD
 _ERROR_NUMBERS: Final = {
@@ -36,6 +42,12 @@ class ForwardingLog:
         self._requested = ("", 0)
         self._address_of_channel: dict[str, tuple[str, int]] = {}
         self._failures: dict[tuple[str, int], str] = {}
+        self._messages = deque[str](maxlen=_MAX_MESSAGES)
+
+    @property
+    def messages(self) -> str:
+        """Return the last errors and warnings."""
+        return "\n".join(self._messages)
 
     def feed(self, output: bytes) -> None:
         """Read more of the log."""
@@ -59,6 +71,8 @@ class ForwardingLog:
         return NotForwardedError(f"sshd cannot forward ({harmless_line(message)})")
 
     def _read_line(self, line: str) -> None:
+        if not line.startswith(_BELOW_ERRORS):
+            self._messages.append(line)
         if requested := _REQUESTED.search(line):
             self._requested = (requested[1], int(requested[2]))
         elif created := _CREATED.search(line):

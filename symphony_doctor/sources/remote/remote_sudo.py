@@ -20,7 +20,7 @@ from symphony_doctor.sources.remote.script_input import READ_SCRIPT, script_line
 from symphony_doctor.sources.remote.ssh_client import (
     CONNECT_SECONDS,
     SSH_FAILED,
-    choose_login,
+    log_in,
     ssh_command,
     ssh_environment,
 )
@@ -135,7 +135,8 @@ async def _needs_password(host: SshHost, environment: Mapping[str, str], seconds
     """Try sudo without a password. Return false if that works, or fails for another reason."""
     try:
         async with asyncio.timeout(seconds):
-            await choose_login(host, environment, seconds)
+            if await log_in(host, environment, seconds):
+                return False
             trial = f"exec env LC_ALL=C sh -c {shlex.quote(_UNLESS_ROOT)} sh {_NOTHING}"
             words = ssh_command(host, environment, trial, connect_seconds=seconds)
             async with child_process(words, ssh_environment(host, environment), stderr=subprocess.PIPE) as process:

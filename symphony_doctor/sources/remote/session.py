@@ -30,7 +30,7 @@ from symphony_doctor.sources.remote.remote_sudo import (
 )
 from symphony_doctor.sources.remote.script import GREETING, PROGRESS, WATCH, script
 from symphony_doctor.sources.remote.script_input import READ_SCRIPT, script_lines
-from symphony_doctor.sources.remote.ssh_client import choose_login, ssh_command, ssh_environment
+from symphony_doctor.sources.remote.ssh_client import log_in, ssh_command, ssh_environment
 
 
 def connection_failure(host: RemoteHost, where: str, printed: bytes, status: int | None) -> Missing:
@@ -243,8 +243,8 @@ class RemoteSession:
             await self._start(words, child_environment(self.environment))
             self._send(script_lines(reading_script))
             return
-        if not await choose_login(host, self.environment, deadline.remaining) and host.is_unasked:
-            raise UnreachedError(Missing.of(Reason.NO_CONNECTION, self.where, "the SSH login failed"))
+        if failure := await log_in(host, self.environment, deadline.remaining):
+            raise UnreachedError(connection_failure(host, self.where, failure.errors, failure.status))
         # each of these steps can be a login of its own
         if deadline.remaining:
             deadline.note_progress()

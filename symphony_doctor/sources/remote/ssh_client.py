@@ -1,7 +1,7 @@
 """How the doctor starts the OpenSSH client: its words, its environment and the user that it runs as.
 
-Await ``choose_login`` once before the other functions are used for a host. Under sudo, it decides whether ssh runs as
-root or as the caller of sudo.
+Await ``log_in`` before the other functions are used for a host. It opens the one connection that all sessions and
+tunnels of a command share. Under sudo, it also decides whether ssh runs as root or as the caller of sudo.
 """
 
 from __future__ import annotations
@@ -15,10 +15,12 @@ import shutil
 from asyncio.subprocess import PIPE
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from symphony_doctor.sources.child_environment import child_environment
 from symphony_doctor.sources.child_start import child_process
+from symphony_doctor.sources.connecting import current_masters
+from symphony_doctor.sources.remote.control_master import ControlMaster
 from symphony_doctor.sources.remote.host import SshHost
 from symphony_doctor.sources.sudo_caller import SudoCaller, is_started_by_sudo, sudo_caller, sudo_process
 
@@ -57,36 +59,144 @@ _chosen_users: dict[str, SudoCaller | None] = {}
 """The user that ssh runs as, by the URL of a host. ``None`` is the doctor's own user."""
 
 
-async def choose_login(host: SshHost, environment: Mapping[str, str], seconds: float = CONNECT_SECONDS) -> bool:
-    """Under sudo, find out whether root or the caller of sudo can log in on ``host``. The result is kept.
+class FailedLogin(NamedTuple):
+    """The error output and the exit status of an ssh that could not log in."""
 
-    Return false if this call has tried to log in, and failed.
+    errors: bytes
+    status: int | None = SSH_FAILED
+
+    @property
+    def is_rejection(self) -> bool:
+        """Tell whether the host has rejected the user, or ssh the key of the host."""
+        return any(words in self.errors.lower() for words in _REJECTED)
+
+
+_TIMED_OUT: Final = FailedLogin(b"Connection timed out", status=None)
+
+
+async def log_in(host: SshHost, environment: Mapping[str, str], seconds: float = CONNECT_SECONDS) -> FailedLogin | None:
+    """Open the shared connection to a host, unless it is open. Return the failure if a login was tried in vain.
+
+    Under sudo, the first call finds out whether root or the caller of sudo can log in.
     """
     caller = sudo_caller(environment)
-    if caller is None or host.url in _chosen_users:
-        return True
     try:
         async with asyncio.timeout(seconds):
-            # a login as root that cannot succeed would only alarm those who read the host's log
-            users: tuple[SudoCaller | None, ...] = (None, caller)
-            if not await _root_has_key(host, environment):
-                users = (caller,) if host.is_unasked else (caller, None)
-            errors = b""
-            for user in users:
-                words = _words(user, host, environment, "exit 0", (), seconds)
-                status, _, printed = await _run(words, _environment(user, environment))
-                if status != SSH_FAILED:
-                    _chosen_users[host.url] = user
-                    return True
-                errors += printed.lower()
-                if host.is_unasked and not any(words in errors for words in _REJECTED):
-                    break
-    except (OSError, TimeoutError):
-        return False
-    # a host that is down gets another try, but repeated failed logins can get this machine banned
-    if any(words in errors for words in _REJECTED):
-        _chosen_users[host.url] = _user_of(host, environment)
-    return False
+            if caller is not None and host.url not in _chosen_users:
+                return await _choose_user(host, environment, caller, seconds)
+            master = await _open_shared_connection(_user_of(host, environment), host, environment, seconds)
+    except TimeoutError:
+        return _TIMED_OUT
+    except OSError:
+        return None  # the session reports why ssh cannot run
+    return None if master is None else _failure_of(master)
+
+
+async def _choose_user(
+    host: SshHost, environment: Mapping[str, str], caller: SudoCaller, seconds: float
+) -> FailedLogin | None:
+    """Log in as root or as the ``caller`` of sudo, and remember which of them works."""
+    # a login as root that cannot succeed would only alarm those who read the host's log
+    users: tuple[SudoCaller | None, ...] = (None, caller)
+    if not await _root_has_key(host, environment):
+        users = (caller,) if host.is_unasked else (caller, None)
+    failures: dict[SudoCaller | None, FailedLogin] = {}
+    for user in users:
+        failure = await _try_login(user, host, environment, seconds)
+        if failure is None:
+            _chosen_users[host.url] = user
+            return None
+        failures[user] = failure
+        if host.is_unasked and not failure.is_rejection:
+            break
+    shell_owner = _user_of(host, environment)
+    # a host that is down gets another choice, but repeated failed logins can get this machine banned
+    if any(failure.is_rejection for failure in failures.values()):
+        _chosen_users[host.url] = shell_owner
+    return failures.get(shell_owner) or failures[users[0]]
+
+
+async def _try_login(
+    user: SudoCaller | None, host: SshHost, environment: Mapping[str, str], seconds: float
+) -> FailedLogin | None:
+    """Log in as a user, with the shared connection if there can be one."""
+    if master := await _open_shared_connection(user, host, environment, seconds):
+        return _failure_of(master)
+    command = _words(user, host, environment, "exit 0", (), seconds)
+    status, _, errors = await _run(command, _environment(user, environment))
+    return FailedLogin(errors) if status == SSH_FAILED else None
+
+
+async def _open_shared_connection(
+    user: SudoCaller | None, host: SshHost, environment: Mapping[str, str], seconds: float
+) -> ControlMaster | None:
+    """Return the command's control master for a host, after its login has worked or failed.
+
+    Return ``None`` if the sessions connect by themselves: outside a command, without room for a socket, or because
+    the user has a control master already. That one may have needed a password or a second factor.
+    """
+    masters = current_masters()
+    if masters is None:
+        return None
+    key = _connection_key(user, host)
+    if key not in masters and await _has_master_of_user(user, host, environment):
+        return None
+    master = masters.get(key)
+    if master is None or not master.is_running:
+        if master is not None:
+            master.stop()
+        try:
+            master = masters[key] = _start_master(user, host, environment, seconds)
+        except OSError:
+            return None
+    await master.wait_for_login()
+    return master
+
+
+def _failure_of(master: ControlMaster) -> FailedLogin | None:
+    """Return why a master could not log in. One that has ended for another reason leaves the report to the session."""
+    if master.has_timed_out:
+        return _TIMED_OUT
+    if master.status == SSH_FAILED and not master.has_logged_in:
+        return FailedLogin(master.messages)
+    return None
+
+
+async def _has_master_of_user(user: SudoCaller | None, host: SshHost, environment: Mapping[str, str]) -> bool:
+    """Tell whether a control master runs at the ``ControlPath`` of the user's ssh_config."""
+    command = _words(user, host, environment, None, ("-O", "check"), CONNECT_SECONDS)
+    _, _, errors = await _run(command, _environment(user, environment))
+    return b"Master running" in errors
+
+
+def _connection_key(user: SudoCaller | None, host: SshHost) -> tuple[str, ...]:
+    """Return a key that is equal for all sessions that can share a login."""
+    return ("" if user is None else user.name, host.destination, *host.options)
+
+
+def _shared_master(user: SudoCaller | None, host: SshHost) -> ControlMaster | None:
+    master = (current_masters() or {}).get(_connection_key(user, host))
+    return master if master is not None and master.has_logged_in and master.is_running else None
+
+
+def shared_master(host: SshHost, environment: Mapping[str, str]) -> ControlMaster | None:
+    """Return the command's open connection to a host, if it has one."""
+    return _shared_master(_user_of(host, environment), host)
+
+
+def start_master(host: SshHost, environment: Mapping[str, str], seconds: float) -> ControlMaster:
+    """Begin a separate login, which the caller must stop. Raises ``OSError``."""
+    return _start_master(_user_of(host, environment), host, environment, seconds)
+
+
+def _start_master(
+    user: SudoCaller | None, host: SshHost, environment: Mapping[str, str], seconds: float
+) -> ControlMaster:
+    def command(remote_command: str, options: Sequence[str]) -> tuple[str, ...]:
+        return _words(user, host, environment, remote_command, options, seconds)
+
+    owner = None if user is None else (user.uid, user.gid)
+    return ControlMaster(command, _environment(user, environment), owner, seconds)
 
 
 def ssh_command(
@@ -101,7 +211,10 @@ def ssh_command(
 
     ``options`` come before the defaults and so override them: ssh takes the first value of an option.
     """
-    return _words(_user_of(host, environment), host, environment, remote_command, options, connect_seconds)
+    user = _user_of(host, environment)
+    if master := _shared_master(user, host):
+        options = (*options, *master.socket_option)
+    return _words(user, host, environment, remote_command, options, connect_seconds)
 
 
 def ssh_environment(host: SshHost, environment: Mapping[str, str]) -> dict[str, str]:
@@ -110,10 +223,7 @@ def ssh_environment(host: SshHost, environment: Mapping[str, str]) -> dict[str, 
 
 
 def ssh_user_ids(host: SshHost, environment: Mapping[str, str]) -> tuple[int, int] | None:
-    """Return the user and group ID that ssh runs as; ``None`` if they are those of the doctor.
-
-    A directory in which ssh creates sockets must belong to that user.
-    """
+    """Return the user and group ID that ssh runs as; ``None`` if they are those of the doctor."""
     user = _user_of(host, environment)
     return None if user is None else (user.uid, user.gid)
 

@@ -100,9 +100,31 @@ def test_the_verdict_is_that_of_this_machine(*, sudo: bool, remote: Host, tree: 
     assert verdict(there) == verdict(here)
     assert there.status == here.status == 1
     assert there.err == ""
-    # one connection a node, and nothing is written there
-    assert remote.connections == known + 3
+    # one connection for the host, and nothing is written there
+    assert remote.connections == known + 1
     assert listing(tree) == before
+
+
+@pytest.mark.parametrize(("sessions", "connections"), [(10, 1), (1, 4)])
+def test_a_host_that_limits_the_sessions_of_a_login_is_read_too(tree: Path, sessions: int, connections: int) -> None:
+    with host(tree / "host", f"MaxSessions {sessions}") as limited:
+        done = run(limited, *behind(limited, tree, *NODES))
+        assert (done.check("CF001")["status"], done.err, limited.connections) == ("passed", "", connections)
+
+
+def test_a_connection_that_the_user_has_opened_is_used(tree: Path, tmp_path_factory: pytest.TempPathFactory) -> None:
+    """Its login may have needed a second factor, which the doctor cannot give."""
+    with host(tree / "host") as remote:
+        with (remote.root / "ssh_config").open("a") as configuration:
+            configuration.write(f"ControlPath {tmp_path_factory.mktemp('s')}/%p\n")
+        ssh = [remote.root / "programs" / "ssh", "-p", str(remote.port), f"{remote.user}@127.0.0.1"]
+        subprocess.run([*ssh, "-M", "-N", "-f"], check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        try:
+            (remote.root / "authorized_keys").write_text("")
+            done = run(remote, *behind(remote, tree, *NODES))
+        finally:
+            subprocess.run([*ssh, "-O", "exit"], check=True)
+        assert (done.check("CF001")["status"], remote.connections) == ("passed", 1)
 
 
 def test_the_inventory_names_hosts(remote: Host, tree: Path) -> None:
@@ -115,7 +137,7 @@ def test_the_inventory_names_hosts(remote: Host, tree: Path) -> None:
     )
     known = remote.connections
     done = run(remote, "--inventory", tree / "symphony-doctor.toml")
-    assert remote.connections == known + 2
+    assert remote.connections == known + 1
     named = [part for name in ("node1", "node2") for part in ("--node", f"{name}={remote.url(tree / name)}")]
     assert verdict(done) == verdict(run(remote, *named))
 
@@ -291,7 +313,7 @@ def test_a_bundle_of_nodes_behind_ssh(remote: Host, tree: Path) -> None:
     done = doctor(*collect, *behind(remote, tree, *NODES), environment=environment)
     assert done.status == 0, done.err
     # the key, the samples and the logs come by one connection a node, and nothing of it lies on a disk here
-    assert remote.connections == known + 3
+    assert remote.connections == known + 1
     assert list(temporary.iterdir()) == []
 
     files = unpacked(path)
