@@ -173,8 +173,8 @@ class ChangeSession:
         return replace(request, slow_reads=request.slow_reads or self._slow_reads)
 
     async def observe(self) -> Cluster:
-        """Read the cluster again, without checks."""
-        cluster = await self._observer.observe(self.with_retries(self.request))
+        """Read the cluster again for the gate: without checks, and without a costly log whose server still runs."""
+        cluster = await self._observer.observe(replace(self.with_retries(self.request), reuses_costly_logs=True))
         return self.remember(cluster)
 
     async def diagnose(self, checks: Sequence[Check] | None = None, wait: float | None = None) -> Diagnosis:

@@ -14,7 +14,7 @@ from symphony_doctor.model.log import Log
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import LogFiles
 from symphony_doctor.sources.logs.files import LogFile
-from symphony_doctor.sources.logs.limits import SlowLog
+from symphony_doctor.sources.logs.limits import ReadLog, SlowLog
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
 from symphony_doctor.sources.nats.profiles import Profiles
 from symphony_doctor.sources.nats.session import Session
@@ -116,6 +116,10 @@ class Request(Struct, frozen=True):
     """those of earlier samples, for a command that connects to the hosts again for each"""
     slow_logs: dict[str, SlowLog] = field(default_factory=dict)
     """the logs that were slow earlier in this command, by the place of their node"""
+    costly_logs: dict[str, ReadLog] = field(default_factory=dict)
+    """the last reads of those logs that took long, by the place of their node"""
+    reuses_costly_logs: bool = False
+    """the caller needs only how each server has started, so a costly log is not read again while its server runs"""
 
     def deadline(self) -> Deadline:
         """Return the deadline of a read that begins now."""

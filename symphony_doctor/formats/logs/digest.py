@@ -7,6 +7,7 @@ quorum and buckets also restart when a quorum is reached, and those about routes
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import lru_cache
 from heapq import merge
 from operator import itemgetter
 from typing import Final
@@ -425,7 +426,7 @@ class LogDigest:
         """Count the routes that were opened after a complaint, and at least ``_SETTLED`` seconds before ``at``."""
         if at is None:
             return 0
-        made = [read_line(line, self._clock).at for order, line in service.routes.values() if order > event.order]
+        made = [_opened_at(line, self._clock) for order, line in service.routes.values() if order > event.order]
         return sum(each is not None and at - each >= _SETTLED for each in made)
 
     def _log(self, name: str, service: _Service, *, truncated: bool) -> Log:
@@ -517,6 +518,12 @@ class LogDigest:
             text = text[:_MAX_MASKED].rpartition(" ")[0]
         masked = self._mask(text)
         return (masked if masked.isprintable() else _CONTROL.sub(" ", masked)).strip()
+
+
+@lru_cache(maxsize=4 * _MAX_ROUTES)
+def _opened_at(line: bytes, clock: Clock) -> float | None:
+    """Return the time of the line on a new route. While routes are refused, each complaint asks for many of them."""
+    return read_line(line, clock).at
 
 
 def _begin_run(service: _Service, at: float | None) -> None:

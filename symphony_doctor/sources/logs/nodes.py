@@ -16,7 +16,7 @@ from symphony_doctor.model.log_history import EntryKind, History
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.logs import files as log_files
 from symphony_doctor.sources.logs.corrections import with_corrections
-from symphony_doctor.sources.logs.limits import LogLimits, SlowLog, log_limits
+from symphony_doctor.sources.logs.limits import LogLimits, ReadLog, SlowLog, log_limits
 from symphony_doctor.sources.logs.outputs import Outputs
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts
@@ -66,6 +66,9 @@ async def _timed_log(
     request: Request, node: NodeDirectory, files: NodeFiles, hosts: NodeHosts, mask: Callable[[str], str]
 ) -> tuple[Evidence[tuple[Log, ...]], Outputs]:
     """Read the logs of a node so that slow ones cost neither its connection, nor the time of later diagnoses."""
+    costly = request.costly_logs.get(node.place)
+    if request.reuses_costly_logs and costly is not None and costly.shows_start_of(files.instance):
+        return costly.logs, Outputs({})
     earlier = request.slow_logs.get(node.place)
     if earlier is not None and (not earlier.is_recent or request.history_since is not None):
         earlier = None
@@ -73,6 +76,10 @@ async def _timed_log(
     was_connected = hosts.is_connected(node.place)
     began = time.monotonic()
     logs, outputs = await _own_log(request, node, files, hosts, mask, limits)
+    read = ReadLog(logs, files.instance, began, time.monotonic())
+    request.costly_logs.pop(node.place, None)
+    if read.is_costly:
+        request.costly_logs[node.place] = read
     if earlier is None and time.monotonic() - began >= limits.silent:
         failure = logs if isinstance(logs, Missing) else logs.lacking
         has_timed_out = failure is not None and failure.state is State.TIMED_OUT
