@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable, Iterable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
-from typing import IO, Final
+from typing import Final, TextIO
 
 import click
 from msgspec import Struct
@@ -53,8 +53,16 @@ class Dialogue(Struct, frozen=True):
         return width_of(self._stream)
 
     @property
-    def _stream(self) -> IO[str]:
+    def _stream(self) -> TextIO:
         return sys.stderr if self.is_json else sys.stdout
+
+    def symbol(self, preferred: str, plain: str) -> str:
+        """Return a symbol, or its ``plain`` form if the output has an encoding without it."""
+        try:
+            preferred.encode(self._stream.encoding or "ascii")
+        except (UnicodeEncodeError, LookupError):
+            return plain
+        return preferred
 
     def show(self, lines: Iterable[str]) -> None:
         """Print lines of prose, and wrap the indented ones too. Commands of other programs belong in ``tell``.
@@ -119,6 +127,7 @@ class Dialogue(Struct, frozen=True):
     def ask(self, question: str) -> str:
         """Print a question, and return the answer. Raises ``click.Abort`` at the end of the input."""
         prompt = wrapped_for(sys.stderr, self._clean(question).rstrip())
+        erase_wait_line()
         click.echo(f"{prompt} ", nl=False, err=True)
         # poll, because `input` misses a Ctrl-C that arrives right before it blocks
         while True:

@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.operations.processes import Launch
-from symphony_doctor.operations.shell import NodeFailed
+from symphony_doctor.operations.shell import NodeFailed, NodeShell
+from symphony_doctor.safety.gate import Consent
 from symphony_doctor.secrets.redaction import Secrets
 
 _MAX_LINE_CHARACTERS: Final = 300
+
+
+class StoppedNode(NamedTuple):
+    """A node that ran until a command stopped or restarted it, with the costs that the user had accepted."""
+
+    shell: NodeShell
+    consent: Consent
 
 
 class Launches:
@@ -22,12 +30,17 @@ class Launches:
         """the nodes that were started, and not seen up since"""
         self.unstopped: set[str] = set()
         """the nodes whose server has outlived a stop"""
+        self.stopped: dict[str, StoppedNode] = {}
+        """the nodes that were up when the command stopped them"""
+        self.failed: set[str | None] = set()
+        """the nodes whose last start has failed before they were up"""
 
     def note(self, cluster: Cluster) -> None:
         """Forget the starts of the nodes that are up."""
         for node in cluster.nodes:
             if node.is_up:
                 self.starting.pop(node.directory, None)
+                self.failed.discard(node.directory)
 
     async def running(self) -> set[str | None]:
         """Return the nodes that are not up yet, except those whose process has exited."""
@@ -38,6 +51,7 @@ class Launches:
         for place, launch in tuple(self.starting.items()):
             if await launch.has_exited():
                 del self.starting[place]
+                self.failed.add(place)
                 raise NodeFailed(f"{launch.shell.name} did not return: its process exited{await self.quote(launch)}")
 
     async def has_any_exited(self) -> bool:

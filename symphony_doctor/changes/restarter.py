@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Iterator
-from enum import StrEnum
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from symphony_doctor import polling
-from symphony_doctor.changes import restart_record
 from symphony_doctor.changes.leaders import GroupKey, Moved, leads_of, meta_leader, move_leaders, stalled_leads
 from symphony_doctor.changes.safety_net import describe_losses
-from symphony_doctor.changes.session import Change, Diagnosis, GateRefused
+from symphony_doctor.changes.session import Change, ChangeSession, Diagnosis, GateRefused
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster, Node, with_earlier
@@ -30,7 +28,7 @@ from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.safety.blind_restart import is_blind, is_cut_off
 from symphony_doctor.safety.gate import Consent, Gate
-from symphony_doctor.safety.recovery import StreamName, is_reporting, lagging, losses, server_id, still_runs
+from symphony_doctor.safety.recovery import StreamName, is_reporting, lagging, losses, still_runs
 from symphony_doctor.steps.containers import pod_of
 
 RECOVERY_SECONDS: Final = 180.0
@@ -55,38 +53,26 @@ class DataDeleted(RestartFailed):
     """A server has deleted data after its start. Its repair comes before any further restart."""
 
 
-class Phase(StrEnum):
-    """How far the restart of a node has come. Each is reported before the next action."""
-
-    STOPPING = "stopping"
-    RUNNING = "running the command"
-    STARTING = restart_record.STARTING
-    DONE = "done"
-
-
 class Restarter:
     """The restarts of one change. Its methods raise ``GateRefused`` and ``RestartFailed``."""
-
-    current = ""
-    """the node whose turn it is"""
 
     def __init__(
         self,
         change: Change,
         consent: Consent,
         within: float = RECOVERY_SECONDS,
-        note: Callable[[str, Phase], None] = lambda *_: None,
+        announce: Callable[[Operation], None] = lambda _: None,
     ) -> None:
         """Prepare restarts in a confirmed ``change``. ``consent`` has the costs of a stop that the user accepts.
 
-        A node must recover ``within`` so many seconds. ``note`` is called with a node's name and each phase it reaches.
+        A node must recover ``within`` so many seconds. ``announce`` is called right before each operation.
         """
         self._change = change
         self._session = change.session
         self.tell = change.session.dialogue.tell
         self.consent = consent
         self.within = within
-        self.note = note
+        self._announce = announce
 
     @property
     def cluster(self) -> Cluster:
@@ -97,89 +83,6 @@ class Restarter:
     def diagnosis(self) -> Diagnosis:
         """Return the newest report and the newest state."""
         return self._session.report, self.cluster
-
-    async def in_turn(self, names: Iterable[str], command: str = "", *, begun: Collection[str] = ()) -> None:
-        """Restart nodes one at a time, in the order of ``in_order``. End at the first failure.
-
-        ``command`` runs while a node is down. The nodes that have ``begun`` were stopped by an earlier call, which has
-        also run the command: they are only started and awaited.
-
-        Finally, wait until all nodes have the accounts that were created during the restarts.
-        """
-        remaining = list(names)
-        missing_before = _missing_account_findings(self._session.report)
-        while remaining:
-            name = in_order(self.cluster, remaining, begun)[0]
-            self.current = name
-            remaining.remove(name)
-            # while other nodes are down, this one may have no quorum, so wait only until it is up
-            is_up_enough = any(node_of(self.cluster, other).is_down for other in remaining)
-            if name not in begun:
-                await self._restart(name, command, is_up_enough=is_up_enough)
-            elif node_of(self.cluster, name).is_up:
-                self.tell(f"{name}: wait until it is healthy ...")
-                # its state before the stop is unknown, so every finding on it counts as new
-                await self.recover(name, _without_findings_on(self.diagnosis, name), is_up_enough=is_up_enough)
-            else:
-                await self._restart(name, command="", is_up_enough=is_up_enough)
-            self.note(name, Phase.DONE)
-        newly_missing = _missing_account_findings(self._session.report) - missing_before
-        await self._await_accounts(newly_missing)
-
-    async def _await_accounts(self, finding_ids: set[str]) -> None:
-        """Wait for the accounts that were created while a node was down. Its resolver gets them at its next sync.
-
-        ``finding_ids`` are the findings that report them as missing. A timeout only prints advice.
-        """
-        if not finding_ids:
-            return
-
-        def have_accounts_arrived(report: Report) -> bool:
-            return finding_ids.isdisjoint(_missing_account_findings(report))
-
-        goal = f"until all nodes have {plural(len(finding_ids), 'new account')}"
-        if not await self._session.wait_for(have_accounts_arrived, self.within, goal=goal):
-            self.tell(f"Some nodes still lack new accounts. {repair_advice()}")
-
-    async def _restart(self, name: str, command: str, *, is_up_enough: bool) -> None:
-        """Restart one node, and wait for its recovery. A ``command`` runs between its stop and its start.
-
-        With ``is_up_enough``, wait only until the node is up, not until it is healthy.
-        """
-        operation = Operation.STOP if command else operation_for(node_of(self.cluster, name))
-        shell = self._shell(name)
-        before = await self.control(shell, operation)
-        _, cluster_before = before
-        if not node_of(cluster_before, name).is_up:
-            # the recovery tolerates earlier findings, but those of a node that was down must all disappear
-            before = _without_findings_on(before, name)
-        if command:
-            await self._run_command_and_start(shell, command)
-        await self.recover(name, before, is_up_enough=is_up_enough, former=server_id(cluster_before, name))
-
-    async def _run_command_and_start(self, shell: NodeShell, command: str) -> None:
-        """Run the operator's command on a node that was stopped, and start the node if the gate agrees."""
-        name = shell.name
-        cluster = await self._session.observe()
-        # the stop itself cannot check the processes of a container
-        if node_of(cluster, name).is_up:
-            advice = _wrong_service_advice(shell, "stop")
-            raise RestartFailed(f"{name} is still up, so the command was not run. {advice}")
-
-        self.note(name, Phase.RUNNING)
-        self.tell(f"{name}: run the command ...")
-        try:
-            await shell.maintain(command)
-        except NodeFailed as error:
-            raise RestartFailed(
-                f"{error}\n{name} is down. To only start it, use `restart {name}` without --run."
-            ) from None
-
-        self.note(name, Phase.STARTING)
-        try:
-            await self._operate(shell, Operation.START)
-        except GateRefused as refusal:
-            raise RestartFailed(f"{name} is down, and was not started: {refusal.objection.sentence}") from None
 
     async def control(self, shell: NodeShell, operation: Operation) -> Diagnosis:
         """Move the leaders away from a node, and start, stop or restart it. Return the state right before that.
@@ -193,15 +96,13 @@ class Restarter:
             raise GateRefused((name,), operation, objections[0])
         gate = Gate(self.cluster)
         node = node_of(self.cluster, name)
-        if operation is Operation.START:
-            self.note(name, Phase.STARTING)
-        elif node.is_up and gate.has_quorum and gate.serves((name,)):
+        if operation is not Operation.START and node.is_up and gate.has_quorum and gate.serves((name,)):
             moved = await move_leaders(self._session.keys, self.cluster, leads_of(self.cluster, node))
-            if description := _describe_moves(moved):
+            if description := _describe_unmoved(moved):
                 self.tell(f"{name}: {description}")
-        return await self._operate(shell, operation)
+        return await self.operate(shell, operation)
 
-    async def _operate(self, shell: NodeShell, operation: Operation) -> Diagnosis:
+    async def operate(self, shell: NodeShell, operation: Operation) -> Diagnosis:
         """Start, stop or restart a node's service, and return the state right before that. Raises ``RestartFailed``.
 
         A start command that fails is tolerated if the node is up anyway.
@@ -212,12 +113,11 @@ class Restarter:
         async def announce_stop() -> None:
             nonlocal before
             before = self.diagnosis
-            self.note(name, Phase.STOPPING)
-            self.tell(f"{name}: {operation} ...")
+            self._announce(operation)
 
         try:
             if operation is Operation.START:
-                self.tell(f"{name}: start ...")
+                self._announce(operation)
                 await self._change.start(shell, self.consent)
             else:
                 await self._change.stop([shell], self.consent, operation, ready=announce_stop)
@@ -272,13 +172,12 @@ class Restarter:
                 obstacle = recovery.assess(diagnosis, is_up_enough=is_up_enough)
                 if not obstacle:
                     if not _health_error(self._session.report, name):
-                        self.tell(f"{name}: healthy")
                         return True
                     # if the doctor could not see the streams before, errors that outlast an election count as old
                     reveals_old_faults = recovery.has_gained_access(self.cluster) and attempt.waited > timing.ELECTION
                     needs_other_nodes = not _health_error(diagnosis[0], name)
                     if is_up_enough or recovery.is_over or reveals_old_faults or needs_other_nodes:
-                        self.tell(f"{name}: restarted; some findings remain")
+                        self.tell(f"{name} is up, but some findings on it remain")
                         return False
                 if recovery.is_over:
                     break
@@ -305,20 +204,21 @@ class Restarter:
         ``obstacle`` is the last reason why the restarted node ``name`` had not recovered.
         """
         if still_runs(self.cluster, name, former_server_id):
-            advice = _wrong_service_advice(self._shell(name), "restart")
+            advice = wrong_service_advice(shell_to_restart(self._session, name), "restart")
             return RestartFailed(f"{name} was not restarted. {advice}")
         other = recovery.failed_node(self.cluster)
         if other and node_of(self.cluster, name).is_up:
             return _failure_with_causes(f"{other} went down during the restart of {name}", self.diagnosis, other)
         return _failure_with_causes(f"{name} did not return: {obstacle}", self.diagnosis, name)
 
-    def _shell(self, name: str) -> NodeShell:
-        """Return the shell of a node. Raises ``RestartFailed`` if the doctor cannot reach its host."""
-        shell = self._session.shells.get(name)
-        if shell is None:
-            options = node_options("--ssh, or --node for its directory")
-            raise RestartFailed(f"{name} cannot be restarted from here. Use {options}")
-        return shell
+
+def shell_to_restart(session: ChangeSession, name: str) -> NodeShell:
+    """Return the shell of a node. Raises ``RestartFailed`` if the doctor cannot reach its host."""
+    shell = session.shells.get(name)
+    if shell is None:
+        options = node_options("--ssh, or --node for its directory")
+        raise RestartFailed(f"{name} cannot be restarted from here. Use {options}")
+    return shell
 
 
 class _Backlog(NamedTuple):
@@ -530,7 +430,7 @@ def _is_healthy_and_serving(diagnosis: Diagnosis, name: str) -> bool:
     return gate.has_quorum and gate.serves((name,))
 
 
-def _without_findings_on(diagnosis: Diagnosis, name: str) -> Diagnosis:
+def without_findings_on(diagnosis: Diagnosis, name: str) -> Diagnosis:
     """Drop the findings on a node from a diagnosis, so that each of them counts as new after its restart.
 
     This is the baseline for a node whose state before its stop is unknown: it must become healthy.
@@ -554,22 +454,17 @@ def _without_streams_of_later_restarts(diagnosis: Diagnosis, name: str) -> Diagn
     return replace(report, findings=kept), cluster
 
 
-def _describe_moves(moved: Moved) -> str:
-    """Return a line on the leaders that were moved and those that were not; empty if all counts are zero."""
+def _describe_unmoved(moved: Moved) -> str:
+    """Return a line on the leaders that were not moved; empty if all were."""
     parts = []
-    if moved.moved:
-        parts.append(f"moved {plural(moved.moved, 'leader')}")
     if moved.without_access:
         parts.append(f"no credentials to move {plural(moved.without_access, 'leader')}")
     if moved.failed:
         parts.append(f"could not move {plural(moved.failed, 'leader')}")
-    description = "; ".join(parts)
-    if moved.without_access or moved.failed:
-        description += " (they move at the stop)"
-    return description
+    return f"{'; '.join(parts)} (they move at the stop)" if parts else ""
 
 
-def _wrong_service_advice(shell: NodeShell, action: str) -> str:
+def wrong_service_advice(shell: NodeShell, action: str) -> str:
     """Return the advice for a service command that succeeded, but had no effect on the node."""
     commands = "; ".join(shell.control_commands(action))
     return f"`{commands}` does not {action} it. Use --service for the right command"
@@ -635,11 +530,6 @@ def _health_errors(report: Report) -> dict[str, tuple[str, ...]]:
         for reported in report.findings
         if reported.severity >= Severity.ERROR and reported.code in _HEALTH_CHECKS
     }
-
-
-def _missing_account_findings(report: Report) -> set[str]:
-    """Return the IDs of the findings on account JWTs that some nodes lack."""
-    return {finding.id for finding in report.findings if finding.code == "AC001"}
 
 
 def _health_error(report: Report, name: str) -> str:

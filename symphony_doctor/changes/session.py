@@ -1,6 +1,6 @@
 """The session of every change: plan, confirm, lock, diagnose again, run, record.
 
-A command plans with a ``ChangeSession``, and runs its own phases in ``async with session.change() as change``.
+A command plans with a ``ChangeSession``, and runs its steps in ``async with session.change() as change``.
 Only that ``Change`` can stop or start a node.
 """
 
@@ -9,8 +9,8 @@ from __future__ import annotations
 import copy
 import posixpath
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -21,7 +21,7 @@ from symphony_doctor.changes.dialogue import APPLY, Dialogue
 from symphony_doctor.changes.footprints import footprint_in, node_at
 from symphony_doctor.changes.interest_hold import InterestHold, may_start_empty
 from symphony_doctor.changes.journal import default_directory, open_journal
-from symphony_doctor.changes.launches import Launches
+from symphony_doctor.changes.launches import Launches, StoppedNode
 from symphony_doctor.changes.locks import Locks
 from symphony_doctor.changes.repair_access import repair_access_of, shells_of
 from symphony_doctor.changes.repair_options import RepairOptions
@@ -94,7 +94,7 @@ class ChangeSession:
     has_current_report = False
     """the newest read was a diagnosis with all ``checks``"""
     is_confirmed = False
-    """the confirmation of the access covers the plan that follows it; a plan with a new cost resets this"""
+    """the confirmation of the access covers the plan that follows it"""
 
     def __init__(
         self,
@@ -130,12 +130,54 @@ class ChangeSession:
         self._nodes_that_reported: set[str] = set()
         """the nodes that have listed their streams before; a missing response from them is worth a retry"""
 
-    def at(self, request: Request) -> ChangeSession:
-        """Return a session for other nodes or addresses, which shares the journal and the locks."""
+    def at(
+        self,
+        request: Request | None = None,
+        *,
+        options: RepairOptions | None = None,
+        dialogue: Dialogue | None = None,
+        checks: Sequence[Check] | None = None,
+        elections: float | None = None,
+    ) -> ChangeSession:
+        """Return a session with some other settings, which has read nothing yet. It shares the journal and locks."""
         other = copy.copy(self)
-        other.request = request
+        other.request = request or self.request
+        other.options = options or self.options
+        other.dialogue = dialogue or self.dialogue
+        other.checks = self.checks if checks is None else checks
+        other.elections = self.elections if elections is None else elections
         other.cluster = Cluster(0.0, "", ())
         return other
+
+    @contextmanager
+    def using(self, request: Request | None = None, *, options: RepairOptions | None = None) -> Iterator[None]:
+        """Use another request or other options during a block."""
+        former_request = self.request
+        former_options = self.options
+        self.request = request or former_request
+        self.options = options or former_options
+        try:
+            yield
+        finally:
+            if request is not None:
+                self.request = former_request
+            self.options = former_options
+
+    def read_from(self, request: Request) -> None:
+        """Use another request for the next reads, because the command has changed the nodes or got a login."""
+        self.request = request
+
+    def allow_temporary_keys(self, *, are_allowed: bool = True) -> None:
+        """Act as with ``--temporary-keys``, because a person will confirm a plan that names them; or no longer."""
+        self.options = replace(self.options, temporary_keys=are_allowed)
+
+    def confirm_next_plan(self) -> None:
+        """Let the last confirmation cover the plan that follows it."""
+        self.is_confirmed = True
+
+    def ask_again(self) -> None:
+        """Require a confirmation for the next plan, because it has a cost that the last one did not cover."""
+        self.is_confirmed = False
 
     @property
     def access(self) -> RepairAccess:
@@ -167,6 +209,10 @@ class ChangeSession:
         self.journal.cluster = f"{cluster.name}: {', '.join(node.name for node in cluster.nodes)}"
         self._nodes_that_reported.update(node.name for node in cluster.nodes if isinstance(node.jetstream, Seen))
         return cluster
+
+    def remember_report(self, report: Report) -> None:
+        """Store a report on the newest state."""
+        self.report = report
 
     def with_retries(self, request: Request) -> Request:
         """Return a request that retries slow reads, and shares its timeouts with all others of this command."""
@@ -384,6 +430,9 @@ class Change:
             await ready()
         for node in nodes:
             footprint = footprints[node.name] if footprints else footprint_in(self.session.cluster, node)
+            observed = node_at(self.session.cluster, node)
+            if observed is not None and observed.is_up:
+                self.session.launches.stopped[node.place.place] = StoppedNode(node, consent)
             if operation is Operation.STOP:
                 await self._end(node, footprint, operation)
             else:
@@ -474,6 +523,7 @@ class Change:
         """Stop a node, and raise ``GateRefused`` unless its server has ended."""
         launches = self.session.launches
         launches.starting.pop(node.place.place, None)
+        launches.failed.discard(node.place.place)
         launches.unstopped.discard(node.place.place)
         if sign := await services.stop(node, footprint):
             launches.unstopped.add(node.place.place)
@@ -502,11 +552,18 @@ class Change:
             try:
                 await services.control(node, operation)
             except NodeFailed as error:
+                launches.failed.add(node.place.place)
                 raise NodeFailed(f"{error}{await launches.quote(launch)}") from None
+            launches.failed.discard(node.place.place)
             launches.starting[node.place.place] = launch
+
+    def leave_stopped(self, node: NodeShell) -> None:
+        """Keep the way back after a failure from starting a node that this change has stopped."""
+        self.session.launches.stopped.pop(node.place.place, None)
 
     async def retire(self, node: NodeShell) -> str:
         """Keep a node that is down from starting again. Return the result; empty if its service cannot be disabled."""
         # stop it although it is down: its service manager may still try to start it, or its process may hang
+        self.leave_stopped(node)
         await self.stop([node], Consent(down=True))
         return await services.disable(node)

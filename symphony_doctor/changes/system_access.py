@@ -72,6 +72,13 @@ PUSH_ONLY: Final = KeyPlan(
 )
 """The plan that completes an interrupted attempt."""
 
+FORESEEN_KEY: Final = KeyPlan(
+    "",
+    is_extra=True,
+    lines=(_ADD_KEY_LINE, "One node can restart for it. Streams with one replica on that node pause meanwhile."),
+)
+"""The description of a key whose node can be chosen only after other steps."""
+
 
 class _Candidate(NamedTuple):
     """A node whose files and service the doctor can reach. ``why_unsuitable`` is empty if it can take the key."""
@@ -321,20 +328,18 @@ async def adding_key(change: Change, plan: KeyPlan) -> AsyncIterator[None]:
     needed, and a failure raises a ``DoctorError``. Otherwise it happens when the block starts that node. A failure is
     then only reported, and the block continues without the system account.
     """
-    session = change.session
-    addition = _KeyAddition(change.session, plan)
+    addition = KeyAddition(change.session, plan)
     try:
         await addition.begin()
         if plan.is_extra:
-            # `begin` lists the node there if a push was not enough
-            if plan.node in session.key_starts:
+            if addition.awaits_start:
                 await _restart_for_key(change, plan)
             await addition.finish()
         yield
         # nodes that the block has started may still lack the key
         await addition.finish()
     finally:
-        session.key_starts.pop(plan.node, None)
+        addition.cancel()
 
 
 async def _restart_for_key(change: Change, plan: KeyPlan) -> None:
@@ -359,7 +364,7 @@ async def _restart_for_key(change: Change, plan: KeyPlan) -> None:
         )
 
 
-class _KeyAddition:
+class KeyAddition:
     """One attempt to add the key, with its step in the journal."""
 
     _key: system_key.SystemKey
@@ -371,6 +376,20 @@ class _KeyAddition:
     def __init__(self, session: ChangeSession, plan: KeyPlan) -> None:
         self._session = session
         self._plan = plan
+
+    @property
+    def awaits_start(self) -> bool:
+        """Tell whether a push was not enough, and the node has not started since."""
+        return self._plan.node in self._session.key_starts
+
+    @property
+    def is_accepted(self) -> bool:
+        """Tell whether a server has accepted the key."""
+        return self._record is not None and bool(self._last_message)
+
+    def cancel(self) -> None:
+        """Let the next start of the node happen without the key, unless that start is over."""
+        self._session.key_starts.pop(self._plan.node, None)
 
     async def begin(self) -> None:
         """Push the JWT with the new key to all servers if one server accepts that key already, as after an interrupt.

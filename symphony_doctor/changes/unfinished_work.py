@@ -21,12 +21,13 @@ from msgspec import Struct
 
 from symphony_doctor.atomic_files import write_all
 from symphony_doctor.changes.journal import Journal
-from symphony_doctor.changes.restart_record import RESUMABLE_SECONDS
+from symphony_doctor.changes.runner.record import RESUMABLE_SECONDS
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, State
 from symphony_doctor.model.keys import system_account
+from symphony_doctor.model.lookup import items_of
 
 _PATTERN: Final = "unfinished-*.json"
 _MAX_BYTES: Final = 4 * 1024 * 1024
@@ -82,6 +83,28 @@ def abandoned_work(directory: Path) -> list[tuple[Path, Work]]:
     work_by_path = dict(_read_unlocked(directory))
     newest_first = sorted(work_by_path, key=lambda path: work_by_path[path].at, reverse=True)
     return [(path, work_by_path[path]) for path in newest_first]
+
+
+def current_work(cluster: Cluster, journal: Path) -> Iterator[Work]:
+    """Yield the work of interrupted commands that concerns this cluster and has not expired, the newest first."""
+    for _, work in abandoned_work(journal):
+        if may_concern(work, cluster) and not is_expired(work, cluster.observed_at):
+            yield work
+
+
+def left_down(work: Work, cluster: Cluster) -> list[str]:
+    """Return the nodes that an interrupted command was to stop or start, and that are down.
+
+    Omit a node whose log shows a start since that command: it is down for another reason.
+    """
+    names = []
+    for node in cluster.nodes:
+        if node.name not in work.nodes or not node.is_down:
+            continue
+        start_times = (log.started_at or 0.0 for log in items_of(node.log))
+        if all(started_at < work.at for started_at in start_times):
+            names.append(node.name)
+    return names
 
 
 def is_expired(work: Work, now: float) -> bool:

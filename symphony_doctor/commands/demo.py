@@ -99,7 +99,7 @@ async def _repair(lab: Lab, request: Request, checks: tuple[Check, ...]) -> bool
     users = tuple(creds_file(lab.credentials_of(account.name)) for account in lab.keys.users)
     repair_options = RepairOptions(yes=True, journal=lab.root / "journal", credentials=users)
     session = open_session(request, repair_options, checks)
-    session.dialogue = replace(session.dialogue, err=click.echo)
+    session = session.at(dialogue=replace(session.dialogue, err=click.echo))
     repair = Repair(session)
     await repair.run_round((await session.diagnose())[0])
     for outcome in repair.outcomes:

@@ -125,7 +125,7 @@ def command(
     lacks_key = not found or (found == [start.user] and has_unfinished_key(session))
     if lacks_key and replaced and not target.no_seeds:
         found = []  # a node that starts anyway brings the key
-        session.request = replace(access, tls=start.tls)
+        session.read_from(replace(access, tls=start.tls))
     elif lacks_key and (mode is Mode.JOIN or (mode is Mode.DRY_RUN and replaced)):
         run_interruptible(read_nodes(start.shells, hosts))  # no restart for nodes that cannot be read
         try:
@@ -136,7 +136,7 @@ def command(
         run_interruptible(require_key_plan(start.shells[0], session))
     # without --creds, --config-only and a dry run of nodes that are down need no server
     if found and (given or mode in {Mode.JOIN, Mode.UNDO} or (mode is Mode.DRY_RUN and start.is_up)):
-        session.request = replace(access, credentials=found[0], tls=start.tls)
+        session.read_from(replace(access, credentials=found[0], tls=start.tls))
         print_notices(login.said if found[0] in login.credentials else ())
     backups = tuple(filter(None, (backup, inventory.backups if inventory is not None else None)))
     request = JoinRequest(start.shells, hosts, tuple(dict.fromkeys(replaced)), mode, backups)

@@ -139,7 +139,8 @@ class JoinContext:
     The credentials of the session's request are those of the system account. A join that only writes files has none.
     """
 
-    _change: Change
+    current_change: Change
+    """set within ``change``"""
 
     def __init__(
         self, nodes: Sequence[PlannedNode], record: JoinRecord, file: RecordFile, session: ChangeSession
@@ -172,7 +173,7 @@ class JoinContext:
     async def change(self, question: str, verify: Callable[[], Awaitable[None]] | None = None) -> AsyncIterator[None]:
         """Confirm, lock all nodes that exist, and ``verify`` the plan. Nodes can stop and start only in this block."""
         existing = [node.shell for node in self.nodes if await node.shell.exists(node.shell.directory)]
-        async with self.session.change(question, nodes=existing) as self._change:
+        async with self.session.change(question, nodes=existing) as self.current_change:
             if self.file.has_changed():
                 raise Outdated("another join has run")
             if verify is not None:
@@ -181,7 +182,7 @@ class JoinContext:
                 for key in keys:
                     self._keys.added(account, key)
             self.record.keys = {}
-            self.session.request = request_for(self.session.request, self.nodes)
+            self.session.read_from(request_for(self.session.request, self.nodes))
             yield
 
     @asynccontextmanager
@@ -242,7 +243,7 @@ class JoinContext:
                 self.tell(f"Stopping {node.name}")
 
         footprints = {node.name: self._footprint(node, node.before) for node in running}
-        await self._change.stop([*map(service_shell, running)], consent, ready=ready, footprints=footprints)
+        await self.current_change.stop([*map(service_shell, running)], consent, ready=ready, footprints=footprints)
         self._runs |= {node.name: False for node in running}
 
     async def start(self, nodes: Iterable[PlannedNode]) -> None:
@@ -250,7 +251,7 @@ class JoinContext:
         for node in nodes:
             if not self._runs.pop(node.name, None):
                 self.tell(f"Starting {node.name}")
-                await self._change.start_saved(service_shell(node), self._footprint(node, node.after))
+                await self.current_change.start_saved(service_shell(node), self._footprint(node, node.after))
             self._runs[node.name] = True
 
     def _footprint(self, node: PlannedNode, files: NodeFiles) -> Footprint:
@@ -269,28 +270,28 @@ class JoinContext:
         if request.credentials is not None:
             return
         # without a quorum the primary is alone, and the new nodes get the key with its accounts
-        session.request = request if self.record.grows else request_for(request, (node,))
+        session.read_from(request if self.record.grows else request_for(request, (node,)))
         if lacks_system_account(await session.observe(), session.access):
             plan = KeyPlan(node.name, is_extra=False, lines=(), spreads=self.record.grows)
-            async with adding_key(self._change, plan):
+            async with adding_key(self.current_change, plan):
                 if node.name in session.key_starts:
                     await self.stop((node,), _KEY_RESTART if node.is_member and self.record.grows else OUTAGE)
                 await self.start((node,))
             if lacks_system_account(await session.observe(), session.access):
                 raise JoinFailed(f"no access to the system account. Check the log of {node.name}")
-        session.request = replace(request, credentials=await system_user(session.access, session.cluster))
+        session.read_from(replace(request, credentials=await system_user(session.access, session.cluster)))
 
     @asynccontextmanager
     async def holding_interest(self) -> AsyncIterator[None]:
         """Protect the interest streams in a block that gives the replicas of the replaced nodes to empty servers."""
         if self.record.replaced:
             await self.session.observe()
-        async with self._change.holding_interest(self.record.replaced):
+        async with self.current_change.holding_interest(self.record.replaced):
             yield
 
     def restarter(self) -> Restarter:
         """Return the restarter for the members of a cluster that keeps serving."""
-        return Restarter(self._change, Consent(pauses=True))
+        return Restarter(self.current_change, Consent(pauses=True))
 
     async def restart(self, system: JetStream, node: PlannedNode, why: str) -> bool:
         """Restart a node, unless the gate objects or it may have an only copy in memory. Return true if it restarted.

@@ -133,8 +133,8 @@ async def plan_join(
     nodes = plan_nodes(files, members=members, former=frozenset(replaced))
     size = 0
     inherits = False
-    session.request = replace(
-        request_for(access, [node for node in nodes if node.is_member]), reads_meta_log=bool(replaced)
+    session.read_from(
+        replace(request_for(access, [node for node in nodes if node.is_member]), reads_meta_log=bool(replaced))
     )
     cluster = await session.observe()
     streams = with_refills(streams, refilled(cluster))

@@ -13,14 +13,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.derivation.nats_config import without_tag
-from symphony_doctor.derivation.node_files import NATS, PlannedNode
+from symphony_doctor.derivation.node_files import PlannedNode
 from symphony_doctor.formats.nats.first_meta_state import first_meta_state
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.join.certificates import certificate_copies
 from symphony_doctor.join.context import JoinContext, JoinFailed
-from symphony_doctor.join.memory import create_again, outvoted_streams
+from symphony_doctor.join.memory import outvoted_streams
 from symphony_doctor.join.new_routes import load_routes
 from symphony_doctor.join.record import Kept, Phase
 from symphony_doctor.join.replacement import key_node
@@ -31,11 +30,10 @@ from symphony_doctor.join.state import (
     assets,
     digests,
     read_metafiles,
-    restore_missing,
     write_state,
 )
-from symphony_doctor.join.stops import consent_of_join
 from symphony_doctor.join.stored_streams import require_all_recorded
+from symphony_doctor.legacy import joins as earlier_joins
 from symphony_doctor.operations import copy_marker, files
 from symphony_doctor.operations.copy_marker import Marker
 
@@ -47,7 +45,7 @@ _STREAMS_PER_SAMPLE: Final = 16
 
 
 class Join:
-    """The steps of one join. Each can be repeated, and is complete before the next is recorded."""
+    """The work of one join. Each phase can be repeated, and is complete before the next is recorded."""
 
     def __init__(self, context: JoinContext) -> None:
         self.context = context
@@ -56,15 +54,12 @@ class Join:
         self.outdated: list[str] = []
         """the members that still run with their former routes"""
 
-    async def run(self) -> None:
-        """Run the steps after ``connect``. Losses and differences are added to the record."""
+    async def complete(self) -> None:
+        """Add the replicas after ``start``. Losses and differences are added to the record."""
         context = self.context
         async with context.system() as system:
             await context.members(system)
-            if self.record.version == 1 and not self.record.grows:
-                # a join of version 1 did not register the streams in memory
-                memory = [stream for stream in self.record.streams if not stream.is_file]
-                await context.in_accounts(system, memory, _create_again, len(context.nodes), skipped=lambda _: None)
+            await earlier_joins.create_memory_streams(context, system)
             differences = await self.replication.run(system)
             await context.remove_keys(system, len(context.nodes))
         if self.record.grows:
@@ -83,8 +78,8 @@ class Join:
         is_outdated = phase is Phase.PREPARED and (config is None or config.cluster is None)
         return is_outdated or phase in {Phase.RECORDED, Phase.SAVED, Phase.CONFIGURED, Phase.ALONE}
 
-    async def connect(self) -> None:
-        """Run the remaining steps up to the point where all nodes form one cluster with all streams."""
+    async def set_up(self) -> None:
+        """Give the nodes the files that they still lack."""
         record = self.record
         if record.phase is Phase.PREPARED and self.is_before_start:
             record.phase = Phase.SAVED
@@ -92,6 +87,10 @@ class Join:
             await self._write(0, self.context.primary)
         if self.is_before_start:
             await self._set_up_nodes()
+
+    async def start(self) -> None:
+        """Start the nodes after ``set_up``, until they form one cluster with all streams."""
+        record = self.record
         if record.phase is Phase.PREPARED:
             await self._start_cluster()
         await self.context.start(node for node in self.context.nodes if node.name == record.restarting)
@@ -116,7 +115,7 @@ class Join:
         context = self.context
         primary = self.context.primary
         await context.stop(context.others)
-        await self._take_back_earlier_release()
+        await earlier_joins.restore_primary(context)
         await self._stop_primary()
         await self._save_storage()
         context.tell(f"Registering {len(self.record.streams)} streams in the cluster")
@@ -144,19 +143,6 @@ class Join:
         if await read_metafiles(node.shell, node.after.store, is_running=False):
             kept = f"{await _unused_name(node, self.context.kept_storage(node.after))}/jetstream"
             await self._put_aside(node, f"{node.after.store}/jetstream", kept)
-
-    async def _take_back_earlier_release(self) -> None:
-        """Restore the primary's streams for a record of version 1, whose join may have let a server delete them."""
-        context = self.context
-        sealed = [backup for backup in self.record.kept if backup.is_sealed]
-        if sealed or self.record.phase is Phase.ALONE:
-            await context.stop((context.primary,))
-            for backup in sealed:
-                await files.put_back(context.primary.shell, backup.path, backup.kept, is_new=False)
-                self.record.kept.remove(backup)
-            if self.record.saved:
-                await restore_missing(context.primary.shell, self.record.saved, context.primary.before.store)
-            context.complete(Phase.RECORDED)
 
     async def _stop_primary(self) -> None:
         """Stop the primary, and record the streams and consumers that it had at that moment."""
@@ -264,22 +250,9 @@ class Join:
         """Ensure that all nodes run, and restore the memory streams."""
         context = self.context
         async with context.all_running() as system:
-            if self.record.version == 1 and not self.record.inherits:
-                await self._remove_tags(system)
+            await earlier_joins.remove_tags(context, system)
             await context.bring_back(system, len(context.nodes))
         context.complete(Phase.STARTED)
-
-    async def _remove_tags(self, system: JetStream) -> None:
-        """Restart the nodes that a join of version 1 has started with a tag that keeps streams away, without it."""
-        context = self.context
-        for node in context.others:
-            path = node.shell.path(NATS)
-            text = (await node.shell.read(path) or b"").decode()
-            if (cleaned := without_tag(text, path)) != text:
-                await files.write(node.shell, path, cleaned.encode(), context.kept(path))
-                await context.stop((node,), consent_of_join(returns=True, keeps_quorum=True))
-                await context.start((node,))
-                await context.members(system)
 
     # --- new nodes of a cluster --------------------------------------------------------------------------------------
 
@@ -437,11 +410,6 @@ async def _unused_name(node: PlannedNode, storage: str) -> str:
     while await node.shell.exists(f"{storage}/jetstream"):
         storage += "-again"
     return storage
-
-
-async def _create_again(client: JetStream, streams: Iterable[StreamRecord]) -> None:
-    for stream in streams:
-        await create_again(client, stream)
 
 
 def _held_only_by(server: str, stream: StreamRecord) -> StreamRecord:

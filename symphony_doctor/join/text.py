@@ -29,7 +29,6 @@ _RESTART_SECONDS: Final = 10
 """Seconds for the stop and the start of the primary."""
 
 _WIDTH: Final = 78
-_NEW_ROUTES: Final = "At the end, the nodes whose routes have changed restart, one at a time"
 
 
 def plan_lines(plan: JoinPlan, mark: str) -> Iterator[str]:
@@ -67,6 +66,32 @@ def plan_lines(plan: JoinPlan, mark: str) -> Iterator[str]:
     yield from wrapped(f"Replaced files are kept in folders named before-join-{mark}.")
 
 
+def step_titles(nodes: Sequence[PlannedNode], *, grows: bool, inherits: bool) -> tuple[str, str, str]:
+    """Return the titles of the three steps of a join: set up the nodes, start them, and add replicas."""
+    first = nodes[0].name
+    new = join_names(node.name for node in nodes[1:] if not node.is_member)
+    if grows:
+        return (
+            f"Configure and start {new}" if new else "Write the routes of all nodes",
+            "Check that all nodes run",
+            "Add replicas while clients work. Then restart the nodes whose routes have changed, one at a time",
+        )
+    if inherits:
+        set_up = f"Stop {first}, and copy its storage to {new}"
+    else:
+        set_up = f"Stop all nodes, copy the storage of {first}, and register its streams"
+    return set_up, "Start all nodes", "Add replicas while clients work"
+
+
+def _step_lines(plan: JoinPlan, set_up_details: Sequence[str] = (), start_details: Sequence[str] = ()) -> Iterator[str]:
+    """Yield the numbered steps, with further sentences for the first two."""
+    titles = step_titles(plan.nodes, grows=plan.grows, inherits=plan.inherits)
+    for number, (title, details) in enumerate(zip(titles, (set_up_details, start_details, ()), strict=True), 1):
+        yield from wrap(title, _WIDTH, f"{number:2}. ", "    ")
+        for detail in details:
+            yield from wrapped(f"{detail}.", "    ")
+
+
 def _data_lines(plan: JoinPlan) -> Iterator[str]:
     first = plan.nodes[0].name
     streams = with_own_data(plan.streams)
@@ -78,38 +103,28 @@ def _data_lines(plan: JoinPlan) -> Iterator[str]:
     yield from wrapped(f"{first} has {len(streams)} streams with {consumers} consumers in {accounts} accounts{size}.")
     seconds = _RESTART_SECONDS + plan.size // _COPY_BYTES_A_SECOND + len(streams) // _STREAMS_A_SECOND
     if plan.grows:
-        yield from wrapped(f"The cluster keeps serving. {_NEW_ROUTES}.")
+        yield from _step_lines(plan, ["The cluster keeps serving"])
     else:
-        yield from _numbered(
-            f"Stop all nodes, copy the storage of {first}, and register its streams: about {seconds} s without service",
-            "Start all nodes. Streams and consumers can be created once they have a quorum",
-            "Add replicas while clients work",
-        )
+        start = "Streams and consumers can be created once they have a quorum"
+        yield from _step_lines(plan, [f"That takes about {seconds} s without service"], [start])
         yield from _memory_lines(plan)
     yield from _replica_lines(plan)
 
 
 def _replacement_lines(plan: JoinPlan, replacement: Replacement) -> Iterator[str]:
-    first = plan.nodes[0].name
-    key_node = replacement.key_node
-    new = [node.name for node in plan.nodes if not node.is_member]
-    steps = []
-    if key_node:
-        start = "Start" if key_node in new else "Restart"
-        steps.append(
+    details = []
+    if key_node := replacement.key_node:
+        is_new = any(node.name == key_node and not node.is_member for node in plan.nodes)
+        start = "Start" if is_new else "Restart"
+        details.append(
             f"{start} {key_node} with a new signing key for the system account. The key stays until `fix undo`"
         )
     if plan.inherits:
-        steps.append(f"Stop {first}, and copy its storage to {join_names(new)}: {size_words(plan.size)} for each")
-        steps.append("Give the routes a new password, which keeps the old machines out. Start all nodes")
-    else:
-        if later := [name for name in new if name != key_node]:
-            steps.append(f"Start {join_names(later)}")
-        if replacement.removed:
-            steps.append(f"Remove {join_names(replacement.removed)} from the meta group")
-        steps.append("Wait until the replicas are complete, while clients work")
-        steps.append(_NEW_ROUTES)
-    yield from _numbered(*steps)
+        details.append(f"Each copy has {size_words(plan.size)}")
+        details.append("Give the routes a new password, which keeps the old machines out")
+    elif replacement.removed:
+        details.append(f"Remove {join_names(replacement.removed)} from the meta group")
+    yield from _step_lines(plan, details)
     yield from _replica_lines(plan)
 
 
@@ -157,12 +172,6 @@ def _replica_lines(plan: JoinPlan) -> Iterator[str]:
     yield from loss_lines(plan.losses)
     if plan.warning:
         yield from wrapped(plan.warning)
-
-
-def _numbered(*steps: str) -> Iterator[str]:
-    for number, step in enumerate(steps, 1):
-        first, *others = wrapped(step, "     ")
-        yield from (f"  {number}. {first.lstrip()}", *others)
 
 
 def _memory_lines(plan: JoinPlan) -> Iterator[str]:

@@ -9,8 +9,8 @@ from typing import Final
 from msgspec import Struct
 
 from symphony_doctor.model.action import Step
+from symphony_doctor.model.command import Operation
 from symphony_doctor.model.finding import Causes
-from symphony_doctor.model.steps import Aside
 
 UNNUMBERED: Final = "STEP"
 """The mark in the name of a backup while its step has no id. Steps are compared, so their text cannot contain it."""
@@ -48,6 +48,7 @@ class PlannedRestart(Struct, frozen=True):
     """the positions of consumers that only the node's memory has; the user confirms their loss with its name"""
     losses_unless_resumed: tuple[str, ...] = ()
     """the data in the memory of a server that hangs; the user confirms its loss once a resumption has failed"""
+    operation: Operation = Operation.RESTART
 
     @property
     def is_possible(self) -> bool:
@@ -66,13 +67,6 @@ class PlannedStep(Struct, frozen=True):
     cause: str | None = None
     difference: tuple[str, ...] = ()
     """the lines that show how derived files change"""
-
-    @property
-    def changes(self) -> tuple[str, ...]:
-        """Return the changes of the step, with the names that its backups will have."""
-        unnumbered = Aside("").marked(UNNUMBERED)
-        numbered = Aside("").marked(self.id)
-        return tuple(change.replace(unnumbered, numbered) for change in self.step.changes)
 
 
 class DeclinedStep(Struct, frozen=True):
@@ -97,6 +91,8 @@ class Plan(Struct, frozen=True):
 class Verdict(StrEnum):
     """Result of a repair step, as verified afterwards."""
 
+    DONE = "done"
+    """for a step that is not the repair of a finding, such as a restart"""
     FIXED = "fixed"
     WRITTEN = "restart pending"
     NOT_FIXED = "not fixed"

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 
 from msgspec import Struct
@@ -42,7 +42,6 @@ from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.operations.shell import NodeFailed
 from symphony_doctor.repairs.actions.procedure import steps_in
 from symphony_doctor.repairs.batching import (
-    batches,
     merge_access,
     scaled_at_once,
 )
@@ -126,12 +125,11 @@ def _with_audit(undone: Undone, audit: Audit | None) -> Undone:
 
 
 class Executor(Struct, frozen=True):
-    """The executor of a plan. ``tell_outcome`` gets each outcome as soon as it is verified."""
+    """Applies and undoes the steps of actions."""
 
     change: Change
     actions: Mapping[str, Action]
     repair_access: RepairAccess
-    tell_outcome: Callable[[Outcome], None] = lambda _: None
     settle: float = SETTLE_SECONDS
     """seconds within which a diagnosis must show the effect of a batch"""
     compose: Compose | None = None
@@ -144,24 +142,11 @@ class Executor(Struct, frozen=True):
         """Return the session, which holds the journal and the latest diagnosis."""
         return self.change.session
 
-    async def carry_out(self, plan: Plan) -> tuple[Outcome, ...]:
-        """Apply a plan batch by batch, and return the outcomes in the order of its steps.
+    def record_plan(self, plan: Plan) -> None:
+        """Write the steps of a plan to the journal, before the first of them begins."""
+        self.session.journal.append(*(self._record(planned).entry(journals.PLANNED) for planned in plan.steps))
 
-        A batch that does harm or is rolled back ends the plan. The steps after it get no outcome.
-        """
-        entries = [self._record(planned).entry(journals.PLANNED) for planned in plan.steps]
-        self.session.journal.append(*entries)
-        outcomes: dict[str, Outcome] = {}
-        for batch in batches(plan.steps, self.actions):
-            outcomes.update(await self._run_batch(batch, earlier=outcomes.values()))
-            for planned in batch:
-                self.tell_outcome(outcomes[planned.id])
-            if any(outcomes[planned.id].verdict in {Verdict.WORSE, Verdict.ROLLED_BACK} for planned in batch):
-                self.session.dialogue.warn("the remaining steps were skipped")
-                break
-        return tuple(outcomes[planned.id] for planned in plan.steps if planned.id in outcomes)
-
-    async def _run_batch(self, batch: Sequence[PlannedStep], earlier: Collection[Outcome]) -> dict[str, Outcome]:
+    async def run_batch(self, batch: Sequence[PlannedStep], earlier: Collection[Outcome]) -> dict[str, Outcome]:
         """Skip the steps that the ``earlier`` outcomes make hopeless, and run the others. Return outcomes by step."""
         # the steps of a batch have the same cause
         if _is_unrepaired(batch[0].cause, earlier):
@@ -231,7 +216,7 @@ class Executor(Struct, frozen=True):
             if rejection is None and self.actions[planned.step.action].edits_configuration:
                 first = first_by_parameters.setdefault(planned.step.parameters, planned.id)
                 if first != planned.id:
-                    rejection = Outcome(planned, Verdict.NOT_NEEDED, f"step {first} makes the same edit")
+                    rejection = Outcome(planned, Verdict.NOT_NEEDED, "an earlier step makes the same edit")
             if rejection is not None:
                 rejections[planned.id] = rejection
 
@@ -345,7 +330,6 @@ class Executor(Struct, frozen=True):
         step = planned.step
         action = self.actions[step.action]
         action_io = self._action_io(client, self._record(planned))
-        self.session.dialogue.warn(f"{planned.id}: applying ...")
 
         try:
             if guard is not None:
@@ -367,7 +351,7 @@ class Executor(Struct, frozen=True):
             return AppliedStep(planned, message, has_failed=True)
         except BaseException:
             if action_io.has_begun:
-                self.session.dialogue.warn(f"{planned.id}: interrupted; {doctor_command('fix log')} shows the changes")
+                self.session.dialogue.warn(f"The step was interrupted; {doctor_command('fix log')} shows the changes")
             raise
         self._write_journal(journals.DONE, (planned, message))
         return AppliedStep(planned, message)

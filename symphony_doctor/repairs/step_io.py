@@ -165,6 +165,10 @@ class StepIO(ActionRequests):
             consent = self._gate_at_start.consent_to_start(name)
             await self._change.start(self.node(name), consent, is_changed=name in self._changed_nodes)
 
+    def has_failed_to_start(self, name: str) -> bool:
+        """Tell whether the last start of a node has failed, or its process has exited, before the node was up."""
+        return self.node(name).place.place in self._change.session.launches.failed
+
     async def announce_changes(self, names: Collection[str]) -> None:
         """Note that the step changes the name or the store of some nodes, so that their starts are risky.
 

@@ -14,7 +14,7 @@ from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.sizes import size_words
-from symphony_doctor.model.words import cut_middle, first_few, join_names, plural, wrap
+from symphony_doctor.model.words import cut_middle, first_few, plural, wrap
 from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT, Removal, StreamPlan, Treatment
 
 _WIDTH: Final = 79
@@ -41,39 +41,29 @@ class Result(Struct, frozen=True):
     compared: int = 0
 
 
-def plan_text(removal: Removal, *, controls: Iterable[str]) -> str:
-    """Return the plan. ``controls`` are the nodes whose files and services the doctor can reach."""
-    name = removal.node
-    reachable = frozenset(controls)
+def plan_text(removal: Removal, step_lines: Iterable[str]) -> str:
+    """Return the plan around the lines of its steps."""
     count = len(removal.remaining)
-    prepare = [*_raised(removal), *_streams("Move to another node", removal.treated(Treatment.MOVE))]
-    steps = prepare if removal.is_up else []
-    if removal.is_up and name in reachable:
-        steps = [*steps, f"Stop {name}, and keep it from starting again."]
-    elif removal.is_up:
-        steps = [*steps, f"By hand: stop {name}. Its host cannot be reached from here."]
-    if removal.is_peer:
-        steps.append(f"Remove {name} from the meta group. The quorum is then {count // 2 + 1} of {count}.")
-    steps += _streams("Copy a replica to another node", removal.treated(Treatment.REPLACE))
-    steps += _scaled("down", removal.treated(Treatment.LOWER))
-    steps += [] if removal.is_up else prepare
-    edited = [*dict.fromkeys(node for node, _ in removal.routes), *removal.unread]
-    for nodes, what in (
-        (edited, f"remove the route to {name} from nats.config on {{}}."),
-        (removal.restarts, "restart {}, one at a time."),
-    ):
-        if own := [each for each in nodes if each in reachable]:
-            steps.append(what[0].upper() + what[1:].replace("{}", join_names(own)))
-        if others := [each for each in nodes if each not in reachable]:
-            steps.append(f"By hand: {what.replace('{}', join_names(others))}")
-    steps.append("Compare all replicas with their state before.")
     state = "" if removal.is_up else ", which is down"
-    lines = [one_line(f"Plan: remove {name}{state}. {plural(count, 'node')} remain."), ""]
-    lines += (_wrapped(each, f"{at:2}. ") for at, each in enumerate(steps, 1))
+    lines = [one_line(f"Plan: remove {removal.node}{state}. {plural(count, 'node')} remain."), "", *step_lines]
     notes = [*_few(removal), *_losses(removal)]
     if count % 2 == 0:
         notes.append(f"{count} nodes tolerate no more failures than {count - 1}.")
     return "\n".join((*lines, *([""] if notes else []), *notes))
+
+
+def preparation_lines(removal: Removal) -> Iterator[str]:
+    """Yield the changes of streams that make the node dispensable."""
+    yield from _raised(removal)
+    yield from _streams("Move to another node", removal.treated(Treatment.MOVE))
+
+
+def completion_lines(removal: Removal) -> Iterator[str]:
+    """Yield the changes of streams after the removal of the peer."""
+    yield from _streams("Copy a replica to another node", removal.treated(Treatment.REPLACE))
+    yield from _scaled("down", removal.treated(Treatment.LOWER))
+    if not removal.is_up:
+        yield from preparation_lines(removal)
 
 
 def _scaled(direction: str, streams: Sequence[StreamPlan]) -> Iterator[str]:

@@ -20,7 +20,7 @@ _NEXT_MESSAGE_SECONDS: Final = 60.0
 _ELLIPSIS: Final = " ..."
 _ERASE_LINE: Final = "\r\x1b[K"
 
-_IS_SHOWN: Final = ContextVar("is_wait_shown", default=False)
+_SHOWN: Final[ContextVar[Wait | None]] = ContextVar("shown_wait", default=None)
 
 
 class Wait:
@@ -29,11 +29,20 @@ class Wait:
     def __init__(self, goal: str) -> None:
         self.goal = goal
         self.obstacle = ""
+        self.inner: Wait | None = None
+        """a wait within this one, whose line is more specific"""
         self._began_at = now()
+
+    @property
+    def reason(self) -> tuple[str, str]:
+        """Return the goal and the obstacle that the line shows."""
+        return (self.goal, self.obstacle) if self.inner is None else self.inner.reason
 
     @property
     def line(self) -> str:
         """Return a line such as ``Waiting 12 s for node2: it loads its streams``."""
+        if self.inner is not None:
+            return self.inner.line
         line = f"Waiting {now() - self._began_at:.0f} s {self.goal}"
         return f"{line}: {self.obstacle}" if self.obstacle else line
 
@@ -45,22 +54,28 @@ async def wait_line(goal: str, clean: Callable[[str], str], log: Callable[[str],
     A terminal gets one line that is updated, and erased at the end. Otherwise ``log`` gets a line for a long wait.
     """
     wait = Wait(goal)
-    if _IS_SHOWN.get():
-        yield wait  # the outer wait keeps the line
+    outer = _SHOWN.get()
+    token = _SHOWN.set(wait)
+    if outer is not None:
+        outer.inner = wait
+        try:
+            yield wait
+        finally:
+            outer.inner = None
+            _SHOWN.reset(token)
         return
-    token = _IS_SHOWN.set(True)
     showing = asyncio.create_task(_redraw(wait, clean) if is_screen(sys.stderr) else _log_changes(wait, log))
     try:
         yield wait
     finally:
         showing.cancel()
         erase_wait_line()
-        _IS_SHOWN.reset(token)
+        _SHOWN.reset(token)
 
 
 def is_wait_shown() -> bool:
     """Tell whether a wait uses the last line of the terminal."""
-    return _IS_SHOWN.get() and is_screen(sys.stderr)
+    return _SHOWN.get() is not None and is_screen(sys.stderr)
 
 
 def erase_wait_line() -> None:
@@ -77,10 +92,10 @@ async def _redraw(wait: Wait, clean: Callable[[str], str]) -> None:
 
 
 async def _log_changes(wait: Wait, log: Callable[[str], None]) -> None:
-    logged_obstacle = None
+    logged_reason = None
     await asyncio.sleep(_FIRST_MESSAGE_SECONDS)
     while True:
-        if wait.obstacle != logged_obstacle:
+        if wait.reason != logged_reason:
             log(wait.line)
-            logged_obstacle = wait.obstacle
+            logged_reason = wait.reason
         await asyncio.sleep(_NEXT_MESSAGE_SECONDS)

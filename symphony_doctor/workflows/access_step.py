@@ -125,8 +125,8 @@ def keys_lines(session: ChangeSession, accounts: Iterable[str], pushed: Iterable
 
 def propose_keys(session: ChangeSession) -> None:
     """Turn on ``--temporary-keys`` if a person will confirm the plan. The plan must then mention the keys."""
-    allows_keys = session.options.temporary_keys or session.dialogue.can_ask
-    session.options = replace(session.options, temporary_keys=allows_keys)
+    if session.dialogue.can_ask and not session.options.temporary_keys:
+        session.allow_temporary_keys()
 
 
 async def get_system_account(
@@ -179,7 +179,7 @@ async def get_system_account(
         raise Declined("Nothing was changed")
     async with session.change() as change, adding_key(change, plan):
         dialogue.tell("The key stays, however the rest of the plan ends.\n")
-    session.is_confirmed = True
+    session.confirm_next_plan()
 
 
 def _missing_key_options(session: ChangeSession, accounts: Sequence[str]) -> list[str]:

@@ -50,20 +50,15 @@ class FixWork:
         self._file.write(self._work)
 
 
-@contextmanager
-def recorded_join(session: ChangeSession, primary: str, identity: str) -> Iterator[None]:
-    """Let a later diagnosis report the join of a ``primary``, if the block is interrupted."""
+def join_work(session: ChangeSession, primary: str, identity: str) -> Work | None:
+    """Return the record of the join of a ``primary``; ``None`` within `fix`, which records it among its own work."""
+    if "join" not in session.options.typed:
+        return None
     arguments = _repeatable_arguments(session)
     directory = _needed_working_directory(arguments)
-    work = Work(
+    return Work(
         command="join", identity=identity, at=time.time(), job=primary, arguments=arguments, directory=directory
     )
-    with WorkFile(session.journal, session.dialogue.warn) as file:
-        # `fix` records a join among its own work
-        if "join" in session.options.typed:
-            file.write(work)
-            file.take_over(lambda earlier: None if earlier.is_same_job(work) else earlier)
-        yield
 
 
 def restart_work(

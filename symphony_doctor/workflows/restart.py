@@ -1,25 +1,29 @@
-"""The command ``restart``: choose the nodes, show the costs, ask, and restart them under the locks."""
+"""The command ``restart``: choose the nodes, plan their restarts, show the costs, and ask."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import nullcontext
 from enum import StrEnum
 from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.leaders import meta_leader
-from symphony_doctor.changes.restart_record import RestartRecord, open_record
-from symphony_doctor.changes.restarter import DataDeleted, Phase, Restarter, RestartFailed, in_order, operation_for
+from symphony_doctor.changes.restarter import DataDeleted, in_order, operation_for
+from symphony_doctor.changes.runner.checklist import Checklist
+from symphony_doctor.changes.runner.node_steps import RestartNode, await_new_accounts, key_steps, missing_accounts
+from symphony_doctor.changes.runner.record import Job, PlanRecord, open_record
+from symphony_doctor.changes.runner.runner import PlanFailed, Runner
 from symphony_doctor.changes.session import Change, ChangeSession, Declined, GateRefused, Outdated
-from symphony_doctor.changes.system_access import KeyFailed, KeyPlan, adding_key, lacks_system_account, plan_key
-from symphony_doctor.changes.unfinished_work import WorkFile, identity_of
+from symphony_doctor.changes.system_access import KeyPlan, lacks_system_account, plan_key
+from symphony_doctor.changes.unfinished_work import identity_of
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.join.text import wrapped
+from symphony_doctor.legacy.unmarked_copies import unmarked_copy_warning
 from symphony_doctor.model import timing
 from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.cluster import Cluster
@@ -33,7 +37,6 @@ from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.reports._words import listing
 from symphony_doctor.safety.blind_restart import is_blind, is_cut_off, lacking_files
 from symphony_doctor.safety.gate import Consent, Gate, Ground, Objection
-from symphony_doctor.safety.recovery import server_id
 from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT
 from symphony_doctor.workflows.access_step import (
     diagnosis,
@@ -43,7 +46,6 @@ from symphony_doctor.workflows.access_step import (
 )
 from symphony_doctor.workflows.begun_work import restart_work
 from symphony_doctor.workflows.restart_selection import choose_nodes, how_to_reach
-from symphony_doctor.workflows.unfinished import unmarked_copy_warning
 
 FAILED = 1
 INCOMPLETE = 3
@@ -108,7 +110,7 @@ class Result(Struct):
 class _Schedule(Struct, frozen=True, kw_only=True):
     """The nodes of one call, by the work that remains for them."""
 
-    record: RestartRecord
+    record: PlanRecord
     begun: set[str]
     """an earlier call has stopped them, so they need at most a start"""
     done: set[str]
@@ -125,17 +127,16 @@ class RollingRestart:
     """One call of ``restart``."""
 
     def __init__(self, session: ChangeSession, options: RestartOptions) -> None:
-        self._session = session
+        self._session = session.at(elections=min(options.within, _ELECTION_SECONDS))
         self._options = options
         self._tell = session.dialogue.tell
-        # the seconds for which the safety checks wait for leaders to be elected
-        session.elections = min(options.within, _ELECTION_SECONDS)
         self._nodes: dict[str, NodeResult] = {}
         """the state of each node for the result, by name"""
         self._consent = options.consent
         """the accepted costs of a stop; in a terminal, the plan can propose more than the options allow"""
         self._key_plan: KeyPlan | None = None
         """the plan to add a signing key to the system account during a restart, if one is wanted"""
+        self._checklist = Checklist(session.dialogue)
 
     async def run(self) -> Result:
         """Plan, confirm and restart. Raises ``UsageError`` and ``LockedError`` before anything is changed."""
@@ -153,7 +154,7 @@ class RollingRestart:
             return self._result(FAILED, f"{warning}.\nNothing was changed.")
 
         objections = await self._objections(schedule.pending, schedule.begun)
-        self._show_plan(shells, objections, self._notes(schedule))
+        self._show_plan(shells, objections, schedule)
         refusal = self._refuse_unsafe_nodes(objections, schedule.to_restart)
         if refusal:
             next_step = self._next_step([*schedule.to_restart, *schedule.unreachable])
@@ -168,17 +169,16 @@ class RollingRestart:
             async with session.change() as change:
                 if self._open_record(cluster, names).last != schedule.record.last:
                     raise UsageError("another symphony-doctor has restarted nodes since the plan. Nothing was changed")
-                return await self._recorded_restart(change, consent, schedule)
-        except (Declined, Outdated, KeyFailed, GateRefused, RestartFailed) as error:
+                return await self._restart(change, consent, schedule)
+        except (Declined, Outdated) as error:
             return self._result(FAILED, f"{error}.")
 
     def _make_schedule(self, cluster: Cluster, shells: Mapping[str, NodeShell], names: Sequence[str]) -> _Schedule:
         """Order the restarts that earlier calls have not finished, and plan the access that they need."""
         record = self._open_record(cluster, names)
-        # stopped by an earlier call, so that they need at most a start
-        begun = {name for name in names if _has_begun(record, cluster, name, self._options.command)}
-        restarted = [name for name, entry in record.last.items() if entry.phase == Phase.DONE]
-        done = {name for name in restarted if node_of(cluster, name).is_up}
+        restarts = self._restarts(names, record, self._consent)
+        begun = {restart.where for restart in restarts if restart.has_stopped(cluster)}
+        done = {restart.where for restart in restarts if restart.has_restarted(cluster)}
         pending = in_order(cluster, (name for name in names if name not in done), begun)
         up_again = {name for name in begun if node_of(cluster, name).is_up}
         to_restart = [name for name in pending if name not in up_again]
@@ -210,13 +210,21 @@ class RollingRestart:
                 shells[name], cluster, self._options.command, has_begun=name in schedule.begun
             )
 
-    def _open_record(self, cluster: Cluster, names: Iterable[str]) -> RestartRecord:
+    def _open_record(self, cluster: Cluster, names: Iterable[str]) -> PlanRecord:
         """Return the journal's record of this restart, with the progress of an earlier call that it resumes."""
+        journal = self._session.journal
+        job = Job.of(identity_of(cluster), sorted(names), self._options.command)
+        return open_record(journal, job, now=time.time()) if self._options.resumes else PlanRecord(journal, job)
+
+    def _restarts(self, names: Sequence[str], record: PlanRecord, consent: Consent) -> list[RestartNode]:
+        """Return the steps that restart some nodes in this order."""
         options = self._options
-        identity = identity_of(cluster)
-        return open_record(
-            self._session.journal, names, options.command, identity=identity, now=time.time(), resumes=options.resumes
-        )
+        return [
+            RestartNode(
+                name, record, consent, command=options.command, within=options.within, later_nodes=names[position:]
+            )
+            for position, name in enumerate(names, 1)
+        ]
 
     def _missing_options(self, names: Sequence[str]) -> list[str]:
         """Return the options that these restarts need for their pauses and their access, beyond the given ones.
@@ -358,14 +366,16 @@ class RollingRestart:
         return replace(consent, unknown=True) if self._key_plan else consent
 
     def _show_plan(
-        self, shells: Mapping[str, NodeShell], objections: Mapping[str, Sequence[Objection]], notes: Iterable[str]
+        self, shells: Mapping[str, NodeShell], objections: Mapping[str, Sequence[Objection]], schedule: _Schedule
     ) -> None:
         """Print each node with its commands and objections, then the notes. Also enter the objections in the result."""
         shown: set[Objection] = set()
-        lines = [f"Restart {plural(len(objections), 'node')}, one at a time:"]
-        for number, (name, node_objections) in enumerate(objections.items(), 1):
-            lines.append(f"  {number}. {_node_heading(self._session.cluster, name, shells[name])}")
-            lines.extend(f"     $ {one_line(command)}" for command in self._nodes[name].commands)
+        first_steps, last_steps = key_steps(self._key_plan, self._session)
+        lines = [f"Restart {plural(len(objections), 'node')}, one at a time:", *self._checklist.plan_lines(first_steps)]
+        for name, node_objections in objections.items():
+            number = self._checklist.number((RestartNode.action, name))
+            lines.append(f"{number:2}. {_node_heading(self._session.cluster, name, shells[name])}")
+            lines.extend(f"    $ {one_line(command)}" for command in self._nodes[name].commands)
             self._nodes[name].objections = tuple(objection.sentence for objection in node_objections)
             for objection in node_objections:
                 # missing evidence is mentioned once, not for each node
@@ -373,7 +383,8 @@ class RollingRestart:
                     continue
                 shown.add(objection)
                 lines.extend(_objection_lines(objection))
-        for note in notes:
+        lines.extend(self._checklist.plan_lines(last_steps))
+        for note in self._notes(schedule):
             lines.extend(wrapped(one_line(note)))
         self._tell("\n".join(lines))
 
@@ -382,7 +393,7 @@ class RollingRestart:
         cluster = self._session.cluster
         skipped = self._in_state(State.SKIPPED)
         if skipped:
-            last_time = max(schedule.record.last[name].at for name in skipped)
+            last_time = max(schedule.record.last[RestartNode.action, name].at for name in skipped)
             yield f"An earlier call has restarted {listing(skipped)} ({last_time}). Use --no-resume to repeat that."
         stopped = sorted(schedule.begun - schedule.done)
         if stopped:
@@ -398,8 +409,6 @@ class RollingRestart:
                 one_line(f"WARNING, if this is an upgrade: {risk.title}. {risk.detail} {risk.default.advice}.")
             )
 
-        if self._key_plan:
-            yield from self._key_plan.lines
         replicated_accounts = (stream.account for stream in cluster.streams if stream.config.num_replicas > 1)
         yield from keys_lines(self._session, replicated_accounts)
 
@@ -478,55 +487,45 @@ class RollingRestart:
                 consent = replace(consent, losses=consent.losses | {name})
         return consent
 
-    async def _recorded_restart(self, change: Change, consent: Consent, schedule: _Schedule) -> Result:
-        """Restart the nodes, and let the next diagnosis know if this call ends before the last of them."""
-        session = self._session
-        work = restart_work(session, schedule.record.job, schedule.pending, schedule.begun, self._options.command)
-        with WorkFile(session.journal, session.dialogue.warn) as file:
-            file.write(work)
-            # this call replaces the abandoned calls of the same job
-            file.take_over(lambda earlier: None if earlier.is_same_job(work) else earlier)
-            key_context = adding_key(change, self._key_plan) if self._key_plan else nullcontext()
-            async with key_context:
-                result = await self._restart(change, consent, schedule)
-            if result.status == FAILED:
-                file.keep()
-            return result
-
     async def _restart(self, change: Change, consent: Consent, schedule: _Schedule) -> Result:
-        """Restart the pending nodes in turn, and write each phase to the journal. Stop at the first failure."""
+        """Let the runner restart the pending nodes, and return the result."""
+        session = self._session
         record = schedule.record
-
-        def note_phase(name: str, phase: Phase) -> None:
-            """Write a node's phase to the journal. The server id before a stop lets a later call detect the restart."""
-            stopping_server = server_id(self._session.cluster, name) if phase is Phase.STOPPING else ""
-            record.note(name, phase, stopping_server)
-            if phase is Phase.DONE:
-                self._nodes[name].state = State.RESTARTED
-
-        restarter = Restarter(change, consent, self._options.within, note_phase)
-        record.begin(schedule.pending)
+        restarts = self._restarts(schedule.pending, record, consent)
+        first_steps, last_steps = key_steps(self._key_plan, session)
+        work = restart_work(session, record.job.digest, schedule.pending, schedule.begun, self._options.command)
+        missing_before = missing_accounts(session.report)
+        runner = Runner(session, self._checklist, record)
+        failure = None
         try:
-            await restarter.in_turn(schedule.pending, self._options.command, begun=schedule.begun)
-        except (GateRefused, RestartFailed) as error:
-            self._nodes[restarter.current].state = State.FAILED
-            record.fail(restarter.current, str(error))
-            return self._result(FAILED, self._failure_message(restarter.current, error))
+            await runner.run_plan(change, [*first_steps, *restarts, *last_steps], work)
+        except PlanFailed as error:
+            error.raise_if_input_is_wrong(session.dialogue.tell)
+            failure = error
+        for restart in restarts:
+            if failure is not None and failure.step is restart:
+                self._nodes[restart.where].state = State.FAILED
+            elif record.phase_of(restart) == journals.DONE:
+                self._nodes[restart.where].state = State.RESTARTED
+        if failure is not None:
+            return self._result(FAILED, self._failure_message(failure))
+        await await_new_accounts(session, missing_before, self._options.within)
         return self._summary()
 
-    def _failure_message(self, failed_node: str, error: GateRefused | RestartFailed) -> str:
+    def _failure_message(self, failure: PlanFailed) -> str:
         """Return the error, the nodes that were not restarted, and how to continue."""
         waiting = self._in_state(State.PLANNED)
         not_restarted = f"Not restarted: {listing(waiting)}. " if waiting else ""
-        if isinstance(error, DataDeleted):
-            return f"{not_restarted}{error}"
-        remaining = [failed_node, *waiting]
-        needs_options = isinstance(error, GateRefused) and bool(self._missing_options(remaining))
+        remaining = [*self._in_state(State.FAILED), *waiting]
+        if isinstance(failure.cause, DataDeleted) or failure.way_back.problems or not remaining:
+            # a repair comes before any further restart
+            return f"{not_restarted}{failure}"
+        needs_options = isinstance(failure.cause, GateRefused) and bool(self._missing_options(remaining))
         if needs_options and not self._session.dialogue.can_ask:
             next_step = self._next_step(remaining)
         else:
             next_step = "Run the same command again to continue."
-        return f"{error}\n{not_restarted}{next_step}"
+        return f"{failure}\n{not_restarted}{next_step}"
 
     def _summary(self) -> Result:
         """Return the result after the last restart. It is incomplete if some nodes were unreachable."""
@@ -551,21 +550,6 @@ class RollingRestart:
         return Result(
             status=status, dry_run=self._session.options.dry_run, message=message, nodes=list(self._nodes.values())
         )
-
-
-def _has_begun(record: RestartRecord, cluster: Cluster, name: str, command: str) -> bool:
-    """Tell whether an earlier call has stopped a node and run the ``--run`` command, so at most its start is left."""
-    last = record.last.get(name)
-    if last is None:
-        return False
-    if last.phase == Phase.STOPPING and not command:
-        # the call ended during the restart, which took place if the server has a new id
-        old_id = last.parameters.get("server")
-        if not old_id:
-            return False
-        current_id = server_id(cluster, name)
-        return current_id not in {old_id, ""}
-    return last.phase in {Phase.STARTING, Phase.DONE}
 
 
 def _service_commands(shell: NodeShell, cluster: Cluster, command: str, *, has_begun: bool) -> tuple[str, ...]:
@@ -630,4 +614,4 @@ def _objection_lines(objection: Objection) -> list[str]:
     if objection.items:
         limit = _MAX_LISTED_LOSSES if objection.ground is Ground.MEMORY else _MAX_LISTED_ITEMS
         reason += f": {first_few(objection.items, limit)}"
-    return wrapped(f"{one_line(reason)}.", "     ")
+    return wrapped(f"{one_line(reason)}.", "    ")

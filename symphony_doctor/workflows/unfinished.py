@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -10,18 +10,17 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.journal import Journal, last_entry_by_step
-from symphony_doctor.changes.unfinished_work import Work, abandoned_work, is_expired, may_concern
+from symphony_doctor.changes.unfinished_work import Work, current_work, left_down
 from symphony_doctor.errors import InputError
 from symphony_doctor.join.record import Phase, RecordFile
+from symphony_doctor.legacy.unmarked_copies import unmarked_copy_warning
 from symphony_doctor.model.action import PROCEDURE
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.report import Report, Status, UnfinishedCommand
-from symphony_doctor.model.restore_points import UNFINISHED_COPY
 from symphony_doctor.model.words import join_names
 from symphony_doctor.repairs.actions.procedure import is_irreversible, is_repeatable
-from symphony_doctor.safety.node_store import awaits_copy, is_store_empty
 from symphony_doctor.safety.recovery import still_runs
 from symphony_doctor.steps.containers import needs_second_pod, pod_of
 
@@ -32,7 +31,7 @@ def with_unfinished(report: Report, cluster: Cluster, journal: Path) -> Report:
     Calls that continue each other have the same job, and only the newest one with work left is listed.
     """
     newest_by_job: dict[tuple[str, str], UnfinishedCommand] = {}
-    for work in _current_work(cluster, journal):
+    for work in current_work(cluster, journal):
         if work.command == "restart":
             unfinished = _describe_restart(work, cluster)
         elif work.command == "join":
@@ -44,31 +43,9 @@ def with_unfinished(report: Report, cluster: Cluster, journal: Path) -> Report:
     return replace(report, unfinished=tuple(newest_by_job.values()))
 
 
-def unmarked_copy_warning(cluster: Cluster, journal: Path) -> str:
-    """Return the warning for a copy of a store that a release without markers has left unfinished; else nothing."""
-    empty = [node for node in cluster.nodes if is_store_empty(node)]
-    if cluster.size - len(empty) < cluster.majority:
-        return ""  # DL002 holds back an empty majority
-    for work in _current_work(cluster, journal):
-        unmarked = [node.name for node in empty if node.name in _left_down(work, cluster) and not awaits_copy(node)]
-        if unmarked and not {"DL002", "DL008"}.isdisjoint(_codes(work.findings)):
-            return (
-                f"{join_names(unmarked)} must not start without a store. Create the empty file {UNFINISHED_COPY} in "
-                "its store_dir, so that `fix` completes the copy"
-            )
-    return ""
-
-
-def _current_work(cluster: Cluster, journal: Path) -> Iterator[Work]:
-    """Yield the work of interrupted commands that concerns this cluster and has not expired, the newest first."""
-    for _, work in abandoned_work(journal):
-        if may_concern(work, cluster) and not is_expired(work, cluster.observed_at):
-            yield work
-
-
 def _describe_restart(work: Work, cluster: Cluster) -> UnfinishedCommand | None:
     """Describe the nodes that an interrupted `restart` has left down or not reached; ``None`` without such nodes."""
-    down = _left_down(work, cluster)
+    down = left_down(work, cluster)
     waiting = _not_restarted(work, cluster)
     states = []
     if down:
@@ -97,7 +74,7 @@ def _describe_fix(work: Work, report: Report, cluster: Cluster, journal: Path) -
     findings whose check was skipped in the ``report``.
     """
     work = _with_restore_points(work, report)
-    down = _left_down(work, cluster)
+    down = left_down(work, cluster)
     if down:
         return _describe_stopped_nodes(work, down, cluster, journal)
 
@@ -156,21 +133,6 @@ def _still_down_text(names: Sequence[str]) -> str:
 def _not_restarted(work: Work, cluster: Cluster) -> list[str]:
     """Return the nodes that the work must restart, and that still run the same server process."""
     return [name for name, old_id in sorted(work.servers.items()) if still_runs(cluster, name, old_id)]
-
-
-def _left_down(work: Work, cluster: Cluster) -> list[str]:
-    """Return the nodes that an interrupted command was to stop or start, and that are down.
-
-    Omit a node whose log shows a start since that command: it is down for another reason.
-    """
-    names = []
-    for node in cluster.nodes:
-        if node.name not in work.nodes or not node.is_down:
-            continue
-        start_times = (log.started_at or 0.0 for log in items_of(node.log))
-        if all(started_at < work.at for started_at in start_times):
-            names.append(node.name)
-    return names
 
 
 def _half_done_step(work: Work, down: Sequence[str], directory: Path) -> str:

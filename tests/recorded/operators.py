@@ -14,9 +14,9 @@ from symphony_doctor.sources.remote.host import SshHost, split_location
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.check_selection import load_checks
 from symphony_doctor.workflows.diagnose import new_secrets
-from symphony_doctor.workflows.fix.execution import all_actions
 from symphony_doctor.workflows.fix.offers import with_fix_commands
 from symphony_doctor.workflows.fix.planner import Planner
+from symphony_doctor.workflows.fix.steps import all_actions
 from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.next_command import with_next_command
 from tests.support.recordings import recording, recordings

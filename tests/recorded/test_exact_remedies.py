@@ -16,7 +16,7 @@ from symphony_doctor.model.steps import Doctor, Edit, Nats, Stop
 from symphony_doctor.repairs.actions.accounts import push
 from symphony_doctor.sources.bundle import read_bundle
 from symphony_doctor.testing import changed, installed_checks, judge
-from symphony_doctor.workflows.fix.execution import all_actions
+from symphony_doctor.workflows.fix.steps import all_actions
 from symphony_doctor.workflows.gather import cluster_of
 from tests.support.recordings import Recording, recording, recordings
 

@@ -4,12 +4,15 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.dialogue import Dialogue
 from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.changes.runner.checklist import Checklist
+from symphony_doctor.changes.runner.runner import Runner
 from symphony_doctor.changes.session import ChangeSession
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import changed, healthy
+from symphony_doctor.workflows.fix.steps import Repairs
 
 NO_FINDINGS = diagnose((), healthy())
 
@@ -38,6 +41,18 @@ class _Observer:
 
     async def diagnose(self, *_):
         return self.look()
+
+
+async def run_steps(change, steps):
+    """Let the runner execute some steps."""
+    await Runner(change.session, Checklist(change.session.dialogue)).run(change, steps)
+
+
+async def carry_out(executor, plan):
+    """Apply the repairs of a plan as `fix` does, and return their outcomes."""
+    repairs = Repairs(plan, executor)
+    await run_steps(executor.change, repairs.steps())
+    return repairs.outcomes
 
 
 def without(cluster, name):

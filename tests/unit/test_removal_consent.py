@@ -2,15 +2,17 @@
 
 import asyncio
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 
 import pytest
 from msgspec.structs import replace
 
+from symphony_doctor.changes.runner.node_steps import RestartNode
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.safety.gate import Consent
 from symphony_doctor.testing import healthy
-from symphony_doctor.workflows import remove_node
+from symphony_doctor.workflows import remove_node, remove_node_steps
+from symphony_doctor.workflows.remove_node_state import RemovalFacts, RemovalState
 from tests.support.sessions import NO_FINDINGS, FakeSession
 
 
@@ -18,11 +20,13 @@ def removal_of_node3(folder, *confirmed):
     diagnosis = (NO_FINDINGS, healthy())
     session = FakeSession(folder, diagnosis, lambda: diagnosis)
     session.options = replace(session.options, confirmed=frozenset(confirmed))
-    return remove_node.NodeRemoval("node3", session, Consent())
+    removal = remove_node.NodeRemoval("node3", session, Consent())
+    removal._state = RemovalState("node3", session)
+    return removal
 
 
 def plan(*lost, doubts=()):
-    return SimpleNamespace(lost=lost, doubts=doubts)
+    return SimpleNamespace(lost=lost, doubts=doubts, is_up=True, addresses=())
 
 
 @pytest.mark.parametrize(
@@ -39,25 +43,44 @@ def plan(*lost, doubts=()):
 def test_a_confirmation_covers_only_the_risks_of_its_plan(tmp_path, confirmed, later, stops):
     removal = removal_of_node3(tmp_path, "node3")
     removal._confirm_losses(confirmed)
-    assert removal._has_unaccepted_loss(later) is stops
+    removal._state.removal = later
+    assert removal._state.has_unaccepted_loss is stops
 
 
-def continued_removal(folder, monkeypatch, durable_names):
-    """Return a removal whose earlier call has recorded the consumer "old". A client has created "new" since."""
-    monkeypatch.setattr(remove_node, "deleted_consumers", lambda _cluster, _plan, records: {"old", "new"} - {*records})
-    removal = removal_of_node3(folder)
-    removal._journal = Mock(records=lambda: ("old",))
-    removal._stream_work = lambda _: SimpleNamespace(record=AsyncMock(return_value=durable_names))
-    return removal
+def record_again(folder, monkeypatch, durable_names):
+    """Continue a removal whose earlier call has recorded the consumer "old". A client has created "new" since."""
+    monkeypatch.setattr(remove_node_steps, "deleted_consumers", lambda *arguments: {"old", "new"} - {*arguments[-1]})
+    monkeypatch.setattr(RemovalState, "streams", SimpleNamespace(record=AsyncMock(return_value=durable_names)))
+    state = removal_of_node3(folder)._state
+    state.removal = plan()
+    state.replan = AsyncMock(return_value=plan())
+    state.kept_records = lambda: ("old",)
+    asyncio.run(remove_node_steps.RecordStreams(state).apply(SimpleNamespace(session=state.session)))
+    return state.stream_records
 
 
 def test_a_continued_removal_stops_for_a_new_consumer_without_a_durable_name(tmp_path, monkeypatch):
-    removal = continued_removal(tmp_path, monkeypatch, ("old",))
     with pytest.raises(RepairRefused, match="can delete them: new"):
-        asyncio.run(removal._record_streams(plan()))
+        record_again(tmp_path, monkeypatch, ("old",))
 
 
 def test_a_new_durable_consumer_leaves_the_earlier_records_in_place(tmp_path, monkeypatch):
-    removal = continued_removal(tmp_path, monkeypatch, ("old", "new"))
-    asyncio.run(removal._record_streams(plan()))
-    assert removal._records == ("old",)
+    assert record_again(tmp_path, monkeypatch, ("old", "new")) == ("old",)
+
+
+def test_the_removal_that_an_earlier_release_has_begun_is_continued(tmp_path):
+    state = removal_of_node3(tmp_path)._state
+    parameters = {"node": "node3", "identity": state.record.job.cluster}
+    progress = {"records": "kept/1", "addresses": ["node3:6222"], "is_emptied": True, "restarting": "node2"}
+    state.session.journal.step("remove-a1b2c3", "node.remove", "Remove", "node3", **parameters).write(
+        "planned", "restart of node2: stopping", progress
+    )
+    for _ in range(2):
+        continued = removal_of_node3(tmp_path)._state
+        assert (continued.is_continued, continued.facts) == (
+            True,
+            RemovalFacts("kept/1", ("node3:6222",), is_emptied=True),
+        )
+        assert RestartNode("node2", continued.record, Consent()).has_stopped(healthy())
+    continued.record.finish()
+    assert not removal_of_node3(tmp_path)._state.is_continued

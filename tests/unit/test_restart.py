@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Collection
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.repair_access import repair_access_of
 from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.changes.session import Change
 from symphony_doctor.model.action import Action, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command, Operation
@@ -29,9 +31,9 @@ from symphony_doctor.steps.render import Renderer
 from symphony_doctor.testing import healthy
 from symphony_doctor.workflows.fix.planner import Planner
 from symphony_doctor.workflows.fix.repair import diagnose_and_repair
-from symphony_doctor.workflows.fix.restarts import due, restart_nodes
+from symphony_doctor.workflows.fix.restarts import Restarts, due
 from symphony_doctor.workflows.sessions import open_session
-from tests.support.sessions import NO_FINDINGS, FakeSession, obstacle, without
+from tests.support.sessions import NO_FINDINGS, FakeSession, obstacle, run_steps, without
 
 START = Command(("sudo", "systemctl", "start", "symphony"), "node2", operation=Operation.START)
 RESTART = Command(("sudo", "systemctl", "restart", "symphony"), "node1", operation=Operation.RESTART)
@@ -48,6 +50,12 @@ def report(*remedies: tuple[Command, ...]) -> Report:
         )
         findings.append(ReportedFinding(f"XX001-{number}", "XX001", "x", Severity.ERROR, finding, None, ""))
     return Report("0.1.0", 0.0, "c", (), (), tuple(findings), ())
+
+
+def restart_nodes(session: FakeSession, confirmed: list[PlannedRestart], ignored: Collection[str] = ()) -> set[str]:
+    restarts = Restarts(session, confirmed, ignored=ignored)
+    asyncio.run(run_steps(Change(session), restarts.steps(())))
+    return restarts.restarted
 
 
 def test_nodes_that_are_down_come_first() -> None:
@@ -126,14 +134,11 @@ def test_nothing_is_restarted_without_agreement(agreed: bool, tmp_path: Path) ->
     ran = tmp_path / "ran"
     seen = (report((RESTART,)), cluster)
     shell = NodeShell("node1", NodeDirectory(tmp_path), {"PATH": "/usr/bin:/bin"}, f"echo {{action}} >> {ran}")
-    session = FakeSession(
-        tmp_path, seen, lambda: (NO_FINDINGS, cluster) if ran.exists() else seen, shells=[shell], yes=agreed
-    )
-    session.options = replace(session.options, restart=True)
-    done = asyncio.run(restart_nodes(session, ()))
+    session = FakeSession(tmp_path, seen, lambda: (NO_FINDINGS, cluster) if ran.exists() else seen, shells=[shell])
+    done = restart_nodes(session, [PlannedRestart("node1", "restart")] if agreed else [])
     assert done == ({"node1"} if agreed else set())
     assert (ran.read_text().split() if ran.exists() else []) == (["stop", "start"] if agreed else [])
-    assert (session.said[-2:] == ["node1: restart ...", "node1: healthy"]) == agreed
+    assert ("1. done: Restart node1" in "".join(session.said)) == agreed
 
 
 def test_all_planned_nodes_start_although_an_unselected_check_reports_the_last(tmp_path: Path) -> None:
@@ -148,11 +153,11 @@ def test_all_planned_nodes_start_although_an_unselected_check_reports_the_last(t
         for name in ("node2", "node3")
     ]
     session = FakeSession(tmp_path, states[0], lambda: states[len(ran.read_text().split())], shells=shells)
-    asyncio.run(restart_nodes(session, (), (), {"YY001"}, [PlannedRestart(each.name, "start") for each in shells]))
+    restart_nodes(session, [PlannedRestart(each.name, "start") for each in shells], {"YY001"})
     assert ran.read_text().split() == ["node2-start", "node3-start"]
 
 
-def test_a_confirmed_start_that_is_no_longer_needed_is_reported(tmp_path: Path) -> None:
+def test_a_confirmed_start_that_is_no_longer_needed_is_omitted(tmp_path: Path) -> None:
     ran = tmp_path / "ran"
     seen = (report((START, replace(START, node="node3"))), healthy())
     shells = [
@@ -160,9 +165,8 @@ def test_a_confirmed_start_that_is_no_longer_needed_is_reported(tmp_path: Path) 
         for name in ("node2", "node3")
     ]
     session = FakeSession(tmp_path, seen, lambda: (NO_FINDINGS, healthy()) if ran.exists() else seen, shells=shells)
-    asyncio.run(restart_nodes(session, (), confirmed=[PlannedRestart(shell.name, "start") for shell in shells]))
+    restart_nodes(session, [PlannedRestart(shell.name, "start") for shell in shells])
     assert ran.read_text().split() == ["node2-start"]
-    assert session.said[-1] == "Skipped node3: the latest diagnosis does not advise a start or restart."
 
 
 def test_an_election_is_waited_for(tmp_path: Path) -> None:
@@ -176,8 +180,7 @@ def test_an_election_is_waited_for(tmp_path: Path) -> None:
     looks = iter([seen])
     shell = NodeShell("node1", NodeDirectory(tmp_path), {"PATH": "/usr/bin:/bin"}, f"echo {{action}} >> {ran}")
     session = FakeSession(tmp_path, seen, lambda: next(looks, (NO_FINDINGS, cluster)), shells=[shell])
-    asyncio.run(restart_nodes(session, (), confirmed=[PlannedRestart("node1", "restart")]))
-    assert session.said[-2:] == ["node1: restart ...", "node1: healthy"]
+    assert restart_nodes(session, [PlannedRestart("node1", "restart")]) == {"node1"}
 
 
 def test_a_node_without_routes_is_restarted_though_it_has_single_copies() -> None:

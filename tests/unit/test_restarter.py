@@ -12,8 +12,9 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.journal import Journal
 from symphony_doctor.changes.leaders import Lead, Moved, leads_of, meta_leader
-from symphony_doctor.changes.restart_record import RESUMABLE_SECONDS, RestartRecord, open_record
 from symphony_doctor.changes.restarter import Restarter, in_order
+from symphony_doctor.changes.runner.node_steps import RestartNode, await_new_accounts, missing_accounts
+from symphony_doctor.changes.runner.record import RESUMABLE_SECONDS, Job, PlanRecord, open_record
 from symphony_doctor.changes.session import Change
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
@@ -87,7 +88,7 @@ def test_a_replica_that_its_leader_calls_current_is_awaited_until_it_has_the_mes
     session = FakeSession(tmp_path, look=lambda: (NO_FINDINGS, samples.pop(0)))
     assert run(Restarter(Change(session), Consent()).recover("node2", (NO_FINDINGS, before)))
     # the second sample has all that the first one had
-    assert (session.said, len(samples)) == (["node2: healthy"], 1)
+    assert (session.said, len(samples)) == ([], 1)
 
 
 def test_a_server_that_no_longer_lists_its_streams_has_not_returned() -> None:
@@ -107,37 +108,36 @@ def test_a_stream_that_lost_messages_is_noticed(first: int, last: int, storage: 
     assert bool([*losses(before, now)]) == is_lost
 
 
-def record(folder: Path, command: str = "up", *, later: float = 0.0, **changes: object) -> RestartRecord:
-    options = {"identity": "A", "now": time.time() + later, "resumes": True, **changes}
-    return open_record(Journal(folder, lambda _: ()), NODES, command, **options)
+def record(folder: Path, command: str = "up", *, later: float = 0.0, identity: str = "A") -> PlanRecord:
+    return open_record(Journal(folder, lambda _: ()), Job.of(identity, NODES, command), now=time.time() + later)
+
+
+def restart_of(name: str) -> RestartNode:
+    return RestartNode(name, None, Consent())
 
 
 def test_only_the_same_recent_and_unfinished_restart_is_continued(tmp_path: Path) -> None:
     first = record(tmp_path, "TOKEN=hunter2 up")
-    first.begin(NODES)
-    first.note("node2", "done")
+    first.plan(map(restart_of, NODES))
+    first.write(restart_of("node2"), "done")
     assert "hunter2" not in first.journal.path.read_text()
-    assert record(tmp_path, "TOKEN=hunter2 up").last["node2"].phase == "done"
-    for changes in (
-        {"later": RESUMABLE_SECONDS + 60},
-        {"later": -RESUMABLE_SECONDS - 60},
-        {"identity": "B"},
-        {"resumes": False},
-    ):
+    assert record(tmp_path, "TOKEN=hunter2 up").phase_of(restart_of("node2")) == "done"
+    for changes in ({"later": RESUMABLE_SECONDS + 60}, {"later": -RESUMABLE_SECONDS - 60}, {"identity": "B"}):
         assert record(tmp_path, "TOKEN=hunter2 up", **changes).last == {}
     assert record(tmp_path, "another command").last == {}
     for name in NODES:
-        first.note(name, "done")
+        first.write(restart_of(name), "done")
     assert record(tmp_path, "TOKEN=hunter2 up").last == {}
 
 
 def test_a_restart_is_finished_when_another_one_has_started_its_last_node(tmp_path: Path) -> None:
     failed = record(tmp_path)
     for name, phase in zip(NODES, ("done", "done", "starting"), strict=True):
-        failed.note(name, phase)
-    failed.fail("node3", "it is down")
-    assert (record(tmp_path).last["node3"].phase, record(tmp_path).last["node3"].words) == ("starting", "it is down")
-    record(tmp_path, "").note("node3", "done")
+        failed.write(restart_of(name), phase)
+    failed.fail(restart_of("node3"), "it is down")
+    last = record(tmp_path).last_of(restart_of("node3"))
+    assert (last.phase, last.words) == ("starting", "it is down")
+    record(tmp_path, "").write(restart_of("node3"), "done")
     assert record(tmp_path).last == {}
 
 
@@ -183,9 +183,7 @@ def test_the_gate_asks_again_if_a_server_fails_to_respond_once(tmp_path) -> None
 def test_only_an_account_that_went_missing_during_the_restart_is_awaited(tmp_path, is_new) -> None:
     finding = Finding("The JWT is missing", "", Subject("account", "A"), ("node1",), (), ())
     lacking = replace(NO_FINDINGS, findings=(ReportedFinding("a", "AC001", "", Severity.ERROR, finding, None, ""),))
-    reports = [lacking, lacking, NO_FINDINGS]
-    session = FakeSession(
-        tmp_path, (NO_FINDINGS if is_new else lacking, healthy()), lambda: (reports.pop(0), healthy())
-    )
-    run(Restarter(Change(session), Consent()).in_turn(["node1"], begun=["node1"]))
+    reports = [lacking, NO_FINDINGS]
+    session = FakeSession(tmp_path, (lacking, healthy()), lambda: (reports.pop(0), healthy()))
+    run(await_new_accounts(session, missing_accounts(NO_FINDINGS if is_new else lacking), 60))
     assert len(reports) == (0 if is_new else 2)

@@ -16,8 +16,8 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.changes.journal import Journal
-from symphony_doctor.changes.restart_record import RESUMABLE_SECONDS
 from symphony_doctor.changes.restarter import RestartFailed
+from symphony_doctor.changes.runner.record import RESUMABLE_SECONDS
 from symphony_doctor.changes.unfinished_work import Work, WorkFile, abandoned_work, identity_of
 from symphony_doctor.errors import LockedError
 from symphony_doctor.model.action import PROCEDURE
@@ -35,7 +35,7 @@ from symphony_doctor.safety.recovery import server_id
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import NOW, changed, healthy, log
 from symphony_doctor.workflows.begun_work import FixWork, restart_work
-from symphony_doctor.workflows.fix.restarts import restart_nodes
+from symphony_doctor.workflows.fix.restarts import Restarts
 from symphony_doctor.workflows.restart import RestartOptions, RollingRestart
 from symphony_doctor.workflows.unfinished import with_unfinished
 from tests.support.sessions import NO_FINDINGS, FakeSession, without
@@ -237,7 +237,7 @@ def test_a_node_that_lacks_its_copy_of_the_store_gets_no_start(tmp_path: Path, e
     session = FakeSession(tmp_path, diagnosis, lambda: diagnosis)
     session.journal = Journal(tmp_path, lambda _: ())
     with nullcontext() if has_command else pytest.raises(RestartFailed, match="node3 must not start"):
-        asyncio.run(restart_nodes(session, ()))
+        list(Restarts(session, ()).steps(()))
 
     session.shells = {"node3": NodeShell("node3", NodeDirectory(tmp_path), {}, "false {action}")}
     session.options = replace(session.options, dry_run=True)

@@ -27,12 +27,12 @@ async def run_join(
         names = set(re.findall(r"--yes-destructive[ =]'?([\w.-]*\w)", done.output)) - {"NAME"} - confirmed
         if done.status <= 0 or not names:
             return done
-        _expect_losses(one, names, is_undo="--undo" in options)
+        expect_losses(one, names, is_undo="--undo" in options)
         confirmed |= names
         command += [word for name in sorted(names) for word in ("--yes-destructive", name)]
 
 
-def _expect_losses(one: Site, names: set[str], *, is_undo: bool) -> None:
+def expect_losses(one: Site, names: set[str], *, is_undo: bool) -> None:
     """Accept the losses that the servers cannot avoid. Any other is a fault, confirmed or not."""
     for (_, stream), record in one.records.items():
         if stream not in names:

@@ -23,12 +23,12 @@ pytestmark = pytest.mark.cluster
 every_version = pytest.mark.parametrize("version", [NEWEST, MIDDLE, OLDEST, *LAST_PATCHES])
 
 _PHASES = (
-    '"words":"scale or move',
+    '"phase":"running","action":"removal.move-data"',
     '"words":"stop node',
     '"words":"remove the peer',
     '"phase":"done","action":"meta.remove-peer"',
     '"phase":"done","action":"config.set"',
-    ': stopping"',
+    '"phase":"stopping"',
 )
 """What the journal gets when each phase begins."""
 
@@ -75,14 +75,16 @@ def test_four_nodes_become_three_under_load(tmp_path: Path) -> None:
 @pytest.mark.drawn("nodes")
 @pytest.mark.parametrize("nodes", [4, 5], ids=["quorum lost", "quorum kept"])
 def test_a_removal_stops_when_a_second_node_fails_and_continues_later(tmp_path: Path, nodes: int) -> None:
-    """node2 is killed at the moment at which the removed node stops."""
+    """node2 is killed at the moment at which the removed node stops, and the way back cannot start that node."""
 
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=nodes) as one:
             name = f"node{nodes}"
             await site.place(one, name, ("basic", "NOTES"), ("tight", "KV_data"), ("alice", "TASKS"))
             before = {node.name: node.pid for node in one.lab.nodes}
-            command = commands.remove_node(one, name, "--service", crashing_service(one.root, "stop", before["node2"]))
+            crashing = crashing_service(one.root, "stop", before["node2"])
+            service = f"test {{action}}-{{node}} != start-{name} && {crashing}"
+            command = commands.remove_node(one, name, "--service", service)
             async with clients.busy(one):
                 stopped = await commands.run(command)
                 assert (stopped.status, "remove the peer ..." in stopped.output) == (1, False)

@@ -34,11 +34,13 @@ from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.lookup import by_key, node_of
 from symphony_doctor.model.steps import (
     AnyStep,
+    Aside,
     ChangeOwner,
     CopyConfiguration,
     CopyFiles,
     DeriveConfiguration,
     Edit,
+    Goal,
     MakeDirectory,
     Move,
     MoveAside,
@@ -73,8 +75,10 @@ from symphony_doctor.repairs.actions._procedure_steps import (
     paths_to_replace,
     restore_paths,
 )
+from symphony_doctor.repairs.actions._procedure_turns import Turn
 from symphony_doctor.repairs.actions._shared import split_names
 from symphony_doctor.repairs.step_io import StepIO
+from symphony_doctor.safety.client_service import could_restart
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
 from symphony_doctor.safety.prediction import Danger, Loss, Prediction
@@ -97,6 +101,11 @@ _DANGERS_OF_FILES: Final = frozenset(
     }
 )
 """The losses at a start that come back with a node's files. The others end when it stops leading, or lose no stream."""
+_GOALS: Final = {
+    Goal.UP.value: "the nodes are up",
+    Goal.HEALTHY.value: "the nodes are healthy",
+    Goal.CURRENT.value: "the nodes are healthy, and their replicas are in sync",
+}
 _NO_VERSION: Final = (
     f"no server responds, so the NATS version is unknown. {ONLY_TESTED}. If the log shows one of these, run the "
     "printed commands by hand"
@@ -148,6 +157,14 @@ def is_irreversible(encoded_steps: str) -> bool:
     except msgspec.DecodeError:
         return False
     return _moves_torn_parts(steps) and not is_repeatable(encoded_steps)
+
+
+def can_be_undone(step: Step, action: Action) -> bool:
+    """Tell whether an applied step of any action has an undo. A procedure needs changed files for that."""
+    if step.action != PROCEDURE:
+        return action.undo is not None
+    only_controls_nodes = all(isinstance(part, Stop | Start | Restart | Wait | Pause) for part in steps_in(step))
+    return not only_controls_nodes and not is_irreversible(step["steps"])
 
 
 def _changed_nodes(steps: Iterable[Executable]) -> tuple[str, ...]:
@@ -327,16 +344,16 @@ def _describe_step(step: Executable) -> Iterator[str]:  # noqa: C901 - one case 
         verb = "start" if isinstance(step, Start) else step.operation
         yield f"{verb} Symphony"
     elif isinstance(step, Move):
-        yield f"move {step.path} to {marked_path(step.target)}"
+        yield f"move {step.path} {'aside' if isinstance(step.target, Aside) else f'to {step.target}'}"
     elif isinstance(step, MoveTorn):
         parts = plural(len(step.parts), "torn part")
-        yield f"move what is left of {parts} of {step.store} to {marked_path(step.target)}"
+        yield f"move what is left of {parts} of {step.store} aside"
     elif isinstance(step, ChangeOwner):
         yield f"give {step.path}{' and its content' if step.is_tree else ''} to user {step.user}"
     elif isinstance(step, CopyFiles):
         copies_everything = step.members in {(), (".",)}
         members = "" if copies_everything else f"{', '.join(step.members)} in "
-        yield f"copy {members}{marked_path(step.path)} to {marked_path(step.target)} on {step.to}"
+        yield f"copy {members}{_describe_path(step.path)} to {_describe_path(step.target)} on {step.to}"
     elif isinstance(step, CopyConfiguration):
         yield f"copy symphony.config and nats.config from {step.source}, but keep its own name and addresses"
         yield "if nats.config names shared TLS files that are missing, copy these too"
@@ -348,17 +365,20 @@ def _describe_step(step: Executable) -> Iterator[str]:  # noqa: C901 - one case 
     elif isinstance(step, Edit) and step.change:
         yield f"{step.files[0]}: {step.change.operation} {step.change.key} {step.change.value}"
     elif isinstance(step, Wait):
-        yield f"wait up to {step.minutes}m for these checks to pass: {step.codes.replace(',', ', ')}"
+        yield f"wait up to {plural(step.minutes, 'minute')} until {_GOALS.get(step.codes, 'the problem is gone')}"
     elif isinstance(step, Pause):
         yield f"wait {step.seconds} s"
+
+
+def _describe_path(path: str | Aside) -> str:
+    return f"a backup of {path.base}{path.below}" if isinstance(path, Aside) else path
 
 
 async def _apply(procedure_step: Step, action_io: ActionIO) -> str:
     """Compose the files of a procedure, write the state for its undo to the journal, and execute its steps.
 
-    After a failure, the files are restored automatically, with two exceptions. If a node may have started already, the
-    undo is left to the user. If the procedure moves damaged ("torn") parts of a store aside, the stopped nodes stay
-    down.
+    After a failure, the files of the nodes that it has stopped are restored, unless one of them has run with its new
+    files. If the procedure moves damaged ("torn") parts of a store aside, the stopped nodes stay down.
     """
     steps = _decode_steps(procedure_step["steps"])
     if all(isinstance(step, Wait) for step in steps):
@@ -368,7 +388,8 @@ async def _apply(procedure_step: Step, action_io: ActionIO) -> str:
 
     # compose all files first, so that an error comes before any change
     files_of_steps = await compose_contents(steps, action_io)
-    cluster = cast("StepIO", action_io).cluster
+    step_io = cast("StepIO", action_io)
+    cluster = step_io.cluster
     await require_feasible(steps, action_io, cluster)
     markers = await plan_markers(steps, action_io)
     replaced = await paths_to_replace(steps, files_of_steps, action_io)
@@ -381,28 +402,42 @@ async def _apply(procedure_step: Step, action_io: ActionIO) -> str:
     # A repeatable procedure is the rebuild of one node. It waits only for that node to be healthy, because another may
     # need a repair too. Other procedures wait for the whole cluster.
     awaited_node = nodes[0] if is_repeatable(procedure_step["steps"]) else ""
-    may_have_started_node = False
-    stopped: list[str] = []
+    turn = Turn()
     marking_index = {marker: first_change(steps, cluster.node(marker.node)) for marker in markers}
     completing_index = {marker: last_change(steps, marker.node) for marker in markers}
     try:
         for index, (step, files) in enumerate(zip(steps, files_of_steps, strict=True)):
             await write_markers((marker for marker in markers if marking_index[marker] == index), action_io)
-            if isinstance(step, Start | Restart):
-                may_have_started_node = True
+            turn.begin(step)
             await execute_step(step, files, action_io, awaited_node)
             await remove_markers((marker for marker in markers if completing_index[marker] == index), action_io)
-            if isinstance(step, Stop):
-                stopped.append(step.node or "")
+            turn.end(step)
     except DoctorError as error:
-        if may_have_started_node:
+        if turn.has_started and not _can_go_back(turn, error, procedure_step, step_io, cluster):
             message = f"{error}. {doctor_command('fix undo', action_io.mark)} restores all files"
-        elif stopped and _moves_torn_parts(steps):
-            message = f"{error}. {_explain_stopped(stopped)}"
+        elif turn.stopped and _moves_torn_parts(steps):
+            message = f"{error}. {_explain_stopped(turn.stopped)}"
         else:
-            message = await _roll_back(error, procedure_step, replaced, action_io, stopped=stopped, markers=markers)
+            message = await _roll_back(error, procedure_step, replaced, action_io, turn=turn, markers=markers)
         raise RepairFailed(message) from None
     return _describe_result(steps, replaced)
+
+
+def _can_go_back(turn: Turn, error: DoctorError, step: Step, step_io: StepIO, before: Cluster) -> bool:
+    """Tell whether the nodes of a failed turn may get their former files, although a start was attempted.
+
+    None of them may have come up. They must have run ``before``, and be able to run with those files again.
+    """
+    if not turn.stopped or not turn.is_independent or _moves_torn_parts(_decode_steps(step["steps"])):
+        return False
+    refused = [turn.starting] if isinstance(error, GateRefused) and turn.starting in turn.stopped else []
+    launched = [name for name in turn.started if name not in refused]
+    # a majority can have acknowledged writes before it failed
+    if len(launched) >= before.majority or not all(map(step_io.has_failed_to_start, launched)):
+        return False
+    if not turn.started:
+        return True
+    return all(name not in _endangered(step) and could_restart(before, node_of(before, name)) for name in turn.nodes)
 
 
 async def _roll_back(
@@ -411,27 +446,31 @@ async def _roll_back(
     replaced: Sequence[Replaced],
     action_io: ActionIO,
     *,
-    stopped: Sequence[str],
+    turn: Turn,
     markers: Sequence[Marker],
 ) -> str:
-    """Restore the files of a procedure that failed before it started a node. Return the message for the failure.
+    """Restore the files of a failed procedure, except on the nodes of finished turns. Return the message for it.
 
-    Its nodes that were running before it start again, unless that loses data. ``stopped`` are those that it has
-    stopped.
+    Its nodes that were running before it start again, unless that loses data.
     """
-    if not (replaced or stopped):
+    if turn.finished:
+        replaced = [entry for entry in replaced if entry.node in turn.nodes]
+        markers = [marker for marker in markers if marker.node in turn.nodes]
+    if not (replaced or turn.stopped):
         return str(error)
     nodes = _without_undisturbed(split_names(step["nodes"]), step)
     running = _without_undisturbed(split_names(step["running"]), step)
-    if isinstance(error, GateRefused):
-        # the gate forbids further stops, so the other nodes stay as they are
-        nodes = list(stopped)
-        running = [name for name in running if name in stopped]
+    # after a refusal, the gate forbids further stops
+    if turn.finished or isinstance(error, GateRefused):
+        nodes = list(turn.stopped)
+        running = [name for name in running if name in turn.stopped]
     endangered = [name for name in running if name in _endangered(step)]
     await _restore(replaced, markers, action_io, stop=nodes, start=[name for name in running if name not in endangered])
     results = [str(error)]
     if replaced:
-        results.append("all files were restored")
+        results.append(
+            f"the files of {join_names(turn.nodes)} were restored" if turn.finished else "all files were restored"
+        )
     if endangered:
         results.append(_explain_endangered(endangered))
     return "; ".join(results)

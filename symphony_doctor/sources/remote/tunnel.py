@@ -18,7 +18,7 @@ _LINGER_SECONDS: Final = 2.0
 
 
 class Tunnel:
-    """The forwarded connections of one host. They use the login of the command, or else one of their own."""
+    """The forwarded connections of one host. They use the login of the command, or else a separate one."""
 
     def __init__(self, host: SshHost, environment: Mapping[str, str], seconds: float) -> None:
         self.host = host

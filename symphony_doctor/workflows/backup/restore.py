@@ -302,10 +302,10 @@ class _RestoreWorkflow:
         if needs_bucket_confirmation:
             if not self._dialogue.agrees_to_loss("This replaces Symphony's new buckets", RECREATED):
                 raise Declined("nothing was changed. To restore only the other streams, add --yes")
-            self._session.is_confirmed = True
+            self._session.confirm_next_plan()
         elif _has_surprises(self._plan) or self._situation.gaps:
             # ask again, even if the operator has agreed to a restore when the system account got its key
-            self._session.is_confirmed = False
+            self._session.ask_again()
 
         if not self._plan.changes:
             await self._finish_without_changes()

@@ -97,7 +97,7 @@ async def save(request: SaveRequest, session: ChangeSession) -> dict[str, Any]:
 
     If ``request.keep`` has a retention rule, remove the old backups that it does not keep.
     """
-    session.request = replace(session.request, read_logs=False)
+    session.read_from(replace(session.request, read_logs=False))
     directory = request.directory
     # as the user gave them: in a terminal, `_get_access` turns on --temporary-keys
     original_options = session.options
@@ -121,7 +121,7 @@ async def save(request: SaveRequest, session: ChangeSession) -> dict[str, Any]:
                 return document | removal_document(prepared.removal)
             if not prepared.plan.temporary_keys:
                 # withdraw the proposal of temporary keys, because the user will not confirm any
-                session.options = original_options
+                session.allow_temporary_keys(are_allowed=original_options.temporary_keys)
             async with _confirmed_change(request, prepared, session):
                 if original_options.lasting_keys:
                     undo_command = doctor_line("fix undo", lasting_keys.record(session))
@@ -159,7 +159,7 @@ def _confirmed_change(
     """
     if prepared.removal.folders:
         # an earlier confirmation of the access did not name these backups
-        session.is_confirmed = False
+        session.ask_again()
     needs_confirmation = bool(prepared.plan.temporary_keys or request.keep)
     # not exclusive, so that a doctor on another host can repair the cluster meanwhile
     return session.change(APPLY if needs_confirmation else "", is_exclusive=False)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -12,6 +13,8 @@ from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.plan import Outcome, PlannedRestart, PlannedStep, Verdict
 from symphony_doctor.model.words import join_names
 from symphony_doctor.workflows.fix.planner import WholePlan
+
+_ANY_KEY: Final = ("key",)
 
 
 class Agreement:
@@ -24,7 +27,7 @@ class Agreement:
         self._agreed_parts: set[tuple[object, ...]] = set()
         """identifiers of the confirmed steps, restarts, pauses and signing keys, such as ``("restart", node)``"""
         self._deferred_ids: set[str] = set()
-        """the findings whose repair was confirmed in advance, because only the system account can show its steps"""
+        """the findings whose repair was confirmed in advance, because only a later plan has its steps"""
         self._answers_on_losses: dict[tuple[str, str, tuple[str, ...]], bool] = {}
         """the answer to each destructive step, by its finding ID, the name to type, and the lines of its changes"""
 
@@ -37,7 +40,7 @@ class Agreement:
         is_agreed = self._agrees_to_plan(whole_plan)
         if not is_agreed:
             # a no also declines the restarts, and the findings that were to be planned later
-            whole_plan = replace(whole_plan, restarts=(), deferred=())
+            whole_plan = replace(whole_plan, restarts=(), deferred=(), foreseen=(), foresees_key=False)
 
         steps = []
         for planned in whole_plan.plan.steps:
@@ -53,6 +56,13 @@ class Agreement:
         plan = replace(whole_plan.plan, steps=tuple(steps))
         confirmed = replace(whole_plan, plan=plan, restarts=restarts, waiting=waiting)
         return confirmed if confirmed.needs_key else replace(confirmed, key=None)
+
+    def covers(self, whole_plan: WholePlan) -> bool:
+        """Tell whether the answers so far leave nothing to ask about a plan."""
+        destructive = [planned for planned in whole_plan.plan.steps if planned.step.risk is Risk.DESTRUCTIVE]
+        losses = {_loss_identifier(planned) for planned in destructive}
+        losses.update(_restart_loss_identifier(restart) for restart in whole_plan.restarts if restart.losses)
+        return self._agreed_parts.issuperset(self._parts(whole_plan)) and losses <= self._answers_on_losses.keys()
 
     def withdraw_refused(self, outcomes: Iterable[Outcome]) -> None:
         """Forget the confirmation of each refused step, because the cluster may have changed since its plan.
@@ -74,9 +84,9 @@ class Agreement:
         if new_parts and not self._dialogue.agrees():
             return False
         self._agreed_parts.update(new_parts)
-        # Deferred findings get their steps in a later plan, once the doctor has the system account. The yes covers
-        # these steps in advance, and the restarts of their nodes.
-        for reported in whole_plan.deferred:
+        # These findings get their steps in a later plan. The yes covers such steps in advance, and the restarts of
+        # their nodes.
+        for reported in (*whole_plan.deferred, *whole_plan.foreseen):
             self._deferred_ids.add(reported.id)
             self._agreed_parts.update(("restart", name) for name in reported.finding.nodes)
         return True
@@ -86,8 +96,7 @@ class Agreement:
 
         These are the signing key for the system account, the steps, the restarts, and the pauses that restarts cost.
         """
-        if whole_plan.key is not None:
-            yield "key", whole_plan.key.node
+        yield from self._access_parts(whole_plan)
         for planned in whole_plan.plan.steps:
             if planned.step.risk is Risk.DESTRUCTIVE:
                 continue  # it has a separate question
@@ -102,15 +111,26 @@ class Agreement:
                 for cost in restart.costs:
                     yield restart.node, cost
 
+    def _access_parts(self, whole_plan: WholePlan) -> Iterator[tuple[object, ...]]:
+        """Yield the parts for the signing key, and for the repairs that only a later plan will have."""
+        key = whole_plan.key
+        if whole_plan.foresees_key:
+            yield _ANY_KEY
+        # a key that pauses all writes costs more than the foreseen one
+        if key is not None and (key.pauses or _ANY_KEY not in self._agreed_parts):
+            yield "key", key.node
+        for reported in (*whole_plan.deferred, *whole_plan.foreseen):
+            yield "later", reported.id
+
     def _accepts_loss(self, planned: PlannedStep) -> bool:
-        return self._confirms(_loss_identifier(planned), planned.step.lines, planned.id)
+        return self._confirms(_loss_identifier(planned), planned.step.lines, f'The step "{planned.step.title}"')
 
     def _accepts_restart(self, restart: PlannedRestart) -> bool:
         if not restart.losses:
             return True
         label = f"The restart of {restart.node}"
         loss = f"{label} loses {join_names(restart.losses)}"
-        return self._confirms(("", restart.node, restart.losses), (loss,), label)
+        return self._confirms(_restart_loss_identifier(restart), (loss,), label)
 
     def _confirms(self, key: tuple[str, str, tuple[str, ...]], lines: tuple[str, ...], label: str) -> bool:
         """Tell whether the user confirms a loss, by an option or when asked. Each is asked about once."""
@@ -129,3 +149,7 @@ def _step_identifier(planned: PlannedStep) -> tuple[str, tuple[str, ...], Risk]:
 
 def _loss_identifier(planned: PlannedStep) -> tuple[str, str, tuple[str, ...]]:
     return planned.finding, planned.step.confirm, planned.step.changes
+
+
+def _restart_loss_identifier(restart: PlannedRestart) -> tuple[str, str, tuple[str, ...]]:
+    return "", restart.node, restart.losses

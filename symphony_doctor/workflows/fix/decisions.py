@@ -22,7 +22,7 @@ def ask_for_decisions(session: ChangeSession, report: Report, whole_plan: WholeP
     dialogue = session.dialogue
     if not dialogue.can_ask or session.options.dry_run:
         return False
-    unanswered_ids = whole_plan.repaired - answers.keys()
+    unanswered_ids = whole_plan.repaired.union(reported.id for reported in whole_plan.foreseen) - answers.keys()
     planned = [reported for reported in report.findings if reported.id in unanswered_ids]
     choices = [reported for reported in planned if is_choice(reported) and not session.options.chooses(reported)]
     for code, findings in by_key((reported.code, reported) for reported in choices).items():

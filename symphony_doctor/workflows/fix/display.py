@@ -1,19 +1,35 @@
-"""The output of a repair: its plans, and the commands that it leaves to the user."""
+"""The plan of a repair as one numbered list, and the commands that it leaves to the user."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
+from msgspec import Struct
+
+from symphony_doctor.changes.runner.checklist import Checklist
+from symphony_doctor.changes.runner.node_steps import key_steps
+from symphony_doctor.changes.runner.step import ChangeStep, StepKey, StepResult
 from symphony_doctor.changes.session import ChangeSession
+from symphony_doctor.changes.system_access import FORESEEN_KEY
 from symphony_doctor.engine.gating import Gating
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command
-from symphony_doctor.model.plan import DeclinedStep, PlannedStep
+from symphony_doctor.model.plan import DeclinedStep, PlannedRestart, PlannedStep, Verdict
+from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import AnyStep, OkToStop, Wait
+from symphony_doctor.model.words import plural
+from symphony_doctor.reports._words import ascii_only
 from symphony_doctor.reports.plan import (
-    access_text,
-    plan_text,
-    restarts_text,
+    Render,
+    afterwards_block,
+    declined_text,
+    foreseen_lines,
+    is_alike,
+    numbered_text,
+    restart_lines,
+    restart_title,
+    step_lines,
+    step_title,
 )
 from symphony_doctor.safety.gate import Ground
 from symphony_doctor.sources.request import Request
@@ -21,40 +37,129 @@ from symphony_doctor.steps.earlier_commands import typed
 from symphony_doctor.steps.render import Renderer
 from symphony_doctor.workflows.diagnose import surroundings_of
 from symphony_doctor.workflows.fix.planner import WholePlan
+from symphony_doctor.workflows.fix.restarts import foreseen_restart_key, restart_keys
+from symphony_doctor.workflows.fix.steps import foreseen_key, keys_of
+
+
+class _Item(Struct, frozen=True, kw_only=True):
+    """A numbered step of a plan."""
+
+    keys: tuple[StepKey, ...]
+    title: str
+    lines: Sequence[str] = ()
+    commands: str = ""
+    """a block for the user to paste after the step"""
+    later_keys: tuple[StepKey, ...] = ()
+    """the steps of later plans that take its place, and so its number"""
+    findings: Collection[str] = ()
+    node: str = ""
+    """the node that it restarts"""
 
 
 class PlanDisplay:
-    """Shows the plans of one repair."""
+    """Shows the plan of one repair. A later plan appears only if the first one has not covered it."""
 
-    def __init__(self, session: ChangeSession) -> None:
+    def __init__(self, session: ChangeSession, checklist: Checklist) -> None:
         self._session = session
-        self._earlier_texts: set[str] = set()
-        """the texts of the plans of earlier rounds, so that one without work is not shown twice"""
-        self._earlier_steps: list[PlannedStep] = []
-        """the steps of those plans"""
+        self._checklist = checklist
+        self._is_first = True
         self._earlier_refusals: set[DeclinedStep] = set()
+        self._confirmed_items: list[_Item] = []
 
-    def show(self, whole_plan: WholePlan, *, is_after_changes: bool) -> None:
-        """Show a plan. One without work is shown at most once, and after changes only for a new refusal."""
+    def show(self, whole_plan: WholePlan, *, is_covered: bool) -> None:
+        """Show a plan. If an earlier confirmation covers it, show only the repairs that it newly declines."""
+        width = self._session.dialogue.width
+        text = ""
+        items = self._items(whole_plan)
+        if items and (self._is_first or not is_covered):
+            count = plural(len(items), "step")
+            text = f"Plan with {count}\n" if self._is_first else f"Another plan is needed, with {count}\n"
+            for item in items:
+                number = self._checklist.number(*item.keys)
+                text += numbered_text(number, item.title, item.lines, width) + item.commands
+            for item in items:
+                self._checklist.share_number(item.keys, item.later_keys)
+        elif self._is_first:
+            text = "Nothing will be changed.\n"
+        refusals = [refusal for refusal in whole_plan.plan.declined if refusal not in self._earlier_refusals]
+        self._session.dialogue.tell(text + declined_text(refusals, width))
+        self._earlier_refusals.update(refusals)
+        self._is_first = False
+
+    def expect(self, confirmed_plan: WholePlan) -> None:
+        """Note the steps of a confirmed plan, each of which must get a line."""
+        self._confirmed_items += self._items(confirmed_plan)
+
+    def close(self, report: Report, awaiting_restart: Collection[str]) -> None:
+        """Give a line to each confirmed step that never ran: it was not needed, or is left for the last ``report``."""
+        remaining_ids = {reported.id for reported in report.findings}
+        for item in self._confirmed_items:
+            if not self._checklist.has(*item.keys) or self._checklist.has_ended(*item.keys):
+                continue
+            is_needed = item.node in awaiting_restart or not remaining_ids.isdisjoint(item.findings)
+            verdict = Verdict.LEFT_OUT if is_needed else Verdict.NOT_NEEDED
+            self._checklist.tick(StepResult(item.keys, ascii_only(item.title), verdict))
+
+    def _items(self, whole_plan: WholePlan) -> list[_Item]:
+        """Return the steps of a plan in the order in which they run."""
         session = self._session
         includes_restarts = session.options.restart or whole_plan.controls_nodes
-        width = session.dialogue.width
-        text = plan_text(
-            whole_plan.plan,
-            render=command_printer(session.cluster, session.request),
-            restarts=includes_restarts,
-            before=access_text(whole_plan.key.lines, whole_plan.deferred, width) if whole_plan.key else "",
-            after=restarts_text(whole_plan.restarts, width) if includes_restarts else "",
-            earlier=self._earlier_steps,
-            width=width,
+        render = None if includes_restarts else command_printer(session.cluster, session.request)
+        steps = whole_plan.plan.steps
+        ready_steps = [planned for planned in steps if planned.id not in whole_plan.waiting]
+        waiting_steps = [planned for planned in steps if planned.id in whole_plan.waiting]
+        restarts = whole_plan.restarts if includes_restarts else ()
+        first_key_steps, last_key_steps = key_steps(whole_plan.key, session)
+        if whole_plan.foresees_key:
+            last_key_steps, _ = key_steps(FORESEEN_KEY, session)
+
+        repaired_ids = whole_plan.repaired
+        later_restarts = [restart for restart in restarts if restart.is_later and waiting_steps]
+        return [
+            *(_key_item(step, repaired_ids) for step in first_key_steps),
+            *_repair_items(ready_steps, render, is_planned_again=bool(whole_plan.key and whole_plan.key.is_extra)),
+            *(_restart_item(restart) for restart in restarts if restart not in later_restarts),
+            *(_key_item(step, repaired_ids) for step in last_key_steps),
+            *_repair_items(waiting_steps, render, is_planned_again=True),
+            *map(_restart_item, later_restarts),
+            *map(_foreseen_item, (*whole_plan.deferred, *whole_plan.foreseen)),
+        ]
+
+
+def _key_item(step: ChangeStep, finding_ids: Collection[str]) -> _Item:
+    return _Item(keys=step.keys, title=step.title, lines=step.details, findings=finding_ids)
+
+
+def _repair_items(steps: Iterable[PlannedStep], render: Render | None, *, is_planned_again: bool) -> Iterator[_Item]:
+    """Yield the items of some repairs. With ``render``, their restarts are left to the user."""
+    previous = None
+    for planned in steps:
+        is_like_previous = previous is not None and is_alike(previous, planned)
+        previous = planned
+        yield _Item(
+            keys=keys_of(planned),
+            title=step_title(planned),
+            lines=() if is_like_previous else step_lines(planned),
+            commands="" if render is None or is_like_previous else afterwards_block(planned, render),
+            later_keys=(foreseen_key(planned.finding),) if is_planned_again else (),
+            findings=(planned.finding,),
         )
-        is_informative = not self._earlier_refusals.issuperset(whole_plan.plan.declined) or not is_after_changes
-        is_news = is_informative and text not in self._earlier_texts
-        if whole_plan.has_work or is_news:
-            session.dialogue.tell(text)
-        self._earlier_texts.add(text)
-        self._earlier_refusals.update(whole_plan.plan.declined)
-        self._earlier_steps += whole_plan.plan.steps
+
+
+def _restart_item(restart: PlannedRestart) -> _Item:
+    title = restart_title(restart.node, restart.operation)
+    keys = restart_keys(restart.node)
+    return _Item(keys=keys, title=title, lines=restart_lines(restart), findings=restart.findings, node=restart.node)
+
+
+def _foreseen_item(reported: ReportedFinding) -> _Item:
+    return _Item(
+        keys=(foreseen_key(reported.id),),
+        title=f"Repair {reported.code}: {reported.finding.title}",
+        lines=foreseen_lines(reported),
+        later_keys=tuple(map(foreseen_restart_key, reported.finding.nodes)),
+        findings=(reported.id,),
+    )
 
 
 def command_printer(cluster: Cluster, request: Request) -> Callable[[Iterable[AnyStep | Command | str]], list[Command]]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -12,8 +12,6 @@ from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, PlannedStep, Verdict
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.steps import Edit
-from symphony_doctor.repairs.executor import Executor
-from symphony_doctor.repairs.history import history
 from symphony_doctor.repairs.plan import decline_step, first_remedy
 
 _NOT_APPLIED: Final = frozenset({Verdict.REFUSED, Verdict.FAILED, Verdict.LEFT_OUT})
@@ -32,7 +30,7 @@ def edited_node(planned: PlannedStep, actions: Mapping[str, Action]) -> str | No
 def with_one_rebuild_each(plan: Plan, actions: Mapping[str, Action]) -> tuple[Plan, frozenset[str]]:
     """Keep only the first step that rebuilds a node from its peers; drop further rebuilds and edits of that node.
 
-    The steps for the symptoms of their findings are dropped too, and the rest is renumbered. Also return the IDs of the
+    The steps for the symptoms of their findings are dropped too. Also return the IDs of the
     findings that the rebuilds cover in this way. The next diagnosis shows whether an edit is still needed.
     """
     rebuild_by_node: dict[str, PlannedStep] = {}
@@ -53,8 +51,7 @@ def with_one_rebuild_each(plan: Plan, actions: Mapping[str, Action]) -> tuple[Pl
     steps = [planned for planned in kept_steps if planned.cause not in covered_ids]
     # the rebuilds for root causes come first, because other repairs can need all nodes
     steps.sort(key=lambda planned: 0 if planned.step.rebuilds and planned.cause is None else 1)
-    renumbered = tuple(replace(planned, id=f"{plan.id}-{number}") for number, planned in enumerate(steps, 1))
-    return replace(plan, steps=renumbered), frozenset(covered_ids)
+    return replace(plan, steps=tuple(steps)), frozenset(covered_ids)
 
 
 def without_partial_edits(plan: Plan, report: Report, actions: Mapping[str, Action]) -> Plan:
@@ -113,24 +110,3 @@ def partial_edits(outcomes: Sequence[Outcome], actions: Mapping[str, Action]) ->
         if edited_node(edit.planned, actions) in incomplete_nodes or edit.planned.finding in incomplete_findings:
             partial.append(edit)
     return partial
-
-
-async def roll_back_partial_edits(executor: Executor, outcomes: Iterable[Outcome]) -> tuple[Outcome, ...]:
-    """Undo the edits that depend on an edit which was not made, the last one first. Return the updated outcomes."""
-    outcomes_by_id = {outcome.planned.id: outcome for outcome in outcomes}
-    partial_ids = {edit.planned.id for edit in partial_edits(list(outcomes_by_id.values()), executor.actions)}
-    if not partial_ids:
-        return tuple(outcomes_by_id.values())
-
-    past_steps = [past for past in history(executor.session.journal.entries()) if past.last.step in partial_ids]
-    for past in sorted(past_steps, key=lambda past: past.position, reverse=True):
-        if past.before is None:
-            continue
-        (undone,) = await executor.undo([(past.last, past.before)])
-        verdict = Verdict.FAILED if undone.has_failed else Verdict.ROLLED_BACK
-        message = f"it works only together with a step that was not applied; {undone.message}"
-        outcome = Outcome(outcomes_by_id[undone.step].planned, verdict, message)
-        outcomes_by_id[undone.step] = outcome
-        executor.tell_outcome(outcome)
-    await executor.session.diagnose()
-    return tuple(outcomes_by_id.values())

@@ -31,7 +31,7 @@ from symphony_doctor.safety.gate import Consent, Gate, Ground
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.fix.partial_edits import with_one_rebuild_each, without_edits, without_partial_edits
-from symphony_doctor.workflows.fix.restarts import nodes_with_new_files, renamed_nodes, restarts_for
+from symphony_doctor.workflows.fix.restarts import nodes_with_new_files, nodes_without_data, renamed_nodes, restarts_for
 
 _KEY_PERMITS: Final = frozenset({Permit.SYSTEM_KEY, Permit.TEMPORARY_KEYS})
 
@@ -51,6 +51,10 @@ class WholePlan(Struct, frozen=True):
     """the permits that the plan uses"""
     covered: frozenset[str] = frozenset()
     """the findings that need no step, because their node is rebuilt"""
+    foreseen: tuple[ReportedFinding, ...] = ()
+    """the findings whose repair becomes possible through the steps of this plan"""
+    foresees_key: bool = False
+    """these need a signing key for the system account"""
 
     @property
     def controls_nodes(self) -> bool:
@@ -86,6 +90,14 @@ class WholePlan(Struct, frozen=True):
         with_steps = {planned.finding for planned in self.plan.steps}
         deferred = {reported.id for reported in self.deferred}
         return self.covered.union(with_steps, deferred, _repaired_by_restarts(self.restarts))
+
+    def numbered_from(self, first: int) -> WholePlan:
+        """Return the same plan with consecutive step IDs, of which the first has a number."""
+        old_steps = self.plan.steps
+        ids = {planned.id: f"{self.plan.id}-{number}" for number, planned in enumerate(old_steps, first)}
+        steps = tuple(replace(planned, id=ids[planned.id]) for planned in old_steps)
+        waiting = frozenset(ids[step_id] for step_id in self.waiting if step_id in ids)
+        return replace(self, plan=replace(self.plan, steps=steps), waiting=waiting)
 
     def with_declined(self, declined: Iterable[DeclinedStep]) -> WholePlan:
         """Return the same plan with another list of declined repairs."""
@@ -188,7 +200,14 @@ class Planner:
         if node_repairs and not comes_with_planned_start:
             # no other node may restart for the key before these are repaired; the next round plans it again
             used_permits = full_plan.permits | {Permit.SYSTEM_KEY}
-            return WholePlan(Plan(name, node_repairs, ()), permits=used_permits, covered=full_plan.repaired)
+            later_ids = full_plan.repaired - full_plan.covered - {planned.finding for planned in node_repairs}
+            return WholePlan(
+                Plan(name, node_repairs, ()),
+                permits=used_permits,
+                covered=full_plan.repaired,
+                foreseen=tuple(reported for reported in report.roots if reported.id in later_ids),
+                foresees_key=True,
+            )
         if isinstance(key, KeyPlan):
             key_permits = {Permit.SYSTEM_KEY, Permit.ALLOW_PAUSE} if key.pauses else {Permit.SYSTEM_KEY}
             return replace(full_plan, key=key, permits=full_plan.permits | key_permits)
@@ -402,11 +421,13 @@ class Planner:
             if follows_other_node:
                 # the gate decides again right before each stop, when the earlier nodes are back
                 waived.update({Ground.QUORUM, Ground.REPLICAS})
-            restart = self.restart(name, operation_by_node.get(name, Operation.RESTART), permits, waived)
+            operation = operation_by_node.get(name, Operation.RESTART)
+            restart = self.restart(name, operation, permits, waived)
             if restart.is_possible:
                 follows_other_node = True
             findings = tuple(findings_by_node.get(name, ()))
-            restarts.append(replace(restart, findings=findings, is_later=name not in operation_by_node))
+            is_later = name not in operation_by_node
+            restarts.append(replace(restart, findings=findings, is_later=is_later, operation=operation))
         return tuple(restarts)
 
     def _prepared_restarts(self, steps: Iterable[PlannedStep], roots: Iterable[ReportedFinding]) -> set[str]:
@@ -430,17 +451,17 @@ class Planner:
     def _in_restart_order(
         self, names: Iterable[str], operations: Mapping[str, Operation], renamed: Collection[str]
     ) -> list[str]:
-        """Sort nodes in the order in which ``restart_nodes`` will take them: starts first, then restarts.
+        """Sort nodes in the order in which ``Restarts`` will take them: starts first, then restarts, then empty nodes.
 
-        Within both, the nodes that others rely on come last, and the name breaks ties. A ``renamed`` node, whose
+        Within each, the nodes that others rely on come last, and the name breaks ties. A ``renamed`` node, whose
         server_name the plan changes, does not count as relied on. A node that is not in ``operations`` is restarted.
         """
+        empty_nodes = nodes_without_data(self.cluster)
 
-        def sort_key(name: str) -> tuple[bool, bool, str]:
-            """Put starts before restarts, and the nodes that others rely on last."""
+        def sort_key(name: str) -> tuple[bool, bool, bool, str]:
             is_restart = operations.get(name) is not Operation.START
             is_serving = self._gate.serves((name,)) and name not in renamed
-            return is_restart, is_serving, name
+            return name in empty_nodes, is_restart, is_serving, name
 
         return sorted(names, key=sort_key)
 

@@ -36,6 +36,10 @@ class Progress(Struct):
     rounds: list[Round] = field(default_factory=list)
     seen_ids: set[str] = field(default_factory=set)
     """the findings that existed when any of the plans was made"""
+    first_ids: set[str] = field(default_factory=set)
+    """the findings that existed before the first change"""
+    confirmed_ids: set[str] = field(default_factory=set)
+    """the findings that a confirmed plan has dealt with or has foreseen"""
     transient_symptom_ids: set[str] = field(default_factory=set)
     """the findings that another one explained when the last plan was made, and that can pass by themselves"""
     attempted_ids: set[str] = field(default_factory=set)
@@ -56,6 +60,8 @@ class Progress(Struct):
     def note_findings(self, findings: Collection[ReportedFinding], transient_codes: Collection[str]) -> None:
         """Remember the findings that a plan is made from. ``transient_codes`` are those of the transient checks."""
         self.seen_ids.update(reported.id for reported in findings)
+        if not self.has_changed:
+            self.first_ids = set(self.seen_ids)
         # a finding can be in two reports, and have its cause in only one of them
         root_ids = {reported.id for reported in findings if reported.cause is None}
         transient_ids = {reported.id for reported in findings if reported.code in transient_codes}
@@ -71,6 +77,8 @@ class Progress(Struct):
         if Permit.RESTART in whole_plan.permits or whole_plan.controls_nodes:
             self.may_restart = True
         self.attempted_ids.update(whole_plan.repaired)
+        self.confirmed_ids.update(whole_plan.repaired, (reported.id for reported in whole_plan.foreseen))
+        self.confirmed_restarts.extend(whole_plan.restarts)
         self.used_permits.update(whole_plan.permits)
 
     def note_applied(self, outcomes: Sequence[Outcome], cluster_before: Cluster) -> None:
@@ -88,6 +96,9 @@ class Progress(Struct):
         as tried. Without one, all steps do, except those that need a new plan.
         """
         self.rounds.append(Round(report, tuple(outcomes), frozenset(restarted)))
+        # the way back can have undone a step since ``note_applied``
+        newest = {outcome.planned.id: outcome for outcome in outcomes}
+        self.outcomes = [newest.get(outcome.planned.id, outcome) for outcome in self.outcomes]
         if restarted:
             self.has_restarted = True
             self.has_changed = True

@@ -1,34 +1,43 @@
 """The course of a repair, for `run --fix` and `fix`.
 
 A repair begins with a diagnosis, and ends with a report. In between it runs in rounds, because one repair can reveal
-the next fault. Each round has the same stages: plan, show, confirm, get access, apply, restart, verify.
+the next fault. Each round plans from a new diagnosis. The user sees and confirms only what no earlier plan has covered.
 """
 
 from __future__ import annotations
 
 import secrets
-from collections.abc import Collection, Sequence
-from contextlib import AsyncExitStack
+from collections.abc import Collection, Iterator, Sequence
+from pathlib import Path
 
 from msgspec.structs import replace
 
+from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.attempts import record_ineffective
 from symphony_doctor.changes.restarter import RestartFailed
-from symphony_doctor.changes.session import ChangeSession, GateRefused, Outdated
-from symphony_doctor.changes.system_access import KeyFailed, KeyPlan, adding_key
+from symphony_doctor.changes.runner.checklist import Checklist
+from symphony_doctor.changes.runner.node_steps import key_steps
+from symphony_doctor.changes.runner.runner import PlanFailed, Runner
+from symphony_doctor.changes.runner.step import ChangeStep
+from symphony_doctor.changes.session import ChangeSession, Outdated
+from symphony_doctor.changes.system_access import KeyPlan
 from symphony_doctor.engine.ineffective import attempt_key
 from symphony_doctor.engine.providers import Provider
 from symphony_doctor.errors import UsageError
 from symphony_doctor.model.check import Check
+from symphony_doctor.model.command import Operation, doctor_line
 from symphony_doctor.model.finding import Severity
-from symphony_doctor.model.plan import Outcome, Permit, Verdict
+from symphony_doctor.model.plan import Outcome, Permit, Plan, Verdict
 from symphony_doctor.model.report import Report
+from symphony_doctor.operations.shell import NodeShell
+from symphony_doctor.repairs.actions.procedure import can_be_undone
 from symphony_doctor.repairs.executor import SETTLE_SECONDS
 from symphony_doctor.repairs.plan import is_choice
 from symphony_doctor.reports.plan import (
     afterwards_text,
 )
 from symphony_doctor.reports.timeouts import timeout_lines
+from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.access_step import advice_without_ssh
 from symphony_doctor.workflows.begun_work import FixWork
 from symphony_doctor.workflows.diagnose import judge
@@ -36,13 +45,13 @@ from symphony_doctor.workflows.fix.agreement import Agreement
 from symphony_doctor.workflows.fix.decisions import ask_for_decisions
 from symphony_doctor.workflows.fix.differences import with_differences
 from symphony_doctor.workflows.fix.display import PlanDisplay, command_printer
-from symphony_doctor.workflows.fix.execution import all_actions, execute_plan, keeping_node_names
 from symphony_doctor.workflows.fix.ineffective import ineffective_remedies
 from symphony_doctor.workflows.fix.planner import Planner, WholePlan, permits_of
 from symphony_doctor.workflows.fix.progress import Progress
-from symphony_doctor.workflows.fix.restarts import restart_nodes
+from symphony_doctor.workflows.fix.restarts import Restarts, renamed_nodes
 from symphony_doctor.workflows.fix.result import Repaired, report_result
 from symphony_doctor.workflows.fix.selection import plan_selected, planner_for
+from symphony_doctor.workflows.fix.steps import Repairs, all_actions, edited_nodes, executor_of
 
 _MAX_ROUNDS = 5
 _SUCCESSES = frozenset({Verdict.FIXED, Verdict.WRITTEN, Verdict.NOT_NEEDED})
@@ -68,8 +77,8 @@ async def diagnose_and_repair(
     try:
         with repair.work.recorded({check.code for check in chosen}):
             report = await repair.in_rounds(report, chosen)
-    except (Outdated, GateRefused, KeyFailed, RestartFailed) as error:
-        session.dialogue.tell(f"{error}.")
+    except (Outdated, RestartFailed, PlanFailed) as error:
+        session.dialogue.tell(str(error) if isinstance(error, PlanFailed) else f"{error}.")
         report, _ = await session.diagnose(chosen)
         was_aborted = True
     except UsageError as error:
@@ -78,6 +87,7 @@ async def diagnose_and_repair(
             raise UsageError(f"{error}.\n{advice}") from None
         raise
 
+    repair.close(report)
     report = await _with_next_remedies(session, repair.progress, report, chosen)
     return await report_result(
         session, repair.progress, repair.actions, report, chosen=chosen, shown=shown, was_aborted=was_aborted
@@ -136,7 +146,12 @@ class Repair:
         self._permits = frozenset(Permit) if session.dialogue.can_ask else permits_of(session.options)
         """the permissions that a plan may use, such as ``--restart``; all of them if a person can confirm the plan"""
         self._has_added_key = False
-        self._display = PlanDisplay(session)
+        self._plan_id = secrets.token_hex(3)
+        """shared by all rounds, so that one `fix undo` takes back the whole repair"""
+        self._planned_count = 0
+        checklist = Checklist(session.dialogue)
+        self._runner = Runner(session, checklist)
+        self._display = PlanDisplay(session, checklist)
         self._agreement = Agreement(session.dialogue, session.options.confirmed)
 
     @property
@@ -176,110 +191,141 @@ class Repair:
         whole_plan = await self._plan(planner, report, unchosen)
         for line in timeout_lines(report):
             session.dialogue.tell(f"TIMEOUT {line}")
-        self._display.show(whole_plan, is_after_changes=progress.has_changed)
+        self._display.show(whole_plan, is_covered=self._agreement.covers(whole_plan))
         progress.note_planned(whole_plan, _asked_ids(session, report))
         if session.options.dry_run:
             return False
 
+        self._planned_count += len(whole_plan.plan.steps)
         whole_plan = self._agreement.confirm(whole_plan)
         if not whole_plan.has_work:
             return False
         progress.note_confirmed(whole_plan)
+        self._display.expect(whole_plan)
         self.work.add(whole_plan)
+        access = planner.access(whole_plan.permits | permits_of(session.options))
+        with session.using(self._request_with_node_names(whole_plan.plan)):
+            return await self._apply(report, whole_plan, access, unchosen)
 
-        # the plan to add a signing key to the system account, if the repair needs that login; a node loads the key at a
-        # start
+    async def _apply(
+        self, report: Report, whole_plan: WholePlan, access: RepairAccess, unchosen: Collection[str]
+    ) -> bool:
+        """Take the locks, and let the runner execute a confirmed plan. Return true if another round may repair more."""
+        session = self._session
+        progress = self.progress
         key = whole_plan.key
-        async with AsyncExitStack() as stack:
-            if progress.may_restart:
-                stack.enter_context(keeping_node_names(session, whole_plan.plan))
-            if key is not None:
-                await self._get_access(stack, key)
-                if key.is_extra:
-                    # a node was restarted just for the key, so plan again with the evidence of the system account
-                    return True
+        # after a restart just for the key, everything is planned again with the evidence of the system account
+        is_key_only = key is not None and key.is_extra
+        steps = () if is_key_only else whole_plan.plan.steps
+        plan = replace(whole_plan.plan, steps=tuple(step for step in steps if step.id not in whole_plan.waiting))
+        ignored = {*unchosen, *session.options.unselected_findings(session.report)}
+        restarts = Restarts(session, progress.confirmed_restarts, progress.tried, ignored)
+        if key is not None:
+            self._note_key(key)
 
-            outcomes = await self._apply(planner, whole_plan)
-            if any(outcome.differences for outcome in outcomes):
-                # the replicas of a scaled stream differ, and a restart could make an incomplete one the leader
-                return False
-
-            restarted = await self._restart(whole_plan, outcomes, unchosen)
-            if key is not None and key.node in session.key_starts:
-                # the key still waits for the start of its node, which did not happen, so a later plan may try again
-                self._permits |= {Permit.SYSTEM_KEY}
-
-        progress.note_round(report, outcomes, restarted)
+        # the question is empty, because the plan is confirmed already
+        async with session.change("", nodes=self._nodes_to_lock(whole_plan, plan, access)) as change:
+            repairs = Repairs(plan, executor_of(change, access, self.actions), whole_plan.permits)
+            try:
+                await self._runner.run(change, self._steps(key, repairs, restarts))
+                await self._runner.verify_service(change)
+            except PlanFailed as failure:
+                failure.raise_if_input_is_wrong(session.dialogue.tell)
+                if failure.way_back.is_complete or is_key_only or isinstance(failure.cause, Outdated):
+                    raise
+                # the next diagnosis can show why a node stays down, and the next round can repair that
+                session.dialogue.tell("\n".join((str(failure.cause), *failure.way_back.problems)))
+            finally:
+                progress.note_round(report, repairs.outcomes, restarts.restarted)
+        if any(outcome.differences for outcome in repairs.outcomes):
+            return False
         may_continue = progress.may_restart or session.dialogue.can_ask
-        return may_continue and bool(outcomes or restarted)
+        return is_key_only or (may_continue and bool(repairs.outcomes or restarts.restarted))
+
+    def _steps(self, key: KeyPlan | None, repairs: Repairs, restarts: Restarts) -> Iterator[ChangeStep]:
+        """Yield the steps of a round: the access, the repairs, and the restarts that these leave necessary."""
+        session = self._session
+        progress = self.progress
+        first_key_steps, last_key_steps = key_steps(key, session)
+        yield from first_key_steps
+        if key is not None and key.is_extra:
+            return
+
+        cluster_before = session.cluster
+        yield from repairs.steps()
+        outcomes = repairs.outcomes
+        progress.note_applied(outcomes, cluster_before)
+        self._agreement.withdraw_refused(outcomes)
+        # if the replicas of a scaled stream differ, a restart could make an incomplete one the leader
+        has_differences = any(outcome.differences for outcome in outcomes)
+        if not progress.may_restart:
+            session.dialogue.tell(afterwards_text(outcomes, command_printer(cluster_before, session.request)))
+        elif not has_differences:
+            # include the edits of earlier rounds: a restart that was unsafe then can be safe now
+            yield from restarts.steps((*progress.edits_awaiting_restart(session.cluster), *outcomes))
+        if key is not None and key.node in session.key_starts:
+            # the key still waits for the start of its node, which did not happen, so a later plan may try again
+            self._permits |= {Permit.SYSTEM_KEY}
+        yield from last_key_steps
+
+    def _note_key(self, key: KeyPlan) -> None:
+        """Note that the system account gets its key in this round, so that later plans do not repeat that."""
+        self._permits -= {Permit.SYSTEM_KEY}
+        self._has_added_key = True
+        self.progress.has_changed |= key.is_extra
+        self.progress.has_restarted = True
+
+    def _nodes_to_lock(self, whole_plan: WholePlan, ready: Plan, access: RepairAccess) -> list[NodeShell | Path]:
+        """Return the nodes whose locks a round requires. ``ready`` has the repairs that it applies.
+
+        Starts alone require none, so that a lock which cannot be written does not keep a node down.
+        """
+        session = self._session
+        nodes: list[NodeShell | Path] = []
+        if edited_nodes(ready.steps):
+            nodes += (*access.directories.values(), *access.remote.values())
+        restarts = (restart for restart in whole_plan.restarts if restart.command)
+        if whole_plan.key is not None or any(restart.operation is Operation.RESTART for restart in restarts):
+            shells = session.shells
+            nodes += (shells[node.name] for node in session.cluster.nodes if node.is_up and node.name in shells)
+        return nodes
+
+    def _request_with_node_names(self, plan: Plan) -> Request:
+        """Return a request that keeps the present names of the nodes whose server_name a plan changes.
+
+        A diagnosis after the edit could otherwise rename such a node, while the plan restarts it under its old name.
+        """
+        session = self._session
+        renamed = renamed_nodes(plan.steps) if self.progress.may_restart else set()
+        names = {node.directory: node.name for node in session.cluster.nodes if node.name in renamed}
+        directories = (replace(node, name=names.get(node.place, node.name)) for node in session.request.directories)
+        return replace(session.request, directories=tuple(directories))
+
+    def close(self, report: Report) -> None:
+        """End the list of steps after the last ``report``, and print the command that undoes them."""
+        session = self._session
+        self._display.close(report, self.progress.nodes_awaiting_restart(session.cluster))
+        made = (outcome.planned.step for outcome in self.outcomes if outcome.verdict.is_made)
+        if any(can_be_undone(step, self.actions[step.action]) for step in made):
+            session.dialogue.tell(f"To undo: {doctor_line('fix undo', self._plan_id)}")
 
     async def _plan(self, planner: Planner, report: Report, unchosen: Collection[str]) -> WholePlan:
-        """Plan the repairs for a report under a new random name, with a diff of each file that they rebuild.
+        """Plan the repairs for a report, with a diff of each file that they rebuild.
 
         ``unchosen`` are the codes of the checks that the user has not selected.
         """
         session = self._session
-        name = secrets.token_hex(3)
+        name = self._plan_id
         if unchosen:
             # a restart depends on more than the selected checks, so run all of them on the same snapshot
-            session.report = judge(session.request, session.checks, session.cluster)
+            session.remember_report(judge(session.request, session.checks, session.cluster))
         transient_codes = {check.code for check in session.checks if check.transient}
         self.progress.note_findings((*report.findings, *session.report.findings), transient_codes)
         whole_plan = plan_selected(session, planner, name, report, self._permits, self.progress)
         while ask_for_decisions(session, report, whole_plan, self.progress.decisions):
             whole_plan = plan_selected(session, planner, name, report, self._permits, self.progress)
+        whole_plan = whole_plan.numbered_from(self._planned_count + 1)
         return await with_differences(whole_plan, session.cluster, session.shells)
-
-    async def _get_access(self, stack: AsyncExitStack, key: KeyPlan) -> None:
-        """Give the system account a signing key, which later plans do not repeat. The locks last as long as ``stack``.
-
-        A node loads the key when it starts. With ``key.is_extra``, it is restarted at once just for that. Otherwise the
-        key arrives when the repair starts that node anyway.
-        """
-        self._permits -= {Permit.SYSTEM_KEY}
-        self._has_added_key = True
-        if key.is_extra:
-            self.progress.has_changed = True
-        self.progress.has_restarted = True
-        # the question is empty, because the plan is confirmed already
-        change = await stack.enter_async_context(self._session.change(""))
-        await stack.enter_async_context(adding_key(change, key))
-
-    async def _apply(self, planner: Planner, whole_plan: WholePlan) -> tuple[Outcome, ...]:
-        """Apply the steps that do not wait for the system account. Raises ``Outdated``.
-
-        If the doctor may not restart nodes, print the commands that the user must run afterwards.
-        """
-        session = self._session
-        ready_steps = tuple(planned for planned in whole_plan.plan.steps if planned.id not in whole_plan.waiting)
-        if not ready_steps:
-            return ()
-        cluster_before = session.cluster
-        plan = replace(whole_plan.plan, steps=ready_steps)
-        access = planner.access(whole_plan.permits | permits_of(session.options))
-        outcomes = await execute_plan(session, plan, whole_plan.permits, access, self.actions)
-        self.progress.note_applied(outcomes, cluster_before)
-        self._agreement.withdraw_refused(outcomes)
-        if not self.progress.may_restart:
-            session.dialogue.tell(afterwards_text(outcomes, command_printer(cluster_before, session.request)))
-        return outcomes
-
-    async def _restart(
-        self, whole_plan: WholePlan, outcomes: Sequence[Outcome], unchosen: Collection[str]
-    ) -> frozenset[str]:
-        """Start or restart the nodes that the edits or the selected findings call for, if permitted. Return them.
-
-        ``outcomes`` are those of this round. ``unchosen`` are the codes of the checks that the user has not selected.
-        """
-        session = self._session
-        progress = self.progress
-        if not progress.may_restart:
-            return frozenset()
-        ignored = {*unchosen, *session.options.unselected_findings(session.report)}
-        progress.confirmed_restarts.extend(whole_plan.restarts)
-        # include the edits of earlier rounds: a restart that was unsafe then can be safe once another node is repaired
-        edits = (*progress.edits_awaiting_restart(session.cluster), *outcomes)
-        return await restart_nodes(session, edits, progress.tried, ignored, progress.confirmed_restarts)
 
     async def _verify(self, chosen: Sequence[Check]) -> Report:
         """Return the report of the ``chosen`` checks after a round, once the cluster has settled."""

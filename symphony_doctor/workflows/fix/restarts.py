@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator, Sequence
 
-from symphony_doctor.changes.node_services import services_in
 from symphony_doctor.changes.restarter import Restarter, RestartFailed
-from symphony_doctor.changes.session import ChangeSession, GateRefused
+from symphony_doctor.changes.runner.step import ChangeStep, StepKey, StepResult
+from symphony_doctor.changes.session import Change, ChangeSession, GateRefused
+from symphony_doctor.legacy.unmarked_copies import unmarked_copy_warning
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation, confirmation
@@ -21,11 +22,11 @@ from symphony_doctor.model.words import join_names
 from symphony_doctor.operations.processes import resume
 from symphony_doctor.repairs.plan import first_remedy
 from symphony_doctor.reports._words import listing
+from symphony_doctor.reports.plan import restart_title
 from symphony_doctor.safety.gate import Consent, Gate
 from symphony_doctor.safety.lost_machines import has_lost_store, peers_to_start_first
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
 from symphony_doctor.steps.earlier_commands import typed
-from symphony_doctor.workflows.unfinished import unmarked_copy_warning
 
 
 def due(
@@ -113,85 +114,156 @@ def restarts_of(steps: Iterable[AnyStep]) -> dict[str, Operation]:
     return operations
 
 
-async def restart_nodes(
-    session: ChangeSession,
-    outcomes: tuple[Outcome, ...],
-    failed_restarts: Collection[tuple[str, str]] = (),
-    ignored: Collection[str] = (),
-    confirmed: Collection[PlannedRestart] = (),
-) -> frozenset[str]:
-    """Start or restart the nodes that the session's diagnosis shows to need it, and return them. Raises ``Outdated``.
+def nodes_without_data(cluster: Cluster) -> set[str]:
+    """Return the nodes that are down, and have lost their store."""
+    return {node.name for node in cluster.nodes if node.is_down and has_lost_store(node)}
 
-    After each node the cluster is diagnosed again: it must be healthy before the next one, and may not need it then.
-    A node that is not among the ``confirmed`` needs a further confirmation; without a terminal also ``--restart``.
 
-    The ``outcomes`` of repair steps show which nodes have new files to load. ``failed_restarts`` are pairs of a finding
-    ID and a node whose restart did not repair it. ``ignored`` are check codes and finding IDs that cause no restart.
-    """
-    shells = session.shells
-    wanted = due(session.report, outcomes, failed_restarts, ignored)
-    if wanted and (warning := unmarked_copy_warning(session.cluster, session.journal.directory)):
-        raise RestartFailed(warning)
-    _report_manual_restarts(session, [name for name in wanted if name not in shells])
-    pending = _confirm_nodes(session, [name for name in wanted if name in shells], confirmed)
-    if not pending:
-        return frozenset()
+def restart_keys(name: str) -> tuple[StepKey, StepKey]:
+    """Return the identity of a node's restart, and that of a foreseen repair which can include it."""
+    return ("restart", name), foreseen_restart_key(name)
 
-    restarted: set[str] = set()
-    # Restarts require the locks of all running nodes (``None``). Starts alone require none, so that a lock which cannot
-    # be written does not keep a node down.
-    only_starts = Operation.RESTART not in wanted.values()
-    async with session.change("", nodes=() if only_starts else None) as change:
-        restarted.update(await _resume_suspended(session, pending))
-        while True:
-            operations = _still_due(session, outcomes, failed_restarts, ignored)
-            candidates = [name for name in operations if name in pending]
-            if not candidates:
-                break
-            empty_nodes = {node.name for node in session.cluster.nodes if node.is_down and has_lost_store(node)}
-            name = _next_node(session.cluster, candidates, empty_nodes)
+
+def foreseen_restart_key(name: str) -> StepKey:
+    """Return the identity of a restart that a plan has named only as a possible cost."""
+    return "foreseen restart", name
+
+
+class Restarts:
+    """The starts and restarts of one round. A node that no plan has confirmed is left to the next plan."""
+
+    def __init__(
+        self,
+        session: ChangeSession,
+        confirmed: Collection[PlannedRestart],
+        failed_restarts: Collection[tuple[str, str]] = (),
+        ignored: Collection[str] = (),
+    ) -> None:
+        """Prepare the ``confirmed`` restarts.
+
+        ``failed_restarts`` are pairs of a finding ID and a node whose restart did not repair it. ``ignored`` are check
+        codes and finding IDs that cause no restart.
+        """
+        self.restarted: set[str] = set()
+        self.confirmed = confirmed
+        self._session = session
+        self._failed_restarts = failed_restarts
+        self._ignored = ignored
+
+    def steps(self, outcomes: Sequence[Outcome]) -> Iterator[ChangeStep]:
+        """Yield a step for each node that the newest diagnosis shows to need one, or whose files ``outcomes`` changed.
+
+        The diagnosis after each node chooses the next one, which may no longer need its restart.
+        """
+        session = self._session
+        wanted = due(session.report, outcomes, self._failed_restarts, self._ignored)
+        if wanted and (warning := unmarked_copy_warning(session.cluster, session.journal.directory)):
+            raise RestartFailed(warning)
+        _report_manual_restarts(session, [name for name in wanted if name not in session.shells])
+        confirmed_names = {restart.node for restart in self.confirmed if restart.command}
+        pending = [name for name in wanted if name in session.shells and name in confirmed_names]
+        if hung := _worth_resuming(session.cluster, pending):
+            yield ResumeServers(hung, self)
+        while operations := self._still_due(outcomes, pending):
+            name = _next_node(session.cluster, list(operations))
             pending.remove(name)
-            if name in empty_nodes:
-                may_start = await _wait_for_elections(session, name, after_changes=bool(restarted or outcomes))
-                if not may_start:
-                    continue
+            yield RestartForRepair(name, operations[name], self, follows_changes=bool(self.restarted or outcomes))
 
-            consent = _consent(session, name, operations[name], confirmed)
-            if consent is None:
-                continue
-            restarter = Restarter(change, consent)
-            was_down = _revives(session.cluster, name, operations[name])
-            try:
-                before = await restarter.control(shells[name], operations[name])
-                # for a node that was down, wait only until it is up: it reveals findings about the other stopped nodes,
-                # which must not prevent their start
-                await restarter.recover(name, before, is_up_enough=was_down, is_repair=True)
-            except GateRefused as error:
-                session.dialogue.tell(str(error))
-                continue
-            except RestartFailed as error:
-                session.dialogue.tell(f"{error}\nThe other nodes were not restarted")
-                pending.clear()
-            restarted.add(name)
-    _report_skipped_restarts(session, [name for name in pending if name not in restarted])
-    return frozenset(restarted)
+    def _still_due(self, outcomes: Iterable[Outcome], names: Collection[str]) -> dict[str, Operation]:
+        """Return the starts and restarts among some nodes that the latest diagnosis and the ``outcomes`` demand.
+
+        The ignored checks count only for nodes that are down: once the first node runs, a different check reports the
+        others, and the user may not have selected that one.
+        """
+        report = self._session.report
+        of_all_checks = due(report, (), self._failed_restarts)
+        cluster = self._session.cluster
+        revivals = {name: operation for name, operation in of_all_checks.items() if _revives(cluster, name, operation)}
+        operations = revivals | due(report, outcomes, self._failed_restarts, self._ignored)
+        return {name: operation for name, operation in operations.items() if name in names}
 
 
-async def _resume_suspended(session: ChangeSession, names: Collection[str]) -> list[str]:
-    """Resume the servers that hang because they are suspended. Unlike a restart, that keeps their memory.
-
-    If that memory is not needed, a restart is better: a resumed server reports timeouts for minutes.
-    """
-    hung = [node.name for node in session.cluster.nodes if node.name in names and hangs(node)]
-    if Gate(session.cluster).has_quorum and not lost_with(session.cluster, Operation.RESTART, hung):
+def _worth_resuming(cluster: Cluster, names: Collection[str]) -> list[str]:
+    """Return the servers that hang, unless their memory is not needed: a resumed one reports timeouts for minutes."""
+    hung = [node.name for node in cluster.nodes if node.name in names and hangs(node)]
+    if Gate(cluster).has_quorum and not lost_with(cluster, Operation.RESTART, hung):
         return []
-    resumed = [name for name in hung if await resume(session.shells[name])]
-    if resumed:
-        session.dialogue.tell(f"{listing(resumed)}: the process was suspended, and runs again")
-        # its routes and its leaders are gone, which would look like reasons for a restart
-        await asyncio.sleep(timing.ELECTION_TIMEOUT_MAX)
-        await session.wait_for(lambda report: due(report, ()).keys().isdisjoint(resumed), timing.ELECTION)
-    return resumed
+    return hung
+
+
+class ResumeServers(ChangeStep):
+    """The attempt to resume servers that hang, because they may be suspended. Unlike a restart, that keeps memory."""
+
+    def __init__(self, names: Sequence[str], restarts: Restarts) -> None:
+        self.title = f"Resume {listing(names)}"
+        self._names = names
+        self._restarts = restarts
+
+    @property
+    def keys(self) -> tuple[StepKey, ...]:
+        """Return the identity of the restart that it replaces."""
+        return restart_keys(self._names[0])
+
+    async def apply(self, change: Change) -> Sequence[StepResult]:
+        """Resume the suspended processes. The others get no line, because their restart follows."""
+        session = change.session
+        resumed = [name for name in self._names if await resume(session.shells[name])]
+        self._restarts.restarted.update(resumed)
+        if resumed:
+            # its routes and its leaders are gone, which would look like reasons for a restart
+            await asyncio.sleep(timing.ELECTION_TIMEOUT_MAX)
+            await session.wait_for(lambda report: due(report, ()).keys().isdisjoint(resumed), timing.ELECTION)
+        return [StepResult(restart_keys(name), f"Resume the suspended process of {name}") for name in resumed]
+
+
+class RestartForRepair(ChangeStep):
+    """The start or restart of a node. A refusal of the gate leaves the other nodes their turn."""
+
+    def __init__(self, name: str, operation: Operation, restarts: Restarts, *, follows_changes: bool) -> None:
+        """Plan the operation. ``follows_changes`` means that the repair has applied steps or restarted nodes."""
+        self.where = name
+        self.title = restart_title(name, operation)
+        self._operation = operation
+        self._restarts = restarts
+        self._follows_changes = follows_changes
+
+    @property
+    def keys(self) -> tuple[StepKey, ...]:
+        """Return the identity of the restart."""
+        return restart_keys(self.where)
+
+    async def apply(self, change: Change) -> Sequence[StepResult] | None:
+        """Start or restart the node, and wait until it is healthy. Raises ``RestartFailed``."""
+        session = change.session
+        name = self.where
+        if name in nodes_without_data(session.cluster):
+            if stopped_peers := peers_to_start_first(session.cluster, node_of(session.cluster, name)):
+                return self.result(Verdict.LEFT_OUT, f"it has no data, and could outvote {listing(stopped_peers)}")
+            await self._wait_for_elections(session)
+        consent = _consent(session, name, self._operation, self._restarts.confirmed)
+        if consent is None:
+            return self.result(Verdict.LEFT_OUT)
+
+        restarter = Restarter(change, consent)
+        was_down = _revives(session.cluster, name, self._operation)
+        try:
+            before = await restarter.control(session.shells[name], self._operation)
+        except GateRefused as refusal:
+            return self.result(Verdict.LEFT_OUT, str(refusal))
+        except RestartFailed:
+            self._restarts.restarted.add(name)
+            raise
+        self._restarts.restarted.add(name)
+        # for a node that was down, wait only until it is up: it reveals findings about the other stopped nodes, which
+        # must not prevent their start
+        await restarter.recover(name, before, is_up_enough=was_down, is_repair=True)
+        return None
+
+    async def _wait_for_elections(self, session: ChangeSession) -> None:
+        """Let the peers of a node that has lost its data elect their leaders before it starts."""
+        if self._follows_changes and any(peer.is_up for peer in session.cluster.nodes):
+            async with session.dialogue.waiting(f"for the elections that must precede the start of {self.where}"):
+                await asyncio.sleep(timing.ELECTION)
 
 
 def _memory_of_hung_server(cluster: Cluster, name: str, operation: Operation) -> list[str]:
@@ -232,51 +304,6 @@ def _report_manual_restarts(session: ChangeSession, names: list[str]) -> None:
     session.dialogue.tell(f"Restart {listing(names)} by hand{alternative}")
 
 
-def _report_skipped_restarts(session: ChangeSession, names: list[str]) -> None:
-    if names:
-        session.dialogue.tell(f"Skipped {listing(names)}: the latest diagnosis does not advise a start or restart.")
-
-
-def _confirm_nodes(session: ChangeSession, names: list[str], confirmed: Collection[PlannedRestart]) -> list[str]:
-    """Return the nodes that may restart. Those that no plan has ``confirmed`` need a further yes."""
-    confirmed_names = {restart.node for restart in confirmed if restart.command}
-    unconfirmed = [name for name in names if name not in confirmed_names]
-    if unconfirmed and (session.options.restart or _may_ask_to_restart(session, unconfirmed)):
-        question = f"Restart Symphony on {listing(unconfirmed)}, one node at a time?"
-        if session.dialogue.agrees(question):
-            return names
-    return [name for name in names if name in confirmed_names]
-
-
-def _may_ask_to_restart(session: ChangeSession, names: Collection[str]) -> bool:
-    """Tell whether a person can confirm the restarts, and no node is a local directory with an unknown service."""
-    if not session.dialogue.can_ask:
-        return False
-    services = services_in(session.cluster, session.request)
-    known_places = {directory.place for directory in session.request.directories if directory.host is not None}
-    known_places.update(place for place, command in services.items() if command)
-    return all(node_of(session.cluster, name).directory in known_places for name in names)
-
-
-def _still_due(
-    session: ChangeSession,
-    outcomes: Iterable[Outcome],
-    failed_restarts: Collection[tuple[str, str]],
-    ignored: Collection[str],
-) -> dict[str, Operation]:
-    """Return the starts and restarts, by node, that the latest diagnosis and the edits in ``outcomes`` demand.
-
-    ``failed_restarts`` are pairs of a finding ID and a node whose restart did not repair it. The checks and findings in
-    ``ignored`` count only for nodes that are down: once the first node runs, a different check reports the others, and
-    the user may not have selected that one.
-    """
-    of_all_checks = due(session.report, (), failed_restarts)
-    revivals = {
-        name: operation for name, operation in of_all_checks.items() if _revives(session.cluster, name, operation)
-    }
-    return revivals | due(session.report, outcomes, failed_restarts, ignored)
-
-
 def _revives(cluster: Cluster, name: str, operation: Operation) -> bool:
     """Tell whether an operation brings back a node that is down: a start, or the restart of a server that hangs."""
     if operation is Operation.START:
@@ -285,30 +312,12 @@ def _revives(cluster: Cluster, name: str, operation: Operation) -> bool:
     return node is not None and node.is_down
 
 
-def _next_node(cluster: Cluster, candidates: list[str], empty_nodes: Collection[str]) -> str:
+def _next_node(cluster: Cluster, candidates: list[str]) -> str:
     """Choose the next node: first those that are down or cut off, then those that serve, and empty ones last.
 
     The restart of a serving node needs the quorum that the first ones restore. An empty node would vote for a peer
     that is behind, so those with data elect their leaders before it starts.
     """
     gate = Gate(cluster)
+    empty_nodes = nodes_without_data(cluster)
     return min(candidates, key=lambda name: (name in empty_nodes, gate.serves((name,))))
-
-
-async def _wait_for_elections(session: ChangeSession, name: str, *, after_changes: bool) -> bool:
-    """Let the peers of the node ``name``, which has lost its data, elect their leaders before it starts.
-
-    Return false if it must stay down, because it could outvote a stopped peer. Wait only with ``after_changes``, which
-    means that this repair has already applied steps or restarted nodes.
-    """
-    cluster = session.cluster
-    node = cluster.node(name)
-    if node is not None:
-        stopped_peers = peers_to_start_first(cluster, node)
-        if stopped_peers:
-            session.dialogue.tell(f"{name} was not started: it has no data, and could outvote {listing(stopped_peers)}")
-            return False
-    if after_changes and any(peer.is_up for peer in cluster.nodes):
-        async with session.dialogue.waiting(f"for the elections that must precede the start of {name}"):
-            await asyncio.sleep(timing.ELECTION)
-    return True

@@ -48,6 +48,10 @@ def plan_selected(
     repaired_ids = whole_plan.repaired
     unrepaired = [reported for reported in report.roots if reported.id not in repaired_ids]
 
+    if session.dialogue.can_ask or Permit.RESTART in permits:
+        whole_plan = _with_foreseen(whole_plan, report)
+        unrepaired = [reported for reported in unrepaired if reported not in whole_plan.foreseen]
+
     all_permits = frozenset(Permit)
     if not progress.has_changed and permits != all_permits:
         # find out, check by check, which further options would make a repair possible
@@ -62,6 +66,35 @@ def plan_selected(
     open_problems = [choice for choice in unanswered if choice.severity > Severity.INFO and choice.cause is None]
     whole_plan = decline_findings(whole_plan, open_problems, options.why_not_chosen)
     return whole_plan.with_declined([*whole_plan.plan.declined, *outdated])
+
+
+def _with_foreseen(whole_plan: WholePlan, report: Report) -> WholePlan:
+    """Return a plan that foresees the declined repairs whose obstacle is a finding that it repairs."""
+    removed_obstacles: set[tuple[str, str]] = set()
+    repaired_ids = whole_plan.repaired
+    for reported in report.findings:
+        if reported.id in repaired_ids:
+            # an empty name stands for any node
+            removed_obstacles.update((reported.code, name) for name in ("", *reported.finding.nodes))
+    declined = whole_plan.plan.declined
+    later_ids = {refusal.finding for refusal in declined if not removed_obstacles.isdisjoint(refusal.causes)}
+    later = [reported for reported in report.roots if reported.id in later_ids - repaired_ids]
+    whole_plan = replace(whole_plan, foreseen=(*whole_plan.foreseen, *later))
+    return whole_plan.with_declined(refusal for refusal in declined if refusal.finding not in later_ids - repaired_ids)
+
+
+def _is_unrelated_warning(session: ChangeSession, reported: ReportedFinding, progress: Progress) -> bool:
+    """Tell whether a finding would interrupt a repair with a question, although it is only a warning.
+
+    That holds for a warning that the confirmed plan does not have, unless it is new on a node that the plan started.
+    """
+    if not (progress.has_changed and session.dialogue.can_ask) or reported.severity >= Severity.ERROR:
+        return False
+    if reported.id in progress.confirmed_ids or reported.cause is not None or session.options.chooses(reported):
+        return False
+    is_new = reported.id not in progress.first_ids
+    is_on_other_nodes = bool(reported.finding.nodes) and progress.started_nodes.isdisjoint(reported.finding.nodes)
+    return not is_new or is_on_other_nodes
 
 
 def _is_short_after_start(reported: ReportedFinding, progress: Progress) -> bool:
@@ -81,24 +114,34 @@ def _select_findings(
     session: ChangeSession, report: Report, progress: Progress
 ) -> tuple[Report, list[ReportedFinding]]:
     """Return a report with the selected findings to plan, and the selected findings that still need a decision."""
-    unselected_ids = session.options.unselected_findings(report)
+    unselected_ids = set(session.options.unselected_findings(report))
+    unselected_ids.update(
+        reported.id for reported in report.roots if _is_unrelated_warning(session, reported, progress)
+    )
     selected = [reported for reported in report.findings if reported.id not in unselected_ids]
-    open_choices = [reported for reported in selected if _is_open_choice(session, reported, progress)]
+    has_errors = any(reported.severity >= Severity.ERROR for reported in selected)
+    open_choices = [
+        reported for reported in selected if _is_open_choice(session, reported, progress, has_errors=has_errors)
+    ]
     open_ids = {choice.id for choice in open_choices}
     findings = tuple(reported for reported in selected if reported.id not in open_ids)
     return replace(report, findings=findings), open_choices
 
 
-def _is_open_choice(session: ChangeSession, reported: ReportedFinding, progress: Progress) -> bool:
+def _is_open_choice(session: ChangeSession, reported: ReportedFinding, progress: Progress, *, has_errors: bool) -> bool:
     """Tell whether a repair needs a decision that neither the options nor a yes to the plan can make.
 
-    A yes counts only from a person at a terminal, and only for a warning or worse.
+    A yes counts only from a person at a terminal, and only for a warning or worse. If the report ``has_errors``, that
+    person is not asked about a warning.
     """
     if progress.decisions.get(reported.id) is False:
         return True
     if session.options.chooses(reported) or not is_choice(reported) or _is_short_after_start(reported, progress):
         return False
     if not session.dialogue.can_ask or reported.severity <= Severity.INFO:
+        return True
+    is_undecided_warning = reported.severity < Severity.ERROR and reported.id not in progress.decisions
+    if is_undecided_warning and (has_errors or progress.has_changed):
         return True
     # a yes does not choose between the values of different nodes
     return any(remedy.values_of for remedy in reported.finding.remedies)

@@ -33,7 +33,7 @@ from symphony_doctor.repairs.history import (
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.backup import keys as backup_keys
 from symphony_doctor.workflows.check_selection import load_checks, providers
-from symphony_doctor.workflows.fix.execution import all_actions, executor_of
+from symphony_doctor.workflows.fix.steps import all_actions, executor_of
 from symphony_doctor.workflows.sessions import with_absolute_paths
 
 
@@ -167,8 +167,7 @@ async def _undo_group(
 
     # in a thread, because ``request_of`` may search for other hosts with a separate event loop
     request = await asyncio.to_thread(request_of)
-    session = session.at(with_absolute_paths(request))
-    session.checks = load_checks(None, session.request.judging).checks
+    session = session.at(with_absolute_paths(request), checks=load_checks(None, request.judging).checks)
     await session.observe()
     async with session.change("", nodes=()) as change:
         if last.action in {key_writing.ACTION, lasting_keys.ACTION, system_key.ACTION}:

@@ -122,10 +122,9 @@ async def _restore(stream: LostStream, join_session: ChangeSession, *, is_empty:
     """
     backup = read_backup(Path(stream.backup))
     selection = Selection((stream.account,), (stream.name,))
-    session = join_session.at(join_session.request)
     # the join's confirmation of the loss must not let the restore replace messages that are newer than the loss
-    session.options = replace(join_session.options, yes=True, confirmed=frozenset(), typed=_restore_arguments(stream))
-    session.dialogue = replace(join_session.dialogue, yes=True)
+    options = replace(join_session.options, yes=True, confirmed=frozenset(), typed=_restore_arguments(stream))
+    session = join_session.at(options=options, dialogue=replace(join_session.dialogue, yes=True))
     is_bucket = any(saved.key == stream.key and saved.is_bucket for saved in backup.manifest.streams)
     if is_empty or not is_bucket:
         status = await backup_restore.restore(backup, selection, session)

@@ -15,6 +15,8 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.dialogue import APPLY
 from symphony_doctor.changes.repair_access import system_user
+from symphony_doctor.changes.runner.checklist import Checklist
+from symphony_doctor.changes.runner.runner import PlanFailed, Runner
 from symphony_doctor.changes.session import Change, ChangeSession, Declined, Outdated
 from symphony_doctor.changes.system_access import lacks_system_account
 from symphony_doctor.derivation.node_files import plan_nodes, read_nodes
@@ -43,7 +45,7 @@ from symphony_doctor.workflows.access_step import (
     offer,
     propose_keys,
 )
-from symphony_doctor.workflows.begun_work import recorded_join
+from symphony_doctor.workflows.begun_work import join_work
 from symphony_doctor.workflows.join.checks import check_plan, check_stops
 from symphony_doctor.workflows.join.dialogue import (
     confirm_losses,
@@ -53,17 +55,16 @@ from symphony_doctor.workflows.join.dialogue import (
 )
 from symphony_doctor.workflows.join.restore import (
     restore_lines,
-    restore_streams,
     saved_directories,
     with_backups,
 )
+from symphony_doctor.workflows.join.steps import JoinStep, join_steps
 from symphony_doctor.workflows.join.survey import start_with_key, system_user_of
 from symphony_doctor.workflows.join.undo import (
     confirm_and_undo,
     has_leftover_keys,
     is_irreversible,
     resume_advice,
-    undo_after_failure,
     why_irreversible,
 )
 
@@ -137,7 +138,7 @@ async def join_for_fix(change: Change, shells: Sequence[NodeShell]) -> str:
                 await change.start(primary, OUTAGE)
         if credentials is None:
             credentials = await system_user_of(primary, session)
-            session.request = replace(session.request, credentials=credentials)
+            session.read_from(replace(session.request, credentials=credentials))
         status = await join(JoinRequest(named_shells, addresses={}), session)
     except Declined:
         status = 1
@@ -151,11 +152,9 @@ async def join_for_fix(change: Change, shells: Sequence[NodeShell]) -> str:
 def _join_session_within_fix(fix_session: ChangeSession, system_credentials: Credentials | None) -> ChangeSession:
     """Return a session with the access of `fix`. It asks nothing, runs no checks, and prints to standard error."""
     request = replace(fix_session.request, credentials=system_credentials, tls=fix_session.access.tls)
-    session = fix_session.at(request)
-    session.options = replace(fix_session.options, credentials=tuple(fix_session.access.given.values()))
-    session.dialogue = replace(fix_session.dialogue, yes=True, out=fix_session.dialogue.err)
-    session.checks = ()
-    return session
+    options = replace(fix_session.options, credentials=tuple(fix_session.access.given.values()))
+    dialogue = replace(fix_session.dialogue, yes=True, out=fix_session.dialogue.err)
+    return fix_session.at(request, options=options, dialogue=dialogue, checks=())
 
 
 def _should_restart_for_key(primary_only: Cluster, session: ChangeSession) -> bool:
@@ -197,7 +196,7 @@ async def _begin(request: JoinRequest, last: JoinRecord | None, file: RecordFile
     propose_keys(session)
     if plan.held or plan.limited:
         # an earlier confirmation does not cover streams that are set aside or that get too few replicas
-        session.is_confirmed = False
+        session.ask_again()
     context = JoinContext(plan.nodes, record, file, session)
     context.tell("\n".join((*plan_lines(plan, join_id), *keys_lines(session, plan.accounts))))
     # a plan has no `state` of the primary's server if it was made from the files alone
@@ -416,21 +415,23 @@ async def _is_blocked(context: JoinContext) -> bool:
 
 async def _carry_out(context: JoinContext) -> int:
     """Run the remaining steps of a confirmed join, and return the exit status. Raises ``JoinFailed``."""
-    steps = Join(context)
+    session = context.session
+    join = Join(context)
     config = context.primary.after.config
     identity = config.system_account.value if config is not None and config.system_account is not None else ""
+    work = join_work(session, context.record.places[0], identity)
+    # within `fix`, the whole join is one step of that plan
+    runner = Runner(session, Checklist(session.dialogue, is_shown=work is not None))
     try:
-        with recorded_join(context.session, context.record.places[0], identity):
-            await steps.connect()
-            await restore_streams(context)
-            await steps.run()
-    except DoctorError as error:
-        outcome = await undo_after_failure(context)
-        raise JoinFailed(f"{error}. {outcome}") from None
+        await runner.run_plan(context.current_change, join_steps(join), work)
+    except PlanFailed as failure:
+        outcome = failure.step.outcome if isinstance(failure.step, JoinStep) else ""
+        message = ". ".join(filter(None, (str(failure.cause).removesuffix("."), outcome)))
+        raise JoinFailed("\n".join(filter(None, (message, failure.way_back.text)))) from None
     except asyncio.CancelledError:
         context.tell(resume_advice(context.record))
         raise
-    return await report_result(context, steps)
+    return await report_result(context, join)
 
 
 async def _write_config_only(context: JoinContext) -> None:

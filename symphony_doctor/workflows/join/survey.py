@@ -117,7 +117,8 @@ async def system_user_of(primary: NodeShell, session: ChangeSession) -> Credenti
     for node in cluster.nodes:
         accounts.extend(stream.account for stream in stream_directories(node))
     await get_system_account(primary_session, next_step, accounts, is_alone=True)
-    session.is_confirmed = primary_session.is_confirmed
+    if primary_session.is_confirmed:
+        session.confirm_next_plan()
     return await system_user(primary_session.access, primary_session.cluster)
 
 
@@ -145,11 +146,10 @@ async def start_with_key(primary: NodeShell, session: ChangeSession) -> None:
 
 def _session_for_primary(primary: NodeShell, session: ChangeSession) -> ChangeSession:
     """Return a session that reads only the primary's directory, uses its service command, and runs no checks."""
-    primary_session = session.at(replace(session.request, directories=(primary.place,), servers=()))
+    request = replace(session.request, directories=(primary.place,), servers=())
     # the empty name sets the default command for all nodes
-    primary_session.options = replace(session.options, services={"": primary.filled(primary.service)})
-    primary_session.checks = ()
-    return primary_session
+    options = replace(session.options, services={"": primary.filled(primary.service)})
+    return session.at(request, options=options, checks=())
 
 
 async def unnamed_peers(

@@ -20,6 +20,7 @@ from symphony_doctor.join.undo import (
     stop_unused_nodes,
     withdraw,
 )
+from symphony_doctor.legacy.joins import restore_sealed_streams
 from symphony_doctor.model.command import with_doctor_commands
 from symphony_doctor.operations.files import put_back
 from symphony_doctor.workflows.join.dialogue import (
@@ -140,7 +141,7 @@ async def _plan_undo(context: JoinContext) -> list[NamedLoss]:
         raise UsageError("--creds FILE is missing. This undo needs system-account credentials")
     if moves_streams or record.grows:
         nodes_with_data = [node for node in context.nodes if moves_streams or node.is_member]
-        session.request = request_for(session.request, nodes_with_data)
+        session.read_from(request_for(session.request, nodes_with_data))
         cluster = await session.observe()
         # the mirrors in memory that need no backup, because their origins refill them
         record.refilled = refilled(cluster)
@@ -207,24 +208,10 @@ async def _remove_new_nodes(context: JoinContext) -> None:
     are_stopped = await stop_unused_nodes(context)
     if not are_stopped:
         # the other nodes may have data: complete the cluster, so that the streams can move to the primary
-        await Join(context).connect()
+        join = Join(context)
+        await join.set_up()
+        await join.start()
         await withdraw(context)
-
-
-async def _restore_sealed_streams(context: JoinContext) -> None:
-    """Restore the directories of sealed streams that a join of version 1 has moved aside on the primary.
-
-    An earlier release can have left them in the phase ``WITHDRAWN``. A directory that exists then is the current one.
-    """
-    shell = context.primary.shell
-    record = context.record
-    for backup in record.kept:
-        if not backup.is_sealed:
-            continue
-        is_superseded = record.phase is Phase.WITHDRAWN and await shell.exists(backup.path)
-        if not is_superseded:
-            await put_back(shell, backup.path, backup.kept, is_new=False)
-    record.forget_sealed()
 
 
 async def _restore_files(context: JoinContext, *, restarts: bool) -> None:
@@ -236,7 +223,7 @@ async def _restore_files(context: JoinContext, *, restarts: bool) -> None:
     record = context.record
     if restarts:
         await stop_clustered_primary(context)
-        await _restore_sealed_streams(context)
+        await restore_sealed_streams(context)
         # from here on the files of a cluster are incomplete, so only an undo may continue
         context.complete(Phase.WITHDRAWN)
     for backup in reversed(record.kept):

@@ -136,7 +136,7 @@ def test_leaders_have_moved_when_the_node_stops(root: Path) -> None:
     assert done.status == 1
     assert f"{leader} was not restarted" in done.out
     assert f"{leader} (meta leader)" not in restart(root, "--dry-run").out
-    assert f"{leader}: moved " in done.out
+    assert "to move" not in done.out
     assert leader not in asyncio.run(leaders(root))
 
 
@@ -150,10 +150,26 @@ def test_a_node_that_lost_its_only_copy_stops_the_restart(root: Path) -> None:
 
 
 @pytest.mark.safety
-def test_a_failed_command_leaves_its_node_down_and_no_second_node_stops(root: Path) -> None:
-    failed = restart(root, "node2", "--yes", "--run", "echo no such package; exit 100")
+def test_after_a_failed_command_its_node_starts_again_and_no_second_node_stops(root: Path) -> None:
+    before = processes(root)
+    failed = restart(root, "--yes", "--json", "--run", "echo no such package; exit 100")
     assert failed.status == 1
-    assert "the command failed with status 100\n  no such package" in failed.out
+    assert "the command failed with status 100\n  no such package" in failed.report["message"]
+    assert sorted(states(failed).values()) == ["failed", "planned", "planned"]
+    restarted = {name: pid for name, pid in processes(root).items() if pid != before[name]}
+    assert [(states(failed)[name], pid is None) for name, pid in restarted.items()] == [("failed", False)]
+
+
+@pytest.mark.safety
+def test_a_node_stays_stopped_after_a_failed_command_if_its_start_would_lose_data(root: Path) -> None:
+    """Under another name, the server would delete its streams."""
+    config = root / "node2" / "nats.config"
+    original = config.read_text()
+    failed = restart(root, "node2", "--yes", "--run", f"sed -i '/^server_name/s/node2/other/' {config}; exit 100")
+    assert (failed.status, processes(root)["node2"]) == (1, None)
+    assert " stays stopped: " in failed.out
+    assert failed.out.splitlines()[-1].startswith("  symphony-doctor run ")
+    config.write_text(original)
     before = processes(root)
     refused = restart(root, "node1", "--yes", "--allow-pause", "--allow-unknown")
     assert (refused.status, processes(root)) == (1, before)

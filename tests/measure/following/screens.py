@@ -25,7 +25,7 @@ _TYPE_NAME = r"Type\s+(\S+)\s+to\s+(?:confirm|save[^:]*):"
 ANSWERS = {r"repair of JS029 .*\[y/N\]: $": "n", r"\[y/N\]: $": "y", _TYPE_NAME + " $": r"\1", r"press Enter: $": ""}
 """The operator agrees to everything but the purge of a mirror; see ``_OFFER``."""
 _READS_ALL_NODES = "To check and repair all nodes|Run this next"
-_REFUSAL = re.compile(r"Nothing (?:will be|was) changed|was refused|^\S+ refused:", re.MULTILINE)
+_REFUSAL = re.compile(r"Nothing (?:will be|was) changed|was refused|^\S+ \d+\. refused:", re.MULTILINE)
 _HEALTHY = re.compile(r"^(Healthy|No problem found)", re.MULTILINE)
 _USAGE_ERROR = 2
 _KILLED = (-9, 137)

@@ -21,9 +21,9 @@ from symphony_doctor.model.server import Health
 from symphony_doctor.repairs.plan import is_same_step
 from symphony_doctor.safety.stopping import stopping
 from symphony_doctor.testing import NOW, SYMPHONY, changed, healthy, installed_checks, judge, rebuilt
-from symphony_doctor.workflows.fix.execution import all_actions
 from symphony_doctor.workflows.fix.progress import Progress
 from symphony_doctor.workflows.fix.selection import plan_selected, planner_for
+from symphony_doctor.workflows.fix.steps import all_actions
 from tests.support.sessions import FakeSession
 
 from .judging import found, only, silent, with_streams

@@ -33,7 +33,7 @@ from symphony_doctor.testing.parts import NOW, OPERATOR, SYSTEM, USER, stream_st
 from symphony_doctor.workflows.backup.restore import restore
 from tests.support import virtual_time
 from tests.support.fake_jetstream import CONFIG, NAME, READER, FakeServers, read_archive
-from tests.support.sessions import NO_FINDINGS, FakeSession
+from tests.support.sessions import NO_FINDINGS, FakeSession, carry_out
 
 SAVED = ["saved1", "saved2", "saved3"]
 LOSSES = ("request", "response", "all later requests")
@@ -98,7 +98,7 @@ async def fix(servers, folder):
     assert plan.steps, plan
     async with session.change() as change:
         executor = Executor(change, {set_replicas.name: set_replicas}, session.access)
-        (outcome,) = await executor.carry_out(plan)
+        (outcome,) = await carry_out(executor, plan)
     return outcome
 
 

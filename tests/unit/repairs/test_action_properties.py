@@ -28,7 +28,7 @@ from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import USER, healthy
 from symphony_doctor.workflows.fix.partial_edits import partial_edits
 from symphony_doctor.workflows.fix.planner import Planner
-from tests.support.sessions import NO_FINDINGS, FakeSession, without
+from tests.support.sessions import NO_FINDINGS, FakeSession, carry_out, without
 
 NAME = "site.repair"
 REMEDY = Remedy("Repair it", (), action=NAME)
@@ -128,14 +128,14 @@ def test_an_action_on_all_accounts_uses_temporary_keys(is_set):
 def test_an_action_that_reveals_faults_is_not_blamed_for_a_stream_that_appears(tmp_path, is_set):
     report_after = report_of("new", Subject("stream", "ONLY_IN_THE_FORMER_STORE", USER))
     executor = executor_with(tmp_path, healthy(), report_after, reveals_faults=is_set)
-    (outcome,) = asyncio.run(executor.carry_out(PLAN))
+    (outcome,) = asyncio.run(carry_out(executor, PLAN))
     assert outcome.verdict is (Verdict.FIXED if is_set else Verdict.WORSE)
 
 
 @with_and_without
 def test_only_a_gated_stop_has_the_consent_to_lose_the_quorum(tmp_path, is_set):
     executor = executor_with(tmp_path, without(healthy(), "node3"), stops_are_gated=is_set)
-    asyncio.run(executor.carry_out(PLAN))
+    asyncio.run(carry_out(executor, PLAN))
     _, consent = executor.change.stop.call_args.args
     assert (Ground.QUORUM in consent.planned) is is_set
 
@@ -143,7 +143,7 @@ def test_only_a_gated_stop_has_the_consent_to_lose_the_quorum(tmp_path, is_set):
 @with_and_without
 def test_an_undo_can_stop_all_its_nodes_together(tmp_path, is_set):
     executor = executor_with(tmp_path, healthy(), undo_stops_all_nodes=is_set)
-    asyncio.run(executor.carry_out(PLAN))
+    asyncio.run(carry_out(executor, PLAN))
     (past,) = history(executor.session.journal.entries())
     asyncio.run(executor.undo([(past.last, past.before)]))
     nodes, _ = executor.change.stop.call_args.args

@@ -175,5 +175,5 @@ def test_fix_makes_an_edit_once_if_several_findings_need_it(tmp_path: Path) -> N
     findings = doctor("run", *nodes, "--offline", "--select=CF008", "--format=json").report["findings"]
     selection = [f"--select={finding['id']}" for finding in findings]
     done = doctor("fix", *nodes, "--offline", *selection, "--yes", f"--journal={tmp_path / 'journal'}")
-    assert "makes the same edit" in done.out, done.out + done.err
+    assert "2. no longer needed: " in done.out, done.out + done.err
     assert "extra" not in json.loads(tree.read("node2", "symphony.config"))

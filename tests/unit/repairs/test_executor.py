@@ -30,7 +30,7 @@ from symphony_doctor.repairs.executor import Executor
 from symphony_doctor.repairs.plan import make_plan
 from symphony_doctor.repairs.verification import RevealedFaults
 from symphony_doctor.testing import USER, healthy
-from tests.support.sessions import FakeSession
+from tests.support.sessions import FakeSession, carry_out
 
 CLUSTER = healthy()
 EMPTY = diagnose((), CLUSTER)
@@ -67,11 +67,11 @@ def walk(
 
     session = FakeSession(folder, look=lambda: (left.pop(0) if len(left) > 1 else left[0], CLUSTER))
 
-    async def carry_out():
+    async def apply_plan():
         async with session.change() as change:
-            return await Executor(change, {"x.repair": action}, repair_access, settle=0.1).carry_out(plan)
+            return await carry_out(Executor(change, {"x.repair": action}, repair_access, settle=0.1), plan)
 
-    return asyncio.run(carry_out())
+    return asyncio.run(apply_plan())
 
 
 async def does(_step: Step, action_io: ActionIO) -> str:

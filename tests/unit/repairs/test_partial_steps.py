@@ -18,7 +18,7 @@ from symphony_doctor.repairs.history import history
 from symphony_doctor.repairs.step_io import StepIO
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import healthy
-from tests.support.sessions import NO_FINDINGS, FakeSession
+from tests.support.sessions import NO_FINDINGS, FakeSession, carry_out
 
 STEP = Step("site.write", (), "Write two files", "", (), Risk.SAFE)
 PLAN = Plan("p", (PlannedStep("p-1", "fault", "XX001", "", STEP),), ())
@@ -45,7 +45,7 @@ def test_a_refusal_after_a_replaced_file_is_a_failure(tmp_path, changed_file, is
     (tmp_path / changed_file).write_text("written since the plan")
     executor = executor_in(tmp_path)
 
-    (outcome,) = asyncio.run(executor.carry_out(PLAN))
+    (outcome,) = asyncio.run(carry_out(executor, PLAN))
 
     (past,) = history(executor.session.journal.entries())
     assert outcome.verdict is (Verdict.FAILED if is_partial else Verdict.REFUSED)
@@ -55,7 +55,7 @@ def test_a_refusal_after_a_replaced_file_is_a_failure(tmp_path, changed_file, is
 
 def test_an_unreachable_host_fails_only_the_undo_of_its_step(tmp_path):
     executor = executor_in(tmp_path)
-    asyncio.run(executor.carry_out(PLAN))
+    asyncio.run(carry_out(executor, PLAN))
     (past,) = history(executor.session.journal.entries())
 
     (undone,) = asyncio.run(executor.undo([(past.last, past.before)]))

@@ -23,7 +23,7 @@ from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.server import Running
 from symphony_doctor.repairs.plan import make_plan, steps_of
 from symphony_doctor.reports._verdict import verdict
-from symphony_doctor.reports.plan import left_text, plan_text
+from symphony_doctor.reports.plan import is_alike, left_text
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.testing import (
     NOW,
@@ -424,12 +424,7 @@ def test_a_plan_describes_steps_that_are_alike_once() -> None:
         for name, risk in (("A", Risk.SAFE), ("B", Risk.SAFE), ("C", Risk.DISRUPTIVE))
         for step in [Step("x", (), f"Scale {name}", "alice", ("1 -> 3",), risk)]
     )
-    assert plan_text(Plan("p", steps, ()), render=tuple).splitlines() == [
-        "Plan p: 3 steps", "",
-        "p-A Scale A", "    for:   JS001 A has 1 replica", "    where: alice", "    then:  1 -> 3",
-        "p-B Scale B", "",
-        "p-C Scale C [disruptive]", "    for:   JS001 C has 1 replica", "    where: alice", "    then:  1 -> 3",
-    ]  # fmt: skip
+    assert (is_alike(steps[0], steps[1]), is_alike(steps[1], steps[2])) == (True, False)
 
 
 def test_the_room_of_an_account_is_shared_by_all_steps_of_a_plan() -> None:

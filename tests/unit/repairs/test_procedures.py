@@ -20,7 +20,6 @@ from symphony_doctor.model.command import EDITOR, Command, Operation, SettingCha
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.identity import Located
-from symphony_doctor.model.plan import Plan, PlannedStep
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.steps import Aside, ByHand, CopyFiles, MakeDirectory, MoveAside, MoveTorn, OkToStop
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
@@ -28,7 +27,6 @@ from symphony_doctor.repairs.actions import procedure as actions
 from symphony_doctor.repairs.actions.config import set_key
 from symphony_doctor.repairs.actions.procedure import is_procedure, is_repeatable, parameters_of, procedure
 from symphony_doctor.repairs.step_io import StepIO
-from symphony_doctor.reports.plan import plan_text
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.steps.earlier_commands import with_procedure
 from symphony_doctor.testing import changed, healthy
@@ -113,12 +111,11 @@ def test_a_directory_that_is_made_only_to_be_moved_does_not_come_back(path: str,
     assert sorted(each.name for each in (tmp_path / "node2").iterdir()) == ["nats.config", "storage"]
 
 
-def test_the_plan_names_the_backup_that_the_step_makes(tmp_path: Path) -> None:
+def test_a_backup_has_the_id_of_its_step_and_the_plan_has_none(tmp_path: Path) -> None:
     nodes = Nodes(tmp_path, "true")
     step = planned(*MOVE_STORE)
-    plan = Plan("s", (PlannedStep("s-1", "JS013-1", "JS013", "The store is elsewhere", step),), ())
     run(procedure.apply(step, nodes.step_io))
-    assert "node2: move storage to storage.before-s-1\n" in plan_text(plan, render=lambda _: ())
+    assert "node2: move storage aside" in step.changes
     assert (tmp_path / "node2" / "storage.before-s-1").is_dir()
 
 
@@ -272,7 +269,7 @@ def test_what_servers_repair_by_themselves_is_waited_for_and_needs_no_undo(tmp_p
     session = FakeSession(tmp_path, look=lambda: (reports.pop(0), healthy()))
     action_io = StepIO(None, Change(session), session.access, session.journal.step("s-1", procedure.name, ""))
     step = planned(Command(("symphony-doctor", "run", "--select", "JS018", "--wait", "6m")))
-    assert step.changes == ("wait up to 6m for these checks to pass: JS018",)
+    assert step.changes == ("wait up to 6 minutes until the problem is gone",)
     run(procedure.apply(step, action_io))
     assert (reports, session.journal.entries()) == ([], ())
 

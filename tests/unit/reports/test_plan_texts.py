@@ -1,4 +1,4 @@
-"""What a repair says: each outcome once, then what is left to people."""
+"""What a repair leaves to people."""
 
 from __future__ import annotations
 
@@ -8,35 +8,22 @@ from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.action import Step
 from symphony_doctor.model.command import Command
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
-from symphony_doctor.model.plan import Outcome, Plan, PlannedStep, Verdict
+from symphony_doctor.model.plan import Outcome, PlannedStep, Verdict
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.steps import on_each
-from symphony_doctor.reports.plan import afterwards_text, left_text, next_text, outcome_text, plan_text
+from symphony_doctor.reports.plan import afterwards_text, left_text, next_text
 from symphony_doctor.testing import healthy
 
 
-def test_an_outcome_is_told_once_and_then_what_is_left_to_people() -> None:
+def test_only_a_step_that_was_made_leaves_commands_to_people() -> None:
     restart = on_each(("node2",), Command(("sudo", "systemctl", "restart", "symphony")))
     step = Step("x", (), "Set cluster.name", "nats.config", (), Risk.SAFE, afterwards=restart, waits=True)
     outcome = Outcome(PlannedStep("p-1", "f", "RT001", "wrong", step), Verdict.WRITTEN, "changed nats.config")
-    assert outcome_text(outcome) == "p-1 restart pending: Set cluster.name\n    changed nats.config\n"
     assert afterwards_text((outcome,), tuple).splitlines()[1:] == [
         "    On node2:",
         "      sudo systemctl restart symphony",
     ]
     assert afterwards_text((replace(outcome, verdict=Verdict.REFUSED),), tuple) == ""
-
-
-def test_a_later_plan_repeats_only_changed_and_risky_steps() -> None:
-    def later_text(first: Step, second: Step) -> str:
-        plan = Plan("b", (PlannedStep("b-1", "f", "JS001", "too few", second),), ())
-        return plan_text(plan, render=tuple, earlier=[PlannedStep("a-1", "f", "JS001", "too few", first)])
-
-    safe = Step("x", (), "Scale ORDERS", "alice", ("1 -> 3",), Risk.SAFE)
-    risky = replace(safe, risk=Risk.DESTRUCTIVE)
-    assert later_text(safe, safe) == "Plan b: 1 step\nb-1 is step a-1 above\n"
-    assert "b-1 Scale ORDERS" in later_text(safe, replace(safe, changes=("1 -> 5",)))
-    assert "b-1 Scale ORDERS" in later_text(risky, risky)
 
 
 def test_remedies_are_not_repeated_before_the_report() -> None:

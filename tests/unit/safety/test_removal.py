@@ -10,7 +10,7 @@ from symphony_doctor.model.cluster import Cluster, HeldStream
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Consumer, StreamState
 from symphony_doctor.model.lookup import node_of, reported_consumers
-from symphony_doctor.reports.removal import balancer_advice, plan_text
+from symphony_doctor.reports.removal import balancer_advice, completion_lines, plan_text
 from symphony_doctor.safety.removal import Removal, Treatment, Unready, deleted_consumers, is_known, plan_removal
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.testing.judging import rebuilt
@@ -44,7 +44,7 @@ def test_five_replicas_become_three_and_the_routes_go() -> None:
     removal = _plan(healthy(5), "node5")
     assert {(each.treatment, each.replicas) for each in removal.streams if each.had == 5} == {(Treatment.LOWER, 3)}
     assert removal.routes == tuple((f"node{number}", "node5:6222") for number in range(1, 5))
-    assert max(map(len, plan_text(removal, controls=("node1",)).splitlines())) < 80
+    assert "Scale down to 3 replicas" in plan_text(removal, completion_lines(removal))
 
 
 def test_a_view_of_a_system_bucket_keeps_its_one_replica() -> None:

@@ -1,0 +1,157 @@
+"""The one loop that executes the steps of `fix`, `restart`, `remove-node` and `join`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import ExitStack, suppress
+
+from symphony_doctor.changes import journal as journals
+from symphony_doctor.changes.runner.checklist import Checklist
+from symphony_doctor.changes.runner.going_back import WayBack, go_back, lost_service
+from symphony_doctor.changes.runner.record import RUNNING, Job, PlanRecord
+from symphony_doctor.changes.runner.step import ChangeStep, StepResult
+from symphony_doctor.changes.session import Change, ChangeSession
+from symphony_doctor.changes.unfinished_work import Work, WorkFile
+from symphony_doctor.errors import DoctorError, JournalError, NotDoneError
+from symphony_doctor.jetstream.errors import FAILURES
+from symphony_doctor.model import timing
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.plan import Verdict
+from symphony_doctor.polling import now, poll
+
+
+class ServiceLost(NotDoneError):  # noqa: N818 - named by what it is
+    """All steps have ended, but clients can do less than before."""
+
+
+class PlanFailed(NotDoneError):  # noqa: N818 - named by what it is
+    """A plan has ended with the error ``cause``, and the runner has gone back. ``step`` is the one that has failed."""
+
+    def __init__(self, cause: Exception, way_back: WayBack, step: ChangeStep | None = None) -> None:
+        super().__init__("\n".join(filter(None, (str(cause), way_back.text))))
+        self.cause = cause
+        self.way_back = way_back
+        self.step = step
+
+    def raise_if_input_is_wrong(self, tell: Callable[[str], None]) -> None:
+        """Raise the cause itself if it has another exit status, such as a journal that cannot be written."""
+        if isinstance(self.cause, DoctorError) and self.cause.exit_code != self.exit_code:
+            tell(self.way_back.text)
+            raise self.cause from None
+
+
+class Runner:
+    """Executes the steps of one command: a whole plan, or one part after the other.
+
+    An interrupted plan does not go back: the same command continues it.
+    """
+
+    def __init__(self, session: ChangeSession, checklist: Checklist, record: PlanRecord | None = None) -> None:
+        """Prepare to run steps. They need a ``record`` unless they write their own."""
+        self._session = session
+        self._record = record or PlanRecord(session.journal, Job.of(""))
+        self._checklist = checklist
+        self._before: Cluster | None = None
+        """the cluster before the first step, which shows what clients could do"""
+        self._begun_steps: list[ChangeStep] = []
+
+    async def run_plan(self, change: Change, steps: Sequence[ChangeStep], work: Work | None = None) -> None:
+        """Record a whole plan, ``run`` it, and ``verify_service``. Raises ``PlanFailed``.
+
+        If the plan does not reach its end, the next diagnosis reports the ``work``.
+        """
+        with WorkFile(self._session.journal, self._session.dialogue.warn) as file:
+            if work is not None:
+                file.write(work)
+                # this call replaces the abandoned calls of the same job
+                file.take_over(lambda earlier: None if earlier.is_same_job(work) else earlier)
+            self._record.plan(steps)
+            try:
+                await self.run(change, steps)
+                await self.verify_service(change)
+            except PlanFailed:
+                file.keep()
+                raise
+
+    async def run(self, change: Change, steps: Iterable[ChangeStep]) -> None:
+        """Execute the steps that are not done, in their order. After a failure, go back and raise ``PlanFailed``.
+
+        A generator can choose each step from the state after the one before it.
+        """
+        if self._before is None:
+            self._before = self._session.cluster
+        with ExitStack() as open_steps:
+            for step in steps:
+                open_steps.callback(step.close)
+                await self._run_step(change, step)
+
+    async def _run_step(self, change: Change, step: ChangeStep) -> None:
+        number = self._checklist.number(*step.keys)
+        began_at = now()
+        try:
+            async with self._session.dialogue.waiting(f"for step {number}"):
+                results = await self._apply(change, step)
+            self._end(step)
+        except FAILURES as error:
+            # a journal that cannot be written may be the failure, and must not prevent the way back
+            with suppress(JournalError):
+                self._record.fail(step, str(error))
+            self._checklist.tick(StepResult(step.keys, step.title, Verdict.FAILED), now() - began_at)
+            raise PlanFailed(error, await self._go_back(change), step) from None
+        for result in results:
+            self._checklist.tick(result, now() - began_at)
+
+    async def _apply(self, change: Change, step: ChangeStep) -> Sequence[StepResult]:
+        if await step.is_done(change):
+            return step.result(Verdict.NOT_NEEDED)
+        self._begun_steps.append(step)
+        # a step that an earlier call has begun keeps its phase, from which it continues
+        if self._record.phase_of(step) == journals.PLANNED:
+            self._record.write(step, RUNNING)
+        results = await step.apply(change)
+        return step.result(Verdict.DONE) if results is None else results
+
+    def _end(self, step: ChangeStep) -> None:
+        if self._record.phase_of(step) != journals.DONE:
+            self._record.write(step, journals.DONE)
+
+    async def verify_service(self, change: Change) -> None:
+        """After the last step, go back and raise ``PlanFailed`` if clients can do less than before the first.
+
+        A loss counts only if it outlasts an election.
+        """
+        session = self._session
+        before = self._before
+        if before is None or not lost_service(session, before):
+            return
+        losses: list[str] = []
+        async with session.dialogue.waiting("until clients can work as before") as wait:
+            async for _ in poll(timing.ELECTION, every=1):
+                await session.observe()
+                losses = lost_service(session, before)
+                if not losses:
+                    return
+                if _is_left_stopped(session):
+                    break
+                wait.obstacle = losses[0]
+        error = ServiceLost(f"Clients can do less than before the change: {'; '.join(losses)}.")
+        raise PlanFailed(error, await self._go_back(change))
+
+    async def _go_back(self, change: Change) -> WayBack:
+        """Go back from the steps that have begun. Later steps get a new baseline, so that nothing is undone twice."""
+        before = self._before or self._session.cluster
+        try:
+            async with self._session.dialogue.waiting("for the way back"):
+                return await go_back(change, before, self._begun_steps, self._checklist)
+        except FAILURES as error:
+            return WayBack(problems=(f"The doctor could not go back: {error}.",))
+        finally:
+            self._before = None
+            self._begun_steps = []
+            self._session.launches.stopped.clear()
+
+
+def _is_left_stopped(session: ChangeSession) -> bool:
+    """Tell whether a node that the change has stopped is down and not starting, so that no wait brings it back."""
+    not_starting = session.launches.stopped.keys() - session.launches.starting.keys()
+    return any(node.is_down and node.directory in not_starting for node in session.cluster.nodes)

@@ -1,0 +1,74 @@
+"""The leftovers of a join with a record of version 1, which recreated each stream in place of registering it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from symphony_doctor.derivation.nats_config import without_tag
+from symphony_doctor.derivation.node_files import NATS
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.server_reports import StreamRecord
+from symphony_doctor.join.context import JoinContext
+from symphony_doctor.join.memory import create_again
+from symphony_doctor.join.record import Phase
+from symphony_doctor.join.state import restore_missing
+from symphony_doctor.join.stops import consent_of_join
+from symphony_doctor.operations import files
+
+
+async def restore_primary(context: JoinContext) -> None:
+    """Restore the primary's streams, which such a join may have moved aside, or let a server delete."""
+    record = context.record
+    primary = context.primary
+    sealed = [backup for backup in record.kept if backup.is_sealed]
+    if sealed or record.phase is Phase.ALONE:
+        await context.stop((primary,))
+        for backup in sealed:
+            await files.put_back(primary.shell, backup.path, backup.kept, is_new=False)
+            record.kept.remove(backup)
+        if record.saved:
+            await restore_missing(primary.shell, record.saved, primary.before.store)
+        context.complete(Phase.RECORDED)
+
+
+async def remove_tags(context: JoinContext, system: JetStream) -> None:
+    """Restart the nodes that such a join has started with a tag that keeps streams away, without it."""
+    if context.record.version != 1 or context.record.inherits:
+        return
+    for node in context.others:
+        path = node.shell.path(NATS)
+        text = (await node.shell.read(path) or b"").decode()
+        if (cleaned := without_tag(text, path)) != text:
+            await files.write(node.shell, path, cleaned.encode(), context.kept(path))
+            await context.stop((node,), consent_of_join(returns=True, keeps_quorum=True))
+            await context.start((node,))
+            await context.members(system)
+
+
+async def create_memory_streams(context: JoinContext, system: JetStream) -> None:
+    """Create the streams in memory again, which such a join did not register."""
+    record = context.record
+    if record.version == 1 and not record.grows:
+        memory = [stream for stream in record.streams if not stream.is_file]
+        await context.in_accounts(system, memory, _create_again, len(context.nodes), skipped=lambda _: None)
+
+
+async def _create_again(client: JetStream, streams: Iterable[StreamRecord]) -> None:
+    for stream in streams:
+        await create_again(client, stream)
+
+
+async def restore_sealed_streams(context: JoinContext) -> None:
+    """For an undo, restore the directories of sealed streams that such a join has moved aside on the primary.
+
+    Its own undo can have left them in the phase ``WITHDRAWN``. A directory that exists then is the current one.
+    """
+    shell = context.primary.shell
+    record = context.record
+    for backup in record.kept:
+        if not backup.is_sealed:
+            continue
+        is_superseded = record.phase is Phase.WITHDRAWN and await shell.exists(backup.path)
+        if not is_superseded:
+            await files.put_back(shell, backup.path, backup.kept, is_new=False)
+    record.forget_sealed()

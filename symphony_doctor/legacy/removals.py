@@ -1,0 +1,29 @@
+"""The journal entry of `remove-node` up to release 0.5.0: one step for the whole removal, with all its progress."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from symphony_doctor.changes import journal as journals
+from symphony_doctor.changes.journal import StepRecord, last_entry_by_step
+from symphony_doctor.changes.runner.node_steps import RestartNode
+from symphony_doctor.changes.runner.record import STARTING, PlanRecord, Recorded
+from symphony_doctor.safety.gate import Consent
+
+_ACTION: Final = "node.remove"
+
+
+def continue_earlier_removal(record: PlanRecord, removal: Recorded, *, is_dry_run: bool) -> None:
+    """Copy the progress of such an unfinished removal into a record. Close its entry, except in a dry run."""
+    journal = record.journal
+    parameters = {"node": removal.where, "identity": record.job.cluster}
+    for entry in last_entry_by_step(journal.entries()).values():
+        if (entry.action, entry.phase, entry.parameters) != (_ACTION, journals.PLANNED, parameters):
+            continue
+        if is_dry_run:
+            record.last[removal.action, removal.where] = entry
+            continue
+        if name := entry.before.get("restarting"):
+            record.write(RestartNode(name, record, Consent()), STARTING)
+        record.write(removal, journals.PLANNED, entry.words, entry.before)
+        StepRecord(journal, entry).write(journals.DONE, "continued in another plan")

@@ -1,0 +1,54 @@
+"""Follows which nodes a procedure has stopped and started, so that a failure can take back only the last of them."""
+
+from __future__ import annotations
+
+from symphony_doctor.model.steps import Restart, Start, Stop
+from symphony_doctor.repairs.actions._procedure_steps import Executable
+
+
+class Turn:
+    """The nodes that a procedure has down together. The next turn begins with a stop after all of them have started."""
+
+    def __init__(self) -> None:
+        self.stopped: list[str] = []
+        self.started: list[str] = []
+        """the nodes whose start was attempted"""
+        self.starting = ""
+        """the node whose start is being attempted"""
+        self.finished: set[str] = set()
+        """the nodes that earlier turns have started"""
+
+    @property
+    def nodes(self) -> list[str]:
+        """Return the nodes that this turn has stopped or started."""
+        return list(dict.fromkeys((*self.stopped, *self.started)))
+
+    @property
+    def has_started(self) -> bool:
+        """Tell whether this turn or an earlier one has attempted a start."""
+        return bool(self.started or self.finished)
+
+    @property
+    def is_independent(self) -> bool:
+        """Tell whether no node of this turn has run with new files in an earlier one."""
+        return self.finished.isdisjoint(self.nodes)
+
+    def begin(self, step: Executable) -> None:
+        """Note a step before it runs."""
+        name = step.node or ""
+        if isinstance(step, Stop | Restart) and self.started and set(self.stopped) <= set(self.started):
+            self.finished.update(self.started)
+            self.stopped = []
+            self.started = []
+        if isinstance(step, Start | Restart):
+            self.started.append(name)
+        if isinstance(step, Restart):
+            self.stopped.append(name)
+        if isinstance(step, Start):
+            self.starting = name
+
+    def end(self, step: Executable) -> None:
+        """Note a step that has succeeded."""
+        self.starting = ""
+        if isinstance(step, Stop):
+            self.stopped.append(step.node or "")

@@ -1,0 +1,65 @@
+"""Compares what clients can do in two snapshots of a cluster: before a change, and after it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.command import Operation
+from symphony_doctor.model.jetstream import Stream
+from symphony_doctor.model.retention import led_state
+from symphony_doctor.model.words import first_few
+from symphony_doctor.safety.gate import Gate, Ground
+
+_OBSTACLES_TO_RETURN: Final = frozenset(
+    {Ground.CONFIGURATION, Ground.NEXT_START, Ground.EDIT, Ground.CERTIFICATE, Ground.VOLUME}
+)
+
+
+def failed_nodes(before: Cluster, now: Cluster) -> dict[str, str]:
+    """Return what has happened to each node that served clients ``before`` and no longer does, by its directory."""
+    gate_before = Gate(before)
+    gate_now = Gate(now)
+    earlier_nodes = {node.directory: node for node in before.nodes if node.is_up}
+    failures = {}
+    for node in now.nodes:
+        earlier = earlier_nodes.get(node.directory)
+        if node.directory is None or earlier is None:
+            continue
+        # without a quorum, every node looks cut off
+        is_cut_off = node.is_up and gate_now.has_quorum and not gate_now.serves((node.name,))
+        if node.is_down:
+            failures[node.directory] = f"{node.name} is down"
+        elif is_cut_off and gate_before.has_quorum and gate_before.serves((earlier.name,)):
+            failures[node.directory] = f"{node.name} is cut off from the other nodes"
+    return failures
+
+
+def lost_writes(before: Cluster, now: Cluster) -> Iterator[str]:
+    """Yield why clients cannot write where they could ``before``: a lost quorum, or streams without a leader.
+
+    Missing evidence does not count, and neither does a stream that no longer exists.
+    """
+    if not Gate(before).has_quorum:
+        return
+    if not Gate(now).has_quorum and any(node.is_down for node in now.nodes):
+        yield "the cluster has no quorum"
+        return
+    leaderless = [stream.name for stream in now.streams if _has_lost_leader(stream, before)]
+    if leaderless:
+        yield f"these streams have no leader: {first_few(leaderless, 3)}"
+
+
+def _has_lost_leader(stream: Stream, before: Cluster) -> bool:
+    """Tell whether the replicas of a stream report no leader, although a leader with followers had it ``before``."""
+    if stream.state is None or stream.by_leader or stream.leaders:
+        return False
+    earlier_state = led_state(before.stream(stream.account, stream.name))
+    return earlier_state is not None and any(replica.current for replica in earlier_state.replicas)
+
+
+def could_restart(cluster: Cluster, node: Node) -> bool:
+    """Tell whether a running node would come back soundly with the files that it has in this snapshot."""
+    objections = Gate(cluster, is_preview=True).objections((node.name,), Operation.RESTART)
+    return node.is_up and _OBSTACLES_TO_RETURN.isdisjoint(objection.ground for objection in objections)

@@ -1,0 +1,367 @@
+"""The steps of `remove-node`: the node's data first, then its service, its peer, its routes, and the restarts.
+
+Each step takes its work from a new plan, so a further call continues wherever one has ended.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Sequence
+from itertools import count
+from typing import Final
+
+from symphony_doctor.changes import journal as journals
+from symphony_doctor.changes.restarter import Restarter, in_order
+from symphony_doctor.changes.runner.node_steps import RestartNode
+from symphony_doctor.changes.runner.step import ChangeStep, Setback, StepResult, Undoing
+from symphony_doctor.changes.session import Change
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.errors import FAILURES
+from symphony_doctor.model.action import Action, Refusal, RepairFailed, RepairRefused, Step
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.command import Operation, confirmation, doctor_command
+from symphony_doctor.model.keys import system_account
+from symphony_doctor.model.offers import node_options
+from symphony_doctor.model.plan import Verdict
+from symphony_doctor.model.words import first_few, join_names, plural
+from symphony_doctor.operations.shell import NodeFailed
+from symphony_doctor.polling import poll
+from symphony_doctor.repairs.actions import config, meta
+from symphony_doctor.repairs.step_io import StepIO
+from symphony_doctor.reports.removal import completion_lines, preparation_lines, restore_advice
+from symphony_doctor.safety.gate import Consent, Gate, Ground
+from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
+from symphony_doctor.safety.removal import deleted_consumers, find_node
+from symphony_doctor.workflows.remove_node_state import SETTLE_SECONDS, RemovalState
+
+_MAX_PREPARE_ROUNDS: Final = 3
+"""How often the streams are prepared: meanwhile, clients can create new ones on the node."""
+
+
+def removal_steps(state: RemovalState, consent: Consent) -> list[ChangeStep]:
+    """Return the steps for the newest plan. ``consent`` has the accepted costs of stops and restarts."""
+    removal = state.removal
+    steps: list[ChangeStep] = [RecordStreams(state)]
+    if removal.is_up:
+        steps += [MoveData(state), StopLeavingNode(state, consent)]
+    steps += [RemovePeer(state), CompleteReplicas(state)]
+    if removal.routes or removal.unread:
+        steps.append(RemoveRoutes(state))
+    if removal.restarts:
+        steps += [DropRoute(name, state, consent) for name in in_order(state.session.cluster, removal.restarts)]
+        steps.append(CompareReplicas(state))
+    return steps
+
+
+class _RemovalStep(ChangeStep):
+    def __init__(self, state: RemovalState, title: str) -> None:
+        self.title = title
+        self.where = state.where
+        self._state = state
+        self._plan_id = secrets.token_hex(3)
+        self._numbers = count(1)
+
+    async def _compare(self) -> None:
+        """Plan again, and compare all replicas with their recorded state. A difference drops that record."""
+        state = self._state
+        await state.replan()
+        if differences := await state.streams.compare(state.stream_records):
+            state.note(f"{plural(len(differences), 'difference')}: {differences[0]}", records="")
+            advice = (
+                f"Check these streams with {doctor_command('run')} first: a further call compares with their new state."
+            )
+            raise RepairFailed("\n".join((*differences, advice)))
+
+    async def _apply_action(self, change: Change, action: Action, step: Step, client: JetStream | None = None) -> str:
+        """Apply one step of an action of `fix`, with its entries in the journal. Return the text of its outcome."""
+        record = change.session.journal.step_of_action(f"{self._plan_id}-{next(self._numbers)}", step)
+        outcome = await action.apply(step, StepIO(client, change, change.session.access, record))
+        record.write(journals.DONE, outcome)
+        return outcome
+
+
+class RecordStreams(_RemovalStep):
+    """The record of all streams, for later comparisons. That of an earlier call is kept."""
+
+    action = "removal.record-streams"
+
+    def __init__(self, state: RemovalState) -> None:
+        super().__init__(state, "Record the state of the streams")
+
+    async def apply(self, change: Change) -> None:
+        """Record the streams. Raises ``RepairRefused`` if consumers can be deleted, and that is not confirmed."""
+        state = self._state
+        session = change.session
+        was_up = state.removal.is_up
+        removal = await state.replan()
+        if removal.is_up and not was_up:
+            raise RepairRefused(f"{removal.node} has started since the plan")
+        # an earlier call's proof that the others have all data is void if the node runs again
+        state.note("begun", addresses=removal.addresses, is_emptied=state.facts.is_emptied and not removal.is_up)
+        state.stream_records = state.kept_records()
+        if state.stream_records and not deleted_consumers(session.cluster, removal, state.stream_records):
+            return
+        # old records lack newer consumers, so only fresh ones show whether these have a durable name
+        present_records = await state.streams.record()
+        at_risk = deleted_consumers(session.cluster, removal, present_records)
+        if at_risk and self.where not in session.options.confirmed:
+            raise RepairRefused(
+                f"These consumers have no durable name, so the removal can delete them: {first_few(at_risk, 3)}.\n"
+                f"Upgrade to nats-server 2.15 first, or accept the loss with {confirmation(self.where)}"
+            )
+        if not state.stream_records:
+            state.keep_records(present_records)
+
+
+class MoveData(_RemovalStep):
+    """The scaling or moving of streams, until other nodes have all data of the node. The new replicas stay."""
+
+    action = "removal.move-data"
+
+    def __init__(self, state: RemovalState) -> None:
+        super().__init__(state, f"Give the other nodes all data that only {state.removal.node} has")
+        self.details = tuple(preparation_lines(state.removal))
+
+    async def is_done(self, change: Change) -> bool:  # noqa: ARG002 - the plan is new
+        """Tell whether no stream needs the node any more."""
+        return not (self._state.removal.is_up and self._state.removal.unprepared)
+
+    async def apply(self, change: Change) -> None:
+        """Prepare the streams in a few rounds."""
+        for _ in range(_MAX_PREPARE_ROUNDS):
+            await self._state.streams.prepare()
+            await self._compare()
+            if await self.is_done(change):
+                return
+
+
+class StopLeavingNode(_RemovalStep):
+    """The stop of the node, unless it has the only copy of some data."""
+
+    action = "removal.stop"
+
+    def __init__(self, state: RemovalState, consent: Consent) -> None:
+        name = state.removal.node
+        super().__init__(state, f"Stop {name}")
+        self._consent = consent
+        if state.shell is None:
+            self.details = ("By hand: the doctor cannot stop it from here.",)
+
+    async def is_done(self, change: Change) -> bool:  # noqa: ARG002 - the plan is new
+        """Tell whether the node is down."""
+        return not self._state.removal.is_up
+
+    async def apply(self, change: Change) -> None:
+        """Stop the node, and wait until the others have noticed that."""
+        state = self._state
+        name = state.removal.node
+        if state.shell is None:
+            raise RepairRefused(
+                f"All data of {name} is on other nodes now, but it cannot be stopped from here.\n"
+                f"Use {node_options('--ssh')}, or stop it and keep it from starting again. "
+                "In Kubernetes, scale the StatefulSet down."
+            )
+
+        def before_stop(_: Operation) -> None:
+            if state.removal.is_peer:
+                _require_no_loss(change.session.cluster, name)
+            state.note(f"stop {name}", is_emptied=True)
+            state.is_start_needed = True
+
+        await Restarter(change, self._consent, announce=before_stop).control(state.shell, Operation.STOP)
+        if (await state.replan(lambda plan: not plan.is_up)).is_up:
+            raise RepairFailed(f"{name} is still up. Specify the command that stops it with --service")
+
+    async def undo(self, change: Change, setback: Setback) -> Sequence[Undoing]:  # noqa: ARG002 - the start undoes it
+        """Drop the proof that the others have all data, because the runner starts the node again."""
+        self._state.note(f"start {self.where} again", is_emptied=False)
+        return ()
+
+
+class RemovePeer(_RemovalStep):
+    """The removal of the stopped node from the meta group. From then on, a start would delete its streams."""
+
+    action = "removal.remove-peer"
+
+    def __init__(self, state: RemovalState) -> None:
+        removal = state.removal
+        super().__init__(state, f"Keep {removal.node} from starting again")
+        if removal.is_peer:
+            size = len(removal.remaining)
+            self.title += ", and remove it from the meta group"
+            self.details = (f"The quorum is then {size // 2 + 1} of {size}. This cannot be undone.",)
+
+    async def apply(self, change: Change) -> None:
+        """Remove the peer. Raises ``RepairRefused`` if that may lose more data than the operator has confirmed."""
+        state = self._state
+        removal = state.removal
+        name = removal.node
+        node = find_node(change.session.cluster, self.where, state.addresses)
+        if state.has_unaccepted_loss:
+            state.note(f"{name} must start again", is_emptied=False)
+            state.is_start_needed = True
+            lost_data = first_few([copy.words for copy in removal.lost], 3) or "some data"
+            raise RepairRefused(f"Only {name} may have {lost_data}")
+        if removal.is_peer:
+            await state.streams.protect()
+        self.is_final = True
+        state.is_start_needed = False
+        await self._retire(change)
+        if removal.is_peer:
+            state.note(f"remove the peer {removal.peer}")
+            system = system_account(change.session.cluster) or ""
+            step = meta.removal_step(removal.server, removal.peer, system, len(removal.remaining) + 1)
+            async with state.streams.clients() as clients:
+                await self._remove(change, step, await clients.system(step.access.publish if step.access else ()))
+        state.is_peer_removed = True
+        state.advice += restore_advice(removal, str(change.session.request.backups or "DIR"))
+        await state.exclude_directories({node.directory} if node is not None else set())
+        await state.replan(lambda plan: not plan.is_peer)
+
+    async def _retire(self, change: Change) -> None:
+        """Disable the node's service, or else advise the operator to keep it from starting again."""
+        state = self._state
+        name = state.removal.node
+        tell = change.session.dialogue.tell
+        try:
+            outcome = await change.retire(state.shell) if state.shell is not None else ""
+        except NodeFailed as error:
+            outcome = ""
+            tell(str(error))
+        if outcome:
+            tell(f"{name}: {outcome}")
+        else:
+            self.title = f"Remove {name} from the meta group"
+            state.advice.insert(0, f"Make sure that nothing starts {name} again: it would delete its streams.")
+
+    async def _remove(self, change: Change, step: Step, client: JetStream) -> None:
+        """Apply the step until it works: the meta leader notices the stop only after some seconds."""
+        async for attempt in poll(SETTLE_SECONDS):
+            try:
+                outcome = await self._apply_action(change, meta.remove_peer, step, client)
+            except FAILURES:
+                # the request may have worked, and only its response got lost
+                if not (await self._state.replan()).is_peer:
+                    return
+                if not attempt.reserve_retry():
+                    raise
+            else:
+                change.session.dialogue.tell(outcome)
+                return
+
+
+class CompleteReplicas(_RemovalStep):
+    """The new replicas in place of those of the node."""
+
+    action = "removal.complete-replicas"
+
+    def __init__(self, state: RemovalState) -> None:
+        super().__init__(state, "Wait until all streams have their replicas, and compare them")
+        self.details = tuple(completion_lines(state.removal))
+
+    async def apply(self, change: Change) -> None:  # noqa: ARG002 - the state has the session
+        """Complete the replicas, and compare them before a restart can give the lead to one that lacks messages."""
+        await self._state.streams.complete(self._state.stream_records)
+        await self._compare()
+
+
+class RemoveRoutes(_RemovalStep):
+    """The edits of nats.config on the remaining nodes. `fix undo` takes them back."""
+
+    action = "removal.remove-routes"
+
+    def __init__(self, state: RemovalState) -> None:
+        removal = state.removal
+        names = list(dict.fromkeys((*(name for name, _ in removal.routes), *removal.unread)))
+        super().__init__(state, f"Remove the route to {removal.node} from nats.config on {join_names(names)}")
+        if unreachable := [name for name in names if name not in state.session.shells]:
+            self.details = (f"By hand on {join_names(unreachable)}.",)
+
+    async def apply(self, change: Change) -> Sequence[StepResult] | None:
+        """Edit the files that can be reached, and leave the others to the operator."""
+        state = self._state
+        removal = state.removal
+        addresses = join_names(removal.addresses)
+        manual_steps = [f"On {name}, remove {addresses} from cluster.routes in nats.config." for name in removal.unread]
+        for name, address in removal.routes:
+            try:
+                await self._remove_route(change, name, address)
+            except FAILURES as error:
+                manual_steps.append(f"On {name}, remove {address} from cluster.routes in nats.config by hand: {error}")
+        state.manual_steps += manual_steps
+        await state.replan()
+        return self.result(Verdict.LEFT_OUT, "some files are left to you") if manual_steps else None
+
+    async def _remove_route(self, change: Change, name: str, address: str) -> None:
+        edit = {"file": "nats.config", "key": "cluster.routes", "operation": "remove", "value": address}
+        steps = config.set_key.plan({**edit, "nodes": name}, change.session.cluster)
+        if isinstance(steps, Refusal):
+            raise RepairRefused(steps.reason)
+        if not change.session.access.has_files(name):
+            raise RepairRefused("its files cannot be reached")
+        for step in steps:
+            await self._apply_action(change, config.set_key, step)
+
+
+class DropRoute(RestartNode):
+    """The restart of a node that still runs with a route to the removed one."""
+
+    def __init__(self, name: str, state: RemovalState, consent: Consent) -> None:
+        super().__init__(name, state.record, consent)
+        self._state = state
+        if name not in state.session.shells:
+            self.details = ("By hand: the doctor cannot restart it from here.",)
+
+    def has_stopped(self, cluster: Cluster) -> bool:  # noqa: ARG002 - the plan shows the running routes
+        """Return false: an interrupted restart is finished before the plan is made."""
+        return False
+
+    async def is_done(self, change: Change) -> bool:  # noqa: ARG002 - the plan is new
+        """Tell whether the server runs without the route."""
+        return self.where not in self._state.removal.restarts
+
+    async def apply(self, change: Change) -> Sequence[StepResult] | None:
+        """Restart the node, or leave that to the operator."""
+        if manual_step := self._manual_step(change):
+            self._state.manual_steps.append(manual_step)
+            return self.result(Verdict.LEFT_OUT)
+        if not change.session.has_current_report:
+            await change.session.diagnose()
+        return await super().apply(change)
+
+    def _manual_step(self, change: Change) -> str:
+        """Return an instruction if the restart would lose data in memory, cannot be made from here, or is too early."""
+        name = self.where
+        removal = self._state.removal
+        for objection in Gate(change.session.cluster, is_preview=True).objections((name,)):
+            if objection.ground is Ground.MEMORY:
+                advice = f"To accept that, use {doctor_command('restart')}"
+                return f"{name} was not restarted: {objection.sentence}. {advice}."
+        instruction = f"Restart {name} after the route is out of its nats.config, while the other nodes are healthy."
+        if name not in change.session.shells:
+            return f"{instruction} The doctor does this with {node_options('--ssh')}, or on that host."
+        may_have_route = name in removal.unread or any(node == name for node, _ in removal.routes)
+        return instruction if may_have_route else ""
+
+
+class CompareReplicas(_RemovalStep):
+    """The last comparison, after the restarts."""
+
+    action = "removal.compare"
+
+    def __init__(self, state: RemovalState) -> None:
+        super().__init__(state, "Compare all replicas with their state before")
+
+    async def apply(self, change: Change) -> None:  # noqa: ARG002 - the state has the session
+        """Compare the replicas. Raises ``RepairFailed``."""
+        await self._compare()
+
+
+def _require_no_loss(cluster: Cluster, name: str) -> None:
+    """Raise ``RepairRefused`` if a node has, or may have, the only copy of some data."""
+    losses = lost_with(cluster, Operation.REMOVE, (name,))
+    if not losses:
+        return
+    loss = losses[0]
+    reason = f"only it has {loss.words}" if isinstance(loss, OnlyCopy) else f"unknown: {loss.missing.why}"
+    raise RepairRefused(f"{name} was not stopped: {reason}")
