@@ -121,7 +121,7 @@ def read_json(
 
 
 def _upgrade_from(schema: int) -> Callable[[Any], Any]:
-    from symphony_doctor.bundles.schema_upgrades import upgrade  # noqa: PLC0415 - a bundle that is made needs none
+    from symphony_doctor.legacy.bundles import upgrade  # noqa: PLC0415 - a bundle that is made needs none
 
     return partial(upgrade, schema=schema)
 

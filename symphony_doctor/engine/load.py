@@ -23,10 +23,10 @@ from msgspec.structs import replace
 from symphony_doctor import api
 from symphony_doctor.engine.isolation import Failure, attempt_each, describe_exception
 from symphony_doctor.engine.providers import GROUP, Provider
+from symphony_doctor.legacy.api import adapted_action
 from symphony_doctor.model.action import Action, RepairRefused
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Kind
-from symphony_doctor.model.earlier_api import adapted_action
 
 DEADLINE = 10.0
 """Seconds of CPU time that the import of one module of checks may take."""

@@ -12,9 +12,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.engine.isolation import Failure, attempt_each, describe, log_traceback
+from symphony_doctor.legacy.api import is_version_1, results_of, with_shell_lines
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import CLUSTER_KINDS, NO_BACKUPS, Cluster, Kind
-from symphony_doctor.model.earlier_api import is_version_1, results_of, with_shell_lines
 from symphony_doctor.model.evidence import EvidenceMissing, Missing, Reason, State
 from symphony_doctor.model.finding import Finding, Gap
 from symphony_doctor.model.lookup import by_key

@@ -11,6 +11,7 @@ from functools import cache
 from msgspec.structs import replace
 
 from symphony_doctor.engine.gating import COMING_BACK, Gating
+from symphony_doctor.legacy.commands import with_procedure
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.copies import Copies
@@ -22,7 +23,6 @@ from symphony_doctor.safety.lost_machines import peers_to_start_first
 from symphony_doctor.safety.prediction import Loss, Prediction
 from symphony_doctor.safety.premises import check_premises
 from symphony_doctor.safety.refusal import copy_preconditions, copy_refusal, operations, preconditions, refusal
-from symphony_doctor.steps.earlier_commands import with_procedure
 from symphony_doctor.steps.shared_restart import without_restart
 
 

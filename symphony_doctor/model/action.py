@@ -7,9 +7,9 @@ from typing import Any, Final, Protocol, TypeAlias
 
 from msgspec import Struct
 
+from symphony_doctor.legacy.arguments import Version1Arguments
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command, Operation
-from symphony_doctor.model.earlier_arguments import Version1Arguments
 from symphony_doctor.model.finding import Causes, Risk
 from symphony_doctor.model.steps import AnyStep
 

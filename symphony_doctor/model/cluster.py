@@ -10,13 +10,13 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.legacy.arguments import Version1Arguments
 from symphony_doctor.model.access import RefusedLogin, UsedAccess
 from symphony_doctor.model.accounts import Account, AccountFile
 from symphony_doctor.model.backups import Backups, BackupSummary
 from symphony_doctor.model.certificate import Certificate, PortCertificate
 from symphony_doctor.model.client_path import ClientPath
 from symphony_doctor.model.configuration import NatsConfig, SymphonyConfig
-from symphony_doctor.model.earlier_arguments import Version1Arguments
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen
 from symphony_doctor.model.identity import Located, OperatorIdentity, Preloaded, Token
 from symphony_doctor.model.instance import Instance

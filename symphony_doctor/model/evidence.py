@@ -6,7 +6,7 @@ from typing import Generic, Never, TypeAlias, TypeVar
 
 from msgspec import Struct
 
-from symphony_doctor.model.earlier_arguments import Version1Arguments
+from symphony_doctor.legacy.arguments import Version1Arguments
 from symphony_doctor.model.reason import Reason, State, sentence
 
 __all__ = ["NOT_ASKED", "Evidence", "EvidenceMissing", "Missing", "Reason", "Seen", "State"]

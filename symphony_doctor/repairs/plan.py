@@ -8,6 +8,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from symphony_doctor.changes.access import RepairAccess, missing_credentials
+from symphony_doctor.legacy.commands import typed
 from symphony_doctor.model.action import PROCEDURE, Action, Refusal, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
@@ -28,7 +29,6 @@ from symphony_doctor.safety.preflight import Change, preflight
 from symphony_doctor.safety.refusal import objection, operations
 from symphony_doctor.safety.room import Room
 from symphony_doctor.sources.remote.host import split_location
-from symphony_doctor.steps.earlier_commands import typed
 from symphony_doctor.steps.render import Renderer
 
 _RISK_RANKS = {Risk.SAFE: 0, Risk.DISRUPTIVE: 1, Risk.DESTRUCTIVE: 2}

@@ -6,7 +6,7 @@ A test of a check is: take ``healthy()``, change one thing with ``changed()``, `
     assert [f.nodes for f in judge("RT001", cluster).findings] == [("node3",)]
 """
 
-from symphony_doctor.model.earlier_arguments import replace
+from symphony_doctor.legacy.arguments import replace
 from symphony_doctor.testing.files import checks_in, read_directories
 from symphony_doctor.testing.healthy import healthy
 from symphony_doctor.testing.judging import TAKEN, changed, installed_checks, judge, judge_all, rebuilt, without

@@ -11,11 +11,11 @@ from symphony_doctor.assemble import build_cluster
 from symphony_doctor.engine.load import load
 from symphony_doctor.engine.providers import installed_providers
 from symphony_doctor.engine.run import Outcome, run
+from symphony_doctor.legacy.commands import with_procedure
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import CLUSTER_KINDS, Cluster, Kind, Node
 from symphony_doctor.model.evidence import Evidence, Missing, State
 from symphony_doctor.model.report import Status
-from symphony_doctor.steps.earlier_commands import with_procedure
 from symphony_doctor.steps.render import Renderer
 
 TAKEN = Missing(State.TIMED_OUT, "taken away by a test")

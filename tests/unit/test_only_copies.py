@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.engine.gating import Gating
+from symphony_doctor.legacy.commands import with_procedure
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command, Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
@@ -18,7 +19,6 @@ from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy, lost_with
 from symphony_doctor.safety.prediction import PossibleLoss
 from symphony_doctor.safety.stopping import stopping
-from symphony_doctor.steps.earlier_commands import with_procedure
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.testing.parts import NOW, USER
 from tests.support.sessions import obstacle

@@ -61,7 +61,7 @@ def finding_texts() -> Iterator[str]:
         yield from written_texts(ast.parse(path.read_text(encoding="utf-8")))
 
 
-NO_TEXTS = re.compile(r"/(?:testing|formats/(?:secrets|logs))/|/(?:schema_upgrades|pseudonyms|script|shell)\.py$")
+NO_TEXTS = re.compile(r"/(?:testing|formats/(?:secrets|logs))/|/(?:legacy/bundles|pseudonyms|script|shell)\.py$")
 """Modules with patterns, word lists, former texts and shell scripts."""
 
 

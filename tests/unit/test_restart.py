@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from symphony_doctor.changes.repair_access import repair_access_of
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.changes.session import Change
+from symphony_doctor.legacy.commands import typed, with_procedure
 from symphony_doctor.model.action import Action, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command, Operation
@@ -26,7 +27,6 @@ from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
-from symphony_doctor.steps.earlier_commands import typed, with_procedure
 from symphony_doctor.steps.render import Renderer
 from symphony_doctor.testing import healthy
 from symphony_doctor.workflows.fix.planner import Planner

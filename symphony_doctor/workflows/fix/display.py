@@ -12,6 +12,7 @@ from symphony_doctor.changes.runner.step import ChangeStep, StepKey, StepResult
 from symphony_doctor.changes.session import ChangeSession
 from symphony_doctor.changes.system_access import FORESEEN_KEY
 from symphony_doctor.engine.gating import Gating
+from symphony_doctor.legacy.commands import typed
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command
 from symphony_doctor.model.plan import DeclinedStep, PlannedRestart, PlannedStep, Verdict
@@ -33,7 +34,6 @@ from symphony_doctor.reports.plan import (
 )
 from symphony_doctor.safety.gate import Ground
 from symphony_doctor.sources.request import Request
-from symphony_doctor.steps.earlier_commands import typed
 from symphony_doctor.steps.render import Renderer
 from symphony_doctor.workflows.diagnose import surroundings_of
 from symphony_doctor.workflows.fix.planner import WholePlan

@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from symphony_doctor.changes.restarter import Restarter, RestartFailed
 from symphony_doctor.changes.runner.step import ChangeStep, StepKey, StepResult
 from symphony_doctor.changes.session import Change, ChangeSession, GateRefused
+from symphony_doctor.legacy.commands import typed
 from symphony_doctor.legacy.unmarked_copies import unmarked_copy_warning
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster
@@ -26,7 +27,6 @@ from symphony_doctor.reports.plan import restart_title
 from symphony_doctor.safety.gate import Consent, Gate
 from symphony_doctor.safety.lost_machines import has_lost_store, peers_to_start_first
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
-from symphony_doctor.steps.earlier_commands import typed
 
 
 def due(

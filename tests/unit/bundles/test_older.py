@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from symphony_doctor.bundles.codec import codec
-from symphony_doctor.bundles.schema_upgrades import upgrade
+from symphony_doctor.legacy.bundles import upgrade
 from symphony_doctor.model.evidence import Missing, Reason, State
 
 OLD = {

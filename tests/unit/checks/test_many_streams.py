@@ -10,7 +10,7 @@ import pytest
 from symphony_doctor.checks.remedies import backups, identities, replacing, replicas, stores, vanished
 
 from symphony_doctor.api import Cluster, Remedy, StreamKey
-from symphony_doctor.steps.earlier_commands import with_procedure
+from symphony_doctor.legacy.commands import with_procedure
 from symphony_doctor.steps.render import Renderer
 from symphony_doctor.testing import USER
 

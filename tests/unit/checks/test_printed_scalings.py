@@ -10,11 +10,11 @@ from msgspec.structs import replace
 from symphony_doctor.checks.remedies import backups, replicas
 
 from symphony_doctor.api import Cluster, Consumer, Missing, Remedy, Seen, State, StreamKey, StreamState
+from symphony_doctor.legacy.commands import with_procedure
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.identity import Tier
 from symphony_doctor.model.server import Running
 from symphony_doctor.safety.scaling import ONLY_ONE_REPLICA, obstacle
-from symphony_doctor.steps.earlier_commands import with_procedure
 from symphony_doctor.steps.render import Renderer
 from symphony_doctor.steps.surroundings import Access, Surroundings
 from symphony_doctor.testing import NOW, SYSTEM, USER, changed, healthy, log, stream_state

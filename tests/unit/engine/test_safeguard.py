@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.legacy.commands import typed
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command, Operation
 from symphony_doctor.model.evidence import Missing, Seen, State
@@ -13,7 +14,6 @@ from symphony_doctor.model.jetstream import MetaStore
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.server import Running
 from symphony_doctor.safety.refusal import operations
-from symphony_doctor.steps.earlier_commands import typed
 from symphony_doctor.testing import SYSTEM, changed, healthy, installed_checks
 
 NODES = ("node1", "node2", "node3")

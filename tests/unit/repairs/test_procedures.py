@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.session import Change
 from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.legacy.commands import with_procedure
 from symphony_doctor.model.action import ActionIO, Refusal, RepairFailed, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import EDITOR, Command, Operation, SettingChange
@@ -28,7 +29,6 @@ from symphony_doctor.repairs.actions.config import set_key
 from symphony_doctor.repairs.actions.procedure import is_procedure, is_repeatable, parameters_of, procedure
 from symphony_doctor.repairs.step_io import StepIO
 from symphony_doctor.sources.node.directory import NodeDirectory
-from symphony_doctor.steps.earlier_commands import with_procedure
 from symphony_doctor.testing import changed, healthy
 from tests.support.sessions import NO_FINDINGS, FakeSession, without
 

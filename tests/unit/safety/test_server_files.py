@@ -6,6 +6,7 @@ from importlib.metadata import version
 
 import pytest
 
+from symphony_doctor.legacy.commands import with_procedure
 from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.cluster import Cluster, Kind
 from symphony_doctor.model.evidence import Seen
@@ -14,7 +15,6 @@ from symphony_doctor.model.server_versions import TESTED_SERIES
 from symphony_doctor.model.steps import Aside, CopyFiles, MoveAside
 from symphony_doctor.repairs.actions.procedure import parameters_of, procedure
 from symphony_doctor.safety.server_files import untested
-from symphony_doctor.steps.earlier_commands import with_procedure
 from symphony_doctor.testing import changed, healthy, without
 from tests.support.servers import NEWEST
 from tests.untidy import variants

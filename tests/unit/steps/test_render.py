@@ -8,6 +8,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from symphony_doctor.legacy.commands import typed
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import EDITOR, EXPORT_CREDENTIALS, Command, Operation, SettingChange, paste_lines
 from symphony_doctor.model.configuration import Setting
@@ -15,7 +16,6 @@ from symphony_doctor.model.evidence import NOT_ASKED, Seen
 from symphony_doctor.model.kubernetes import Pod, PodMount
 from symphony_doctor.model.steps import Aside, CopyConfiguration, CopyFiles, MoveAside
 from symphony_doctor.sources.request import Request
-from symphony_doctor.steps.earlier_commands import typed
 from symphony_doctor.steps.render import Renderer
 from symphony_doctor.steps.surroundings import Access, Surroundings
 from symphony_doctor.testing import changed, healthy

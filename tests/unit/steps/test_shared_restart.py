@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from symphony_doctor.legacy.commands import with_procedure
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject, with_precondition
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import Edit, Move, Nats, OkToStop, Restart, on_each
-from symphony_doctor.steps.earlier_commands import with_procedure
 from symphony_doctor.steps.render import Renderer
 from symphony_doctor.steps.shared_restart import share_restart
 from symphony_doctor.testing import healthy

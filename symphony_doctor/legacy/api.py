@@ -12,11 +12,11 @@ from typing import Any, Final, TypeVar
 
 from msgspec import structs
 
+from symphony_doctor.legacy.arguments import declared_version
 from symphony_doctor.model.action import Action, ActionIO, Refusal, Step
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command
-from symphony_doctor.model.earlier_arguments import declared_version
 from symphony_doctor.model.finding import Finding, Gap
 
 T = TypeVar("T")
