@@ -136,7 +136,7 @@ class NodeRemoval:
     def _failure_lines(self, failure: PlanFailed) -> tuple[str, ...]:
         """Return the lines of a failure. If the node is down and still a peer, they ask for its start."""
         state = self._state
-        lines = [*str(failure.cause).splitlines(), *failure.way_back.problems]
+        lines = [*str(failure.cause).splitlines(), *failure.way_back.lines]
         node = find_node(self._cluster, self._name, state.addresses)
         if state.is_start_needed and not (node and node.is_up):
             name = state.removal.node

@@ -61,13 +61,13 @@ class Checklist:
         number = self.number(*result.keys)
         self._ended_numbers.add(number)
         duration = "" if seconds is None else f" ({seconds:.1f} s)"
-        self.note(f"{number}. {result.verdict}: {result.title}{duration}", result.verdict, result.detail)
-
-    def note(self, text: str, verdict: Verdict, detail: str = "") -> None:
-        """Print a line with the mark of a verdict."""
+        line = self.marked(f"{number}. {result.verdict}: {result.title}{duration}", result.verdict)
         if self._is_shown:
-            details = [f"    {detail}"] if detail else []
-            self._dialogue.show([f"{self._mark(verdict)} {text}", *details])
+            self._dialogue.show([line, f"    {result.detail}"] if result.detail else [line])
+
+    def marked(self, text: str, verdict: Verdict) -> str:
+        """Return a line with the mark of a verdict."""
+        return f"{self._mark(verdict)} {one_line(text)}"
 
     def _mark(self, verdict: Verdict) -> str:
         if verdict in {Verdict.NOT_NEEDED, Verdict.LEFT_OUT}:

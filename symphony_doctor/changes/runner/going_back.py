@@ -22,26 +22,32 @@ from symphony_doctor.safety.gate import Consent, Gate
 
 
 class WayBack(Struct, frozen=True):
-    """The result of going back. ``problems`` are sentences on the nodes that stay stopped and on failed undos."""
+    """The result of going back."""
 
-    has_acted: bool = False
-    """it has undone a step or started a node"""
+    actions: tuple[str, ...] = ()
+    """a line for each step that was undone, and for each node that runs again"""
     problems: tuple[str, ...] = ()
+    """sentences on the nodes that stay stopped, and on undos that have failed"""
 
     @property
     def is_complete(self) -> bool:
         """Tell whether the runner has taken something back, and all nodes that ran before run again."""
-        return self.has_acted and not self.problems
+        return bool(self.actions) and not self.problems
+
+    @property
+    def lines(self) -> tuple[str, ...]:
+        """Return the actions and the problems under a heading; nothing without any."""
+        return ("Going back:", *self.actions, *self.problems) if self.actions or self.problems else ()
 
     @property
     def next_command(self) -> str:
-        """Return the line with the command to type if there are problems."""
-        return f"To see the repair, run:\n  {doctor_line('run')}"
+        """Return the command to type if there are problems, with its purpose; else nothing."""
+        return f"To see the repair, run:\n  {doctor_line('run')}" if self.problems else ""
 
     @property
     def text(self) -> str:
-        """Return the problems with the command to type next; empty without any."""
-        return "\n".join((*self.problems, self.next_command)) if self.problems else ""
+        """Return the ``lines`` and the ``next_command``."""
+        return "\n".join(filter(None, (*self.lines, self.next_command)))
 
 
 def lost_service(session: ChangeSession, before: Cluster) -> list[str]:
@@ -65,23 +71,23 @@ async def go_back(change: Change, before: Cluster, steps: Sequence[ChangeStep], 
 
     undoings: list[Undoing] = []
     for step in takewhile(lambda step: not step.is_final, reversed(steps)):
-        for undoing in await step.undo(change, setback):
-            undoings.append(undoing)
-            if not undoing.has_failed:
-                checklist.note(undoing.text, Verdict.DONE)
+        undoings += await step.undo(change, setback)
+    undone = [undoing for undoing in undoings if not undoing.has_failed]
+    actions = [checklist.marked(undoing.text, Verdict.DONE) for undoing in undone]
     problems = [undoing.text for undoing in undoings if undoing.has_failed]
 
-    restored_nodes = {undoing.node for undoing in undoings if not undoing.has_failed}
-    has_acted = bool(restored_nodes)
     for place, stopped in tuple(session.launches.stopped.items()):
+        name = stopped.shell.name
         node = node_at(session.cluster, stopped.shell)
         # a process that is starting may still come up, and the error of its step describes it
         is_stopped = node is not None and node.is_down and place not in session.launches.starting
-        if is_stopped or stopped.shell.name in restored_nodes:
-            has_acted = True
-            if problem := await _start_again(change, stopped, checklist):
-                problems.append(problem)
-    return WayBack(has_acted, tuple(problems))
+        if not is_stopped and all(undoing.node != name for undoing in undone):
+            continue
+        if problem := await _start_again(change, stopped):
+            problems.append(problem)
+        else:
+            actions.append(checklist.marked(f"started again: {name}", Verdict.DONE))
+    return WayBack(tuple(actions), tuple(problems))
 
 
 def _setback(session: ChangeSession, before: Cluster) -> Setback:
@@ -106,7 +112,7 @@ def _without_losses(stopped: StoppedNode) -> Consent:
     return Consent(pauses=stopped.consent.pauses, unknown=stopped.consent.unknown)
 
 
-async def _start_again(change: Change, stopped: StoppedNode, checklist: Checklist) -> str:
+async def _start_again(change: Change, stopped: StoppedNode) -> str:
     """Start a node that is down, or restart one whose files were restored. Return why that has failed, if it has."""
     session = change.session
     _, cluster = await session.diagnose()
@@ -122,5 +128,4 @@ async def _start_again(change: Change, stopped: StoppedNode, checklist: Checklis
     except FAILURES as error:
         first_line, _, _ = str(error).partition("\n")
         return f"{node.name} could not be started again: {first_line.removesuffix('. Its last lines:')}."
-    checklist.note(f"started again: {node.name}", Verdict.DONE)
     return ""

@@ -234,7 +234,7 @@ class Repair:
                 if failure.way_back.is_complete or is_key_only or isinstance(failure.cause, Outdated):
                     raise
                 # the next diagnosis can show why a node stays down, and the next round can repair that
-                session.dialogue.tell("\n".join((str(failure.cause), *failure.way_back.problems)))
+                session.dialogue.tell("\n".join((str(failure.cause), *failure.way_back.lines)))
             finally:
                 progress.note_round(report, repairs.outcomes, restarts.restarted)
         if any(outcome.differences for outcome in repairs.outcomes):
