@@ -4,8 +4,8 @@ Run as root: python -m benchmarks.repairing [ROUNDS] [FAULT...]
 
 Each side gets a new cluster with the same fault. `fix` is timed from its start on node1 to its healthy last line. The
 script makes the same change, and waits until all servers report current replicas. It checks nothing before, and
-compares no data afterwards. One diagnosis is `run --ssh` on the broken cluster. It needs what the tests of hosts
-need; see CONTRIBUTING.md.
+compares no data afterwards. A diagnosis is `run --ssh`: on the broken cluster, and on the healthy one after the repair.
+It needs what the tests of hosts need; see CONTRIBUTING.md.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from tests.hosts.machine import why_impossible
 from tests.support.program import Done
 
 ROUNDS = 3
-MAX_RATIO_TO_SCRIPT = 1.5
+MAX_RATIO = 2.0
 
 _FAULTY = "node2"
 _FIX = f"fix --ssh --restart --temporary-keys --yes --yes-destructive {_FAULTY}"
@@ -133,15 +133,17 @@ def _timed(lab: HostLab, arguments: str) -> tuple[float, Done]:
     return time.perf_counter() - began, done
 
 
-def _seconds_of_doctor(fault: Fault) -> tuple[float, float]:
-    """Return the seconds of the repair, and of one diagnosis."""
+def _seconds_of_doctor(fault: Fault) -> tuple[float, float, float]:
+    """Return the seconds of the repair, of a diagnosis of the fault, and of one of the healthy cluster."""
     with _broken(fault) as (lab, _), lab.following():
         diagnosis, before = _timed(lab, "run --ssh")
         repair, after = _timed(lab, _FIX)
+        healthy, last = _timed(lab, "run --ssh")
+    assert last.status == 0, last.out
     assert "symphony-doctor fix" in before.out, before.out
     assert after.status == 0, after.out
     assert after.out.splitlines()[-1].startswith("Healthy"), after.out
-    return repair, diagnosis
+    return repair, diagnosis, healthy
 
 
 def main(rounds: int, names: tuple[str, ...] = tuple(FAULTS)) -> None:
@@ -153,11 +155,12 @@ def main(rounds: int, names: tuple[str, ...] = tuple(FAULTS)) -> None:
     for name in names:
         fault = FAULTS[name]
         measured = [(_seconds_of_script(fault), *_seconds_of_doctor(fault)) for _ in range(rounds)]
-        scripts, fixes, diagnoses = zip(*measured, strict=True)
-        script, fix, diagnosis = map(statistics.median, (scripts, fixes, diagnoses))
-        print(f"  {name}: script {script:.2f} s, fix {fix:.1f} s, one diagnosis {diagnosis:.1f} s")
-        beyond_diagnosis = [fix - diagnosis for fix, diagnosis in zip(fixes, diagnoses, strict=True)]
-        print_ratio("  (fix - diagnosis) / script", ratios(beyond_diagnosis, scripts), most=MAX_RATIO_TO_SCRIPT)
+        scripts, fixes, faulty, healthy = zip(*measured, strict=True)
+        medians = map(statistics.median, (scripts, fixes, faulty, healthy))
+        print("  {}: script {:.2f} s, fix {:.1f} s, diagnosis {:.1f} s, healthy {:.1f} s".format(name, *medians))
+        unavoidable = [script + diagnosis for script, diagnosis in zip(scripts, healthy, strict=True)]
+        print_ratio("  fix / (script + healthy diagnosis)", ratios(fixes, unavoidable), most=MAX_RATIO)
+        print_ratio("  diagnosis / healthy diagnosis", ratios(faulty, healthy), most=MAX_RATIO)
 
 
 if __name__ == "__main__":

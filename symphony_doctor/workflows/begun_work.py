@@ -97,6 +97,8 @@ def _fix_work(session: ChangeSession, whole_plan: WholePlan, earlier: Work | Non
     controlled_nodes = {restart.node for restart in whole_plan.restarts if restart.command}
     for planned in steps:
         controlled_nodes.update(planned.step.stops)
+    if whole_plan.key is not None and whole_plan.key.node:
+        controlled_nodes.add(whole_plan.key.node)
 
     journal_option = ("--journal", str(session.journal.directory)) if session.options.journal else ()
     access_options = (*session.options.service_options, *journal_option, *session.request.options)

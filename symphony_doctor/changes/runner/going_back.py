@@ -83,7 +83,7 @@ async def go_back(change: Change, before: Cluster, steps: Sequence[ChangeStep], 
         is_stopped = node is not None and node.is_down and place not in session.launches.starting
         if not is_stopped and all(undoing.node != name for undoing in undone):
             continue
-        if problem := await _start_again(change, stopped):
+        if problem := await _start_again(change, stopped, before):
             problems.append(problem)
         else:
             actions.append(checklist.marked(f"started again: {name}", Verdict.DONE))
@@ -112,17 +112,24 @@ def _without_losses(stopped: StoppedNode) -> Consent:
     return Consent(pauses=stopped.consent.pauses, unknown=stopped.consent.unknown)
 
 
-async def _start_again(change: Change, stopped: StoppedNode) -> str:
-    """Start a node that is down, or restart one whose files were restored. Return why that has failed, if it has."""
+async def _start_again(change: Change, stopped: StoppedNode, before: Cluster) -> str:
+    """Start a node that is down, or restart one whose files were restored. Return why that has failed, if it has.
+
+    It must get the name that it had ``before``: under another one, it would join as a new peer and drop its replicas.
+    """
     session = change.session
     _, cluster = await session.diagnose()
     # its former files can give the node its former name
     node = node_at(cluster, stopped.shell) or Node(stopped.shell.name)
     state = "stays stopped" if node.is_down else "still runs with the new files"
+    earlier = node_at(before, stopped.shell)
+    if node.is_down and earlier is not None and node.peer_name != earlier.peer_name:
+        return f"{earlier.name} {state}: its nats.config now names it {node.peer_name}."
+
     restarter = Restarter(change, _without_losses(stopped))
     try:
-        before = await restarter.control(session.shells.get(node.name, stopped.shell), operation_for(node))
-        await restarter.recover(node.name, before, is_up_enough=True, is_repair=True)
+        diagnosis = await restarter.control(session.shells.get(node.name, stopped.shell), operation_for(node))
+        await restarter.recover(node.name, diagnosis, is_up_enough=True, is_repair=True)
     except GateRefused as refusal:
         return f"{node.name} {state}: {refusal.objection.clause}."
     except FAILURES as error:

@@ -15,7 +15,6 @@ from symphony_doctor.engine.providers import BUILT_IN_ACTIONS, Provider
 from symphony_doctor.model.action import PROCEDURE, Action, RepairRefused
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.plan import Outcome, Permit, Plan, PlannedStep, Verdict
-from symphony_doctor.repairs.actions.joining import join
 from symphony_doctor.repairs.batching import batches
 from symphony_doctor.repairs.executor import Executor, Undone
 from symphony_doctor.repairs.history import history
@@ -198,10 +197,10 @@ def _is_to_blame(outcome: Outcome, actions: Mapping[str, Action], setback: Setba
 def _leave_nodes_stopped(change: Change, outcome: Outcome) -> None:
     """Keep the runner from starting the nodes that a repair has left stopped on purpose.
 
-    A procedure and a join go back by themselves, because only they know whether the files of a node are whole.
+    A procedure goes back by itself, because only it knows whether the files of a node are whole.
     """
     step = outcome.planned.step
-    if outcome.verdict is not Verdict.FIXED and step.action not in {PROCEDURE, join.name}:
+    if outcome.verdict is not Verdict.FIXED and step.action != PROCEDURE:
         return
     for stopped in tuple(change.session.launches.stopped.values()):
         node = node_at(change.session.cluster, stopped.shell)

@@ -132,6 +132,9 @@ async def join_for_fix(change: Change, shells: Sequence[NodeShell]) -> str:
             # the primary starts alone: without a quorum it deletes nothing
             stopping = [*others, primary] if restarts_for_key else others
             await change.stop(stopping, OUTAGE)
+            # if the join fails, their start would give the primary the quorum with which it deletes its streams
+            for shell in others:
+                change.leave_stopped(shell)
             if credentials is None:
                 await start_with_key(primary, session)
             else:

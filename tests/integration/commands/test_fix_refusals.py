@@ -143,12 +143,13 @@ def test_a_connection_lost_in_the_middle_is_judged_by_another_look(start: Callab
         arguments = ["--server", f"127.0.0.1:{port}", "--creds", str(lab.system_credentials)]
         done = doctor.call("fix", *arguments, *doctor.creds("symphony"), "--yes", "--timeout", "3s")
     assert cutter.cuts == 1
-    assert "it is unknown whether the change was made" in done.stdout
+    assert "it is unknown whether the change was made" in doctor.call("fix", "log").stdout
     if deliver:
         assert " fixed: Scale" in done.stdout, done.stdout + done.stderr
         assert replicas(lab) == 3
     else:
         assert " failed: Scale" in done.stdout, done.stdout + done.stderr
+        assert "it is unknown whether the change was made" in done.stdout
         assert replicas(lab) == 1
         assert doctor.fix("--yes").returncode == 0
         assert replicas(lab) == 3

@@ -36,6 +36,8 @@ _FALSE_CLAIM = "FALSE CLAIM"
 _RIGHT_CAUSES = "right causes"
 _IN_TWO = "done in two commands"
 _IN_TWO_IN_A_ROW = "done in two commands, counted anew after a kill or the work of a person"
+_WITHOUT_PERSON = "done without a kill or a person"
+_ONE_PLAN = "of these with one plan"
 
 
 class _Row(NamedTuple):
@@ -158,6 +160,10 @@ def _follow_seed(seed: int, transcript: Path, *, role: str | None, checks_health
         counted_as.append(_IN_TWO)
     if trial.result == DONE and trial.commands_in_a_row <= 2:
         counted_as.append(_IN_TWO_IN_A_ROW)
+    if trial.result == DONE and not trial.needs_person:
+        counted_as.append(_WITHOUT_PERSON)
+        if sum(screen.plans for screen in trial.screens) <= 1:
+            counted_as.append(_ONE_PLAN)
     return _Row(trial, title, failures, counted_as)
 
 

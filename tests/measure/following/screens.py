@@ -27,6 +27,10 @@ ANSWERS = {r"repair of JS029 .*\[y/N\]: $": "n", r"\[y/N\]: $": "y", _TYPE_NAME 
 _READS_ALL_NODES = "To check and repair all nodes|Run this next"
 _REFUSAL = re.compile(r"Nothing (?:will be|was) changed|was refused|^\S+ \d+\. refused:", re.MULTILINE)
 _HEALTHY = re.compile(r"^(Healthy|No problem found)", re.MULTILINE)
+_PLAN = re.compile(
+    r"^(?:Plan\b|Another plan|This needs the system|Restart \d+ node|Replace |\S+ (?:becomes a|gets more))",
+    re.MULTILINE,
+)
 _USAGE_ERROR = 2
 _KILLED = (-9, 137)
 _PROBLEM = re.compile(r"^(?:CRITICAL|ERROR|WARNING)  .*|Reading .* timed out", re.MULTILINE)
@@ -116,6 +120,11 @@ class Screen:
         has_plan = re.search(r"^Plan \w+", self.text, re.MULTILINE)
         has_report = re.search(r"^Access: ", self.text, re.MULTILINE)
         return not changes(self.command) or bool(self.command.startswith("fix") and has_report and not has_plan)
+
+    @property
+    def plans(self) -> int:
+        """The number of plans that the command has shown."""
+        return len(_PLAN.findall(self.text)) if changes(self.command) else 0
 
     @property
     def further_diagnosis(self) -> str:

@@ -96,6 +96,11 @@ class SeededTrial:
         return max(counts)
 
     @property
+    def needs_person(self) -> bool:
+        """Whether the doctor was killed, or a person had to work or to decide."""
+        return any(isinstance(event, str) or event.is_decision for event in self.events)
+
+    @property
     def result(self) -> str:
         if self.harm:
             return HARM

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Mapping
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -109,6 +110,32 @@ def test_a_directory_that_is_made_only_to_be_moved_does_not_come_back(path: str,
     run(procedure.apply(step, nodes.step_io))
     run(procedure.undo(step, nodes.before, nodes.step_io))
     assert sorted(each.name for each in (tmp_path / "node2").iterdir()) == ["nats.config", "storage"]
+
+
+def in_turn(*names: str) -> Step:
+    turns = ((stop(name), MoveAside("storage", Aside("storage"), node=name), start(name)) for name in names)
+    return planned(*chain.from_iterable(turns))
+
+
+@pytest.mark.parametrize("names", [("node2",), ("node1", "node2")], ids=["one node", "the second of two"])
+def test_a_node_that_does_not_start_gets_its_files_back_and_earlier_nodes_keep_theirs(names, tmp_path: Path) -> None:
+    has_store = "{ [ {action}{node} != startnode2 ] || [ -e {directory}/storage ]; }"
+    service = has_store + " && echo {action} >>{directory}.ran"
+    nodes = Nodes(tmp_path, service)
+    with pytest.raises(RepairFailed, match="were restored"):
+        run(procedure.apply(in_turn(*names), nodes.step_io))
+    assert (tmp_path / "node2" / "storage" / "data").read_text() == "node2"
+    assert (tmp_path / "node2.ran").read_text().split()[-1] == "start"
+    if "node1" in names:
+        assert not (tmp_path / "node1" / "storage").exists()
+        assert (tmp_path / "node1.ran").read_text().split() == ["stop", "start"]
+
+
+def test_a_node_that_was_down_keeps_its_new_files_if_it_does_not_start(tmp_path: Path) -> None:
+    nodes = Nodes(tmp_path, "[ {action} != start ]", cluster=without(healthy(), "node2"))
+    with pytest.raises(RepairFailed, match="restores all files"):
+        run(procedure.apply(in_turn("node2"), nodes.step_io))
+    assert not (tmp_path / "node2" / "storage").exists()
 
 
 def test_a_backup_has_the_id_of_its_step_and_the_plan_has_none(tmp_path: Path) -> None:
