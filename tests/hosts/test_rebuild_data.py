@@ -80,7 +80,7 @@ def test_js038_fault_under_a_running_leader(tmp_path):
             asyncio.run(lead(lab, "node2"))
             node2.sh(f"rm -rf {HOME}/storage || rm -rf {HOME}/storage")
             assert roots(node1.doctor(DIAGNOSIS)) == [("JS038", ["node2"])]
-            step = re.search(r"(\S+) fixed: stopped node2; .*moved the torn parts", repair(lab))[1]
+            step = re.search(r"(?s)torn parts? of .* fixed: .*To undo: [^\n]*fix undo (\w+)", repair(lab))[1]
             pid = pid_of(node2)
             undone = node1.doctor(f"fix undo {step} --yes --ssh")
             assert (undone.status, "stay aside" in undone.out, pid_of(node2)) == (0, True, pid), undone.out

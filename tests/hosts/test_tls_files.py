@@ -41,7 +41,7 @@ def test_an_undo_brings_back_the_key_that_a_copy_has_replaced(tmp_path):
 
         repair = site["node1"].doctor(f"{offered_fix(site)} --yes").out
         assert key.read_bytes() == shared_key, repair
-        (step,) = re.findall(r"(\w+-\d+) fixed", repair)
+        (step,) = re.findall(r"To undo: .*fix undo (\w+)", repair)
         undo = site["node1"].doctor(f"fix undo {step} --ssh --yes").out
 
         assert key.read_bytes() == other_key, undo

@@ -40,7 +40,7 @@ def test_two_faults_take_one_confirmation_and_one_restart(tmp_path):
             terminal.wait(lambda: QUESTION in terminal.text, 120)
             terminal.press(b"y\n")
             assert terminal.end(300) == 0, terminal.text
-        assert (terminal.text.count(QUESTION), terminal.text.count("restart ...")) == (1, 1)
+        assert (terminal.text.count(QUESTION), terminal.text.count(". done: Restart ")) == (1, 1)
         assert restarted(lab, pids) == [faulty]
         restart_all(lab)
         assert roots(node1.doctor("run --json --wait 60s --ssh")) == []

@@ -54,7 +54,7 @@ def test_missing_directories_come_back(tmp_path: Path, version: str, end: str) -
                 shutil.rmtree((store / "EVENTS").rename(tmp_path / "EVENTS"))
                 assert "Stop node" not in (await commands.run(command)).output
                 assert (
-                    "-1 fixed: Copy stream EVENTS"
+                    " 1. fixed: Copy stream EVENTS"
                     in (await commands.run(commands.fix(one, "--select=JS002", "--restart", "--service=false"))).output
                 )
                 for each in (*LED, *FOLLOWED):

@@ -430,7 +430,7 @@ async def test_fix_adds_a_removed_subject_only_by_choice(alice: Tenant) -> None:
     await fix(alice, "--select", "JS028")
     (finding,) = await alice.findings("JS028 OPS > copier")
     async with writing(alice, "scan"):
-        assert "-1 fixed: " in await fix(alice, "--select", finding["id"])
+        assert " 1. fixed: " in await fix(alice, "--select", finding["id"])
     assert await alice.config("STREAM.INFO.OPS") == before
     assert "restored subjects" in await undo(alice)
     await alice.paste(finding, "add it again")
@@ -613,7 +613,7 @@ def test_fix_has_the_effect_of_the_printed_commands(
         output = await fix(tenant, "--select", finding["id"], "--yes-destructive", name)
         # expired messages are reported until the client goes on
         verdict = "not fixed" if finding["subject"]["name"] == "SHORT > slow" else "fixed"
-        assert f"-1 {verdict}: " in output, output
+        assert f" 1. {verdict}: " in output, output
 
     monkeypatch.setattr(Tenant, "paste", apply)
     globals()[f"test_{scenario}"](lab, tmp_path)

@@ -174,7 +174,7 @@ def test_js036_fault_subjects_and_replicas_changed_at_once(start: Callable[..., 
     (finding,) = found(lab, "JS036").values()
     assert finding["title"] == f"Stream ORDERS does not receive its subject us.> on {finding['nodes'][0]}"
     done = Repairer(lab).fix("--yes", "--temporary-keys", "--select", finding["id"])
-    assert "-1 fixed: " in done.stdout, done.stdout + done.stderr
+    assert " 1. fixed: " in done.stdout, done.stdout + done.stderr
     assert asyncio.run(refusing(lab, "us.1")) == []
     assert found(lab, "JS036") == {}
 

@@ -150,7 +150,8 @@ def test_a_new_system_account_is_the_decision_of_the_operator(start):
     assert [remedy["title"].split()[0] for remedy in root["remedies"]] == ["Restore", "If"]
     assert (doctor.fix(*with_restarts(lab)).returncode, process_ids(lab)) == (1, servers)
     done = doctor.fix(*with_restarts(lab), "--value-of", "node1", mode="both")
-    assert "fixed: stopped node1" in text_of(done)
+    assert "1. fixed: " in text_of(done)
+    assert "stopped node1" in text_of(doctor.call("fix", "log"))
 
     layout.write_private(lab.system_credentials, credentials(moved.system, "system"))
     servers = process_ids(lab)

@@ -10,6 +10,7 @@ import signal
 import subprocess
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
@@ -125,6 +126,10 @@ def signing_keys(lab: Lab, account: str) -> tuple[str, ...]:
     return decode(common.jwt_file(lab, lab.nodes[0].name, account).read_bytes()).signing_keys
 
 
+def has_begun_a_step(journal: Path) -> bool:
+    return any('"began"' in path.read_text() for path in journal.glob("journal.jsonl"))
+
+
 def test_many_streams_are_scaled_in_two_runs_where_the_first_is_interrupted(start: Callable[..., Lab]) -> None:
     lab = start()
     names = [f"KV_ext_small_{number}" for number in range(30)]
@@ -138,7 +143,8 @@ def test_many_streams_are_scaled_in_two_runs_where_the_first_is_interrupted(star
     options = (*doctor.arguments("both"), *doctor.creds("alice"), "--yes", "--journal", str(doctor.journal))
     with subprocess.Popen([str(PROGRAM), "fix", *options], stderr=subprocess.PIPE, stdout=subprocess.DEVNULL) as first:
         assert first.stderr is not None
-        assert any(b": applying ..." in line for line in first.stderr)
+        while first.poll() is None and not has_begun_a_step(doctor.journal):
+            time.sleep(0.01)
         first.send_signal(signal.SIGINT)
         first.stderr.read()
     assert first.returncode == 130
@@ -147,7 +153,7 @@ def test_many_streams_are_scaled_in_two_runs_where_the_first_is_interrupted(star
 
     done = doctor.fix("--yes", *doctor.creds("alice"))
     assert done.returncode == 0, done.stdout + done.stderr
-    assert f": {left} steps" in done.stdout
+    assert f"Plan with {left} steps" in done.stdout
     assert {stream_config(lab, "alice", name)["num_replicas"] for name in names} == {3}
 
 

@@ -26,10 +26,15 @@ def test_a_choice_is_applied_only_after_its_own_yes(start):
         assert terminal.text.count("JS009 needs your decision") == 1
         return terminal.text
 
-    screen = fix(b"n\ny\n")
+    # beside an error, a warning asks nothing
+    with on_terminal(PROGRAM, "fix", *doctor.arguments("both"), "--journal", doctor.journal) as terminal:
+        terminal.wait(lambda: "Apply this plan?" in terminal.text, 120)
+        terminal.press(b"y\n")
+        terminal.end(180)
+    screen = terminal.text
     assert stream_config(lab, "symphony", "KV_symphony_roles")["num_replicas"] == 3, screen
     assert stream_config(lab, "alice", full.stream)["max_bytes"] == limit, screen
-    assert "Not repaired" not in screen
+    assert screen.count("[y/N]") == 1, screen
 
     assert "fix --select JS009-" in fix(b"n\n")
 

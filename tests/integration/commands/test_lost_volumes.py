@@ -38,6 +38,8 @@ pytestmark = pytest.mark.cluster
 
 Install = Callable[[Path, str], Installation]
 
+REBUILT = f"{LOST}: stop Symphony .*{LOST}: start Symphony .* fixed: "
+
 
 @pytest.fixture(scope="module")
 def lab(tmp_path_factory: pytest.TempPathFactory) -> Lab:
@@ -83,7 +85,7 @@ def test_a_volume_with_the_configuration_is_rebuilt(install: Install, layout: st
 
         repair = follow(site, f"run {site.access}")[-1]
 
-        assert repair.says(f"fixed: .*stopped {LOST}; .*; started {LOST}")
+        assert repair.says(REBUILT)
         assert repair.flaws == []
         assert_healthy(site)
         assert {path: path.read_bytes() for path in peers} == peers
@@ -124,7 +126,7 @@ def test_containers_that_are_given_by_name_are_rebuilt(install: Install, tmp_pat
         lose_volume(site)
         nodes = " ".join(f"--node={site.url(node)}" for node in PODS)
 
-        assert follow(site, f"run {nodes}")[-1].says(f"fixed: .*stopped {LOST}; .*; started {LOST}")
+        assert follow(site, f"run {nodes}")[-1].says(REBUILT)
 
         assert_healthy(site)
 
@@ -136,7 +138,7 @@ def test_an_emptied_file_is_rebuilt_with_the_paths_of_the_container(install: Ins
         inode = store.stat().st_ino
         config.write_text("")
 
-        assert follow(site, f"run {site.access}")[-1].says(f"fixed: .*derived nats.config on {LOST}")
+        assert follow(site, f"run {site.access}")[-1].says(f"{LOST}: derive nats.config .* fixed: ")
 
         assert 'store_dir: "storage"' in config.read_text()
         assert store.stat().st_ino == inode

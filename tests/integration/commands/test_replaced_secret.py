@@ -60,5 +60,5 @@ def test_no_good_pod_gets_the_other_identity_and_the_third_one_returns(install, 
         site.share(site.shared_files())
         first, *_, repair = follow(site, diagnosis)
         assert first.says(f"{PODS[2]} runs with another identity")
-        assert repair.says(f"fixed: stopped {PODS[2]}")
+        assert repair.says(f"{PODS[2]}: stop Symphony .* fixed: ")
         assert_healthy(site)

@@ -52,7 +52,7 @@ def test_streams_that_only_suspended_servers_have_in_memory_are_kept(tmp_path):
     trial = follow_seed(102011, tmp_path, tmp_path / "screens.log", versions=(OLDEST,) * 3)
     assert (trial.harm, trial.left, trial.has_effect) == ([], [], True), trial.explanation
     assert trial.written
-    assert any(screen.says("was suspended, and runs again") for screen in trial.screens), trial.explanation
+    assert any(screen.says("done: Resume the suspended process") for screen in trial.screens), trial.explanation
 
 
 LOST_MACHINES = {
