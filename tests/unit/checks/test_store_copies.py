@@ -22,7 +22,7 @@ from symphony_doctor.changes.system_access import KeyPlan
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.action import RepairFailed, RepairRefused
 from symphony_doctor.model.finding import Remedy
-from symphony_doctor.model.plan import Outcome, Plan, PlannedStep, Verdict
+from symphony_doctor.model.plan import Plan, PlannedStep, Verdict
 from symphony_doctor.model.restore_points import UNFINISHED_COPY
 from symphony_doctor.model.steps import CopyFiles, MoveAside
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
@@ -30,7 +30,6 @@ from symphony_doctor.repairs import verification
 from symphony_doctor.repairs.actions import procedure as actions
 from symphony_doctor.repairs.actions.procedure import parameters_of, procedure
 from symphony_doctor.repairs.step_io import StepIO
-from symphony_doctor.reports.plan import outcome_text
 from symphony_doctor.safety.prediction import Danger
 from symphony_doctor.sources.files.file_system import LOCAL
 from symphony_doctor.sources.node.directory import NodeDirectory
@@ -351,10 +350,8 @@ def test_an_undo_stops_no_node_while_one_is_unreachable(tree: Tree) -> None:
 def test_fixed_names_the_steps_that_ran_and_needs_all_of_them(tree: Tree) -> None:
     repair = Repair(tree, first_copy(tree))
     planned = PlannedStep("s-1", "DL002-1", "DL002", "", repair.step)
-    text = outcome_text(Outcome(planned, Verdict.FIXED, repair.apply()))
-    assert text.startswith(
-        "s-1 fixed: stopped node2, node3 and node1; moved jetstream aside on node2 and node3; copied"
-    )
+    text = repair.apply()
+    assert text.startswith("stopped node2, node3 and node1; moved jetstream aside on node2 and node3; copied")
     assert repair.step.title not in text
 
     failed = verification.AppliedStep(planned, "node2 did not start", has_failed=True)
