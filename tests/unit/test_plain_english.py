@@ -106,7 +106,7 @@ ODD_IN_DOCSTRINGS = {
     "api.py": 0,
     "assemble": 60,
     "backup": 0,
-    "bundles": 62,
+    "bundles": 61,
     "changes": 0,
     "cli": 0,
     "formats": 48,

@@ -197,7 +197,7 @@ def _is_to_blame(outcome: Outcome, actions: Mapping[str, Action], setback: Setba
 def _leave_nodes_stopped(change: Change, outcome: Outcome) -> None:
     """Keep the runner from starting the nodes that a repair has left stopped on purpose.
 
-    A procedure goes back by itself, because only it knows whether the files of a node are whole.
+    A procedure restores its nodes without the runner, because their files can be incomplete.
     """
     step = outcome.planned.step
     if outcome.verdict is not Verdict.FIXED and step.action != PROCEDURE:
