@@ -29,7 +29,9 @@ from tests.untidy.failpoints import kills_in
 from tests.untidy.site import Site
 
 _DRAWN_SHARE = 0.12
-_MAX_CALLS = 80
+_MAX_CALLS = 40
+_MAX_KILLS_PER_SITE = 10
+"""The clients write faster than they consume, so the audit of a site that lives longer runs out of time."""
 _SINGLE = data.UNFIT | {("alice", "TASKS")}
 
 
@@ -183,10 +185,13 @@ def test_each_kind_of_step_has_a_plan() -> None:
     assert _kinds_of(ChangeStep) == set().union(*(plan.kinds for plan in PLANS.values()))
 
 
-async def _follow(one: Site, plan: Plan, command: list[str], killer: list[str], sequel: str) -> None:
+async def _follow(one: Site, plan: Plan, command: list[str], sequel: str, log: Path, share: float) -> None:
     """Run a command until no failpoint kills it. After each kill, undo it or type what the next diagnosis offers."""
     typed = command
+    kill_limit = len(kills_in(log)) + _MAX_KILLS_PER_SITE
     for _ in range(_MAX_CALLS):
+        remaining_share = share if len(kills_in(log)) < kill_limit else 0.0
+        killer = [sys.executable, "-P", failpoints.__file__, str(log), draws.seed(), str(remaining_share)]
         done = await commands.run([*killer, *typed[1:]])
         unconfirmed = set(re.findall(r"--yes-destructive[ =]'?([\w.-]*\w)", done.output)) - {"NAME"}
         if done.status > 0 and (options := {f"--yes-destructive={name}" for name in unconfirmed} - set(command)):
@@ -216,11 +221,10 @@ async def _offered(one: Site) -> list[str] | None:
 
 
 async def _kill_on_new_site(root: Path, plan: Plan, sequel: str, log: Path, share: float) -> None:
-    killer = [sys.executable, "-P", failpoints.__file__, str(log), draws.seed(), str(share)]
     async with site.running(root / "lab", **plan.site) as one:
         async with clients.busy(one):
             await clients.until_acknowledged(one)
-            await _follow(one, plan, await plan.begin(one), killer, sequel)
+            await _follow(one, plan, await plan.begin(one), sequel, log, share)
             await clients.until_acknowledged(one)
         assert await plan.is_reached(one)
         # with interest retention, a restarted replica can miss an acknowledgement
@@ -231,7 +235,7 @@ async def _kill_on_new_site(root: Path, plan: Plan, sequel: str, log: Path, shar
 @pytest.mark.cluster
 @pytest.mark.parametrize(("name", "sequel"), CASES)
 def test_no_failpoint_loses_data(tmp_path: Path, name: str, sequel: str) -> None:
-    """A continued plan passes over the failpoints of its finished steps, so sites follow until one has no new kill."""
+    """One site reaches only some failpoints, so sites follow until one has no new kill."""
     log = tmp_path / "failpoints"
     killed: set[str] = set()
     for attempt in count():
