@@ -111,8 +111,9 @@ async def _edit_in_part(one: Site) -> list[str]:
     return _fix(one, "CF008,RT")
 
 
-async def _is_not_edited(one: Site) -> bool:
-    report = await repairing.diagnose(one, "--select", "CF008")
+async def _reports_failed_edit(one: Site) -> bool:
+    """The other edit can stay, if the doctor was killed before its undo."""
+    report = await repairing.diagnose(one, "--select", "RT")
     return None not in {node.pid for node in one.lab.nodes} and bool(report["findings"])
 
 
@@ -153,7 +154,7 @@ PLANS = {
         undo=lambda one: joining.run_join(one, "--undo"),
     ),
     "edit": Plan({"ApplyRepairs", "RestartForRepair"}, _edit, _lacks("CF008"), undo=_undo_fix),
-    "partial edit": Plan({"UndoPartialEdits"}, _edit_in_part, _is_not_edited),
+    "partial edit": Plan({"UndoPartialEdits"}, _edit_in_part, _reports_failed_edit),
     "scaling": Plan(
         {"AddSystemKey", "ApplyRepairs"},
         _scale,
