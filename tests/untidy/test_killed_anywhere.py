@@ -99,7 +99,9 @@ async def _is_joined(one: Site) -> bool:
 
 async def _edit(one: Site) -> list[str]:
     await one.lab.break_("config-drift", "node2")
-    return _fix(one, "CF008")
+    # after an undo the file is the newest, which makes its repair a decision
+    (finding,) = (await repairing.diagnose(one, "--select", "CF008"))["findings"]
+    return _fix(one, finding["id"])
 
 
 async def _edit_in_part(one: Site) -> list[str]:
