@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
+from symphony_doctor.sources.remote.open_masters import current_masters, keeping_masters
+
 if TYPE_CHECKING:
-    from symphony_doctor.sources.remote.control_master import ControlMaster
     from symphony_doctor.sources.remote.tunnels import Tunnels
 
 _USUAL_LIMIT: Final = 64 * 1024
@@ -24,8 +25,6 @@ _USUAL_LIMIT: Final = 64 * 1024
 class _Command(Struct):
     """The state of the command that runs. Every event loop and thread of the process sees the same."""
 
-    masters: dict[tuple[str, ...], ControlMaster] | None = None
-    """its SSH connections, by local user and destination; ``None`` outside of ``forwarding``"""
     tunnels: Tunnels | None = None
 
 
@@ -37,28 +36,19 @@ _is_client: Final = ContextVar("is_client", default=False)
 @contextmanager
 def forwarding() -> Iterator[None]:
     """Keep one SSH connection to each host during a command, for its shells and its forwarded ports."""
-    masters: dict[tuple[str, ...], ControlMaster] = {}
-    _command.masters = masters
-    try:
-        yield
-    finally:
-        tunnels = _command.tunnels
-        _command.masters = None
-        _command.tunnels = None
-        if tunnels is not None:
-            tunnels.close()
-        for master in masters.values():
-            master.stop()
-
-
-def current_masters() -> dict[tuple[str, ...], ControlMaster] | None:
-    """Return the SSH connections of this command, to which the caller may add; ``None`` outside of ``forwarding``."""
-    return _command.masters
+    with keeping_masters():
+        try:
+            yield
+        finally:
+            tunnels = _command.tunnels
+            _command.tunnels = None
+            if tunnels is not None:
+                tunnels.close()
 
 
 def open_tunnels(environment: Mapping[str, str], *, is_outside: bool) -> Tunnels | None:
     """Return the tunnels of this command, which has nodes behind SSH; ``None`` outside of ``forwarding``."""
-    if _command.masters is None:
+    if current_masters() is None:
         return None
     if _command.tunnels is None:
         from symphony_doctor.sources.remote.tunnels import Tunnels  # noqa: PLC0415 - only where there is a host

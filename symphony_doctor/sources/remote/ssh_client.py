@@ -19,9 +19,9 @@ from typing import Final, NamedTuple
 
 from symphony_doctor.sources.child_environment import child_environment
 from symphony_doctor.sources.child_start import child_process
-from symphony_doctor.sources.connecting import current_masters
 from symphony_doctor.sources.remote.control_master import ControlMaster
 from symphony_doctor.sources.remote.host import SshHost
+from symphony_doctor.sources.remote.open_masters import current_masters
 from symphony_doctor.sources.sudo_caller import SudoCaller, is_started_by_sudo, sudo_caller, sudo_process
 
 CONNECT_SECONDS: Final = 10.0
