@@ -147,7 +147,11 @@ def test_a_new_system_account_is_the_decision_of_the_operator(start):
     identities.deploy(lab, NODES, moved)
 
     (root,) = root_causes(doctor)
-    assert [remedy["title"].split()[0] for remedy in root["remedies"]] == ["Restore", "If"]
+    restore, move = root["remedies"]
+    assert (restore["title"].split()[0], move["parts"]["condition"]) == (
+        "Restore",
+        "you have changed system_account on purpose",
+    )
     assert (doctor.fix(*with_restarts(lab)).returncode, process_ids(lab)) == (1, servers)
     done = doctor.fix(*with_restarts(lab), "--value-of", "node1", mode="both")
     assert "1. fixed: " in text_of(done)
