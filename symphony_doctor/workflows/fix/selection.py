@@ -19,6 +19,7 @@ from symphony_doctor.repairs.saved_report import limit_to_saved, read_saved
 from symphony_doctor.workflows.fix.planner import Planner, WholePlan, decline_findings
 from symphony_doctor.workflows.fix.progress import Progress
 from symphony_doctor.workflows.fix.restarts import restarts_for
+from symphony_doctor.workflows.fix.steps import edited_nodes
 
 
 def planner_for(session: ChangeSession, actions: Mapping[str, Action]) -> Planner:
@@ -86,11 +87,15 @@ def _with_foreseen(whole_plan: WholePlan, report: Report) -> WholePlan:
 def _is_unrelated_warning(session: ChangeSession, reported: ReportedFinding, progress: Progress) -> bool:
     """Tell whether a finding would interrupt a repair with a question, although it is only a warning.
 
-    That holds for a warning that the confirmed plan does not have, unless it is new on a node that the plan started.
+    That holds for a warning that the confirmed plan does not have, unless it is on a node whose files the plan has
+    changed, or new on a node that the plan has started.
     """
     if not (progress.has_changed and session.dialogue.can_ask) or reported.severity >= Severity.ERROR:
         return False
     if reported.id in progress.confirmed_ids or reported.cause is not None or session.options.chooses(reported):
+        return False
+    made_steps = (outcome.planned for outcome in progress.outcomes if outcome.verdict.is_made)
+    if not edited_nodes(made_steps).isdisjoint(reported.finding.nodes):
         return False
     is_new = reported.id not in progress.first_ids
     is_on_other_nodes = bool(reported.finding.nodes) and progress.started_nodes.isdisjoint(reported.finding.nodes)
