@@ -9,9 +9,12 @@ from msgspec.structs import replace
 from symphony_doctor.changes.dialogue import Dialogue
 from symphony_doctor.model.action import Action, Refusal, Step
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
+from symphony_doctor.model.plan import Outcome, PlannedStep, Verdict
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.testing import healthy
+from symphony_doctor.workflows.fix.progress import Progress
 from symphony_doctor.workflows.fix.repair import Repair
+from symphony_doctor.workflows.fix.selection import _is_unrelated_warning
 from tests.support.sessions import NO_FINDINGS, FakeSession
 from tests.support.virtual_time import run
 
@@ -84,3 +87,14 @@ def test_a_warning_asks_for_its_decision_only_without_an_error(repair, has_error
     errors = [found("AA001")] if has_error else []
     screen, repaired = repair(*errors, found("CC001", Severity.WARNING, is_choice=True))
     assert ("needs your decision" in screen, "CC001" in repaired) == (not has_error, not has_error)
+
+
+@pytest.mark.parametrize(("edited_node", "is_unrelated"), [("node1", False), ("node2", True)])
+def test_a_warning_on_an_edited_node_belongs_to_the_repair(tmp_path, monkeypatch, edited_node, is_unrelated):
+    monkeypatch.setattr(sys.stdin, "isatty", lambda: True)
+    step = Step("x", (("node", edited_node),), "Edit", "here", (), Risk.SAFE)
+    progress = Progress(may_restart=True)
+    progress.has_changed = True
+    progress.outcomes.append(Outcome(PlannedStep("s-1", "AA001-1", "AA001", "", step), Verdict.FIXED, "edited"))
+    session = FakeSession(tmp_path, (NO_FINDINGS, healthy()), yes=False)
+    assert _is_unrelated_warning(session, found("CC001", Severity.WARNING), progress) is is_unrelated
