@@ -18,7 +18,7 @@ _OBSTACLES_TO_RETURN: Final = frozenset(
 
 
 def failed_nodes(before: Cluster, now: Cluster) -> dict[str, str]:
-    """Return what has happened to each node that served clients ``before`` and no longer does, by its directory."""
+    """Return a description of each node that served clients ``before`` and is now down or cut off, by directory."""
     gate_before = Gate(before)
     gate_now = Gate(now)
     earlier_nodes = {node.directory: node for node in before.nodes if node.is_up}

@@ -115,7 +115,7 @@ class NodeRemoval:
         return Result(self._name, Status.REMOVED, removal, advice=tuple(state.advice), compared=compared)
 
     async def _remove(self, change: Change, steps: Sequence[ChangeStep]) -> tuple[str, ...]:
-        """Run the steps. Return what has failed, or is left to the operator; nothing if the removal is complete."""
+        """Run the steps. Return the errors, or the remaining manual steps; nothing if the removal is complete."""
         state = self._state
         missing_before = missing_accounts(self._session.report)
         try:
