@@ -1,4 +1,4 @@
-"""A real Kubernetes of one machine: control plane, kubelet, and containers of containerd.
+"""A real Kubernetes of one machine: control plane, kubelet, name server, and containers of containerd.
 
 Its API server listens on loopback, its kubelet on an interface of its own that leads nowhere. It needs root.
 The kubelet and containerd have mount, IPC and UTS namespaces of their own, and keep the pods in cgroups of their own.
@@ -24,7 +24,7 @@ from tests.support.program import free_port
 
 PROGRAMS = (
     "etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kubectl", "containerd", "ctr",
-    "openssl", "ip", "unshare", "nsenter",
+    "coredns", "openssl", "ip", "unshare", "nsenter",
 )  # fmt: skip
 CNI = Path("/usr/lib/cni")
 _PATH = os.pathsep.join(
@@ -35,6 +35,7 @@ WHY = f"a Kubernetes cluster needs root, BusyBox, CNI plugins and {', '.join(PRO
 CAN_RUN = not MISSING and os.geteuid() == 0 and (CNI / "bridge").exists() and images.BUSYBOX is not None
 
 MACHINE = "machine-1"
+DOMAIN = "cluster.local"
 _ADDRESS = "10.89.0.1"
 _INTERFACE = "doctor-kube"
 _BRIDGE = "doctor-pods"
@@ -102,6 +103,7 @@ def cluster(root: Path) -> Iterator[Kubernetes]:
         _run("ip", "address", "add", f"{_ADDRESS}/32", "dev", _INTERFACE)
         _run("ip", "link", "set", _INTERFACE, "up")
         found = _control_plane(root, stack)
+        _name_server(root, stack)
         group = _cgroups(stack)
         inside = _namespaces(stack)
         _containers(root, stack, inside)
@@ -172,6 +174,14 @@ def _control_plane(root: Path, stack: contextlib.ExitStack) -> Kubernetes:
     return found
 
 
+def _name_server(root: Path, stack: contextlib.ExitStack) -> None:
+    """Run CoreDNS for the names of Services and pods. It forwards no query, so other names do not exist."""
+    (root / "Corefile").write_text(
+        f".:53 {{\n  bind {_ADDRESS}\n  kubernetes {DOMAIN} {{\n    kubeconfig {root}/admin.kubeconfig test\n  }}\n}}\n"
+    )
+    _start(stack, root, "coredns", "-conf", f"{root}/Corefile")
+
+
 def _cgroups(stack: contextlib.ExitStack) -> str:
     """Make a cgroup in each hierarchy, and return its name: the kubelet removes all pods that it does not know."""
     name = f"symphony-doctor-kubelet-{os.getpid()}"
@@ -208,7 +218,8 @@ def _containers(root: Path, stack: contextlib.ExitStack, inside: tuple[str, ...]
     network = {
         "cniVersion": "0.4.0", "name": "pods", "plugins": [
             {"type": "bridge", "bridge": _BRIDGE, "isGateway": True,
-             "ipam": {"type": "host-local", "ranges": [[{"subnet": "10.90.0.0/24"}]], "dataDir": f"{root}/addresses"}},
+             "ipam": {"type": "host-local", "ranges": [[{"subnet": "10.90.0.0/24"}]], "dataDir": f"{root}/addresses",
+                      "routes": [{"dst": f"{_ADDRESS}/32"}]}},
         ],
     }  # fmt: skip
     (root / "cni").mkdir()
@@ -244,6 +255,7 @@ def _kubelet(root: Path, stack: contextlib.ExitStack, inside: tuple[str, ...], g
         "authentication": {"anonymous": {"enabled": True}, "webhook": {"enabled": False}},
         "authorization": {"mode": "AlwaysAllow"}, "evictionHard": {"memory.available": "1Mi"},
         "cgroupRoot": f"/{group}", "failCgroupV1": False,
+        "clusterDNS": [_ADDRESS], "clusterDomain": DOMAIN, "resolvConf": "",
         "podLogsDir": f"{root}/pod-logs", "localStorageCapacityIsolation": False,
     }  # fmt: skip
     (root / "kubelet.json").write_text(json.dumps(settings))

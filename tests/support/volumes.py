@@ -199,34 +199,37 @@ class StatefulSet(Installation):
 
     def lose_volume(self, node: str) -> None:
         self._provide_volume(node)
-        self._kubectl("delete", "persistentvolumeclaim", f"data-{node}", "--wait=false")
-        self._kubectl("delete", "pod", node)
+        self.kubectl("delete", "persistentvolumeclaim", f"data-{node}", "--wait=false")
+        self.kubectl("delete", "pod", node)
         started = "jsonpath={.status.containerStatuses[*].containerID}"
 
         def has_started() -> bool:
             # the controller does not watch claims: if it made the pod while the old claim was still there, only a
             # change of the StatefulSet lets it make the new claim
-            self._kubectl("annotate", "--overwrite", "statefulset", "symphony", f"attempt={next(_NUMBERS)}")
-            return bool(self._kubectl("get", "pod", node, "--ignore-not-found", "-o", started))
+            self.kubectl("annotate", "--overwrite", "statefulset", "symphony", f"attempt={next(_NUMBERS)}")
+            return bool(self.kubectl("get", "pod", node, "--ignore-not-found", "-o", started))
 
         wait(has_started, f"a new {node}")
 
     def restart(self, node: str) -> None:
-        self._kubectl("delete", "pod", node)
+        self.kubectl("delete", "pod", node)
 
     def share(self, files: dict[str, str]) -> None:
         """Replace the files in the Secret, and wait until each pod has them."""
-        self.kubernetes.apply(_object("Secret", {"name": "symphony", "namespace": self.name}, stringData=files))
+        self.kubernetes.apply(
+            kubernetes_object("Secret", {"name": "symphony", "namespace": self.name}, stringData=files)
+        )
 
         def have_files() -> bool:
             # the kubelet refreshes the Secret of a pod that has changed, and otherwise after a minute or so
-            self._kubectl("annotate", "--overwrite", "pods", "--all", f"attempt={next(_NUMBERS)}")
-            mounted = (self._kubectl("exec", pod, "--", "cat", "/etc/symphony/nats.config") for pod in PODS)
+            self.kubectl("annotate", "--overwrite", "pods", "--all", f"attempt={next(_NUMBERS)}")
+            mounted = (self.kubectl("exec", pod, "--", "cat", "/etc/symphony/nats.config") for pod in PODS)
             return all(text == files["nats.config"] for text in mounted)
 
         wait(have_files, "the new Secret")
 
-    def _kubectl(self, *arguments: str) -> str:
+    def kubectl(self, *arguments: str) -> str:
+        """Run kubectl in the namespace of the pods."""
         return self.kubernetes.kubectl("--namespace", self.name, *arguments)
 
     def _provide_volume(self, node: str) -> None:
@@ -240,7 +243,7 @@ class StatefulSet(Installation):
             "nodeAffinity": {"required": {"nodeSelectorTerms": [anywhere]}},
             "claimRef": {"namespace": self.name, "name": f"data-{node}"},
         }  # fmt: skip
-        self.kubernetes.apply(_object("PersistentVolume", {"name": name}, spec=specification))
+        self.kubernetes.apply(kubernetes_object("PersistentVolume", {"name": name}, spec=specification))
 
     def _start(self) -> None:
         (self.folder / "hosts").write_text(f"{'#':31}\n" * len(PODS))
@@ -248,21 +251,28 @@ class StatefulSet(Installation):
         for node in PODS:
             self._provide_volume(node)
             self._fill(node, self.volume(node))
+        self.kubernetes.apply(kubernetes_object("Namespace", {"name": self.name}), *self._objects())
+
+    def _objects(self) -> list[dict[str, object]]:
+        return self._objects_with(self._workload())
+
+    def _objects_with(self, workload: dict[str, Any]) -> list[dict[str, object]]:
         metadata = {"name": "symphony", "namespace": self.name}
+        budget = {"maxUnavailable": 1, "selector": workload["selector"]}
+        return [
+            kubernetes_object("Secret", metadata, stringData=self.shared_files()),
+            kubernetes_object("StatefulSet", metadata, "apps/v1", spec=workload),
+            kubernetes_object("PodDisruptionBudget", metadata, "policy/v1", spec=budget),
+        ]
+
+    def _workload(self) -> dict[str, Any]:
         labels = {"app.kubernetes.io/name": "symphony"}
         claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "2Gi"}}}
-        workload = {
+        return {
             "replicas": len(PODS), "serviceName": "symphony", "podManagementPolicy": "Parallel",
             "selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": self._pod()},
             "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}],
         }  # fmt: skip
-        budget = {"maxUnavailable": 1, "selector": {"matchLabels": labels}}
-        self.kubernetes.apply(
-            _object("Namespace", {"name": self.name}),
-            _object("Secret", metadata, stringData=self.shared_files()),
-            _object("StatefulSet", metadata, "apps/v1", spec=workload),
-            _object("PodDisruptionBudget", metadata, "policy/v1", spec=budget),
-        )
 
     def shared_files(self) -> dict[str, str]:
         """Return the content of the Secret, from the files of the first node."""
@@ -287,8 +297,8 @@ class StatefulSet(Installation):
         return {"securityContext": {"fsGroup": INSTANCE_USER}, "containers": [container], "volumes": volumes}
 
     def _remove(self) -> None:
-        self._kubectl("delete", "statefulset,pods", "--all", "--force", "--grace-period=0")
+        self.kubectl("delete", "statefulset,pods", "--all", "--force", "--grace-period=0")
 
 
-def _object(kind: str, metadata: dict[str, str], version: str = "v1", **parts: object) -> dict[str, object]:
+def kubernetes_object(kind: str, metadata: dict[str, str], version: str = "v1", **parts: object) -> dict[str, object]:
     return {"apiVersion": version, "kind": kind, "metadata": metadata, **parts}
