@@ -26,7 +26,7 @@ _PORTS = {"nats": 4222, "cluster": 6222, "monitor": 8222, "ui": 8080, "ws": 9222
 
 
 class Chart(StatefulSet):
-    """``workload`` and ``service`` are the specifications of the two objects. A test may change them before the start."""
+    """``workload`` and ``service`` are the specifications of these objects, to be changed before the start."""
 
     def __init__(self, kubernetes: Kubernetes, lab: Lab, folder: Path) -> None:
         super().__init__(kubernetes, lab, folder, DATA_ONLY)

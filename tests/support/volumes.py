@@ -56,7 +56,7 @@ class Installation(ABC):
         self.lab = lab
         self.folder = folder
         self.layout = layout
-        self.name = f"site{next(_NUMBERS)}"
+        self.name = f"site{os.getpid()}x{next(_NUMBERS)}"
         self.data = "/var/lib/symphony" if layout == DATA_ONLY else "/opt/symphony"
         self.command = ["symphony", "-c", f"{'/etc/symphony' if layout == DATA_ONLY else self.data}/nats.config"]
         self.wizard = "no" if layout == FAILING else "yes"
