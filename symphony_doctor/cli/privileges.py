@@ -45,11 +45,16 @@ def _repairs_without_root(named: Iterable[str]) -> bool:
 
 def command_with_sudo() -> str:
     """Return the typed command with ``--sudo``; empty if that would change nothing."""
+    return "" if os.geteuid() == 0 else command_with("--sudo")
+
+
+def command_with(option: str) -> str:
+    """Return the typed command with one more option; empty if it has that option already."""
     context = click.get_current_context(silent=True)
     typed = list(context.ensure_object(Invocation).arguments) if context is not None else []
-    if os.geteuid() == 0 or not typed or "--sudo" in typed:
+    if not typed or option in typed:
         return ""
-    typed.insert(typed.index("--") if "--" in typed else len(typed), "--sudo")
+    typed.insert(typed.index("--") if "--" in typed else len(typed), option)
     return redact_message(shell_line(PROGRAM, *typed))
 
 

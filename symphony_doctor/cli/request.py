@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -32,7 +33,7 @@ from symphony_doctor.cli.inventory import (
 )
 from symphony_doctor.cli.login import LoginOptions, log_in
 from symphony_doctor.cli.paths import balancer_file, in_full, log_file, node_directories
-from symphony_doctor.cli.privileges import ask_for_remote_sudo, command_with_sudo, has_node_here
+from symphony_doctor.cli.privileges import ask_for_remote_sudo, command_with, command_with_sudo, has_node_here
 from symphony_doctor.cli.user_path import expanded
 from symphony_doctor.console.invocation import carry
 from symphony_doctor.errors import NoClusterError, UsageError
@@ -182,11 +183,18 @@ def _discovered(
 
 
 def _without_cluster(loaded_inventory: LoadedInventory | None) -> str:
-    """Return the error of a command without a cluster. If only root can find a node here, it offers ``--sudo``."""
-    command = command_with_sudo()
-    if command and has_node_here():
-        return f"No cluster specified, and only root can look for a node here. Run:\n  {command}"
-    return no_cluster_error(loaded_inventory)
+    """Return the error of a command without a cluster. If only root can find a node here, it offers ``--sudo``.
+
+    If kubectl is installed, it offers ``--kubernetes``. The doctor does not ask an API server unless it is told to.
+    """
+    message = no_cluster_error(loaded_inventory)
+    as_root = command_with_sudo()
+    if as_root and has_node_here():
+        message = f"No cluster specified, and only root can look for a node here. Run:\n  {as_root}"
+    in_pods = command_with("--kubernetes")
+    if in_pods and shutil.which("kubectl"):
+        message += f"\nIf Symphony runs in Kubernetes, run:\n  {in_pods}"
+    return message
 
 
 def _ssh_user(target: Target, named: tuple[NodeDirectory, ...]) -> str | None:
