@@ -20,7 +20,7 @@ from symphony_doctor.model.ages import is_new, read_at, reported_at
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.claims import Claim
 from symphony_doctor.model.command import doctor_command, shell_line
-from symphony_doctor.model.container_files import object_with_config
+from symphony_doctor.model.container_files import SAME_IN_CHART, object_with_config
 from symphony_doctor.model.copy_samples import CopySamples
 from symphony_doctor.model.edits import RESTORE_IDENTITY, RESTORE_SAVED_IDENTITY, action_of_edits
 from symphony_doctor.model.file_times import (
@@ -45,6 +45,7 @@ from symphony_doctor.model.finding import (
 from symphony_doctor.model.identity import Share
 from symphony_doctor.model.instance import UnitStart
 from symphony_doctor.model.jetstream import OWN_NAME, MetaStore
+from symphony_doctor.model.kubernetes import StatefulSet
 from symphony_doctor.model.listeners import ALL_INTERFACES, DEFAULT_UI_PORT
 from symphony_doctor.model.log import INTERNAL_CLIENT_CLOSED, QUOTA, ROUTE_ENDED, SLOW_CLIENT, failed_path
 from symphony_doctor.model.log_history import EntryKind
@@ -68,6 +69,7 @@ from symphony_doctor.model.oidc import plain_issuer
 from symphony_doctor.model.restore_points import SECOND_COPIES, UNFINISHED_COPY
 from symphony_doctor.model.server import ClientLoad
 from symphony_doctor.model.shared_host import are_units_of_one_host, last_ports, store_sharers
+from symphony_doctor.model.stateful_sets import pod_name_of, stateful_set_of
 from symphony_doctor.model.steps import ChangeOwner, MoveTorn, Resume, ScaleStream
 from symphony_doctor.model.subjects import covers, overlap, own_subjects, selects_all, stored_subjects, texts
 from symphony_doctor.model.units import unit_of, unit_start
@@ -211,6 +213,7 @@ __all__ = [
     "RESTORE_IDENTITY",
     "RESTORE_SAVED_IDENTITY",
     "ROUTE_ENDED",
+    "SAME_IN_CHART",
     "SECOND_COPIES",
     "SLOW_CLIENT",
     "UNFINISHED_COPY",
@@ -230,6 +233,7 @@ __all__ = [
     "Resume",
     "ScaleStream",
     "Share",
+    "StatefulSet",
     "StoreDamage",
     "StoreDamages",
     "UnitFault",
@@ -305,6 +309,7 @@ __all__ = [
     "owner_repair",
     "owners_after_stop",
     "plain_issuer",
+    "pod_name_of",
     "read_at",
     "rebuild",
     "refused_system_account",
@@ -325,6 +330,7 @@ __all__ = [
     "server_versions",
     "shell_line",
     "started_at",
+    "stateful_set_of",
     "store_in_use",
     "store_sharers",
     "stored_peers",

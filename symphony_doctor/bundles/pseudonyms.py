@@ -111,6 +111,9 @@ _EXACT: Final = frozenset(
         "SymphonyConfig.fingerprints",
         "Override.option",
         "Override.key",
+        "Pod.outdated_fields",
+        "Probe.field",
+        "Rollout.changed_fields",
         "Server.jetstream_limits",
     }
 )

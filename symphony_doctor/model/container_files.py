@@ -12,6 +12,8 @@ from symphony_doctor.model.kubernetes import Pod
 _OBJECTS: Final = {"configMap": "configmap", "secret": "secret"}
 """Volumes that are objects of the API server, as kubectl names them."""
 
+SAME_IN_CHART: Final = "Helm or GitOps must get the same change, or it will undo this one"
+
 
 def is_in_container(node: Node) -> bool:
     """Tell whether the files of a node were read inside a container."""

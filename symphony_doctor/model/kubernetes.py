@@ -25,6 +25,8 @@ VOLUME_KINDS: Final = READABLE_VOLUMES | _VOLATILE
 _READY_FOR_TRAFFIC: Final = ("/ready", "/health")
 """Endpoints of Symphony that fail while the cluster has no quorum, although the process works."""
 
+_MAX_ORDINAL_DIGITS: Final = 10
+
 
 def is_persistent(kind: str) -> bool:
     """Tell whether a volume of that kind outlasts the container."""
@@ -50,6 +52,10 @@ class PodMount(Struct, frozen=True):
     kind: str
     name: str
     is_persistent: bool
+    keys: tuple[tuple[str, str], ...] = ()
+    """the full path and the key of each file that a ConfigMap or Secret provides under another name"""
+    deleted_claim: str = ""
+    """the name of its claim, if that was deleted and stays only as long as the pod"""
 
 
 class Probe(Struct, frozen=True):
@@ -62,6 +68,8 @@ class Probe(Struct, frozen=True):
     path: str
     seconds: int
     needs_quorum: bool
+    field: str = ""
+    """its field in the container, such as ``readinessProbe``; empty if a program makes the request"""
 
 
 class ContainerExit(Struct, frozen=True):
@@ -97,6 +105,63 @@ class IngressRoute(Struct, frozen=True):
     port: int | None
     uses_tls: bool = False
     is_passthrough: bool = False
+
+
+class GoverningService(Struct, frozen=True):
+    """The Service that ``spec.serviceName`` of a StatefulSet names. It gives each pod its DNS name."""
+
+    exists: bool
+    is_headless: bool = False
+    selects_pods: bool = False
+    publishes_unready_pods: bool = False
+
+
+class Rollout(Struct, frozen=True):
+    """A change of a StatefulSet's template that has not reached all pods, or has not made all of them ready.
+
+    ``former_revision`` is the number of the last revision with which all pods were ready.
+    """
+
+    former_revision: int
+    changed_fields: tuple[str, ...]
+
+
+class StatefulSet(Struct, frozen=True):
+    """The desired state of some pods. The settings are those of the node's container in the template."""
+
+    namespace: str
+    name: str
+    container: str
+    replicas: int
+    pods: tuple[str, ...]
+    """the names of its pods that exist"""
+    first_ordinal: int = 0
+    starts_in_order: bool = False
+    """it creates and replaces a pod only while those before it are ready"""
+    replaces_pods: bool = True
+    """it replaces running pods after a change of the template; otherwise a person must delete them"""
+    selector: tuple[tuple[str, str], ...] = ()
+    service_name: str = ""
+    service: Evidence[GoverningService] = NOT_ASKED
+    ready_probes: tuple[Probe, ...] = ()
+    """the readiness probe and the startup probe"""
+    liveness: Probe | None = None
+    memory_limit: str = ""
+    former_memory_limit: str = ""
+    """the limit before the last change of it; empty if there was none, or if it is unknown"""
+    rollout: Rollout | None = None
+
+    @property
+    def wanted_pods(self) -> tuple[str, ...]:
+        """Return the names of the pods that ``spec.replicas`` asks for."""
+        ordinals = range(self.first_ordinal, self.first_ordinal + self.replicas)
+        return tuple(f"{self.name}-{ordinal}" for ordinal in ordinals)
+
+    def ordinal_of(self, pod: str) -> int | None:
+        """Return the number in the name of a pod; ``None`` if no pod of this StatefulSet can have the name."""
+        prefix, _, number = pod.rpartition("-")
+        is_number = number.isascii() and number.isdigit() and len(number) < _MAX_ORDINAL_DIGITS
+        return int(number) if prefix == self.name and is_number else None
 
 
 class Pod(Struct, frozen=True):
@@ -141,6 +206,16 @@ class Pod(Struct, frozen=True):
     """JSON of a pod with the same data volumes; empty if there are none"""
     is_terminating: bool = False
     """the pod was deleted, and ends within its grace period"""
+    stateful_set: Evidence[StatefulSet] = NOT_ASKED
+    """the StatefulSet that creates the pod; absent if another kind of object does"""
+    is_ready: bool | None = None
+    """it passes its probes; ``None`` if that is unknown"""
+    unready_since: float | None = None
+    """when it was created or ceased to be ready, in Unix seconds"""
+    is_outdated: bool = False
+    """it was made from a former template of its StatefulSet"""
+    outdated_fields: tuple[str, ...] = ()
+    """the fields that differ in the present template; empty if only metadata does, or if they are unknown"""
 
     @property
     def files_name(self) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from datetime import datetime
 from typing import TypeVar
 
@@ -39,18 +39,18 @@ _DEBUG_SECONDS = 900
 _STARTING = frozenset({"ContainerCreating", "PodInitializing"})
 
 
-class _Object(Struct, rename="camel", frozen=True):
+class ApiObject(Struct, rename="camel", frozen=True):
     """An object of the API: keys that are not named here are skipped."""
 
 
-class Owner(_Object, frozen=True):
+class Owner(ApiObject, frozen=True):
     """An owner reference."""
 
     kind: str
     name: str
 
 
-class Metadata(_Object, frozen=True):
+class Metadata(ApiObject, frozen=True):
     """The metadata of an object."""
 
     name: str = ""
@@ -59,6 +59,7 @@ class Metadata(_Object, frozen=True):
     labels: dict[str, str] = field(default_factory=dict)
     annotations: dict[str, str] = field(default_factory=dict)
     owner_references: tuple[Owner, ...] = ()
+    creation_timestamp: str | None = None
     deletion_timestamp: str | None = None
 
     @property
@@ -68,29 +69,29 @@ class Metadata(_Object, frozen=True):
         return any(_AFFINITY.search(text) and not text.endswith("false") for text in texts)
 
 
-class ContainerPort(_Object, frozen=True):
+class ContainerPort(ApiObject, frozen=True):
     """A port that a container names."""
 
     container_port: int
     name: str = ""
 
 
-class _FieldReference(_Object, frozen=True):
+class _FieldReference(ApiObject, frozen=True):
     field_path: str = ""
 
 
-class _ObjectReference(_Object, frozen=True):
+class _ObjectReference(ApiObject, frozen=True):
     name: str = ""
     key: str = ""
 
 
-class _ValueSource(_Object, frozen=True):
+class _ValueSource(ApiObject, frozen=True):
     field_ref: _FieldReference | None = None
     config_map_key_ref: _ObjectReference | None = None
     secret_key_ref: _ObjectReference | None = None
 
 
-class _VariablesSource(_Object, frozen=True):
+class _VariablesSource(ApiObject, frozen=True):
     prefix: str = ""
     config_map_ref: _ObjectReference | None = None
     secret_ref: _ObjectReference | None = None
@@ -100,7 +101,7 @@ ReadValues = Callable[[str, str], Mapping[str, str]]
 """Returns the values of a ``configMap`` or a ``secret`` by its kind and name; none if it cannot be read."""
 
 
-class Variable(_Object, frozen=True):
+class Variable(ApiObject, frozen=True):
     """An environment variable; without a ``value`` it is a field of the pod, or from another object."""
 
     name: str
@@ -108,7 +109,7 @@ class Variable(_Object, frozen=True):
     value_from: _ValueSource | None = None
 
 
-class VolumeMount(_Object, frozen=True):
+class VolumeMount(ApiObject, frozen=True):
     """A volume in a container."""
 
     name: str
@@ -117,15 +118,15 @@ class VolumeMount(_Object, frozen=True):
     sub_path_expr: str = ""
 
 
-class _HttpGet(_Object, frozen=True):
+class _HttpGet(ApiObject, frozen=True):
     path: str = "/"
 
 
-class _Exec(_Object, frozen=True):
+class _Exec(ApiObject, frozen=True):
     command: tuple[str, ...] = ()
 
 
-class ProbeSpec(_Object, frozen=True):
+class ProbeSpec(ApiObject, frozen=True):
     """A liveness, readiness or startup probe."""
 
     http_get: _HttpGet | None = None
@@ -133,19 +134,21 @@ class ProbeSpec(_Object, frozen=True):
     period_seconds: int = 10
     failure_threshold: int = 3
 
-    @property
-    def probe(self) -> Probe:
-        """Convert to the model's ``Probe``."""
+    def described(self, field_name: str) -> Probe:
+        """Convert to the model's ``Probe``. ``field_name`` is the field of the container that has it."""
+        seconds = self.period_seconds * self.failure_threshold
+        if self.http_get is not None:
+            return Probe(self.http_get.path, seconds, needs_quorum(self.http_get.path), field_name)
         url = _URL_PATH.search(" ".join(self.exec.command))
-        path = self.http_get.path if self.http_get is not None else url[1] if url else ""
-        return Probe(path, self.period_seconds * self.failure_threshold, needs_quorum(path))
+        path = url[1] if url else ""
+        return Probe(path, seconds, needs_quorum(path))
 
 
-class _Resources(_Object, frozen=True):
+class _Resources(ApiObject, frozen=True):
     limits: dict[str, str | int] = field(default_factory=dict)
 
 
-class ContainerSpec(_Object, frozen=True):
+class ContainerSpec(ApiObject, frozen=True):
     """A container as specified."""
 
     name: str
@@ -163,8 +166,24 @@ class ContainerSpec(_Object, frozen=True):
     security_context: dict[str, object] = field(default_factory=dict)
     resources: _Resources = field(default_factory=_Resources)
 
+    @property
+    def memory_limit(self) -> str:
+        """Return its memory limit as it is written; empty without one."""
+        return str(self.resources.limits.get("memory", ""))
 
-class PodSpec(_Object, frozen=True):
+    @property
+    def liveness(self) -> Probe | None:
+        """Return its liveness probe."""
+        return self.liveness_probe.described("livenessProbe") if self.liveness_probe is not None else None
+
+    @property
+    def ready_probes(self) -> tuple[Probe, ...]:
+        """Return the probes that it must pass to become ready."""
+        probes = {"readinessProbe": self.readiness_probe, "startupProbe": self.startup_probe}
+        return tuple(probe.described(name) for name, probe in probes.items() if probe is not None)
+
+
+class PodSpec(ApiObject, frozen=True):
     """A pod as specified; each volume is its name and one key with its kind."""
 
     containers: tuple[ContainerSpec, ...] = ()
@@ -177,11 +196,11 @@ class PodSpec(_Object, frozen=True):
     security_context: dict[str, object] = field(default_factory=dict)
 
 
-class _WithReason(_Object, frozen=True):
+class _WithReason(ApiObject, frozen=True):
     reason: str = ""
 
 
-class _Terminated(_Object, frozen=True):
+class _Terminated(ApiObject, frozen=True):
     exit_code: int = 0
     reason: str = ""
     finished_at: str | None = None
@@ -193,13 +212,13 @@ class _Terminated(_Object, frozen=True):
         return ContainerExit(self.reason, self.exit_code, seconds_of(self.finished_at), out_of_memory=out_of_memory)
 
 
-class _ContainerState(_Object, frozen=True):
+class _ContainerState(ApiObject, frozen=True):
     waiting: _WithReason | None = None
     terminated: _Terminated | None = None
     running: dict[str, object] | None = None
 
 
-class ContainerStatus(_Object, frozen=True):
+class ContainerStatus(ApiObject, frozen=True):
     """The status of a container."""
 
     name: str
@@ -208,14 +227,26 @@ class ContainerStatus(_Object, frozen=True):
     last_state: _ContainerState = field(default_factory=_ContainerState)
 
 
-class PodStatus(_Object, frozen=True):
+class _Condition(ApiObject, frozen=True):
+    type: str = ""
+    status: str = ""
+    reason: str = ""
+    last_transition_time: str | None = None
+
+
+class PodStatus(ApiObject, frozen=True):
     """The status of a pod."""
 
     phase: str = ""
     pod_ip: str = field(default="", name="podIP")
     container_statuses: tuple[ContainerStatus, ...] = ()
     init_container_statuses: tuple[ContainerStatus, ...] = ()
-    conditions: tuple[_WithReason, ...] = ()
+    conditions: tuple[_Condition, ...] = ()
+
+    @property
+    def readiness(self) -> _Condition:
+        """Return the condition ``Ready``, which a pod gets when it is scheduled."""
+        return next((condition for condition in self.conditions if condition.type == "Ready"), _Condition())
 
     @property
     def obstacle(self) -> str:
@@ -225,7 +256,7 @@ class PodStatus(_Object, frozen=True):
         return next((f"Init:{each}" for each in waiting if each not in _STARTING), unscheduled)
 
 
-class PodObject(_Object, frozen=True):
+class PodObject(ApiObject, frozen=True):
     """A pod."""
 
     metadata: Metadata = field(default_factory=Metadata)
@@ -324,17 +355,17 @@ class PodObject(_Object, frozen=True):
         found = (each for each in self.status.container_statuses if each.name == container)
         return next(found, ContainerStatus(container))
 
-    def described(self, container: ContainerSpec) -> Pod:
+    def described(self, container: ContainerSpec, deleted_claims: Collection[str] = ()) -> Pod:
         """Convert to the model's ``Pod``. ``container`` is the one that runs the node."""
         volumes = {str(each.get("name")): each for each in self.spec.volumes}
-        kinds = {name: next((key for key in each if key != "name"), "") for name, each in volumes.items()}
         status = self.status_of(container.name)
         ended = status.state.terminated or status.last_state.terminated
         # between two restarts, the kubelet reports the container as terminated for a while
         halted = status.state.waiting or status.state.terminated
         waiting = halted.reason if halted is not None else ""
-        limit = container.resources.limits.get("memory", "")
-        probes = (each.probe for each in (container.readiness_probe, container.startup_probe) if each is not None)
+        readiness = self.status.readiness
+        is_ready = readiness.status == "True"
+        changed_at = seconds_of(readiness.last_transition_time or self.metadata.creation_timestamp)
         obstacle = self.status.obstacle if status.state.running is None else ""
         return Pod(
             namespace=self.metadata.namespace,
@@ -345,23 +376,46 @@ class PodObject(_Object, frozen=True):
             restarts=status.restart_count,
             waiting=obstacle or ("" if waiting in _STARTING else waiting),
             last_exit=ended.described if ended is not None else None,
-            memory_limit=str(limit),
+            memory_limit=container.memory_limit,
             mounts=tuple(
-                PodMount(
-                    each.mount_path,
-                    kind := kinds.get(each.name, ""),
-                    _object_name(volumes.get(each.name, {})) or each.name,
-                    is_persistent(kind),
-                )
-                for each in container.volume_mounts
+                _described_mount(mount, volumes.get(mount.name, {}), deleted_claims)
+                for mount in container.volume_mounts
             ),
-            liveness=container.liveness_probe.probe if container.liveness_probe is not None else None,
-            ready_probe=next((each for each in probes if each.needs_quorum), None),
+            liveness=container.liveness,
+            ready_probe=next((probe for probe in container.ready_probes if probe.needs_quorum), None),
             image=container.image.removesuffix(STOPPED),
             is_stopped=container.image.endswith(STOPPED),
             files_manifest=self.files_manifest(container),
             is_terminating=self.metadata.deletion_timestamp is not None,
+            is_ready=is_ready,
+            unready_since=None if is_ready else changed_at,
         )
+
+
+def _described_mount(mount: VolumeMount, volume: Mapping[str, object], deleted_claims: Collection[str]) -> PodMount:
+    """Convert to the model's ``PodMount``. A volume whose claim was deleted does not outlast the pod."""
+    kind = next((key for key in volume if key != "name"), "")
+    source = volume.get(kind)
+    fields = source if isinstance(source, dict) else {}
+    claim = str(fields.get("claimName", ""))
+    deleted_claim = claim if claim in deleted_claims else ""
+    return PodMount(
+        mount.mount_path,
+        kind,
+        _object_name(volume) or mount.name,
+        is_persistent(kind) and not deleted_claim,
+        keys=_renamed_keys(mount, fields.get("items")) if kind in {"configMap", "secret"} else (),
+        deleted_claim=deleted_claim,
+    )
+
+
+def _renamed_keys(mount: VolumeMount, items: object) -> tuple[tuple[str, str], ...]:
+    """Return the full path and the key of each file that ``items`` or ``subPath`` place in a container."""
+    listed = [item for item in items if isinstance(item, dict)] if isinstance(items, list) else []
+    keys = {str(item.get("path")): str(item.get("key")) for item in listed}
+    if mount.sub_path:
+        return ((mount.mount_path, keys.get(mount.sub_path, mount.sub_path)),)
+    return tuple((f"{mount.mount_path.rstrip('/')}/{path}", key) for path, key in keys.items())
 
 
 def _read_only(volume: dict[str, object]) -> dict[str, object]:
@@ -391,7 +445,7 @@ def _object_name(volume: Mapping[str, object]) -> str:
     return ""
 
 
-class Selector(_Object, frozen=True):
+class Selector(ApiObject, frozen=True):
     """A selector of pods."""
 
     match_labels: dict[str, str] = field(default_factory=dict)
@@ -402,11 +456,11 @@ class Selector(_Object, frozen=True):
         return _has(labels, self.match_labels) and all(_fulfils(labels, each) for each in self.match_expressions)
 
 
-class _BudgetSpec(_Object, frozen=True):
+class _BudgetSpec(ApiObject, frozen=True):
     selector: Selector | None = None
 
 
-class BudgetObject(_Object, frozen=True):
+class BudgetObject(ApiObject, frozen=True):
     """A PodDisruptionBudget."""
 
     metadata: Metadata = field(default_factory=Metadata)
@@ -417,13 +471,13 @@ class BudgetObject(_Object, frozen=True):
         return self.spec.selector is not None and self.spec.selector.selects(labels)
 
 
-class _ServicePort(_Object, frozen=True):
+class _ServicePort(ApiObject, frozen=True):
     port: int
     name: str = ""
     target_port: int | str = 0
 
 
-class _ServiceSpec(_Object, frozen=True):
+class _ServiceSpec(ApiObject, frozen=True):
     cluster_ip: str = field(default="", name="clusterIP")
     selector: dict[str, str] = field(default_factory=dict)
     session_affinity: str = "None"
@@ -431,7 +485,7 @@ class _ServiceSpec(_Object, frozen=True):
     ports: tuple[_ServicePort, ...] = ()
 
 
-class ServiceObject(_Object, frozen=True):
+class ServiceObject(ApiObject, frozen=True):
     """A Service."""
 
     metadata: Metadata = field(default_factory=Metadata)
@@ -463,38 +517,38 @@ class ServiceObject(_Object, frozen=True):
         return self.spec.cluster_ip == "None"
 
 
-class _BackendPort(_Object, frozen=True):
+class _BackendPort(ApiObject, frozen=True):
     name: str = ""
     number: int = 0
 
 
-class _BackendService(_Object, frozen=True):
+class _BackendService(ApiObject, frozen=True):
     name: str = ""
     port: _BackendPort = field(default_factory=_BackendPort)
 
 
-class _Backend(_Object, frozen=True):
+class _Backend(ApiObject, frozen=True):
     service: _BackendService = field(default_factory=_BackendService)
 
 
-class _IngressPath(_Object, frozen=True):
+class _IngressPath(ApiObject, frozen=True):
     backend: _Backend = field(default_factory=_Backend)
 
 
-class _IngressHttp(_Object, frozen=True):
+class _IngressHttp(ApiObject, frozen=True):
     paths: tuple[_IngressPath, ...] = ()
 
 
-class _IngressRule(_Object, frozen=True):
+class _IngressRule(ApiObject, frozen=True):
     http: _IngressHttp = field(default_factory=_IngressHttp)
 
 
-class _IngressSpec(_Object, frozen=True):
+class _IngressSpec(ApiObject, frozen=True):
     default_backend: _Backend = field(default_factory=_Backend)
     rules: tuple[_IngressRule, ...] = ()
 
 
-class IngressObject(_Object, frozen=True):
+class IngressObject(ApiObject, frozen=True):
     """An Ingress."""
 
     metadata: Metadata = field(default_factory=Metadata)
@@ -529,7 +583,7 @@ class IngressObject(_Object, frozen=True):
                 )
 
 
-class MachineObject(_Object, frozen=True):
+class MachineObject(ApiObject, frozen=True):
     """A node of Kubernetes."""
 
     metadata: Metadata = field(default_factory=Metadata)
@@ -540,24 +594,13 @@ class MachineObject(_Object, frozen=True):
         return self.metadata.labels.get("topology.kubernetes.io/zone", "")
 
 
-class _StatefulSetSpec(_Object, frozen=True):
-    replicas: int = 1
-    pod_management_policy: str = "OrderedReady"
-
-
-class StatefulSetObject(_Object, frozen=True):
-    """A StatefulSet."""
+class ClaimObject(ApiObject, frozen=True):
+    """A PersistentVolumeClaim."""
 
     metadata: Metadata = field(default_factory=Metadata)
-    spec: _StatefulSetSpec = field(default_factory=_StatefulSetSpec)
-
-    @property
-    def starts_in_order(self) -> bool:
-        """Tell whether it has several pods, and creates each only when those before it are ready."""
-        return self.spec.replicas > 1 and self.spec.pod_management_policy == "OrderedReady"
 
 
-class ConfigObject(_Object, frozen=True):
+class ConfigObject(ApiObject, frozen=True):
     """A ConfigMap, or a Secret, whose values are in base64."""
 
     data: dict[str, str] = field(default_factory=dict)
@@ -579,11 +622,11 @@ def parse_list(data: bytes, kind: type[T]) -> tuple[T, ...]:
         raise ValueError(f"expected a list of {kind.__name__}: {error}") from None
 
 
-class _Kind(_Object, frozen=True):
+class _Kind(ApiObject, frozen=True):
     kind: str
 
 
-class _List(_Object, frozen=True):
+class _List(ApiObject, frozen=True):
     items: tuple[msgspec.Raw, ...]
 
 

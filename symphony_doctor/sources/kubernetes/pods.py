@@ -1,24 +1,24 @@
-"""The pods of nodes from the Kubernetes API, with their disruption budgets, Services and Ingresses."""
+"""The pods of nodes from the Kubernetes API, with their StatefulSets, claims, disruption budgets, Services and Ingresses."""
 
 from __future__ import annotations
 
 import contextlib
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from functools import cache, partial
 from typing import TypeVar
 
 from msgspec.structs import replace
 
 from symphony_doctor.formats.services.kubernetes_objects import (
     BudgetObject,
+    ClaimObject,
     IngressObject,
     MachineObject,
     PodObject,
     ServiceObject,
-    StatefulSetObject,
     objects_of_kind,
 )
+from symphony_doctor.formats.services.stateful_sets import RevisionObject, StatefulSetObject
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
 from symphony_doctor.model.kubernetes import IngressRoute, Pod, PodService
 from symphony_doctor.sources.discovery.docker import docker_of
@@ -27,6 +27,10 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.container_host import ContainerHost
 
 T = TypeVar("T")
+
+_RESOURCES = (
+    "pods,statefulsets,controllerrevisions,persistentvolumeclaims,poddisruptionbudgets,services,ingresses,nodes"
+)
 
 _ENOUGH_ZONES = 3
 """With fewer zones, one of them always has a majority of the nodes."""
@@ -54,7 +58,7 @@ def pods_of(
 def _of_namespace(namespace: str, hosts: Mapping[str, ContainerHost], kubectl: Kubectl) -> dict[str, Evidence[Pod]]:
     scope = ("--namespace", namespace)
     # starting kubectl costs more than its requests
-    whole = kubectl.run("get", "pods,poddisruptionbudgets,services,ingresses,nodes", "--output=json", *scope)
+    whole = kubectl.run("get", _RESOURCES, "--output=json", *scope)
 
     def get(resource: str, name: str, kind: type[T]) -> tuple[T, ...] | Missing:
         if isinstance(whole, bytes):
@@ -63,12 +67,15 @@ def _of_namespace(namespace: str, hosts: Mapping[str, ContainerHost], kubectl: K
         # one missing permission must not hide the other objects
         return kubectl.get(resource, kind, *scope)
 
-    with ThreadPoolExecutor(5) as threads:
+    with ThreadPoolExecutor(8) as threads:
         listing = threads.submit(get, "pods", "Pod", PodObject)
         budgeting = threads.submit(get, "poddisruptionbudgets", "PodDisruptionBudget", BudgetObject)
         serving = threads.submit(get, "services", "Service", ServiceObject)
         routing = threads.submit(get, "ingresses", "Ingress", IngressObject)
         machines = threads.submit(get, "nodes", "Node", MachineObject)
+        workloads = threads.submit(get, "statefulsets", "StatefulSet", StatefulSetObject)
+        revisions = threads.submit(get, "controllerrevisions", "ControllerRevision", RevisionObject)
+        claims = threads.submit(get, "persistentvolumeclaims", "PersistentVolumeClaim", ClaimObject)
     pods = listing.result()
     budgets = budgeting.result()
     services = serving.result()
@@ -76,14 +83,14 @@ def _of_namespace(namespace: str, hosts: Mapping[str, ContainerHost], kubectl: K
     if isinstance(pods, Missing):
         return dict.fromkeys(hosts, pods)
     by_name = {each.metadata.name: each for each in pods}
-    workloads = cache(partial(kubectl.get, "statefulsets", StatefulSetObject, *scope))
+    deleted_claims = {claim.metadata.name for claim in _listed(claims.result()) if claim.metadata.deletion_timestamp}
     found: dict[str, Evidence[Pod]] = {}
     for place, host in hosts.items():
         pod = by_name.get(host.host)
         if pod is None or not pod.spec.containers:
             found[place] = Missing.of(Reason.NO_CONNECTION, host.url, "the pod does not exist any more")
             continue
-        described = pod.described(container_of(pod, host.container))
+        described = pod.described(container_of(pod, host.container), deleted_claims)
         described = replace(
             described,
             budgets=_budgets(pod, budgets),
@@ -92,8 +99,7 @@ def _of_namespace(namespace: str, hosts: Mapping[str, ContainerHost], kubectl: K
             zone=_zone(pod, machines.result()),
             hidden_by=_hidden_by(pod, services),
         )
-        if described.ready_probe is not None:
-            described = replace(described, starts_in_order=_starts_in_order(pod, workloads()))
+        described = _with_stateful_set(described, pod, pods, workloads.result(), _listed(revisions.result()), services)
         found[place] = Seen(described, f"pod {namespace}/{host.host}")
     return found
 
@@ -106,11 +112,35 @@ def _zone(pod: PodObject, machines: tuple[MachineObject, ...] | Missing) -> Evid
     return Seen(zones.get(pod.spec.node_name, "") if len({*zones.values()}) >= _ENOUGH_ZONES else "", "nodes")
 
 
-def _starts_in_order(pod: PodObject, workloads: tuple[StatefulSetObject, ...] | Missing) -> Evidence[bool]:
-    if isinstance(workloads, Missing):
-        return workloads
-    own = (each for each in workloads if pod.workload == f"StatefulSet {each.metadata.name}")
-    return Seen(any(each.starts_in_order for each in own), pod.workload)
+def _listed(objects: tuple[T, ...] | Missing) -> tuple[T, ...]:
+    """Return objects that only add details. A role that was written for an earlier release cannot list them."""
+    return () if isinstance(objects, Missing) else objects
+
+
+def _with_stateful_set(
+    described: Pod,
+    pod: PodObject,
+    pods: tuple[PodObject, ...],
+    workloads: tuple[StatefulSetObject, ...] | Missing,
+    revisions: tuple[RevisionObject, ...],
+    services: tuple[ServiceObject, ...] | Missing,
+) -> Pod:
+    """Return the ``described`` pod with its desired state. The other arguments are the objects of its namespace."""
+    is_of_stateful_set = pod.workload.startswith("StatefulSet ")
+    if is_of_stateful_set and isinstance(workloads, Missing):
+        return replace(described, stateful_set=workloads, starts_in_order=workloads)
+    owner = next((workload for workload in _listed(workloads) if workload.owns(pod.metadata)), None)
+    if owner is None:
+        absent = Missing(State.ABSENT, "the pod has no StatefulSet", pod.workload)
+        return replace(described, stateful_set=absent, starts_in_order=Seen(value=False, where=pod.workload))
+    stateful_set = owner.described(described.container, pods, revisions, services)
+    return replace(
+        described,
+        stateful_set=Seen(stateful_set, f"statefulset {stateful_set.namespace}/{stateful_set.name}"),
+        starts_in_order=Seen(stateful_set.starts_in_order, pod.workload),
+        is_outdated=owner.has_replaced_template_of(pod),
+        outdated_fields=owner.fields_changed_since(pod, revisions),
+    )
 
 
 def _hidden_by(pod: PodObject, services: tuple[ServiceObject, ...] | Missing) -> str:

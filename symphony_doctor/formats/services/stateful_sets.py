@@ -1,0 +1,176 @@
+"""A StatefulSet and the revisions of its template, as ``kubectl get -o json`` prints them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+import msgspec
+from msgspec import field
+
+from symphony_doctor.formats.services.kubernetes_objects import (
+    ApiObject,
+    ContainerSpec,
+    Metadata,
+    PodObject,
+    Selector,
+    ServiceObject,
+)
+from symphony_doctor.model.evidence import Evidence, Missing, Seen
+from symphony_doctor.model.kubernetes import GoverningService, Rollout, StatefulSet
+
+_REVISION_LABEL: Final = "controller-revision-hash"
+
+
+class _Template(ApiObject, frozen=True):
+    metadata: Metadata = field(default_factory=Metadata)
+    spec: dict[str, object] = field(default_factory=dict)
+
+    @property
+    def containers(self) -> dict[str, Mapping[str, object]]:
+        """Return the fields of each container, by its name."""
+        listed = self.spec.get("containers")
+        containers = listed if isinstance(listed, list) else []
+        return {str(container.get("name")): container for container in containers if isinstance(container, dict)}
+
+    def container(self, name: str) -> ContainerSpec:
+        """Return a container; one without settings if the template has none of that name."""
+        try:
+            return msgspec.convert(self.containers.get(name), ContainerSpec)
+        except msgspec.ValidationError:
+            return ContainerSpec(name)
+
+    def fields_changed_in(self, newer: _Template) -> tuple[str, ...]:
+        """Return the fields of the pod and of its containers that differ in a newer template."""
+        changed = _different_keys(self.spec, newer.spec)
+        if "containers" in changed and self.containers.keys() == newer.containers.keys():
+            changed.remove("containers")
+            for name, container in self.containers.items():
+                changed += _different_keys(container, newer.containers[name])
+        return tuple(dict.fromkeys(changed))
+
+
+def _different_keys(older: Mapping[str, object], newer: Mapping[str, object]) -> list[str]:
+    return [key for key in {**older, **newer} if older.get(key) != newer.get(key)]
+
+
+class _Ordinals(ApiObject, frozen=True):
+    start: int = 0
+
+
+class _UpdateStrategy(ApiObject, frozen=True):
+    type: str = "RollingUpdate"
+
+
+class _Spec(ApiObject, frozen=True):
+    replicas: int = 1
+    pod_management_policy: str = "OrderedReady"
+    service_name: str = ""
+    ordinals: _Ordinals = field(default_factory=_Ordinals)
+    selector: Selector = field(default_factory=Selector)
+    update_strategy: _UpdateStrategy = field(default_factory=_UpdateStrategy)
+    template: _Template = field(default_factory=_Template)
+
+
+class _Status(ApiObject, frozen=True):
+    current_revision: str = ""
+    """the last revision with which all pods were ready"""
+    update_revision: str = ""
+
+
+class _RevisionData(ApiObject, frozen=True):
+    spec: _Spec = field(default_factory=_Spec)
+
+
+class RevisionObject(ApiObject, frozen=True):
+    """A ControllerRevision, which keeps one template of a StatefulSet."""
+
+    metadata: Metadata = field(default_factory=Metadata)
+    revision: int = 0
+    data: _RevisionData = field(default_factory=_RevisionData)
+
+    @property
+    def template(self) -> _Template:
+        """Return the template that it keeps."""
+        return self.data.spec.template
+
+
+class StatefulSetObject(ApiObject, frozen=True):
+    """A StatefulSet."""
+
+    metadata: Metadata = field(default_factory=Metadata)
+    spec: _Spec = field(default_factory=_Spec)
+    status: _Status = field(default_factory=_Status)
+
+    def owns(self, metadata: Metadata) -> bool:
+        """Tell whether a pod or a revision belongs to it."""
+        return any(
+            owner.kind == "StatefulSet" and owner.name == self.metadata.name for owner in metadata.owner_references
+        )
+
+    def has_replaced_template_of(self, pod: PodObject) -> bool:
+        """Tell whether a pod was made from a former template."""
+        revisions = {pod.metadata.labels.get(_REVISION_LABEL, ""), self.status.update_revision}
+        return all(revisions) and len(revisions) > 1
+
+    def fields_changed_since(self, pod: PodObject, revisions: Sequence[RevisionObject]) -> tuple[str, ...]:
+        """Return the fields in which the template differs from that of a pod; none if its revision is unknown."""
+        templates = {revision.metadata.name: revision.template for revision in revisions}
+        former = templates.get(pod.metadata.labels.get(_REVISION_LABEL, ""))
+        present = templates.get(self.status.update_revision)
+        return former.fields_changed_in(present) if former is not None and present is not None else ()
+
+    def described(
+        self,
+        container: str,
+        pods: Sequence[PodObject],
+        revisions: Sequence[RevisionObject],
+        services: Sequence[ServiceObject] | Missing,
+    ) -> StatefulSet:
+        """Convert to the model's ``StatefulSet``, with the objects of its namespace. ``container`` runs the node."""
+        settings = self.spec.template.container(container)
+        history = [revision for revision in revisions if self.owns(revision.metadata)]
+        history.sort(key=lambda revision: revision.revision, reverse=True)
+        limits = (revision.template.container(container).memory_limit for revision in history)
+        return StatefulSet(
+            namespace=self.metadata.namespace,
+            name=self.metadata.name,
+            container=container,
+            replicas=self.spec.replicas,
+            pods=tuple(pod.metadata.name for pod in pods if self.owns(pod.metadata)),
+            first_ordinal=self.spec.ordinals.start,
+            starts_in_order=self.spec.replicas > 1 and self.spec.pod_management_policy == "OrderedReady",
+            replaces_pods=self.spec.update_strategy.type == "RollingUpdate",
+            selector=tuple(self.spec.selector.match_labels.items()),
+            service_name=self.spec.service_name,
+            service=self._governing_service(services),
+            ready_probes=settings.ready_probes,
+            liveness=settings.liveness,
+            memory_limit=settings.memory_limit,
+            former_memory_limit=next((limit for limit in limits if limit != settings.memory_limit), ""),
+            rollout=self._rollout(history),
+        )
+
+    def _governing_service(self, services: Sequence[ServiceObject] | Missing) -> Evidence[GoverningService]:
+        if isinstance(services, Missing):
+            return services
+        where = f"service {self.metadata.namespace}/{self.spec.service_name}"
+        for service in services:
+            if service.metadata.name == self.spec.service_name:
+                selects_pods = service.selects(self.spec.template.metadata.labels)
+                found = GoverningService(
+                    exists=True,
+                    is_headless=service.is_headless,
+                    selects_pods=selects_pods,
+                    publishes_unready_pods=service.spec.publish_not_ready_addresses,
+                )
+                return Seen(found, where)
+        return Seen(GoverningService(exists=False), where)
+
+    def _rollout(self, history: Sequence[RevisionObject]) -> Rollout | None:
+        revisions = {revision.metadata.name: revision for revision in history}
+        former = revisions.get(self.status.current_revision)
+        present = revisions.get(self.status.update_revision)
+        if former is None or present is None or former is present:
+            return None
+        return Rollout(former.revision, former.template.fields_changed_in(present.template))
