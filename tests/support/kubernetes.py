@@ -34,6 +34,7 @@ MISSING = [name for name in PROGRAMS if shutil.which(name, path=_PATH) is None]
 WHY = f"a Kubernetes cluster needs root, BusyBox, CNI plugins and {', '.join(PROGRAMS)}"
 CAN_RUN = not MISSING and os.geteuid() == 0 and (CNI / "bridge").exists() and images.BUSYBOX is not None
 
+KUBECTL = shutil.which("kubectl", path=_PATH)
 MACHINE = "machine-1"
 DOMAIN = "cluster.local"
 _ADDRESS = "10.89.0.1"
@@ -68,7 +69,7 @@ class Kubernetes:
 
     def kubectl(self, *arguments: str, data: str = "", check: bool = True) -> str:
         done = subprocess.run(
-            [str(shutil.which("kubectl", path=_PATH)), *arguments],
+            [str(KUBECTL), *arguments],
             input=data,
             capture_output=True,
             text=True,
@@ -91,18 +92,22 @@ class Kubernetes:
 
 
 @contextlib.contextmanager
-def cluster(root: Path) -> Iterator[Kubernetes]:
-    """Run a cluster until the block ends, with the image for nodes."""
+def cluster(root: Path, api_host: str = "127.0.0.1") -> Iterator[Kubernetes]:
+    """Run a cluster until the block ends, with the image for nodes. Each network namespace can have one.
+
+    Only a test with a network namespace of its own may choose another ``api_host``.
+    """
     root.mkdir(parents=True, exist_ok=True)
     with contextlib.ExitStack() as stack:
         # the interfaces have the same names in every test process
-        lock = stack.enter_context((Path(tempfile.gettempdir()) / f"{_INTERFACE}.lock").open("w"))
+        network = Path("/proc/thread-self/ns/net").stat().st_ino
+        lock = stack.enter_context((Path(tempfile.gettempdir()) / f"{_INTERFACE}-{network}.lock").open("w"))
         fcntl.flock(lock, fcntl.LOCK_EX)
         stack.callback(_remove_interfaces)
         _run("ip", "link", "add", _INTERFACE, "type", "bridge")
         _run("ip", "address", "add", f"{_ADDRESS}/32", "dev", _INTERFACE)
         _run("ip", "link", "set", _INTERFACE, "up")
-        found = _control_plane(root, stack)
+        found = _control_plane(root, stack, api_host)
         _name_server(root, stack)
         group = _cgroups(stack)
         inside = _namespaces(stack)
@@ -128,7 +133,7 @@ def _conditions(found: Kubernetes) -> str:
     return json.dumps(found.kubectl("get", "nodes", "-o", f"jsonpath={ready}", check=False).split())
 
 
-def _control_plane(root: Path, stack: contextlib.ExitStack) -> Kubernetes:
+def _control_plane(root: Path, stack: contextlib.ExitStack, host: str) -> Kubernetes:
     client, peer, port = (free_port() for _ in range(3))
     etcd = f"http://127.0.0.1:{client}"
     _start(
@@ -142,7 +147,7 @@ def _control_plane(root: Path, stack: contextlib.ExitStack) -> Kubernetes:
     users = ('token-of-admin,admin,1,"system:masters"', "token-of-viewer,viewer,2", "token-of-stranger,stranger,3")
     (root / "tokens").write_text("\n".join(users) + "\n")
     _start(
-        stack, root, "kube-apiserver", f"--etcd-servers={etcd}", "--bind-address=127.0.0.1", f"--secure-port={port}",
+        stack, root, "kube-apiserver", f"--etcd-servers={etcd}", f"--bind-address={host}", f"--secure-port={port}",
         f"--advertise-address={_ADDRESS}", f"--cert-dir={root}/certificates", f"--token-auth-file={root}/tokens",
         "--authorization-mode=RBAC", "--service-cluster-ip-range=10.251.0.0/24", "--allow-privileged",
         f"--service-account-key-file={key}", f"--service-account-signing-key-file={key}",
@@ -152,7 +157,7 @@ def _control_plane(root: Path, stack: contextlib.ExitStack) -> Kubernetes:
     config = root / "admin.kubeconfig"
     config.write_text(
         "apiVersion: v1\nkind: Config\ncurrent-context: test\n"
-        f"clusters: [{{name: test, cluster: {{server: 'https://127.0.0.1:{port}', insecure-skip-tls-verify: true}}}}]\n"
+        f"clusters: [{{name: test, cluster: {{server: 'https://{host}:{port}', insecure-skip-tls-verify: true}}}}]\n"
         "users: [{name: test, user: {token: token-of-admin}}]\n"
         "contexts: [{name: test, context: {cluster: test, user: test}}]\n"
     )
