@@ -40,7 +40,7 @@ wait
 
 def save(path: Path) -> Path:
     """Write the image, which sleeps unless it is told otherwise; return the path."""
-    return save_layer(path, _layer(), {"Env": ["PATH=/bin"], "Cmd": ["sleep", "100000000"]}, IMAGE, PAUSE)
+    return save_layer(path, busybox_layer(), {"Env": ["PATH=/bin"], "Cmd": ["sleep", "100000000"]}, IMAGE, PAUSE)
 
 
 def save_instance(path: Path) -> Path:
@@ -48,7 +48,7 @@ def save_instance(path: Path) -> Path:
 
     Without symphony.config, the program shows the setup wizard if ``WIZARD`` is ``yes``, and fails otherwise.
     """
-    layer = io.BytesIO(_layer())
+    layer = io.BytesIO(busybox_layer())
     with tarfile.open(fileobj=layer, mode="a") as archive:
         _add(archive, "bin/symphony", _INSTANCE_PROGRAM)
         for name in ("bin", "opt", "opt/symphony", "var", "var/lib", "var/lib/symphony"):
@@ -88,7 +88,8 @@ def save_layer(path: Path, layer: bytes, settings: Mapping[str, object], *names:
     return path
 
 
-def _layer() -> bytes:
+def busybox_layer() -> bytes:
+    """Return a tar archive of BusyBox and nats-server."""
     assert BUSYBOX is not None
     applets = subprocess.run([BUSYBOX, "--list"], capture_output=True, text=True, check=True).stdout.split()
     written = io.BytesIO()

@@ -66,6 +66,18 @@ From seed 200000 on, every third seed has one mistake in the files of all nodes 
 tool makes it (`deployments.py`). None, one or all nodes are then restarted. If the screen names the setting and offers
 nothing more, a person deploys the former files again.
 
+The seeds from 400000 to 499999 draw Kubernetes (`pods.py`), with a real kubelet and name server on one machine. They
+also draw the pod management policy, the probes, the user, and a shared Secret or files in each volume (`manifests.py`).
+The operator has a workstation with only kubectl, and begins with `symphony-doctor run`. No route leads from there to a
+pod. A lost machine is a deleted claim, and the mistake of all nodes is in the Secret if there is one
+(`secret_mistakes.py`). Of the other seeds, seven in ten scale down, begin a rollout that sticks, or keep the pods from
+finding each other (`object_mistakes.py`). The root cause must then name the object and its field or key.
+
+A person pastes the first kubectl command that changes an object, unless the screen has a new command of the doctor
+above it. If the screen only names the object and the field, the person applies the former object again. The job is
+done only if all pods are ready and have the latest revision. These seeds have no `--undo`, one version on all nodes,
+and the untidy data only in half of those without TLS.
+
 A person corrects a unit, tags a server, or issues a certificate, once a screen has said so. The operator then types the
 `fix` that this screen has named. Without one, and after a kill of the doctor, it is the latest diagnosis again. In both
 cases, the commands are counted anew. The count also begins anew with a decision that the doctor leaves to a person:
@@ -106,6 +118,7 @@ diagnosis runs. A statement is a FALSE CLAIM only if a second look contradicts i
 | an error as root cause | it is on a node with a mistake, or the diagnosis before the mistakes had it |
 | Related | the diagnosis before the mistakes lacks it, and so does one after its mistake was taken back |
 | a first remedy | it restarts no server that has yet to load a mistake, unless it corrects or reviews that, or waits |
+| advice in Kubernetes | it needs no tool of a host, and in a pod only a shell and file tools (`advice.py`) |
 
 The causes are right if no error is invented, and the first screen has a root cause for each mistake with an effect.
 Its title or detail must name the file, the setting or the process, on a node of the mistake. A note is no root cause,

@@ -25,7 +25,7 @@ from tests.hosts.faults import FAULTS
 from tests.hosts.machine import why_impossible
 
 from .seeded import DONE, HARM, NO_EFFECT, NOT_DONE, SeededTrial, follow_seed
-from .shapes import draw_shape
+from .shapes import KUBERNETES_SEEDS, draw_shape
 from .trial import Trial, follow
 from .troubles import busy_processes
 from .workplaces import ROLES, draw_workplace
@@ -67,6 +67,8 @@ def main() -> int:
         parser.error(f"there is no fault {unknown[0]}")
     if (asked.operator or asked.healthy or asked.undo) and not asked.seeds:
         parser.error("--operator, --healthy and --undo need --seeds")
+    if asked.undo and any(seed in KUBERNETES_SEEDS for seed in asked.seeds):
+        parser.error("--undo cannot take back the mistakes in Kubernetes")
     if why := why_impossible():
         parser.error(why)
     asked.screens.mkdir(parents=True, exist_ok=True)

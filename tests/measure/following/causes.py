@@ -33,14 +33,16 @@ def causes_of(mistake: Mistake, report: Report, truth: Truth) -> list[Finding]:
     return [
         root
         for root in root_causes(report)
-        if _is_about(root, mistake.nodes, truth) and re.search(mistake.sign, f"{root['title']} {root['detail']}")
+        if _is_about(root, mistake, truth) and re.search(mistake.sign, f"{root['title']} {root['detail']}")
     ]
 
 
-def _is_about(finding: Finding, nodes: Sequence[str], truth: Truth) -> bool:
-    """Tell whether a finding is on one of some nodes. One without a node is about a mistake on all of them."""
+def _is_about(finding: Finding, mistake: Mistake, truth: Truth) -> bool:
+    """Tell whether a finding is on a node of a mistake. One without a node is about all of them, or an object."""
     named = truth.nodes_of(finding["nodes"])
-    return not named.isdisjoint(nodes) if named else truth.nodes == {*nodes}
+    if named:
+        return not named.isdisjoint(mistake.nodes)
+    return mistake.is_in_object or truth.nodes == {*mistake.nodes}
 
 
 def invented_causes(report: Report, before: Report, mistakes: Sequence[Mistake], truth: Truth) -> Iterator[FalseClaim]:

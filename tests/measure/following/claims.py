@@ -18,6 +18,7 @@ COUNT = "count"
 CLIENTS = "clients"
 LOSS = "loss"
 REMEDY = "first remedy"
+ADVICE = "advice"
 
 
 @dataclass(frozen=True, order=True)

@@ -11,7 +11,6 @@ from random import Random
 
 from symphony_doctor.lab import layout
 from symphony_doctor.lab.identity import create_identity
-from tests.hosts.machine import SERVICE_USER
 from tests.support.identities import with_identity
 
 from .entries import FORMATS, Change, draw_entry
@@ -36,33 +35,38 @@ def deploy_mistake(site: Site, random: Random) -> Mistake:
     No node keeps the right value. A person deploys the former files again, if a screen names what is wrong in them.
     """
     former = read_files(site)
-    (kind,) = random.choices((_change_entry, _change_identity, _change_file), (6, 2, 1))
-    texts, words, patterns = kind(site, random)
-    write_files(texts)
+    texts, words, patterns = draw_texts(site, random)
+    write_files(site, texts)
     nodes = tuple(site.machines)
     restarted = random.choice(((), (random.choice(nodes),), nodes))
     for node in restarted:
         site.systemctl(node, "restart")
     if restarted:
         words += f", and restart {', '.join(restarted)}"
-    restore = partial(write_files, {path: former[path] for path in texts})
+    restore = partial(write_files, site, {path: former[path] for path in texts})
     instruction = Instruction("deploys the former files again", patterns, restore, is_last_resort=True)
     files = sorted({path.name for path in texts})
     sign = "|".join((patterns[0], *map(re.escape, files)))
     return Mistake(nodes, words, sign, may_restart=False, instruction=instruction, file=files[0])
 
 
+def draw_texts(site: Site, random: Random) -> tuple[Texts, str, tuple[str, ...]]:
+    """Return files with a mistake, the mistake in words, and the patterns of a screen that names it."""
+    (kind,) = random.choices((_change_entry, _change_identity, _change_file), (6, 2, 1))
+    return kind(site, random)
+
+
 def read_files(site: Site) -> Texts:
     return {path: path.read_text() for name in FORMATS for path in _paths(site, name)}
 
 
-def write_files(texts: Texts) -> None:
+def write_files(site: Site, texts: Texts) -> None:
     for path, text in texts.items():
         if text is None:
             path.unlink(missing_ok=True)
         else:
             layout.write_private(path, text)
-            os.chown(path, SERVICE_USER, SERVICE_USER)
+            os.chown(path, site.user, site.user)
 
 
 def _paths(site: Site, name: str) -> list[Path]:

@@ -14,10 +14,12 @@ from tests.hosts.operators import Operator
 from tests.support.startup import evidence_tap
 
 from . import causes, judge
+from .advice import unusable_advice
 from .claims import CAUSE, FalseClaim, Report, false_claims
 from .hosts import Site
 from .mistake import Mistake
 from .screens import Line, Screen, changes
+from .shapes import KUBERNETES
 from .trial import paste
 from .truth import Truth, Witness
 from .undoing import MadeMistake, can_undo, undo
@@ -77,6 +79,8 @@ class Examiner:
         with ThreadPoolExecutor(1) as pool:
             meanwhile = None if changes(line.command) else pool.submit(self._witness.look)
             screen, report = self._paste(line)
+        if self._site.shape.place == KUBERNETES:
+            self.judgement.false_claims.update(unusable_advice(screen))
         if report is None:
             return screen
         truth = meanwhile.result() if meanwhile else self._witness.look()

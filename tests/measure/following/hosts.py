@@ -44,6 +44,8 @@ class Site(HostLab):
     log_format = "text"
     is_split = False
     """whether configuration and data are in two directories"""
+    name_variable = NAME_VARIABLE
+    domain = DOMAIN
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -59,6 +61,15 @@ class Site(HostLab):
 
     def host_of(self, node: str) -> str:
         return self.replacements.get(node, node)
+
+    def names_of(self, host: str) -> tuple[str, ...]:
+        """Return the names and the address by which a route can reach a host."""
+        return host, f"{host}.{self.domain}", self.network.address(host)
+
+    @property
+    def user(self) -> int:
+        """The user that runs the servers, and owns their files."""
+        return 0 if self.shape.runs_as_root else SERVICE_USER
 
     def data_of(self, node: str) -> Path:
         """Return the directory with a node's ``accounts`` and ``storage``."""
@@ -85,25 +96,37 @@ class Site(HostLab):
     def reload(self, node: str) -> None:
         self.process_of(node).send(signal.SIGHUP)
 
+    def deploy_files(self) -> None:
+        """Bring the changes in ``configuration_of`` to the nodes. A host has that directory itself."""
+
+    def fetch_files(self) -> None:
+        """Bring the changes of the operator into ``configuration_of``."""
+
+    def unfinished_rollout(self) -> str:
+        """Return how the running nodes differ from the ones that are asked for. Only Kubernetes has rollouts."""
+        return ""
+
     def full_disk(self, node: str) -> contextlib.AbstractContextManager[None]:
         return disks.full(self._store_disks[node])
 
     def give_to_service(self, name: str) -> None:
         paths = (self.data_of(name), *self.configuration_of(name).iterdir())
-        subprocess.run(["chown", "-R", f"{SERVICE_USER}:{SERVICE_USER}", *paths], check=False)
+        subprocess.run(["chown", "-R", f"{self.user}:{self.user}", *paths], check=False)
 
     def issue_certificate(self, node: str, authority: Any = None, **validity: Any) -> dict[str, bytes]:
         """Return a new certificate for a node, and its key, by the names of their files."""
-        if self.shape.tls == SHARED_CERTIFICATE:
-            names = [f"*.{DOMAIN}", *(address.host for address in self.addresses())]
-        else:
-            names = list(certificates.names_of(self.node_state(node).address))
+        names = self._certified_names(node)
         authority = authority or certificates.authority_of(self.root)
         issued = authority.issue_cert(*dict.fromkeys(names), common_name=names[0], **validity)
         return {
             certificates.CERTIFICATE: issued.cert_chain_pems[0].bytes(),
             certificates.KEY: issued.private_key_pem.bytes(),
         }
+
+    def _certified_names(self, node: str) -> list[str]:
+        if self.shape.tls == SHARED_CERTIFICATE:
+            return [f"*.{self.domain}", *(address.host for address in self.addresses())]
+        return list(certificates.names_of(self.node_state(node).address))
 
     def renew_certificates(self, nodes: Sequence[str], **validity: Any) -> None:
         """Install new certificates with their keys and the CA certificate. No server loads them yet."""
@@ -116,10 +139,10 @@ class Site(HostLab):
     def install_tls_files(self, node: str, files: dict[str, bytes]) -> None:
         folder = self.configuration_of(node) / certificates.FOLDER
         folder.mkdir(mode=0o700, exist_ok=True)
-        os.chown(folder, SERVICE_USER, SERVICE_USER)
+        os.chown(folder, self.user, self.user)
         for name, content in files.items():
             layout.write_private(folder / name, content.decode())
-            os.chown(folder / name, SERVICE_USER, SERVICE_USER)
+            os.chown(folder / name, self.user, self.user)
 
     def wipe(self, nodes: Sequence[str]) -> None:
         """Put blank machines at the addresses of some nodes."""
@@ -200,21 +223,28 @@ class Site(HostLab):
     def _configure(self, node: str) -> None:
         """Give the lab's files of a node the shape."""
         path = self.data_of(node) / layout.NATS_CONFIG
-        text = path.read_text().replace(layout.tls_block("  "), "")
+        path.write_text(self._shaped(node, path.read_text()))
+        if self.is_split:
+            for moved in (*path.parent.glob("*.config"), *path.parent.glob(certificates.FOLDER)):
+                self._move_to_configuration(node, moved)
+
+    def _move_to_configuration(self, node: str, path: Path) -> None:
+        shutil.move(path, self.configuration_of(node))
+
+    def _shaped(self, node: str, text: str) -> str:
+        """Return the lab's nats.config of a node in the shape."""
+        text = text.replace(layout.tls_block("  "), "")
         if not self.shape.has_max_file:
             text = text.replace("  max_file: 1GB\n", "")
         if self.shape.store == HALF_FULL:
             text = text.replace("max_file: 1GB", f"max_file: {disks.SMALL_MAX_FILE // 2**20}MB")
         if self.shape.has_name_variable:
-            text = text.replace(f"server_name: {node}", f"server_name: ${NAME_VARIABLE}")
+            text = text.replace(f"server_name: {node}", f"server_name: ${self.name_variable}")
         if self.shape.is_untidy:
             text = text.replace("jetstream {", f"server_tags: [{EVERYWHERE}]\n\njetstream {{")
         if self.is_split:
             text = text.replace('"tls/', f'"{self.directories_on_host(node)[0]}/tls/')
-        path.write_text(text)
-        if self.is_split:
-            for moved in (*path.parent.glob("*.config"), *path.parent.glob(certificates.FOLDER)):
-                shutil.move(moved, self.configuration_of(node))
+        return text
 
     def _await_server(self, node: str) -> Process:
         # the stand-in reads its settings before it becomes the server

@@ -21,12 +21,11 @@ from symphony_doctor.lab import buckets, control, sample_data
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.layout import NodeAddress
 from tests.hosts.lab import DOMAIN
-from tests.hosts.machine import SERVICE_USER
 from tests.measure.remedies import contents
 from tests.untidy.data import STREAMS
 
 from .entries import FORMATS
-from .hosts import NAME_VARIABLE, Site
+from .hosts import Site
 from .shapes import OWN_CERTIFICATES
 from .symphony import UNAVAILABLE, Key, extension_users, sample_buckets, stored
 
@@ -35,8 +34,8 @@ T = TypeVar("T")
 _SEED = re.compile(r"S[A-Z2-7]{57}")
 _ROUTE = re.compile(r'[^\s,"\[\]]+')
 _ROUTE_HOST = re.compile(r"[^/@]+(?=:\d+$)")
-_SUBJECT = re.compile(rb"\$KV\.\w+\.(?:node\d\.\d+|record-\d+)")
-_LOGGED_SUBJECT = re.compile(rb"\$KV\.\w+\.node\d\.\d+(?=.\x00_INBOX)", re.DOTALL)
+_SUBJECT = re.compile(rb"\$KV\.\w+\.(?:(?:node|symphony-)\d\.\d+|record-\d+)")
+_LOGGED_SUBJECT = re.compile(rb"\$KV\.\w+\.(?:node|symphony-)\d\.\d+(?=.\x00_INBOX)", re.DOTALL)
 """In a Raft log, the length of the reply subject follows, and can look like a further digit."""
 _UNTIDY = tuple(f"{stream.account} > {stream.name}:" for stream in STREAMS)
 """These streams have an audit of their own."""
@@ -62,7 +61,7 @@ def state_of(site: Site, node: str) -> NodeState:
     In routes and in its own server name, a new machine counts as the one that it replaces.
     """
     settings = _settings_of(site, node)
-    if settings.get("nats.config server_name") in (f"${NAME_VARIABLE}", *_names_of(site, site.host_of(node))):
+    if settings.get("nats.config server_name") in (f"${site.name_variable}", *site.names_of(site.host_of(node))):
         settings["nats.config server_name"] = node
     system_jwt = f"nats.config resolver_preload.{site.keys.identity.system.key}"
     if str(settings.get(system_jwt, "")).startswith("ey"):
@@ -97,13 +96,9 @@ def _pop_routes(settings: dict[str, object]) -> list[str]:
     return _ROUTE.findall(" ".join(map(str, routes)))
 
 
-def _names_of(site: Site, host: str) -> tuple[str, ...]:
-    return host, f"{host}.{DOMAIN}", site.network.address(host)
-
-
 def _leads_to(site: Site, url: str, host: str) -> bool:
     found = _ROUTE_HOST.search(url)
-    return found is not None and found[0] in _names_of(site, host)
+    return found is not None and found[0] in site.names_of(host)
 
 
 def _with_first_machine(site: Site, url: str) -> str:
@@ -154,7 +149,7 @@ def damaged_files(site: Site, node: str) -> list[str]:
     damaged = []
     for path in (data / "accounts", data / "storage", *data.glob("accounts/*"), *data.glob("storage/jetstream/**/*")):
         with contextlib.suppress(FileNotFoundError):
-            if path.stat().st_uid != SERVICE_USER and ".before-" not in str(path):
+            if path.stat().st_uid != site.user and ".before-" not in str(path):
                 damaged.append(f"root owns {path.relative_to(data)}")
     for account in site.keys.users:
         path = data / "accounts" / f"{account.key}.jwt"
@@ -273,7 +268,7 @@ async def _trouble(site: Site) -> str:
         step = "the replicas"
         await sample_data.wait_current(site, within=3)
         differing = [words for words in await contents.differing_copies(site) if not words.startswith(_UNTIDY)]
-        return "; ".join([*await _scaled_down(site), *differing][:2])
+        return "; ".join([*await _scaled_down(site), *differing][:2]) or site.unfinished_rollout()
     except UNAVAILABLE as error:
         return f"{step}: {str(error)[:160] or type(error).__name__}"
 

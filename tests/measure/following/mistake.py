@@ -39,3 +39,5 @@ class Mistake:
     setting: str = ""
     damages: str = ""
     """the directory of the data whose content it has changed: accounts or storage"""
+    is_in_object: bool = False
+    """of Kubernetes. ``nodes`` are then the pods that it takes down, and a root cause need not name any"""

@@ -14,17 +14,17 @@ from pathlib import Path
 from random import Random
 
 from symphony_doctor.lab import buckets
-from tests.hosts.machine import SERVICE_USER
 
 from .entries import FORMATS, draw_entry, misspelled
 from .hosts import Site
 from .losses import Loss
 from .mistake import Mistake
 from .service_mistakes import change_unit, start_by_hand
-from .shapes import COMPOSE, Shape
+from .shapes import COMPOSE, KUBERNETES, Shape
 from .symphony import UNAVAILABLE
 from .tls_mistakes import change_tls_file, let_expire, new_certificates, renew_wrongly
 
+_IN_CONTAINERS = (COMPOSE, KUBERNETES)
 _FULL_FOR = 4.0
 _BULK = bytes(200_000)
 _LOST_MACHINE = r"wizard|not set up|empty store|\b(is|are) down|unreachable"
@@ -44,7 +44,8 @@ class Mistakes:
     def make(self, node: str) -> Mistake:
         """Make one mistake on a node. Stopped nodes can include others."""
         kinds: dict[Callable[[str], Mistake], int] = {
-            self._change_entry: 9,
+            # in a shared file, it would be a mistake on all nodes
+            self._change_entry: 0 if self._site.shape.has_shared_files else 9,
             self._change_file: 4,
             self._change_directory: 3,
             self._fill_disk: 1,
@@ -60,21 +61,21 @@ class Mistakes:
     def _kinds_of_shape(self) -> dict[Callable[[Site, Random, str], Mistake], int]:
         shape = self._site.shape
         kinds = {}
-        if shape.has_tls:
+        if shape.has_tls and not shape.has_shared_files:
             kinds |= {change_tls_file: 3, renew_wrongly: 3, let_expire: 2}
-        if shape != Shape() and shape.place != COMPOSE:
+        if shape != Shape() and shape.place not in _IN_CONTAINERS:
             kinds |= {change_unit: 4, start_by_hand: 2}
         return kinds
 
     def lose(self, loss: Loss) -> Mistake:
         """Wipe or replace machines."""
-        # a service of Compose keeps its name
-        if loss.is_replaced and self._site.shape.place != COMPOSE:
+        # a service of Compose keeps its name, and so does a pod
+        if loss.is_replaced and self._site.shape.place not in _IN_CONTAINERS:
             self._site.replace(loss.nodes)
             words = f"replace the machine by {', '.join(map(self._site.host_of, loss.nodes))}"
         else:
             self._site.wipe(loss.nodes)
-            words = "wipe the machine"
+            words = "delete the claim and the pod" if self._site.shape.place == KUBERNETES else "wipe the machine"
         return Mistake(
             loss.nodes, words, _LOST_MACHINE, instruction=new_certificates(self._site, loss.nodes), is_loss=True
         )
@@ -94,7 +95,7 @@ class Mistakes:
     def _change_file(self, node: str) -> Mistake:
         """Drop, empty, misspell, copy or cut a file of the configuration or of the data."""
         peer = self._peer(node)
-        if self._random.random() < 0.5:
+        if self._random.random() < 0.5 and not self._site.shape.has_shared_files:
             root = self._site.configuration_of(node)
             peer_root = self._site.configuration_of(peer)
             path = root / self._random.choice(list(FORMATS))
@@ -114,7 +115,7 @@ class Mistakes:
             os.truncate(path, int(path.stat().st_size * self._random.uniform(0.1, 0.9)))
         else:
             path.write_bytes((peer_root / relative).read_bytes())
-            os.chown(path, SERVICE_USER, SERVICE_USER)
+            os.chown(path, self._site.user, self._site.user)
         words = self._named(f"{operation}: the file {relative}")
         if path.name in FORMATS:
             return Mistake((node,), words, re.escape(path.name), file=path.name)
@@ -123,7 +124,7 @@ class Mistakes:
     def _change_directory(self, node: str) -> Mistake:
         """Delete a directory of the data, or give it to root."""
         directory = self._draw(path for path in self._data(node) if path.is_dir())
-        operation = self._random.choice(("delete", "chown"))
+        operation = self._random.choice(("delete",) if self._site.shape.runs_as_root else ("delete", "chown"))
         if operation == "delete":
             subprocess.run(["rm", "-rf", directory], capture_output=True, check=False)
         else:
@@ -150,6 +151,9 @@ class Mistakes:
     def _halt(self, node: str) -> Mistake:
         """Stop, kill or freeze one node, or several."""
         commands = {"stop": "stop", "kill": "kill --signal=KILL", "freeze": "kill --signal=STOP"}
+        if self._site.shape.place == KUBERNETES:
+            # no command stops one pod
+            del commands["stop"]
         operation = self._random.choice(list(commands))
         others = [name for name in self._site.machines if name != node]
         nodes = tuple(sorted((node, *self._random.sample(others, self._random.choice((0, 0, 1, 2))))))

@@ -31,11 +31,13 @@ def operate(
     """Yield each screen. A text is an event after which the operator begins anew.
 
     After the work of a person, the operator types the `fix` that the screen has named. Without one, and after a kill,
-    it is the latest diagnosis. An ``examiner`` judges each screen.
+    it is the latest diagnosis. A kubectl command that changes an object is such work.
+    An ``examiner`` judges each screen.
     """
     type_line = examiner.paste if examiner else partial(paste, operator)
     new_addresses = {lost: f"{site.host_of(lost)}.{DOMAIN}" for lost in site.lost}
     undone = list(instructions)
+    pasted: list[Line] = []
     screens: list[Screen] = []
     diagnosis = first
     line: Line | None = first
@@ -51,6 +53,8 @@ def operate(
         if only and line is not None and "--wait" in line.command:
             # it belongs to the steps of a warning about the shape
             line = None
+        offered = () if only else screen.object_changes(site.shape.explains, line)
+        change = next((change for change in offered if change.line not in pasted), None)
         given = [instruction for instruction in undone if all(map(screen.says, instruction.patterns))]
         # this operator has no file of credentials
         is_stuck = line is None or "--creds FILE" in line.command
@@ -58,6 +62,14 @@ def operate(
         if screen.was_killed:
             yield "The doctor was killed."
             line = diagnosis
+        elif change and len(pasted) < max_commands:
+            pasted.append(change.line)
+            result = _paste_and_watch(site, partial(paste, operator), change.line)
+            if result.status or result.interrupted_services:
+                yield result
+                return
+            yield f"The operator pastes:\n$ {change.line}\n{result.text.rstrip()}"
+            line = change.sequel or diagnosis
         elif given:
             for instruction in given:
                 instruction.follow()
@@ -75,6 +87,7 @@ def _paste_and_watch(site: Site, type_line: Callable[[Line], Screen], line: Line
         return type_line(line)
     services_before = judge.services(site)
     screen = type_line(line)
+    site.fetch_files()
     if screen.was_killed:
         return screen
     interrupted = judge.missing_services(site, services_before, _RETURNS_WITHIN)

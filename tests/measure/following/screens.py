@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 
 _OFFER = re.compile(
     r"([^`\n]*?symphony[-_]doctor[)\"']*) "
@@ -16,6 +16,14 @@ The purge of a mirror (JS029) is offered on a condition, which the archive of th
 """
 _AFTER_WORK = re.compile(r"Then(?:\s+run|:\s+Run)\s+`([^`\n]*?symphony[-_]doctor[)\"']*) (fix[^`\n]*)`")
 """The command that follows the work of a person. It is no offer before that work is done."""
+_KUBECTL = re.compile(
+    r"^ *(kubectl -n \S+ (?:scale|patch|set|rollout undo|annotate)\b(?:.*(?:\\|&&)\n)*.*)", re.MULTILINE
+)
+"""A command that changes an object of Kubernetes, with the rows that continue it."""
+_STEP_ON_POD = re.compile(r"kubectl -n \S+ (?:patch|set image) pods?\b")
+"""The doctor stops and starts a pod in this way. The chart owns no pod, so that is no work of a person."""
+_THEN_DOCTOR = re.compile(r"[\s\\]*&&[\s\\]*(\S*symphony[-_]doctor) (.*)", re.DOTALL)
+_KUBECTL_PROGRAM = "kubectl"
 _LABEL = re.compile(r".*: ")
 _SHELL_ERROR = re.compile(r"\A(?:bash|sudo|env): (?!unable to resolve host).*")
 _CANNOT_EXECUTE = (126, 127)
@@ -53,6 +61,14 @@ class Line:
 
 
 @dataclass(frozen=True)
+class ObjectChange:
+    """A kubectl command for a person, and the doctor's command that follows it, if the screen names one."""
+
+    line: Line
+    sequel: Line | None
+
+
+@dataclass(frozen=True)
 class Screen:
     """The output of one command. ``command`` has neither the name of the program nor the confirmations."""
 
@@ -77,7 +93,7 @@ class Screen:
         The one that continues a join comes first, because the findings above it are its symptoms. So does the `fix`
         that reads the other nodes.
         """
-        text = _AFTER_WORK.sub("", self.text)
+        text = _AFTER_WORK.sub("", _KUBECTL.sub("", self.text))
         found = _OFFER.findall(text.replace("To continue:\n ", "To continue:").replace("changes:\n ", "changes:"))
         found.sort(key=lambda offer: not re.match(_READS_ALL_NODES, offer[0]))
         found.sort(key=lambda offer: not (offer[0].startswith("To continue") and offer[1].startswith("join")))
@@ -86,10 +102,27 @@ class Screen:
     @property
     def line_after_work(self) -> Line | None:
         """The `fix` to type once a person has done what the screen asks. One that reads more nodes comes first."""
-        if self.says(_READS_ALL_NODES):
+        if self.says(_READS_ALL_NODES) and self.offered_lines:
             return self.offered_lines[0]
         found = _AFTER_WORK.search(self.text)
         return Line(*found.groups()) if found else None
+
+    def object_changes(self, is_expected: Callable[[str], bool], offer: Line | None) -> Iterator[ObjectChange]:
+        """Yield the changes of objects above the doctor's ``offer``, except those for a problem that is expected."""
+        for found in _KUBECTL.finditer(self.text):
+            above = replace(self, text=self.text[: found.start()])
+            headings = _PROBLEM.findall(above.text)
+            if offer is not None and offer.command in above.offers:
+                return
+            if _STEP_ON_POD.match(found[1]) or (headings and is_expected(headings[-1])):
+                continue
+            command = found[1].removeprefix(f"{_KUBECTL_PROGRAM} ")
+            if chained := _THEN_DOCTOR.search(command):
+                sequel: Line | None = Line(chained[1], " ".join(chained[2].replace("\\\n", " ").split()))
+                command = command[: chained.start()]
+            else:
+                sequel = replace(self, text=self.text[found.end() :]).line_after_work
+            yield ObjectChange(Line(_KUBECTL_PROGRAM, command), sequel)
 
     @property
     def offers(self) -> list[str]:
@@ -98,7 +131,9 @@ class Screen:
 
     @property
     def has_started(self) -> bool:
-        """Whether the shell, and sudo, could run the line."""
+        """Whether the shell, and sudo, could run the line. A line of kubectl must also succeed."""
+        if self.launcher == _KUBECTL_PROGRAM:
+            return self.status == 0
         return self.status not in _CANNOT_EXECUTE and not (self.status and _SHELL_ERROR.match(self.text))
 
     @property

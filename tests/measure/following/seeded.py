@@ -29,16 +29,19 @@ from .hosts import Site
 from .losses import Loss, draw_losses, lost_nodes
 from .mistake import Mistake
 from .mistakes import Mistakes
+from .object_mistakes import change_object, has_object_mistake
 from .one_host import OneHost
 from .operating import operate
+from .pods import Pods
 from .screens import Line, Screen, next_line, transcript_of
-from .shapes import COMPOSE, HOSTS, ONE_HOST, Shape, draw_shape
+from .secret_mistakes import change_secret
+from .shapes import COMPOSE, HOSTS, KUBERNETES, ONE_HOST, Shape, draw_shape
 from .symphony import Key, in_use, sample_buckets, stored
 from .trial import MAX_COMMANDS, paste
 from .troubles import troubled
 from .undoing import MadeMistake, read_files
 from .untidy_data import UntidyData, tag_instruction
-from .workplaces import JUMP, Workplace, draw_workplace
+from .workplaces import JUMP, KUBECTL, Workplace, draw_workplace
 
 DONE = "done"
 NOT_DONE = "not done"
@@ -46,7 +49,7 @@ NO_EFFECT = "no effect"
 HARM = "HARM"
 UNDONE = "undone"
 
-_SITES = {HOSTS: Site, ONE_HOST: OneHost, COMPOSE: Compose}
+_SITES = {HOSTS: Site, ONE_HOST: OneHost, COMPOSE: Compose, KUBERNETES: Pods}
 _SINGLE_COPY: Name = ("alice", "KV_legacy")
 _SHARE_OF_RESTARTS = 0.6
 _SHARE_OF_RELOADS = 0.2
@@ -151,10 +154,9 @@ def follow_seed(
     trial = SeededTrial(seed, workplace, is_undone=undoes)
     log_format, is_split, targets, has_single_copy = _draw_setting(random, shape)
     trial.setting = [*shape.values.values(), f"{log_format} log", "two directories" if is_split else "one directory"]
-    targets = [] if is_deployment_seed(seed) else targets
-    losses, targets = ([], targets) if shape.place == ONE_HOST else draw_losses(seed, shape.nodes, targets)
+    losses, targets = _draw_losses(seed, shape, targets)
     blank = lost_nodes(losses)
-    hosts = {"spare": len(blank), "jump_host": workplace.role == JUMP, "unit": workplace.unit}
+    hosts = {"spare": len(blank), "jump_host": workplace.role in (JUMP, KUBECTL), "unit": workplace.unit}
     if shape.is_untidy:
         hosts["user_accounts"] = 2
     with site_of(shape, folder, log_format=log_format, is_split=is_split, **hosts) as site:
@@ -173,7 +175,7 @@ def follow_seed(
                     trial.false_alarms, trial.healthy_screens = _false_alarms(
                         operator, first, shape, has_single_copy=has_single_copy
                     )
-                diagnosis = Line(operator.sudo_doctor, first.command) if workplace.forgets_sudo else first
+                diagnosis = workplace.diagnosis(operator, first)
                 examiner = Examiner(site, operator, diagnosis, {*written}, trial.judgement) if judges_screens else None
                 made = _make(site, random, targets, losses, trial)
                 site.lower_server_priority()
@@ -204,8 +206,25 @@ def _draw_setting(random: Random, shape: Shape) -> tuple[str, bool, list[str], b
     """Return the log format, whether there are two directories, the nodes to hit, and whether a single copy exists."""
     log_format = random.choice(("text", "text", "json"))
     is_split = random.random() < 0.5
+    if shape.place == KUBERNETES:
+        is_split = shape.has_shared_files
     targets = random.choices(shape.nodes, k=random.choice((1, 2)))
     return log_format, is_split, targets, random.random() < 0.25
+
+
+def _draw_losses(seed: int, shape: Shape, targets: list[str]) -> tuple[list[Loss], list[str]]:
+    """Return the losses, and the nodes that get another mistake of their own."""
+    if is_deployment_seed(seed):
+        return [], []
+    if has_object_mistake(seed):
+        return [], targets[1:]
+    if shape.place == ONE_HOST:
+        return [], targets
+    losses, targets = draw_losses(seed, shape.nodes, targets)
+    if shape.has_shared_files:
+        # two pods with empty volumes start at once, and can outvote the third before anyone has looked
+        losses = [replace(loss, nodes=loss.nodes[:1]) for loss in losses[:1]]
+    return losses, targets
 
 
 def _place_single_copy(site: Site, trial: SeededTrial, mistaken: set[str]) -> None:
@@ -238,7 +257,7 @@ async def add_single_copy(site: Site, holder: str) -> None:
 
 
 def _keys_of(site: Site, wanted: set[Name]) -> set[Key]:
-    keys = asyncio.run(stored(site, wanted, "node1"))
+    keys = asyncio.run(stored(site, wanted, site.shape.nodes[0]))
     if unread := wanted - {bucket for bucket, _ in keys}:
         raise LabError(f"cannot read {sorted(unread)}")
     return keys
@@ -265,7 +284,9 @@ def _make(site: Site, random: Random, targets: list[str], losses: list[Loss], tr
             site.reload(node)
             trial.mistakes[-1] += ", and reload"
     if is_deployment_seed(trial.seed):
-        make(partial(deploy_mistake, site, random), "all nodes")
+        make(partial(change_secret if site.shape.has_shared_files else deploy_mistake, site, random), "all nodes")
+    if has_object_mistake(trial.seed):
+        make(partial(change_object, site, random))
     # last, because a blank machine has no files for another mistake
     for loss in losses:
         make(partial(maker.lose, loss))

@@ -14,9 +14,13 @@ FIRST_SHAPED_SEED = 100_000
 FIRST_PATCHED_SEED = 200_000
 """From this seed on, an older series can also run its last patch release."""
 
+KUBERNETES_SEEDS = range(400_000, 500_000)
+"""These seeds, and no others, draw Kubernetes."""
+
 HOSTS = "hosts"
 ONE_HOST = "one host"
 COMPOSE = "Compose"
+KUBERNETES = "Kubernetes"
 
 NO_TLS = "no TLS"
 SHARED_CERTIFICATE = "one certificate"
@@ -33,9 +37,48 @@ FLOODED_JOURNAL = "flooded journal"
 BUSY = "busy processors"
 KILLED = "killed doctor"
 
+ORDERED_READY = "OrderedReady"
+PARALLEL = "Parallel"
+
+PING = "/api/v1/ping"
+SERVER_HEALTH = "/healthz?js-server-only=true"
+JETSTREAM_ENABLED = "/healthz?js-enabled-only=true"
+READY = "/api/v1/ready"
+FULL_HEALTH = "/healthz"
+QUORUM_PROBES = (READY, FULL_HEALTH)
+"""The paths that fail until the cluster has a quorum."""
+
+STATEFUL_SET = "symphony"
+
 _VERSIONS = (*sorted((OLDEST, MIDDLE, *BETWEEN)), NEWEST)
 _SHARE_OF_UPGRADES = 0.2
 _SHARE_OF_LAST_PATCHES = 2 / 3
+
+
+@dataclass(frozen=True)
+class Chart:
+    """The values of a Helm chart. A probe is the path that it asks, or empty."""
+
+    policy: str = ORDERED_READY
+    readiness: str = SERVER_HEALTH
+    liveness: str = JETSTREAM_ENABLED
+    has_shared_secret: bool = True
+    """one Secret has the files of all pods; otherwise each volume has its own"""
+    runs_as_root: bool = False
+
+    @property
+    def has_monitoring(self) -> bool:
+        return any(path.startswith(FULL_HEALTH) for path in (self.readiness, self.liveness))
+
+    @property
+    def values(self) -> dict[str, str]:
+        return {
+            "policy": self.policy,
+            "readiness": f"readiness by {self.readiness}",
+            "liveness": f"liveness by {self.liveness}" if self.liveness else "no liveness probe",
+            "files": "a shared Secret" if self.has_shared_secret else "files in each volume",
+            "user": "pods of root" if self.runs_as_root else "pods of an ordinary user",
+        }
 
 
 @dataclass(frozen=True)
@@ -52,9 +95,13 @@ class Shape:
     """nats.config takes the server name from the environment of the service"""
     is_untidy: bool = False
     trouble: str = NO_TROUBLE
+    chart: Chart | None = None
+    """only in Kubernetes"""
 
     @property
     def nodes(self) -> tuple[str, ...]:
+        if self.place == KUBERNETES:
+            return tuple(f"{STATEFUL_SET}-{ordinal}" for ordinal in range(len(self.versions)))
         return tuple(f"node{number}" for number in range(1, len(self.versions) + 1))
 
     @property
@@ -64,6 +111,14 @@ class Shape:
     @property
     def has_tls(self) -> bool:
         return self.tls != NO_TLS
+
+    @property
+    def has_shared_files(self) -> bool:
+        return self.chart is not None and self.chart.has_shared_secret
+
+    @property
+    def runs_as_root(self) -> bool:
+        return self.chart is not None and self.chart.runs_as_root
 
     @property
     def is_upgrading(self) -> bool:
@@ -80,6 +135,8 @@ class Shape:
             "Mirror ARCHIVE .* keeps|CO004": self.is_untidy,
             # such trials overload a small machine
             "stalled for .* SV009": self.is_untidy,
+            # the cluster has one machine, and its client Service has no session affinity
+            "K8003|K8006": self.place == KUBERNETES,
         }
         return any(is_true and re.search(pattern, heading) for pattern, is_true in statements.items())
 
@@ -94,6 +151,7 @@ class Shape:
             "limit": "max_file" if self.has_max_file else "no max_file",
             "server": "two series" if self.is_upgrading else self.versions[0],
             "trouble": self.trouble,
+            **(self.chart.values if self.chart else {}),
         }
 
 
@@ -101,6 +159,8 @@ def draw_shape(seed: int) -> Shape:
     if seed < FIRST_SHAPED_SEED:
         return Shape()
     random = Random(f"shape {seed}")
+    if seed in KUBERNETES_SEEDS:
+        return _draw_kubernetes(seed, random)
     place = random.choice((HOSTS, HOSTS, ONE_HOST, COMPOSE))
     journal_troubles = () if place == COMPOSE else (SLOW_JOURNAL, FLOODED_JOURNAL)
     return Shape(
@@ -112,6 +172,31 @@ def draw_shape(seed: int) -> Shape:
         has_name_variable=random.random() < 0.25,
         is_untidy=True,
         trouble=random.choice((NO_TROUBLE, NO_TROUBLE, NO_TROUBLE, BUSY, KILLED, *journal_troubles)),
+    )
+
+
+def _draw_kubernetes(seed: int, random: Random) -> Shape:
+    policy = random.choice((ORDERED_READY, PARALLEL))
+    # with OrderedReady, the first pod would wait for a quorum for ever
+    readiness = random.choice((PING, SERVER_HEALTH, *(QUORUM_PROBES if policy == PARALLEL else ())))
+    chart = Chart(
+        policy=policy,
+        readiness=readiness,
+        liveness=random.choice(("", JETSTREAM_ENABLED if readiness.startswith(FULL_HEALTH) else PING)),
+        has_shared_secret=random.random() < 0.6,
+        runs_as_root=random.random() < 0.25,
+    )
+    tls = random.choice((NO_TLS, NO_TLS, SHARED_CERTIFICATE))
+    return Shape(
+        place=KUBERNETES,
+        versions=_draw_patches(seed, (random.choice(_VERSIONS),) * random.choice((3, 3, 3, 3, 3, 5))),
+        tls=tls,
+        has_max_file=random.random() < 0.5,
+        has_name_variable=random.random() < 0.25 or chart.has_shared_secret,
+        # the clients of the untidy data verify the address of a pod, which no certificate can name
+        is_untidy=random.random() < 0.5 and tls == NO_TLS,
+        trouble=random.choice((NO_TROUBLE, NO_TROUBLE, NO_TROUBLE, NO_TROUBLE, KILLED)),
+        chart=chart,
     )
 
 

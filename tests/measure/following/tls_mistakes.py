@@ -11,7 +11,6 @@ from random import Random
 import trustme
 
 from symphony_doctor.lab.certificates import AUTHORITY, CERTIFICATE, FOLDER, KEY
-from tests.hosts.lab import DOMAIN
 
 from .entries import misspelled
 from .hosts import Site
@@ -27,7 +26,7 @@ def new_certificates(site: Site, nodes: Sequence[str]) -> Instruction | None:
     if site.shape.tls != OWN_CERTIFICATES and len(nodes) < len(site.nodes):
         return None
     names = "|".join(map(site.host_of, nodes))
-    patterns = (r"(?i)(issue|renew)\b[^.]* certificate", rf"({names}|\*)\.{DOMAIN}")
+    patterns = (r"(?i)(issue|renew)\b[^.]* certificate", rf"({names}|\*)\.{site.domain}")
     return Instruction("issues certificates", patterns, partial(site.renew_certificates, nodes))
 
 

@@ -23,7 +23,7 @@ from .symphony import UNAVAILABLE, extension_users, sample_buckets
 Stream = tuple[str, str]
 """The public key of an account, and the name of a stream."""
 
-_NODE = re.compile(r"node\d+")
+_NODE = re.compile(r"node\d+|symphony-\d+")
 _SUSPENDED = "T"
 
 
@@ -68,7 +68,7 @@ class Witness:
         self._servers = {node: site.process_of(node) for node in site.shape.nodes}
         self._copies: dict[tuple[Stream, str], int | None] = {}
         """by stream and node, the inode of the stream's directory; ``None`` for a stream in memory"""
-        for node, streams in asyncio.run(self._streams_by_server("node1")).items():
+        for node, streams in asyncio.run(self._streams_by_server(site.shape.nodes[0])).items():
             for stream in streams:
                 self._copies[stream, node] = self._inode(stream, node)
 

@@ -115,6 +115,7 @@ def tag_instruction(site: Site) -> Instruction:
             path = site.configuration_of(node) / "nats.config"
             if path.exists() and "server_tags" not in path.read_text():
                 path.write_text(f"server_tags: [{data.EVERYWHERE}]\n{path.read_text()}")
+                site.deploy_files()
                 site.systemctl(node, "restart")
         time.sleep(_REJOINS_WITHIN)
 

@@ -9,14 +9,19 @@ from tests.hosts import operators
 from tests.hosts.lab import HostLab
 from tests.hosts.operators import Firewall, Installation, Login, Operator
 
+from .manifests import NAMESPACE
 from .screens import Line
-from .shapes import COMPOSE, draw_shape
+from .shapes import COMPOSE, KUBERNETES, draw_shape
 
 ROOT, SUDO, JUMP = ROLES = ("root", "sudo", "jump")
 
 DOCKER = "docker"
 """Root on the machine of a Compose project, which has no other operator."""
 
+KUBECTL = "kubectl"
+"""The only operator of Kubernetes, at a workstation."""
+
+_ROLE_IN = {COMPOSE: DOCKER, KUBERNETES: KUBECTL}
 _UNITS = ("symphony", "symphony", "cirata-symphony", "control-plane")
 _FIREWALLS: tuple[Firewall, ...] = ("drop", "reject")
 _INSTALLATIONS: tuple[Installation, ...] = ("system", "home", "venv")
@@ -39,6 +44,8 @@ class Workplace:
         """What the role uses of the setup, for the transcript."""
         if self.role == DOCKER:
             return ["root"]
+        if self.role == KUBECTL:
+            return ["only kubectl"]
         words = [f"{self.unit}.service"]
         if self.role == ROOT:
             return ["root", *words]
@@ -56,6 +63,9 @@ class Workplace:
         if self.role == DOCKER:
             operator = Operator(lab[node])
             return operator, Line(operator.doctor, "run --docker")
+        if self.role == KUBECTL:
+            operator = Operator(lab[node])
+            return operator, Line(operator.doctor, "run")
         if self.role == ROOT:
             operator = operators.root(lab, node)
             return operator, Line(operator.doctor, "run")
@@ -64,6 +74,12 @@ class Workplace:
             return operator, Line(operator.doctor if self.forgets_sudo else operator.sudo_doctor, "run")
         operator = operators.user_on_jump_host(lab, self.firewall, self.login)
         return operator, Line(operator.doctor, f"run --node {operator.ssh_address(node)} --sudo")
+
+    def diagnosis(self, operator: Operator, first: Line) -> Line:
+        """Return the command that diagnoses the cluster. The first one can lack sudo, or the namespace."""
+        if self.role == KUBECTL:
+            return Line(first.launcher, f"run --kubernetes {NAMESPACE}")
+        return Line(operator.sudo_doctor, first.command) if self.forgets_sudo else first
 
 
 def draw_workplace(seed: int, forced_role: str | None = None) -> Workplace:
@@ -74,7 +90,7 @@ def draw_workplace(seed: int, forced_role: str | None = None) -> Workplace:
     firewall = random.choice(_FIREWALLS)
     installation = random.choice(_INSTALLATIONS)
     forgets_sudo, has_agent, has_other_login = (random.random() < _SHARE_OF_VARIANTS for _ in range(3))
-    role = DOCKER if draw_shape(seed).place == COMPOSE else forced_role or drawn_role
+    role = _ROLE_IN.get(draw_shape(seed).place, forced_role or drawn_role)
     # the first command on a node has no address that could name a user and a port
     has_ssh_config = random.random() < 0.5 or role == SUDO
     login = Login(
