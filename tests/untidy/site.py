@@ -8,6 +8,7 @@ import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 from nats.aio.client import Client
@@ -28,7 +29,6 @@ _ACKNOWLEDGED = 4
 _PENDING = 2
 _WITHIN = 90.0
 _MOVED_WITHIN = 120.0
-_FIRST_NODE = "node1"
 _PLACEMENTS = 100
 
 AS_JOINED = data.UNFIT | {("alice", "TAGGED")}
@@ -143,10 +143,10 @@ async def fill(site: Site, single: frozenset[Name] | None, replicas: int = 3) ->
                 config["num_replicas"] = replicas
             await buckets.request(connections[stream.account], f"STREAM.CREATE.{stream.name}", config, within=_WITHIN)
         if single is not None:
-            await place(site, _FIRST_NODE, *single)
+            await place(site, lab.nodes[0].name, *single)
         await for_each(_create_consumers)
         if single is not None:
-            await for_each(_gather_single_consumers)
+            await for_each(partial(_gather_single_consumers, lab.nodes[0].name))
         await for_each(_publish)
         await for_each(_await_origins)
         await buckets.request(connections["alice"], "STREAM.PURGE.RECENT", {"keep": 5}, within=_WITHIN, attempt=10)
@@ -173,19 +173,19 @@ async def _create_consumer(client: Client, stream: Stream, name: str) -> None:
     await buckets.request(client, f"CONSUMER.DURABLE.CREATE.{stream.name}.{name}", body, within=_WITHIN)
 
 
-async def _gather_single_consumers(client: Client, stream: Stream, _: StreamRecord) -> None:
-    """Create each consumer with one replica again, until the servers happen to put it on the first node."""
+async def _gather_single_consumers(node: str, client: Client, stream: Stream, _: StreamRecord) -> None:
+    """Create each consumer with one replica again, until the servers happen to put it on a node."""
     for name, settings in stream.consumers.items():
         if settings.get("num_replicas") != 1:
             continue
         for _attempt in range(_PLACEMENTS):
             state = await buckets.request(client, f"CONSUMER.INFO.{stream.name}.{name}", within=_WITHIN)
-            if state["cluster"]["leader"] == _FIRST_NODE:
+            if state["cluster"]["leader"] == node:
                 break
             await buckets.request(client, f"CONSUMER.DELETE.{stream.name}.{name}", attempt=_WITHIN)
             await _create_consumer(client, stream, name)
         else:
-            raise LabError(f"the servers do not put the consumer {name} of {stream.name} on {_FIRST_NODE}")
+            raise LabError(f"the servers do not put the consumer {name} of {stream.name} on {node}")
 
 
 async def _publish(client: Client, stream: Stream, record: StreamRecord) -> None:
