@@ -152,8 +152,8 @@ class Mistakes:
         """Stop, kill or freeze one node, or several."""
         commands = {"stop": "stop", "kill": "kill --signal=KILL", "freeze": "kill --signal=STOP"}
         if self._site.shape.place == KUBERNETES:
-            # no command stops one pod
-            del commands["stop"]
+            # no command stops one pod, and the kubelet starts a killed container again at once
+            del commands["stop"], commands["kill"]
         operation = self._random.choice(list(commands))
         others = [name for name in self._site.machines if name != node]
         nodes = tuple(sorted((node, *self._random.sample(others, self._random.choice((0, 0, 1, 2))))))
