@@ -69,7 +69,7 @@ from symphony_doctor.model.oidc import plain_issuer
 from symphony_doctor.model.restore_points import SECOND_COPIES, UNFINISHED_COPY
 from symphony_doctor.model.server import ClientLoad
 from symphony_doctor.model.shared_host import are_units_of_one_host, last_ports, store_sharers
-from symphony_doctor.model.stateful_sets import pod_name_of, stateful_set_of
+from symphony_doctor.model.stateful_sets import namespace_of, pod_awaited_before, pod_name_of, stateful_set_of
 from symphony_doctor.model.steps import ChangeOwner, MoveTorn, Resume, ScaleStream
 from symphony_doctor.model.subjects import covers, overlap, own_subjects, selects_all, stored_subjects, texts
 from symphony_doctor.model.units import unit_of, unit_start
@@ -111,6 +111,7 @@ from symphony_doctor.safety.node_store import (
 )
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy, lost_with
 from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT
+from symphony_doctor.safety.scaled_down import DroppedPod, dropped_pods, replicas_with, scale_words
 from symphony_doctor.safety.scaling import is_single_by_rule
 from symphony_doctor.safety.second_copies import second_copies
 from symphony_doctor.safety.store_damage import StoreDamage, StoreDamages
@@ -222,6 +223,7 @@ __all__ = [
     "ClientLoad",
     "CopySamples",
     "DataIdentity",
+    "DroppedPod",
     "DroppedSetting",
     "EntryKind",
     "Holdings",
@@ -256,6 +258,7 @@ __all__ = [
     "covers",
     "denied_data",
     "doctor_command",
+    "dropped_pods",
     "dropped_settings",
     "edit_stream",
     "effective",
@@ -299,6 +302,7 @@ __all__ = [
     "missed_streams",
     "misspelt_symphony_keys",
     "name_of",
+    "namespace_of",
     "nats_models",
     "node_finding",
     "node_of",
@@ -309,12 +313,14 @@ __all__ = [
     "owner_repair",
     "owners_after_stop",
     "plain_issuer",
+    "pod_awaited_before",
     "pod_name_of",
     "read_at",
     "rebuild",
     "refused_system_account",
     "remove_byte_order_mark",
     "remove_file",
+    "replicas_with",
     "reported_at",
     "reported_streams",
     "require",
@@ -325,6 +331,7 @@ __all__ = [
     "route_tls_key",
     "routes_between",
     "runs_without_server",
+    "scale_words",
     "second_copies",
     "selects_all",
     "server_versions",

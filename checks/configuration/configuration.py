@@ -474,12 +474,14 @@ def _difference(node: Node, setting: effective.EffectiveSetting) -> EvidenceEntr
 
 
 def _with_differences(finding: Finding, pending: list[effective.EffectiveSetting]) -> Finding:
-    """Name the values that the server still has from the former file, and claim the limits that the file raises."""
+    """Name the values that the server still has from the former file, and claim what follows from them."""
     if not pending:
         return finding
     values = listing((f"{setting.key} {' instead of '.join(setting.shown)}" for setting in pending), most=3)
-    raised = tuple(setting.key for setting in pending if setting.is_raised_in_file)
-    return replace(finding, detail=f"{finding.detail} The server still runs with {values}.", explains=raised)
+    symptoms = [setting.key for setting in pending if setting.is_raised_in_file]
+    if any(setting.key == effective.ROUTES for setting in pending):
+        symptoms += ("RT006", "LG004")
+    return replace(finding, detail=f"{finding.detail} The server still runs with {values}.", explains=tuple(symptoms))
 
 
 def _refused_reload(node: Node) -> LogEvent | None:

@@ -19,7 +19,6 @@ from symphony_doctor.api import (
     Remedy,
     RequestEffect,
     Risk,
-    Run,
     Seen,
     Severity,
     Start,
@@ -36,12 +35,14 @@ from symphony_doctor.internal_api import (
     node_of,
     one_sample,
     require,
+    stateful_set_of,
 )
 
 from ..common.causes import anywhere, on_same_node
 from ..common.failure_causes import fatal_line
 from ..common.wording import listing, verb
-from ..remedies.commands import container_name, describe_container, report
+from ..remedies.charts import change_probes
+from ..remedies.commands import container_name, describe_container, report, restart
 
 
 def _kind(pod: Pod) -> str:
@@ -164,8 +165,8 @@ def pod_volume_not_persistent(cluster: Cluster) -> Iterator[Finding | Gap]:
         pod = pods[node].value
         path = store.value.real_path or store.value.path
         mount = pod.mount(path)
-        if mount is not None and mount.is_persistent:
-            continue
+        if mount is not None and (mount.is_persistent or mount.deleted_claim):
+            continue  # K8016 reports a deleted claim
         found = f"volume {mount.name} ({mount.kind})" if mount is not None else "the file system of the container"
         yield node_finding(
             title=f"The JetStream store of {node} is not on a persistent volume",
@@ -310,14 +311,18 @@ def liveness_needs_quorum(cluster: Cluster) -> Iterator[Finding | Gap]:
         probe = seen.value.liveness
         if probe is None or not probe.needs_quorum:
             continue
+        if (stateful_set := stateful_set_of(cluster)) is None:
+            title = "Let the liveness probe ask /api/v1/ping on the UI port in the values of the Helm chart"
+            remedy = Remedy(title, (describe_container(seen.value),))
+        elif stateful_set.liveness is not None and stateful_set.liveness.needs_quorum:
+            remedy = change_probes(cluster, stateful_set, (stateful_set.liveness,))
+        else:
+            remedy = restart((node,), "a new pod gets the present probe of its StatefulSet")
         yield node_finding(
             title=f"The liveness probe of pod {seen.value.name} fails without a quorum",
             detail=f"Kubernetes will kill the node after {probe.seconds} s without a quorum, so it may never return.",
             evidence=EvidenceEntry(node, seen.where, "/api/v1/ping", probe.path),
-            remedies=Remedy(
-                "Let the liveness probe ask /api/v1/ping on the UI port in the values of the Helm chart",
-                (describe_container(seen.value),),
-            ),
+            remedies=remedy,
         )
 
 
@@ -418,67 +423,6 @@ def pod_name_not_stable(cluster: Cluster) -> Iterator[Finding | Gap]:
             (Inspect(("kubectl", "-n", namespace, "get", "deployments,statefulsets,persistentvolumeclaims")),),
         ),
     )
-
-
-@one_sample("only an operator changes a setting")
-@check("K8008", name="start-needs-quorum", severity=Severity.ERROR, needs=(Kind.POD,))
-def start_needs_quorum(cluster: Cluster) -> Iterator[Finding | Gap]:
-    """Pods become ready only with a quorum, but cannot form one before they are ready.
-
-    What it means: once a majority of the pods is down, the cluster does not start again (nats-io/k8s, issues 441 and
-    594). While the cluster has a quorum, this is a warning.
-
-    How it is seen: the readiness or startup probe needs a quorum. In addition, the StatefulSet has podManagementPolicy
-    OrderedReady, or the routes use a headless Service without publishNotReadyAddresses.
-
-    What else it could be: a version of Symphony whose endpoint responds without a quorum.
-
-    By hand: set publishNotReadyAddresses in the Service. The podManagementPolicy of a StatefulSet cannot be changed, so
-    let the probes use /api/v1/ping instead.
-
-    Verify: `kubectl get pods` lists all pods as ready.
-    """
-    pods = yield from require(cluster, lambda node: node.pod)
-    routes, route_gaps = known(cluster, lambda node: node.configured_routes)
-    labels = {
-        label for seen in routes.values() for each in seen.value for label in each.address.split(":")[0].split(".")
-    }
-    causes: dict[tuple[str, Remedy], dict[str, EvidenceEntry]] = {}
-    for node, seen in pods.items():
-        pod = seen.value
-        if pod.ready_probe is None:
-            continue
-        yield from (Gap(node, each) for each in (pod.starts_in_order, pod.services) if isinstance(each, Missing))
-        yield from (gap for gap in route_gaps if gap.node == node)
-        entry = EvidenceEntry(node, seen.where, "a probe that passes without a quorum", pod.ready_probe.path)
-        for cause in _deadlocks(pod, labels) if labels else ():
-            causes.setdefault(cause, {})[node] = entry
-    has_quorum = sum(node.is_down for node in cluster.nodes) <= cluster.size - cluster.majority
-    for (title, remedy), entries in causes.items():
-        yield node_finding(
-            title=title,
-            detail="A pod is ready only with a quorum. Once most pods are down, the cluster cannot start again.",
-            subject=Subject("cluster", " ".join(title.split()[:2])),
-            evidence=entries.values(),
-            remedies=remedy,
-            severity=Severity.WARNING if has_quorum else Severity.ERROR,
-        )
-
-
-def _deadlocks(pod: Pod, route_labels: set[str]) -> Iterator[tuple[str, Remedy]]:
-    """Yield the title and the remedy for each object that waits until a pod is ready."""
-    kubectl = ("kubectl", "-n", pod.namespace)
-    if isinstance(pod.starts_in_order, Seen) and pod.starts_in_order.value:
-        show = Inspect((*kubectl, "describe", "statefulset", *container_name(pod.workload.partition(" ")[2])))
-        change = "Let the readiness and startup probes use /api/v1/ping in the values of the Helm chart"
-        yield f"{pod.workload} starts each pod only after the previous one is ready", Remedy(change, (show,))
-    if pod.hidden_by and pod.hidden_by in route_labels:
-        patch = ("patch", "service", "-p", '{"spec":{"publishNotReadyAddresses":true}}', *container_name(pod.hidden_by))
-        change = "Set publishNotReadyAddresses in the Service, and in the Helm chart"
-        yield (
-            f"Service {pod.hidden_by} hides pods from routes until they are ready",
-            Remedy(change, (Run((*kubectl, *patch)),)),
-        )
 
 
 @one_sample("only an operator changes a setting")

@@ -270,7 +270,7 @@ def log_route_errors(
         cause, stating = handshake_cause(found) or (None, found)
         peers = sorted({each.event.peer for each in stating if each.event.peer})
         dialled = (each for each in found if reason == UNREACHABLE and each.event.peer)
-        dials = dict(dial_failure(each.node, each.event.peer, each.event.error) for each in dialled)
+        dials = dict(dial_failure(cluster, each.node, each.event.peer, each.event.error) for each in dialled)
         exact_errors = filter(None, (exact_error(each.event.text) for each in found))
         known = None if cause or dials else next(exact_errors, None)
         remote = "The log does not name the remote peer."

@@ -15,6 +15,7 @@ from symphony_doctor.api import (
     Iterator,
     Kind,
     Missing,
+    Node,
     Prediction,
     Reason,
     Remedy,
@@ -33,6 +34,7 @@ from symphony_doctor.internal_api import items_of, node_finding, node_of, requir
 
 from ..common.causes import AT_RISK, anywhere, on_same_node
 from ..common.failure_causes import fatal_line, outdated_fatal_line
+from ..common.pods import has_no_pod
 from ..common.route_targets import host_of
 from ..common.streams import PAIR
 from ..common.wording import listing, verb
@@ -191,6 +193,11 @@ def node_down(cluster: Cluster) -> Iterator[Finding | Gap]:
         )
 
 
+def _is_unread(node: Node) -> bool:
+    """Tell whether the files of a node were not read, and its pod is not known to be absent."""
+    return node.directory is None and not has_no_pod(node)
+
+
 def _down(values: dict[str, Seen[Running]]) -> tuple[str, ...]:
     return tuple(sorted(node for node, seen in values.items() if not seen.value.up))
 
@@ -268,12 +275,12 @@ def _finding(
         else:
             remedies += (way_out,)
     # nodes that were neither read nor found may be up
-    unread = {(name,) for name in down if node_of(cluster, name).directory is None}
+    unread = {(name,) for name in down if _is_unread(node_of(cluster, name))}
     routes = ((node.name, to) for node in cluster.nodes for to in items_of(node.configured_routes))
     lost = [(name, to) for name, to in routes if isinstance(to.probe, Missing) and to.probe.reason is Reason.UNRESOLVED]
     if lost and len(unread & {to.targets for _, to in lost}) == cluster.size - 1:
         title = f"Quorum is lost: the host names of {listing(down)} do not resolve"
-        remedies = (dial_failure(lost[0][0], host_of(lost[0][1].address))[1], *bring_up(cluster, down))
+        remedies = (dial_failure(cluster, lost[0][0], host_of(lost[0][1].address))[1], *bring_up(cluster, down))
     finding = node_finding(
         title=title,
         detail=" ".join((detail, *words)),

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping, Sequence
 
 from msgspec.structs import replace
-from symphony_doctor.api import Cluster, Operation, Remedy, Risk, Run
+from symphony_doctor.api import Cluster, Inspect, Operation, Probe, Remedy, Risk, Run
 from symphony_doctor.internal_api import SAME_IN_CHART, OnlyCopy, StatefulSet, doctor_command, lost_with
 
 from ..common.wording import listing
+
+PING = "/api/v1/ping"
 
 
 def change_object(title: str, namespace: str, *words: str, risk: Risk = Risk.SAFE) -> Remedy:
@@ -35,15 +37,35 @@ def change_container(cluster: Cluster, stateful_set: StatefulSet, title: str, fi
     return change_template(cluster, stateful_set, title, *words)
 
 
-def change_template(cluster: Cluster, stateful_set: StatefulSet, title: str, *words: str) -> Remedy:
-    """Return the remedy that gives a StatefulSet a new template, with the cost of the rollout that follows."""
+def change_template(
+    cluster: Cluster, stateful_set: StatefulSet, title: str, *words: str, nodes: Collection[str] | None = None
+) -> Remedy:
+    """Return the remedy that gives a StatefulSet another template, with the cost of the rollout that follows.
+
+    ``nodes`` are those whose pods lack that template; by default all do.
+    """
     remedy = change_object(title, stateful_set.namespace, *words)
-    running = [node.name for node in cluster.nodes if node.is_up]
+    running = [node.name for node in cluster.nodes if node.is_up and (nodes is None or node.name in nodes)]
     if not running or not stateful_set.replaces_pods:
         return remedy
     # Kubernetes does not ask the gate, and waits only for the readiness probe
-    costs = ["Kubernetes replaces the running pods, one at a time"]
+    costs = [f"This restarts {listing(running)}"]
     risks = lost_with(cluster, Operation.RESTART, running)
     if lost := [risk.words for risk in risks if isinstance(risk, OnlyCopy)]:
         costs.append(f"This can lose {listing(lost)}")
     return replace(remedy, risk=Risk.DESTRUCTIVE if lost else Risk.DISRUPTIVE, costs=tuple(costs))
+
+
+def change_probes(cluster: Cluster, stateful_set: StatefulSet, probes: Sequence[Probe]) -> Remedy:
+    """Return the remedy that lets some probes of a StatefulSet pass without a quorum. They keep their ports."""
+    paths = {probe.field: _path_without_quorum(probe) for probe in probes}
+    if "" in paths:
+        describe = ("kubectl", "-n", stateful_set.namespace, "describe", f"statefulset/{stateful_set.name}")
+        return Remedy(f"Let the probe ask {PING} on the UI port, in the values of the Helm chart", (Inspect(describe),))
+    title = "Set " + listing(f"{field}.httpGet.path to {path}" for field, path in paths.items())
+    fields = {field: {"httpGet": {"path": path}} for field, path in paths.items()}
+    return change_container(cluster, stateful_set, title, fields)
+
+
+def _path_without_quorum(probe: Probe) -> str:
+    return "/healthz?js-enabled-only=true" if probe.path.startswith("/healthz") else PING

@@ -185,7 +185,7 @@ def edit(
     order = ", one node at a time" if len(names) > 1 else ""
     edit_title = f"Edit {file} on {listing(names, len(names))}: {change}"
     title = f"{edit_title}, and restart Symphony there{order}"
-    remedy = Remedy(title, tuple(steps), Risk.DISRUPTIVE, without_restart=edit_title)
+    remedy = Remedy(title, tuple(steps), Risk.DISRUPTIVE, without_restart=edit_title, edit=change)
     return with_action(remedy, is_choice=is_choice)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 from symphony_doctor.api import AnyStep, Cluster, Inspect, Iterator, Node, Remedy
-from symphony_doctor.internal_api import items_of, node_of
+from symphony_doctor.internal_api import items_of, namespace_of, node_of
 
 from ..common.route_targets import address_of, host_of
 from .commands import is_host, probe_address
@@ -15,9 +15,15 @@ _ADVICE = {
     "connection refused": "Check that a server listens on {peer}, and that no firewall rejects {node}",
     "i/o timeout": "Open {peer} for {node} in firewalls and security groups",
 }
+_ADVICE_FOR_PODS = {
+    "a name does not resolve": "Check that the pod and the headless Service in {peer} exist, or correct cluster.routes",
+    "the DNS server fails": "Check the DNS service of Kubernetes, and that no NetworkPolicy keeps {node} from it",
+    "connection refused": "Check that a server listens on {peer}",
+    "i/o timeout": "Check that no NetworkPolicy blocks {peer} for {node}",
+}
 
 
-def dial_failure(node: str, peer: str, cause: str = "no such host") -> tuple[str, Remedy]:
+def dial_failure(cluster: Cluster, node: str, peer: str, cause: str = "no such host") -> tuple[str, Remedy]:
     """Return the reason why ``node`` cannot connect to the route address ``peer``, and the remedy.
 
     ``cause`` is the error of the connection, and is returned as the reason. But a ``peer`` without a port means that
@@ -30,7 +36,10 @@ def dial_failure(node: str, peer: str, cause: str = "no such host") -> tuple[str
         cause = "a name does not resolve" if cause == "no such host" else "the DNS server fails"
         host_arguments = (peer,) if is_host(peer) else ("--", peer)
         probe = Inspect(("getent", "hosts", *host_arguments), is_inside=True)
-    advice = _ADVICE.get(cause, "Check the routing and the firewalls from {node} to {peer}")
+    if namespace_of(cluster, node):
+        advice = _ADVICE_FOR_PODS.get(cause, "Check the network of the pods from {node} to {peer}")
+    else:
+        advice = _ADVICE.get(cause, "Check the routing and the firewalls from {node} to {peer}")
     return cause, Remedy(advice.format(node=node, peer=peer), (replace(probe, node=node),))
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from symphony_doctor.api import Cluster, ConfiguredRoute, Missing, Node, Reason, Remedy, Seen, SettingChange
-from symphony_doctor.internal_api import items_of, node_of
+from symphony_doctor.internal_api import items_of, node_of, pod_name_of, stateful_set_of
 
 from ..common.route_targets import host_of, route_port, wrong_routes
 from ..common.settings import setting_of
@@ -26,7 +26,7 @@ def correct_route(cluster: Cluster, route: ConfiguredRoute, nodes: tuple[str, ..
     if len(candidates) != 1:
         return None
     target = candidates[0]
-    for address in _working_addresses(cluster, target):
+    for address in _working_addresses(cluster, target) or _pod_address(cluster, target):
         if address != route.address:
             return _replace_route(nodes, route.address, address)
     if not candidates_on_host:
@@ -105,6 +105,16 @@ def _working_addresses(cluster: Cluster, target: Node) -> list[str]:
             if responds and route.targets == (target.name,):
                 addresses.append(route.address)
     return addresses
+
+
+def _pod_address(cluster: Cluster, target: Node) -> list[str]:
+    """Return the route address that a StatefulSet gives a node, if it has one."""
+    stateful_set = stateful_set_of(cluster)
+    pod = pod_name_of(cluster, target)
+    port = _port(target)
+    if stateful_set is None or not stateful_set.service_name or not pod or port is None:
+        return []
+    return [f"{pod}.{stateful_set.service_name}.{stateful_set.namespace}.svc:{port}"]
 
 
 def _known_hosts(cluster: Cluster, node: Node) -> set[str]:

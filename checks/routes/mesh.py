@@ -89,7 +89,7 @@ def _missing(cluster: Cluster, node: Node, others: list[Node]) -> Finding:
     both = f"{node.name} and {'the other nodes' if is_alone else other.name}"
     ways = [*((node, each) for each in others), *((each, node) for each in others)]
     lines = [(way[0].name, line) for way in ways if (line := _failed_dial(cluster, *way))]
-    causes = dict(dial_failure(name, line.peer, line.error) for name, line in reversed(lines))
+    causes = dict(dial_failure(cluster, name, line.peer, line.error) for name, line in reversed(lines))
     probes = tuple(step for source, target in ways[: len(others) + 1] for step in port_probes(cluster, target, source))
     remedies = list(causes.values()) or [Remedy(f"Check that {both} can connect to each other's route port", probes)]
     # If the other end has lost all its peers, the quorum needs this node.

@@ -30,7 +30,7 @@ from symphony_doctor.api import (
     known,
     on_each,
 )
-from symphony_doctor.internal_api import is_absent, items_of, node_finding, node_of, one_sample, require
+from symphony_doctor.internal_api import is_absent, items_of, namespace_of, node_finding, node_of, one_sample, require
 
 from ..common.causes import DOWN, anywhere, on_same_node
 from ..common.route_pools import lacks_connections, route_ends
@@ -375,6 +375,7 @@ def _listens_locally(cluster: Cluster, node: Node) -> Finding | None:
     if not others or (is_name and any(is_dialled(other, node) for other in cluster.nodes if other is not node)):
         return None
     connects = is_connected(cluster, node)
+    is_on_host = is_name and not namespace_of(cluster, node.name)
     has_host = isinstance(config, Seen) and any(each.key == "cluster.host" for each in config.value.settings)
     key, value = ("cluster.host", "0.0.0.0") if has_host else ("cluster.listen", f"0.0.0.0:{port}")  # noqa: S104 - an advice
     return node_finding(
@@ -386,7 +387,7 @@ def _listens_locally(cluster: Cluster, node: Node) -> Finding | None:
             if connects
             else "The cluster will not form if other nodes listen in the same way."
         )
-        + (f" The /etc/hosts of {node.name} probably gives {host} a loopback address." if is_name else ""),
+        + (f" The /etc/hosts of {node.name} probably gives {host} a loopback address." if is_on_host else ""),
         evidence=EvidenceEntry(node.name, where, "an address that the other nodes can reach", f"{host}:{port}"),
         remedies=set_key((node.name,), key, value),
         severity=Severity.WARNING if connects else None,
@@ -401,7 +402,8 @@ def _probe_or_correct(cluster: Cluster, route: ConfiguredRoute, nodes: tuple[str
     if correction := correct_route(cluster, route, nodes):
         return correction, inspection
     first = read_first(cluster, Kind.NATS_CONFIG, "the right address")
-    return *first, replace(inspection, title=f"{inspection.title}, or a firewall blocks it")
+    blocker = "a NetworkPolicy" if namespace_of(cluster, nodes[0]) else "a firewall"
+    return *first, replace(inspection, title=f"{inspection.title}, or {blocker} blocks it")
 
 
 def _is_overloaded(cluster: Cluster, route: ConfiguredRoute, probe: Missing) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping
 
 from msgspec import Struct
@@ -26,7 +27,7 @@ from symphony_doctor.api import (
     on_each,
     plural,
 )
-from symphony_doctor.internal_api import by_key, gaps_of, node_finding, read_at, require, retention
+from symphony_doctor.internal_api import by_key, gaps_of, items_of, node_finding, read_at, require, retention
 
 from ..common.causes import DISCONNECTED
 from ..common.origins import Link, Links, is_replaced
@@ -68,8 +69,9 @@ def mirror_unhealthy(
     in the Symphony account.
 
     How it is seen: the stream's leader reports (JSZ) an error, a lag above most_lag messages, or no contact with the
-    origin for most_silent_seconds. If there was never any contact, the stream, its leader and its server must be older
-    than young_seconds. Messages that are older than the origin show that the origin was deleted and created again.
+    origin for most_silent_seconds. If there was never any contact, the stream, its leader, its server and the routes
+    must be older than young_seconds. Messages that are older than the origin show that the origin was deleted and
+    created again.
 
     What else it could be: a new mirror, or a recent restart of its server or origin. A mirror needs up to 40 s to
     reconnect. With --samples 2, a mirror that is catching up is info.
@@ -87,6 +89,7 @@ def mirror_unhealthy(
     existing = _existing(cluster)
     links = Links(cluster)
     newest = dict(sorted((name, each.created_at) for name, each in links.namesakes()))
+    has_new_route = _age_of_newest_route(cluster) < young_seconds
     for stream in cluster.streams:
         state = stream.state
         # the leader alone follows the origin: of what the others say nothing is true
@@ -95,7 +98,7 @@ def mirror_unhealthy(
         node = nodes[state.leader].name
         # each new leader begins anew to look for the origin
         since = max(state.created_at, state.led_since, servers[node].value.started_at if node in servers else 0.0)
-        young = read_at(cluster, nodes[state.leader].jetstream) - since < young_seconds
+        young = read_at(cluster, nodes[state.leader].jetstream) - since < young_seconds or has_new_route
         then = states.get((stream.account, stream.name))
         faults: dict[str, _Fault] = {}
         for upstream in state.upstreams:
@@ -111,6 +114,12 @@ def mirror_unhealthy(
             is_gone = not any(fault.is_lag for fault in faults.values()) and _is_gone(stream, faults, existing)
             link = next((each for each in links.of(stream) if each.origin.name == next(iter(faults))), None)
             yield _finding(cluster, stream, node, faults, link, is_gone=is_gone)
+
+
+def _age_of_newest_route(cluster: Cluster) -> float:
+    """Return the seconds since two servers last connected. An origin can have been out of reach until then."""
+    routes = [route for node in cluster.nodes for route in items_of(node.routes) if route.details]
+    return min((max(connection.age for connection in route.details) for route in routes), default=math.inf)
 
 
 def _replaced_origin(links: Links, stream: Stream, mirror: StreamState) -> Stream | None:

@@ -31,7 +31,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.assemble.addresses import RouteMap, lacks_route_port, split
 from symphony_doctor.assemble.foreign import stored_peers
-from symphony_doctor.assemble.node_draft import NodeDraft, drafts_from_files, empty_draft
+from symphony_doctor.assemble.node_draft import NodeDraft, drafts_from_files, empty_draft, with_absent_pods
 from symphony_doctor.assemble.scope import Scope
 from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.model.certificate import Port
@@ -42,6 +42,7 @@ from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.lookup import by_key, items_of, meta_view, runs_on_its_host
 from symphony_doctor.model.names import format_address, is_address
 from symphony_doctor.model.raft import name_of_peer, peer_id
+from symphony_doctor.model.stateful_sets import shared_stateful_set
 from symphony_doctor.sources.observation import SYSTEM_ANSWERS, NodeFiles, ServerAnswers, UiAnswers
 
 
@@ -177,7 +178,7 @@ def with_expected(
         silent = [address for address in silent if even and not _is_former(address, members, routes)]
     addresses = silent[len(unplaced) :]
     # as many unaccounted peers as addresses: they are these, though it is not known which is which
-    names = peers if len(peers) == len(addresses) else [routes.name_at(each) for each in addresses]
+    names = peers if len(peers) == len(addresses) else [_name_at(each, routes, members) for each in addresses]
     known_from = ("routes", "nats") if names is peers else ("routes",)
     labels = {member.node.name for member in members}
     everyone = [
@@ -189,7 +190,15 @@ def with_expected(
         ),
         *(_expected(name, known_from, scope) for name in names if name not in labels),
     ]
-    return _with_silent(everyone, answers, scope)
+    return _with_silent(with_absent_pods(everyone), answers, scope)
+
+
+def _name_at(address: str, routes: RouteMap, members: Iterable[NodeDraft]) -> str:
+    """Return the name for an unknown node at an address: that of its pod in a StatefulSet, else that of its host."""
+    label = split(address)[0].partition(".")[0]
+    stateful_set = shared_stateful_set(member.node for member in members)
+    is_pod = stateful_set is not None and stateful_set.ordinal_of(label) is not None
+    return label if is_pod else routes.name_at(address)
 
 
 def _is_complete(members: Iterable[NodeDraft]) -> bool:

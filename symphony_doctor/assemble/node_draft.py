@@ -15,6 +15,7 @@ from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.offers import node_options
+from symphony_doctor.model.stateful_sets import shared_stateful_set
 from symphony_doctor.sources.observation import SYSTEM_ANSWERS, NodeFiles, PortProbe
 
 _OF_FILES = ("symphony_config", "nats_config", "account_files", "stream_directories", "store", "stored_copies")
@@ -84,6 +85,24 @@ def empty_draft(name: str, known_from: tuple[str, ...], scope: Scope) -> Node:
         **dict.fromkeys(_OF_HOST, Missing.of(Reason.NO_DIRECTORY)),
         **dict.fromkeys(SYSTEM_ANSWERS, scope.no_answers),
     )
+
+
+def with_absent_pods(members: list[NodeDraft]) -> list[NodeDraft]:
+    """Give the nodes whose pod does not exist that reason for their missing files. No option could read those."""
+    stateful_set = shared_stateful_set(member.node for member in members)
+    if stateful_set is None:
+        return members
+    completed = []
+    for member in members:
+        name = member.node.name
+        is_absent = stateful_set.ordinal_of(name) is not None and name not in stateful_set.pods
+        if is_absent and member.directory is None and member.server_id is None:
+            no_pod = Missing.of(Reason.NO_POD, f"pod {stateful_set.namespace}/{name}")
+            node = replace(member.node, **dict.fromkeys((*_OF_HOST, "log", "ui"), no_pod))
+            completed.append(replace(member, node=node))
+        else:
+            completed.append(member)
+    return completed
 
 
 def logged_name(node: Node | NodeFiles) -> str | None:

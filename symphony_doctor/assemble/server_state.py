@@ -176,6 +176,8 @@ def _without_process(node: Node) -> Seen[Running] | None:
         return Seen(Running(up=False, how=f"unit {node.instance.value.unit} has no process"), node.instance.where)
     if isinstance(node.pod, Seen) and (node.pod.value.is_stopped or node.pod.value.waiting):
         return Seen(Running(up=False, how="its container does not run"), node.pod.where)
+    if isinstance(node.pod, Missing) and node.pod.reason is Reason.NO_POD:
+        return Seen(Running(up=False, how=node.pod.why), node.pod.where)
     return None
 
 

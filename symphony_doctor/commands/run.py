@@ -71,7 +71,7 @@ _LONGEST_PAUSE = 60.0
 _SHARE = 0.01
 """Of a core, which watching a healthy cluster may use."""
 
-_FINDING = lazy_pattern(r"[A-Z]{2,5}\d{3}-[0-9a-f]{10}\S*")
+_FINDING = lazy_pattern(r"(?:[A-Z]{2,5}|K8)\d{3}-[0-9a-f]{10}\S*")
 _CLEARED = "\x1b[H\x1b[2J\x1b[3J"
 """Cursor home, screen and what was scrolled out cleared (ECMA-48, xterm)."""
 

@@ -18,6 +18,7 @@ from symphony_doctor.engine.pending_edits import with_pending_edits
 from symphony_doctor.engine.rebuilds import with_rebuilds
 from symphony_doctor.engine.run import DEADLINE, Outcome
 from symphony_doctor.engine.safeguard import safeguard
+from symphony_doctor.engine.shared_files import merge_shared_files, name_shared_files
 from symphony_doctor.engine.timeouts import timeouts_of
 from symphony_doctor.engine.waits import with_waits
 from symphony_doctor.model.check import Check
@@ -71,7 +72,7 @@ def report_of(
     ineffective: Ineffective | None = None,
 ) -> Report:
     """Return the report of checks that have run. A second sample, ``later``, decides which remedies are safe."""
-    outcomes = without_explained(outcomes, cluster)
+    outcomes = without_explained(merge_shared_files(outcomes, cluster), cluster)
     selected_checks = tuple(each.check for each in outcomes)
     report = Report(
         doctor_version=__version__,
@@ -80,7 +81,7 @@ def report_of(
         nodes=coverage(cluster),
         results=tuple(outcome.result for outcome in outcomes),
         findings=safeguard(
-            with_rebuilds(explain(outcomes), cluster if later is None else later),
+            name_shared_files(with_rebuilds(explain(outcomes), cluster if later is None else later), cluster),
             cluster if later is None else later,
             {each.code for each in selected_checks if each.protects_data},
             {each.code for each in selected_checks if each.repairs_start},

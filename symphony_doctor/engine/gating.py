@@ -45,6 +45,7 @@ from symphony_doctor.steps.shared_restart import without_restart
 COMING_BACK: Final = frozenset({Ground.CONFIGURATION, Ground.CERTIFICATE})
 
 _STOPS: Final = frozenset({Operation.STOP, Operation.RESTART})
+_STARTS: Final = frozenset({Operation.START, Operation.RESTART})
 _FORBID_OUTAGE: Final = COMING_BACK | {Ground.EDIT}
 _FORBID: Final = _FORBID_OUTAGE | {Ground.QUORUM, Ground.MEMORY, Ground.VOLUME, Ground.LOADING}
 _MAX_LISTED: Final = 3
@@ -124,7 +125,7 @@ class Gating:
     def _waived(self, steps: tuple[AnyStep, ...], at: int) -> Iterable[Ground]:
         """Yield the objections that do not apply to a step, because of the other steps of its remedy."""
         step = steps[at]
-        starts = (self._cluster.node(each.node or "") for each in steps[:at] if each.operation is Operation.START)
+        starts = (self._cluster.node(each.node or "") for each in steps[:at] if each.operation in _STARTS)
         if any(node is not None and node.is_down for node in starts):
             yield Ground.QUORUM
         if self._corrects_edits(steps, step.node or ""):

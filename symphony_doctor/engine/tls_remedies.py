@@ -6,8 +6,10 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from symphony_doctor.engine.shared_files import restore_keys
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import doctor_command
+from symphony_doctor.model.container_files import ObjectKey, describe_keys, origin_of
 from symphony_doctor.model.finding import Remedy, Risk, Severity
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.steps import ByHand, Doctor, Restart, Start, Stop, Wait, on_each
@@ -18,6 +20,7 @@ from symphony_doctor.safety.file_damage import NATS, damage_of
 from symphony_doctor.safety.next_start import cannot_start
 from symphony_doctor.safety.rejoining import presents_expired
 from symphony_doctor.safety.tls_nodes import tls_nodes, tls_repair_of
+from symphony_doctor.safety.tls_repair import TlsRepair
 from symphony_doctor.steps.rebuild import rebuild
 
 
@@ -39,6 +42,10 @@ def _remedy(cluster: Cluster, node: Node, findings: Sequence[ReportedFinding]) -
     if any(chain.node == node.name and chain.is_certain for chain in incomplete_chains(cluster)):
         return None  # the certificate is good, and the finding names the missing intermediate certificate
     repair = tls_repair_of(cluster, node)
+    if (repair.sources or repair.tasks) and (origins := _tls_origins(cluster, node, repair)):
+        # the last task would install the files on the node
+        title = f"Put valid files into {describe_keys(origins)}"
+        return replace(restore_keys(title, origins), preconditions=repair.tasks[:-1])
     if any(damaged.file == NATS for damaged in damage_of(cluster, node)):
         is_about_tls = repair.sources or repair.tasks or any(found.code == "RT007" for found in findings)
         return rebuild(cluster, node) if is_about_tls and tls_nodes(cluster) else None
@@ -52,6 +59,15 @@ def _remedy(cluster: Cluster, node: Node, findings: Sequence[ReportedFinding]) -
     # the tasks of all nodes, because one finding can concern several of them
     title, *tasks = (task for other in cluster.nodes for task in tls_repair_of(cluster, other).tasks)
     return Remedy(title, (), follow_ups=(*tasks, f"Run {doctor_command('fix')}"))
+
+
+def _tls_origins(cluster: Cluster, node: Node, repair: TlsRepair) -> list[ObjectKey]:
+    """Return the keys of Secrets and ConfigMaps from which a node has the TLS files that must be replaced."""
+    files = tls_nodes(cluster)[node.name].files
+    lost = [file for file in files.by_setting.values() if file.is_lost]
+    repaired = [files.by_setting[setting] for setting in repair.sources]
+    faulty = lost or repaired or [files.certificate, files.key]
+    return list(filter(None, (origin_of(node, file.path) for file in faulty)))
 
 
 def _restart_for_new_files(cluster: Cluster, node: Node) -> Remedy | None:

@@ -1,13 +1,18 @@
-"""Files of nodes in containers: their volumes, how a person edits them, and whether a change would last."""
+"""Files of nodes in containers: their volumes, the objects that provide them, and whether a change would last."""
 
 from __future__ import annotations
 
+import posixpath
+from collections.abc import Iterable
 from typing import Final
 
+from msgspec import Struct
+
 from symphony_doctor.model.cluster import Node
-from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.kubernetes import Pod
+from symphony_doctor.model.lookup import by_key
+from symphony_doctor.model.words import join_names
 
 _OBJECTS: Final = {"configMap": "configmap", "secret": "secret"}
 """Volumes that are objects of the API server, as kubectl names them."""
@@ -32,39 +37,71 @@ def loses_data(node: Node) -> bool:
     """
     if not isinstance(node.pod, Seen) or not node.pod.value.namespace:
         return False
-    if not isinstance(node.store, Seen):
-        return not node.store.is_absence
-    mount = node.pod.value.mount(node.store.value.real_path or node.store.value.path)
-    return mount is None or not mount.is_persistent
+    pod = node.pod.value
+    if isinstance(node.store, Seen):
+        return not _is_kept(pod, node.store.value.real_path or node.store.value.path)
+    if node.store.is_absence:
+        return False
+    # a container that has ended has lost its own files already, so only the volumes of its pod are left to lose
+    volatile = [mount.path for mount in pod.mounts if not mount.is_persistent and mount.path != "/tmp"]  # noqa: S108
+    return not pod.waiting or bool(volatile)
 
 
-def edit_command(pod: Pod, path: str) -> tuple[str, ...]:
-    """Return the command that edits a file of a container, or the ConfigMap or Secret that it comes from."""
-    if not pod.namespace:
-        return ("docker", "exec", "-it", pod.name, "vi", path)
-    kubectl = ("kubectl", "-n", pod.namespace)
+def _is_kept(pod: Pod, path: str) -> bool:
     mount = pod.mount(path)
-    if mount is not None and mount.kind in _OBJECTS:
-        return (*kubectl, "edit", _OBJECTS[mount.kind], mount.name)
-    return (*kubectl, "exec", "-it", pod.name, "-c", pod.container, "--", "vi", path)
+    return mount is not None and mount.is_persistent
+
+
+class ObjectKey(Struct, frozen=True):
+    """A key of a ConfigMap or a Secret, which pods mount as a file. ``kind`` is spelled as for kubectl."""
+
+    namespace: str
+    kind: str
+    name: str
+    key: str
+
+
+def object_key(pod: Pod, path: str) -> ObjectKey | None:
+    """Return the origin of a file that a pod gets from a ConfigMap or a Secret; ``None`` for any other file."""
+    mount = pod.mount(path)
+    if mount is None or mount.kind not in _OBJECTS:
+        return None
+    key = dict(mount.keys).get(path, posixpath.basename(path))
+    return ObjectKey(pod.namespace, _OBJECTS[mount.kind], mount.name, key)
+
+
+def origin_of(node: Node | None, file: str) -> ObjectKey | None:
+    """Return ``object_key`` for a file of a node: a configuration file by its name, or any other by its path."""
+    if node is None or not isinstance(node.pod, Seen) or not is_in_container(node):
+        return None
+    read_at = {"nats.config": node.nats_config.where, "symphony.config": node.symphony_config.where}.get(file, "")
+    path = read_at if read_at.endswith(f"/{file}") else posixpath.join(node.host_directory or "", file)
+    return object_key(node.pod.value, path)
+
+
+def describe_keys(origins: Iterable[ObjectKey]) -> str:
+    """Return a text such as ``keys tls.crt and tls.key of Secret symphony-tls``."""
+    parts = []
+    for (kind, name), keys in by_key(((origin.kind, origin.name), origin.key) for origin in origins).items():
+        unique_keys = list(dict.fromkeys(keys))
+        owner = f"{'Secret' if kind == 'secret' else 'ConfigMap'} {name}"
+        parts.append(f"{'keys' if unique_keys[1:] else 'key'} {join_names(unique_keys)} of {owner}")
+    return join_names(parts)
 
 
 def object_with_config(node: Node) -> str:
     """Return the Secret or ConfigMap from which a pod has its nats.config, such as ``Secret symphony``; else empty."""
-    if not isinstance(node.pod, Seen) or not isinstance(node.nats_config, Seen):
-        return ""
-    mount = node.pod.value.mount(node.nats_config.value.path)
-    return f"{_OBJECTS[mount.kind]} {mount.name}" if mount is not None and mount.kind in _OBJECTS else ""
+    origin = origin_of(node, "nats.config")
+    return f"{origin.kind} {origin.name}" if origin is not None else ""
 
 
 def why_unchangeable(pod: Pod, path: str) -> str:
     """Return why a change of a file is impossible or would not last; empty if it would last."""
     if not pod.namespace:
         return ""
+    if origin := object_key(pod, path):
+        return f"{path} in pod {pod.name} is the {describe_keys([origin])}, which the doctor does not change"
     mount = pod.mount(path)
-    if mount is not None and mount.kind in _OBJECTS:
-        command = shell_line(*edit_command(pod, path))
-        return f"{path} in pod {pod.name} is mounted from {_OBJECTS[mount.kind]} {mount.name}. Edit it with `{command}`"
     if mount is None or not mount.is_persistent or mount.kind == "projected":
         return f"{path} in pod {pod.name} is not on a persistent volume. Change the image or the chart"
     return ""

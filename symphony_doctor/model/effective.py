@@ -89,10 +89,21 @@ class EffectiveSetting(Struct, frozen=True):
     def shown(self) -> tuple[str, str]:
         """Return the running and the written value for a message. Sizes are rounded if they still differ then."""
         written = self.written.value if self.written else "no value"
+        if self.key == ROUTES and self.written is not None:
+            return _first_difference(self.value, written), _first_difference(written, self.value)
         if self.key not in _SIZES:
             return self.value or "(none)", written or "(none)"
         running, in_file = (size_words(int(size)) if size.isdecimal() else size for size in (self.value, written))
         return (self.value, written) if self.differs and running == in_file else (running, in_file)
+
+
+def _first_difference(routes: str, other_routes: str) -> str:
+    """Return the first address that only one list of routes has; the whole list if the other has all of them."""
+    own = [address for address in routes.split(", ") if address not in other_routes.split(", ")]
+    has_replaced_routes = not set(other_routes.split(", ")) <= set(routes.split(", "))
+    if not own or not has_replaced_routes:
+        return routes or "(none)"
+    return f"{own[0]} and {len(own) - 1} more" if own[1:] else own[0]
 
 
 def effective_settings(node: Node) -> dict[str, EffectiveSetting]:

@@ -145,6 +145,8 @@ class Remedy(Struct, frozen=True):
     """hints that belong to the action, such as the name of a setting in another place"""
     blockers: tuple[Blocker, ...] = ()
     """set by the engine, which also has their lines among the preconditions"""
+    edit: str = ""
+    """the edit that the title describes, without the file and the nodes: several nodes can share the file"""
 
     @property
     def parts(self) -> tuple[tuple[str, str], ...]:

@@ -69,7 +69,9 @@ class Probe(Struct, frozen=True):
     seconds: int
     needs_quorum: bool
     field: str = ""
-    """its field in the container, such as ``readinessProbe``; empty if a program makes the request"""
+    """its field in the container, such as ``readinessProbe``; empty unless the kubelet makes an HTTP request"""
+    delay: int = 0
+    """the seconds after the start of the container until its first result, at most"""
 
 
 class ContainerExit(Struct, frozen=True):

@@ -59,6 +59,7 @@ class Reason(StrEnum):
     NO_RESPONSE = "no response", State.TIMED_OUT, "{where} accepts connections but does not respond"
     """The port accepts connections, but the server does not respond: it hangs."""
     SERVER_DOWN = "server is down", State.UNREACHABLE, "its server is down"
+    NO_POD = "no pod", State.UNREACHABLE, "its pod does not exist"
 
     CONNECTION_FAILED = "connection failed", State.UNREACHABLE, "{where}: the connection failed ({detail})"
     CONNECTION_LOST = "connection lost", State.UNREACHABLE, "{where}: the connection was lost ({detail})"

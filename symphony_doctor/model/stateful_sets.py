@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from itertools import takewhile
+
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.kubernetes import StatefulSet
@@ -10,7 +13,12 @@ from symphony_doctor.model.lookup import items_of
 
 def stateful_set_of(cluster: Cluster) -> StatefulSet | None:
     """Return the StatefulSet of all pods that were read; ``None`` if they have none or several, or it is unknown."""
-    pods = [node.pod.value for node in cluster.nodes if isinstance(node.pod, Seen)]
+    return shared_stateful_set(cluster.nodes)
+
+
+def shared_stateful_set(nodes: Iterable[Node]) -> StatefulSet | None:
+    """Return ``stateful_set_of`` for some nodes."""
+    pods = [node.pod.value for node in nodes if isinstance(node.pod, Seen)]
     found = [pod.stateful_set.value for pod in pods if isinstance(pod.stateful_set, Seen)]
     names = {(stateful_set.namespace, stateful_set.name) for stateful_set in found}
     return found[0] if len(names) == 1 and len(found) == len(pods) else None
@@ -31,3 +39,39 @@ def pod_name_of(cluster: Cluster, node: Node) -> str:
         hosts += (route.address for route in items_of(other.configured_routes) if route.targets == (node.name,))
     labels = (host.partition(":")[0].partition(".")[0] for host in hosts)
     return next((label for label in labels if stateful_set.ordinal_of(label) is not None), "")
+
+
+def namespace_of(cluster: Cluster, name: str | None) -> str:
+    """Return the namespace of the node ``name``; empty unless it runs in Kubernetes.
+
+    A node whose files were not read counts as a pod if all others are pods.
+    """
+    node = cluster.node(name or "")
+    if node is None:
+        return ""
+    if isinstance(node.pod, Seen):
+        return node.pod.value.namespace
+    places = [node.directory] if node.directory else [other.directory for other in cluster.nodes if other.directory]
+    namespaces = {place.split("/")[2] if place.startswith("k8s://") else "" for place in places}
+    return namespaces.pop() if len(namespaces) == 1 else ""
+
+
+def blocks_stateful_set(node: Node) -> bool:
+    """Tell whether a StatefulSet waits for the pod of a node, which is not ready and has a former template."""
+    if not isinstance(node.pod, Seen) or not isinstance(node.pod.value.stateful_set, Seen):
+        return False
+    pod = node.pod.value
+    return pod.is_outdated and pod.is_ready is False and node.pod.value.stateful_set.value.starts_in_order
+
+
+def pod_awaited_before(cluster: Cluster, name: str) -> str:
+    """Return the pod that must be ready before a StatefulSet creates the pod of a node again; empty without one."""
+    node = cluster.node(name)
+    stateful_set = stateful_set_of(cluster)
+    if node is None or stateful_set is None or not stateful_set.starts_in_order:
+        return ""
+    pods = [other.pod.value for other in cluster.nodes if isinstance(other.pod, Seen)]
+    unready = {pod.name for pod in pods if pod.is_ready is False}
+    own = pod_name_of(cluster, node)
+    earlier = takewhile(lambda pod: pod != own, stateful_set.wanted_pods) if own in stateful_set.wanted_pods else ()
+    return next((pod for pod in earlier if pod in unready or pod not in stateful_set.pods), "")

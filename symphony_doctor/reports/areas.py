@@ -46,6 +46,7 @@ _NOT_TRIED: Final = frozenset({Reason.NOT_GIVEN, Reason.OFFLINE, Reason.NOT_REQU
 _WITHOUT_NODE: Final = {
     Reason.NO_DIRECTORY: "files were not read ({options})",
     Reason.SERVER_DOWN: "a server is down",
+    Reason.NO_POD: "a pod does not exist",
 }
 """Texts for the reasons whose usual sentence begins with "its", and so needs the name of a node before it."""
 

@@ -14,10 +14,12 @@ from msgspec import Struct
 
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation, repair_advice
+from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Causes
 from symphony_doctor.model.lookup import is_last_peer
 from symphony_doctor.model.quorum import absent_members, quorum_of
 from symphony_doctor.model.shared_host import have_same_store_path, store_sharers
+from symphony_doctor.model.stateful_sets import blocks_stateful_set
 from symphony_doctor.model.words import cut_middle, first_few, join_names, plural
 from symphony_doctor.safety.dropped_settings import dropped_settings
 from symphony_doctor.safety.lost_machines import separated_holders
@@ -202,9 +204,12 @@ class Gate:
     def serves(self, names: Iterable[str]) -> bool:
         """Tell whether other nodes may rely on one of these nodes.
 
-        False only on a single server, or if each of them is down or cut off.
+        False only on a single server, or if each of them is down, is cut off, or keeps the other pods from starting.
         """
         down_or_cut_off = {node.name for node in self.cluster.nodes if node.is_down} | self._not_voting
+        down_or_cut_off |= {node.name for node in self.cluster.nodes if _reports_no_route(node)}
+        if not self.has_quorum:
+            down_or_cut_off |= {node.name for node in self.cluster.nodes if blocks_stateful_set(node)}
         return self.cluster.size > 1 and not down_or_cut_off.issuperset(names)
 
     def stopping(self, names: Iterable[str]) -> Stopping:
@@ -309,6 +314,10 @@ class Gate:
         return Consent(planned=frozenset(Ground), excluded_dangers=frozenset({Danger.EMPTY_MAJORITY} - foreseen))
 
 
+def _reports_no_route(node: Node) -> bool:
+    return isinstance(node.routes, Seen) and not node.routes.is_inferred and not node.routes.value
+
+
 def objections(effects: Stopping) -> Iterator[Objection]:
     """Yield all reasons not to stop nodes, the worst first."""
     if not effects.keeps_quorum and not effects.is_blind:
@@ -335,6 +344,9 @@ def _obstacles_to_return(effects: Stopping) -> Iterator[Objection]:
     for obstacle in effects.wrong_units:
         text = f"The node would not come back, because {obstacle}"
         yield Objection(Ground.CONFIGURATION, text, advice="Correct the unit first")
+    for node, pod in effects.awaited_pods:
+        text = f"{node} would not come back, because its StatefulSet creates no pod until {pod} is ready"
+        yield Objection(Ground.QUORUM, text, advice=f"Repair {pod} first")
     for node, other in effects.shared_stores:
         yield _shared_store(node, other)
     for node in effects.denied:

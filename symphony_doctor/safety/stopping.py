@@ -18,6 +18,7 @@ from symphony_doctor.model.mirroring import Refill
 from symphony_doctor.model.quorum import Quorum, misnamed_nodes, quorum_of
 from symphony_doctor.model.replica_sync import Group, Shortfall
 from symphony_doctor.model.shared_host import store_sharers
+from symphony_doctor.model.stateful_sets import pod_awaited_before
 from symphony_doctor.model.units import unit_start
 from symphony_doctor.model.unloaded import reloadable_copies, unloaded_copies
 from symphony_doctor.model.words import plural
@@ -83,6 +84,8 @@ class Stopping(Struct, frozen=True):
     """nodes whose server may not come back, because another user owns a part of its data"""
     wrong_units: tuple[str, ...] = ()
     """for each node whose systemd unit would not bring it back, a clause with the reason"""
+    awaited_pods: tuple[tuple[str, str], ...] = ()
+    """nodes whose StatefulSet would not create their pod again, each with the pod that it waits for"""
     shared_stores: tuple[tuple[str, str], ...] = ()
     """nodes that would start on the store of another node, each with that node"""
     older_copies: tuple[tuple[str, str], ...] = ()
@@ -112,6 +115,7 @@ class Stopping(Struct, frozen=True):
             or self.unstartable
             or self.denied
             or self.wrong_units
+            or self.awaited_pods
             or self.shared_stores
             or self.older_copies
             or self.refused
@@ -192,6 +196,7 @@ def _with_next_start(effects: Stopping, cluster: Cluster, running: list[Node]) -
         unstartable=tuple(node.name for node in running if cannot_start(node) or refused_system_account(node)),
         denied=tuple(node.name for node in running if denied_data(node) or _changes_user(node)),
         wrong_units=tuple(filter(None, (unit_obstacle(cluster, node) for node in running))),
+        awaited_pods=tuple((node.name, pod) for node in running if (pod := pod_awaited_before(cluster, node.name))),
         shared_stores=tuple(shared_stores(cluster, [node.name for node in running])),
         older_copies=tuple(_older_copies(cluster, running)),
         refused=tuple((name, flaw) for name, flaw in certificate_flaws if flaw),

@@ -25,7 +25,7 @@ from symphony_doctor.sources.remote.host import RemoteHost
 
 if TYPE_CHECKING:
     from symphony_doctor.sources.kubernetes.debug_pod import DebugPod
-    from symphony_doctor.sources.kubernetes.pod_files import PodFiles
+    from symphony_doctor.sources.kubernetes.pod_files import PodFiles, RememberingKubectl
     from symphony_doctor.sources.remote.files import RemoteFiles
     from symphony_doctor.sources.remote.session import RemoteSession
 
@@ -40,6 +40,7 @@ class NodeHosts:
         self._remote: dict[str, RemoteFiles] = {}
         self._sessions: dict[str, RemoteSession] = {}
         self._pods: dict[str, PodFiles] = {}
+        self._kubectl: RememberingKubectl | None = None
         self._debug_pods: dict[str, DebugPod] = {}
         self._ended: list[RemoteFiles] = []
         self.server_ids: dict[str, list[int]] = {}
@@ -56,10 +57,13 @@ class NodeHosts:
             return remote
         if node.place not in self._pods:
             from symphony_doctor.sources.kubernetes.discovery import kubectl_of  # noqa: PLC0415 - only of pods
-            from symphony_doctor.sources.kubernetes.pod_files import PodFiles  # noqa: PLC0415
+            from symphony_doctor.sources.kubernetes.pod_files import PodFiles, RememberingKubectl  # noqa: PLC0415
 
+            if self._kubectl is None:
+                self._kubectl = RememberingKubectl(kubectl_of(self.environment).program, self.environment)
             debug = self._debug_pods[node.place].files if node.place in self._debug_pods else None
-            self._pods[node.place] = PodFiles(remote, node.host, kubectl_of(self.environment), debug)
+            configuration = (node.nats_config, node.symphony_config)
+            self._pods[node.place] = PodFiles(remote, node.host, self._kubectl, debug, configuration)
         return self._pods[node.place]
 
     async def update_debug_pods(self, nodes: Iterable[NodeDirectory], image: str, deadline: Deadline) -> None:
@@ -126,6 +130,7 @@ class NodeHosts:
     def forget(self) -> None:
         """Clear the cached files, but keep the connections, so that a hung host costs only one timeout in total."""
         self._pods.clear()
+        self._kubectl = None
         for place, each in tuple(self._remote.items()):
             each.forget()
             if each.lost is not None and is_container(place):

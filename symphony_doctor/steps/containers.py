@@ -14,16 +14,17 @@ from typing import Final
 from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Node
-from symphony_doctor.model.command import Command
+from symphony_doctor.model.command import Command, SettingChange
 from symphony_doctor.model.container_files import (
-    edit_command,
     is_in_container,
     keeps_name,
     loses_data,
+    object_key,
     why_unchangeable,
 )
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.kubernetes import DATA_VOLUMES, STOPPED, Pod
+from symphony_doctor.steps.pod_programs import edit_in_pod, edit_object
 
 _WAIT: Final = "--timeout=4m"
 
@@ -172,13 +173,20 @@ class Containers:
         for path in paths:
             self.obstacle = self.obstacle or why_unchangeable(self._pods[name], path)
 
-    def editors(self, name: str | None, paths: Iterable[str]) -> Iterator[tuple[str, ...]]:
-        """Yield the commands with which a person edits files of a container."""
-        if name not in self._pods:
+    def editors(self, name: str | None, paths: Iterable[str], change: SettingChange | None) -> Iterator[Command]:
+        """Yield the commands with which a person edits files of a container. A block must end with an editor."""
+        pod = self._pods.get(name)
+        if pod is None:
             return
         for path in paths:
-            is_mounted = name in self._stopped and _is_on_volume(self._pods[name], path)
-            yield self.inside(name, ("vi", path), "-it") if is_mounted else edit_command(self._pods[name], path)
+            if origin := object_key(pod, path):
+                yield edit_object(origin, change)
+            elif pod.namespace:
+                yield edit_in_pod(path, self.inside(name, (), "-i"))
+            elif name in self._stopped and _is_on_volume(pod, path):
+                yield Command(self.inside(name, ("vi", path), "-it"), only_reads=True)
+            else:
+                yield Command(("docker", "exec", "-it", pod.name, "vi", path), only_reads=True)
 
     def inside(self, name: str | None, words: tuple[str, ...], *options: str) -> tuple[str, ...]:
         """Return the command that runs a program with the files of a container; empty for a node without one."""

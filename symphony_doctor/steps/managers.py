@@ -38,6 +38,8 @@ class Manager(Struct, frozen=True):
     template: str = ""
     is_here: bool = False
     """its commands run on the doctor's machine"""
+    has_no_pod: bool = False
+    """the node belongs to Kubernetes, but no pod of it is known"""
 
     @property
     def unit(self) -> str:
@@ -51,6 +53,9 @@ class Manager(Struct, frozen=True):
             actions = ("stop", "start") if action == "restart" else (action,)
             first, *second = (command_of(self.template.replace(_ACTION, verb)) for verb in actions)
             return Command(first.arguments, then=second[0].arguments if second else (), withheld=first.withheld)
+        if self.has_no_pod:
+            # only its workload can start it, and the events show why it does not
+            return Command((*self.before, "get", "statefulsets,pods,events"), only_reads=True)
         if self.program is Program.KUBERNETES:
             why = "Kubernetes starts a stopped pod again. Scale its workload down instead" if action == "stop" else ""
             return Command((*self.before, "delete", "pod", *self.after), withheld=why)

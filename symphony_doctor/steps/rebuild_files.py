@@ -6,6 +6,7 @@ import re
 from collections.abc import Mapping
 
 from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.container_files import describe_keys, origin_of
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.rebuild import Part
@@ -37,6 +38,10 @@ def file_repair(cluster: Cluster, node: Node) -> Part:
         return Part(obstacle=tls.instruction)
     if not damage and not tls.sources:
         return Part()
+    tls_files = tls_nodes(cluster)[node.name].files.by_setting if tls.sources else {}
+    changed = (*files, *(tls_files[setting].path for setting in tls.sources))
+    if origins := list(filter(None, (origin_of(node, file) for file in changed))):
+        return Part(obstacle=f"{node.name} gets its files from {describe_keys(origins)}")
     if has_identity_conflict(cluster, node):
         return Part(obstacle=f"{node.name} has another identity")
     if unknown_streams(cluster, node):

@@ -14,10 +14,12 @@ from msgspec.structs import replace
 from symphony_doctor.model.access import REPAIR_FILE
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import EDITOR, Command, Operation, for_login_shell, path_argument, shell_line
+from symphony_doctor.model.container_files import describe_keys, origin_of
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Finding, Remedy
 from symphony_doctor.model.offers import needs_sudo_on_nodes
 from symphony_doctor.model.restore_points import PARTIAL_SUFFIX
+from symphony_doctor.model.stateful_sets import namespace_of, pod_name_of
 from symphony_doctor.model.steps import (
     AnyStep,
     Argument,
@@ -53,7 +55,8 @@ from symphony_doctor.steps import file_commands, fixed_directories
 from symphony_doctor.steps.containers import Containers, pod_of
 from symphony_doctor.steps.edits import located
 from symphony_doctor.steps.file_commands import FileCommand, script_command
-from symphony_doctor.steps.managers import Program, manager_of
+from symphony_doctor.steps.managers import Manager, Program, manager_of
+from symphony_doctor.steps.pod_programs import in_place_of, is_plain_replacement
 from symphony_doctor.steps.scaling import FIX_REPLICAS, Scalings
 from symphony_doctor.steps.surroundings import Access, Surroundings, completed
 
@@ -75,11 +78,19 @@ class Renderer:
         self.cluster = cluster
         self.surroundings = surroundings = surroundings or Surroundings()
         self.access = (surroundings.access and completed(surroundings.access, cluster)) or Access(has_logins=False)
-        self.manager = cache(lambda name: manager_of(cluster.node(name or ""), surroundings.services, cluster.nodes))
+        self.manager = cache(self._manager_of)
         self.pods = {node.name: (node, pod) for node in cluster.nodes if (pod := pod_of(node)) is not None}
         self.scalings = Scalings(cluster)
         # thousands of findings can have the same remedies
         self._remedies = cache(lambda remedies, account: tuple(self._remedy(remedy, account) for remedy in remedies))
+
+    def _manager_of(self, name: str | None) -> Manager:
+        node = self.cluster.node(name or "")
+        if node is not None and pod_of(node) is None and (namespace := namespace_of(self.cluster, name)):
+            # its pod does not exist, or was not read
+            pod = pod_name_of(self.cluster, node) or node.name.partition(".")[0]
+            return Manager(Program.KUBERNETES, ("kubectl", "-n", namespace), (pod,), is_here=True, has_no_pod=True)
+        return manager_of(node, self.surroundings.services, self.cluster.nodes)
 
     @property
     def mark(self) -> str:
@@ -156,12 +167,15 @@ class _Pass:
             commands = [self._placed(command, step) for command in [*self._commands(step)]]
             if step.is_joined and rendered and len(commands) == 1 and not (rendered[-1].then or commands[0].withheld):
                 rendered[-1] = replace(rendered[-1], then=commands[0].arguments)
-            else:
+            elif not (commands and commands[0].only_reads and commands == rendered[-1:]):
+                # several programs of a host can have one counterpart for a pod
                 rendered += commands
         return (*rendered, *self._containers.finish())
 
     def _placed(self, command: Command, step: AnyStep) -> Command:
         node = step.node if step.node is not None else command.node
+        if command.is_here:
+            node = None  # it changes an object that several nodes share
         return replace(
             command,
             node=node,
@@ -381,13 +395,18 @@ class _Pass:
         if node is not None and change is not None and change.key:
             change = located(change, node, self._renderer.cluster)
         yield from self._containers.open_volumes(step.node, files)
-        yield Command((EDITOR, *files), change=change)
-        # the block must end with the editor
-        editors = dict.fromkeys(self._containers.editors(step.node, files))  # one Secret can have both files
-        yield from (Command(editor, only_reads=True) for editor in editors)
+        origins = [origin_of(node, file) for file in files]
+        if None in origins:
+            yield Command((EDITOR, *files), change=change)
+        elif not is_plain_replacement(change):
+            yield Command((EDITOR, describe_keys(filter(None, origins))), change=change, is_here=True)
+        yield from self._containers.editors(step.node, files, change)
 
     def _run(self, step: Run) -> Iterator[Command]:
         words = self._words(step.node, step.arguments)
+        if for_pod := self._for_pod(step.node, words):
+            yield for_pod
+            return
         paths = [
             word for word, argument in zip(words, step.arguments, strict=True) if isinstance(argument, NodePath | Aside)
         ]
@@ -396,6 +415,15 @@ class _Pass:
         as_root = step.as_root or (bool(paths) and needs_sudo_on_nodes())
         command = Command((*(("sudo",) if as_root else ()), *words), input=step.input, pipe=step.pipe)
         yield self._inside(step.node, command, words) if step.is_inside or paths else command
+
+    def _for_pod(self, name: str | None, words: tuple[str, ...]) -> Command | None:
+        """Return what replaces a program on a node in Kubernetes; ``None`` if it stays."""
+        manager = self._manager(name)
+        if manager.program is not Program.KUBERNETES or not (namespace := namespace_of(self._renderer.cluster, name)):
+            return None
+        if words[0] == _DOCTOR:
+            return self._doctor(Doctor(words[1], words[2:]))
+        return in_place_of(words, namespace, manager.after[-1], self._containers.inside(name, ()))
 
     def _inside(self, node: str | None, command: Command, words: tuple[str, ...]) -> Command:
         """Return a command whose first program runs in the container of a node. A filter runs where it is pasted."""

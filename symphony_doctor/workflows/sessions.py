@@ -90,5 +90,8 @@ async def _with_current_addresses(request: Request) -> Request:
     )
     if not has_containers:
         return request
-    directories = await asyncio.to_thread(with_containers, request.directories, request.environment)
+    adds_pods = any(option.startswith("--kubernetes") for option in request.options)
+    directories = await asyncio.to_thread(
+        with_containers, request.directories, request.environment, adds_pods=adds_pods
+    )
     return replace(request, directories=directories)

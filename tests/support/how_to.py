@@ -55,6 +55,9 @@ RUN_BY = {
     "integration/commands/test_removing_a_node.py": {
         "test_a_node_with_a_single_copy_is_removed": r"remove-node node5 "
     },
+    "integration/commands/test_scaling_down.py": {
+        "test_remove_node_leads_from_four_pods_to_three": r"remove-node symphony-3 "
+    },
     "integration/commands/test_probe.py": {"test_an_api_key_and_one_address_reach_all_nodes": r"probe --server "},
     "integration/commands/test_probe_proxies.py": {
         "test_the_web_address_alone_leads_to_the_websocket": r"probe --url "

@@ -131,17 +131,19 @@ class ProbeSpec(ApiObject, frozen=True):
 
     http_get: _HttpGet | None = None
     exec: _Exec = field(default_factory=_Exec)
+    initial_delay_seconds: int = 0
     period_seconds: int = 10
     failure_threshold: int = 3
 
     def described(self, field_name: str) -> Probe:
         """Convert to the model's ``Probe``. ``field_name`` is the field of the container that has it."""
         seconds = self.period_seconds * self.failure_threshold
+        delay = self.initial_delay_seconds + self.period_seconds
         if self.http_get is not None:
-            return Probe(self.http_get.path, seconds, needs_quorum(self.http_get.path), field_name)
+            return Probe(self.http_get.path, seconds, needs_quorum(self.http_get.path), field_name, delay)
         url = _URL_PATH.search(" ".join(self.exec.command))
         path = url[1] if url else ""
-        return Probe(path, seconds, needs_quorum(path))
+        return Probe(path, seconds, needs_quorum(path), delay=delay)
 
 
 class _Resources(ApiObject, frozen=True):
@@ -358,6 +360,11 @@ class PodObject(ApiObject, frozen=True):
     def described(self, container: ContainerSpec, deleted_claims: Collection[str] = ()) -> Pod:
         """Convert to the model's ``Pod``. ``container`` is the one that runs the node."""
         volumes = {str(each.get("name")): each for each in self.spec.volumes}
+        mounts = []
+        for mount in container.volume_mounts:
+            sub_path = mount.sub_path or _expanded(mount.sub_path_expr, self.environment_of(container)) or ""
+            placed = VolumeMount(mount.name, mount.mount_path, sub_path)
+            mounts.append(_described_mount(placed, volumes.get(mount.name, {}), deleted_claims))
         status = self.status_of(container.name)
         ended = status.state.terminated or status.last_state.terminated
         # between two restarts, the kubelet reports the container as terminated for a while
@@ -377,10 +384,7 @@ class PodObject(ApiObject, frozen=True):
             waiting=obstacle or ("" if waiting in _STARTING else waiting),
             last_exit=ended.described if ended is not None else None,
             memory_limit=container.memory_limit,
-            mounts=tuple(
-                _described_mount(mount, volumes.get(mount.name, {}), deleted_claims)
-                for mount in container.volume_mounts
-            ),
+            mounts=tuple(mounts),
             liveness=container.liveness,
             ready_probe=next((probe for probe in container.ready_probes if probe.needs_quorum), None),
             image=container.image.removesuffix(STOPPED),

@@ -8,7 +8,7 @@ from __future__ import annotations
 import base64
 import os
 import shutil
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import cache, partial
 from pathlib import Path
@@ -128,8 +128,13 @@ def find_kubernetes(namespace: str, kubectl: Kubectl) -> Search:
     return search
 
 
-def with_containers(nodes: Iterable[NodeDirectory], environment: Mapping[str, str]) -> tuple[NodeDirectory, ...]:
-    """Return the nodes with the current addresses of their containers, which a restart can change."""
+def with_containers(
+    nodes: Iterable[NodeDirectory], environment: Mapping[str, str], *, adds_pods: bool = False
+) -> tuple[NodeDirectory, ...]:
+    """Return the nodes with the current addresses of their containers, which a restart can change.
+
+    With ``adds_pods``, add the pods that their StatefulSet has created since.
+    """
     docker = docker_of(environment)
     every = tuple(
         replace(each, container=docker.as_running(each.container))
@@ -140,7 +145,25 @@ def with_containers(nodes: Iterable[NodeDirectory], environment: Mapping[str, st
     if not any(isinstance(each.host, ContainerHost) for each in every):
         return every
     unknown = (replace(each, container=None) if isinstance(each.host, ContainerHost) else each for each in every)
-    return with_pods(with_running_containers(unknown, environment), kubectl_of(environment))
+    kubectl = kubectl_of(environment)
+    present = with_running_containers(unknown, environment)
+    return with_pods((*present, *_new_pods(present, kubectl)) if adds_pods else present, kubectl)
+
+
+def _new_pods(nodes: Sequence[NodeDirectory], kubectl: Kubectl) -> Iterator[NodeDirectory]:
+    """Yield the further pods in the StatefulSet of the first pod among some nodes. They have the same paths."""
+    hosts = [(node.host, node) for node in nodes if isinstance(node.host, ContainerHost) and node.host.is_pod]
+    if not hosts:
+        return
+    model_host, model = hosts[0]
+    known = {host.host for host, _ in hosts}
+    pods = kubectl.get("pods", PodObject, "--namespace", model_host.namespace)
+    workload = f"StatefulSet {model_host.host.rpartition('-')[0]}"
+    for pod in () if isinstance(pods, Missing) else pods:
+        if pod.workload == workload and pod.metadata.name not in known:
+            container = container_of(pod, model_host.container)
+            places = str(model.directory), str(model.symphony_config.parent)
+            yield _node(pod, container, *places, partial(_values, kubectl))
 
 
 def with_pods(nodes: Iterable[NodeDirectory], kubectl: Kubectl) -> tuple[NodeDirectory, ...]:

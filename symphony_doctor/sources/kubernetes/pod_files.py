@@ -1,16 +1,28 @@
-"""Files of a pod: inside its container; without a running shell there, those mounted from ConfigMaps and Secrets."""
+"""Files of a pod: inside its container; without a running shell there, those mounted from ConfigMaps and Secrets.
+
+A configuration file from such an object is always read from the object. The kubelet updates its copy in a pod a minute
+later, or never, while the next pod starts with the present content.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import errno
-from collections.abc import Callable, Mapping
+import threading
+import time
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from pathlib import Path, PurePosixPath
 from typing import TypeVar
 
+from msgspec import field
+from msgspec.structs import replace
+
+from symphony_doctor.formats.services.kubernetes_objects import PodObject
+from symphony_doctor.model.container_files import object_key
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Disk
+from symphony_doctor.model.kubernetes import Pod
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.files.delegating_files import DelegatingFiles
 from symphony_doctor.sources.files.file_system import FileSystem, Kind, OpenLog, UnreachedError
@@ -23,21 +35,64 @@ from symphony_doctor.sources.remote.files import RemoteFiles
 T = TypeVar("T")
 
 
+class RememberingKubectl(Kubectl, frozen=True):
+    """A kubectl for one sample of a cluster, which runs each command once: the pods share their objects."""
+
+    outputs: dict[tuple[str, ...], bytes | Missing] = field(default_factory=dict)
+    lock: threading.Lock = field(default_factory=threading.Lock)
+
+    def run(self, *arguments: str) -> bytes | Missing:
+        """Return what kubectl has printed for these arguments, or why it failed."""
+        with self.lock:
+            if arguments not in self.outputs:
+                self.outputs[arguments] = Kubectl.run(self, *arguments)
+            return self.outputs[arguments]
+
+
 class PodFiles(DelegatingFiles):
     """Reads inside the container or its ``debug`` pod, and from the API server once that is impossible."""
 
     def __init__(
-        self, remote: RemoteFiles, host: ContainerHost, kubectl: Kubectl, debug: RemoteFiles | Missing | None = None
+        self,
+        remote: RemoteFiles,
+        host: ContainerHost,
+        kubectl: Kubectl,
+        debug: RemoteFiles | Missing | None = None,
+        configuration: Collection[Path] = (),
     ) -> None:
+        """Prepare to read a pod. ``configuration`` has the paths of its configuration files."""
         self.remote = debug if isinstance(debug, RemoteFiles) else remote
         super().__init__(self.remote)
         self._debug_failure = debug if isinstance(debug, Missing) else None
         self._host = host
         self._kubectl = kubectl
         self._falling_back = asyncio.Lock()
+        self._configuration = configuration
+        self._desired: dict[str, bytes] | None = None
+        """the configuration files that come from ConfigMaps and Secrets, by path"""
+
+    def read_file(self, path: Path | str, limit: int) -> Evidence[bytes]:
+        """Read a file of at most ``limit`` bytes."""
+        content = (self._desired or {}).get(str(path))
+        if content is None or len(content) > limit:
+            return self.files.read_file(path, limit)
+        return Seen(content, str(path))
+
+    def written_at(self, path: Path) -> float | None:
+        """Return when a file was last written. One whose content has not reached the pod yet counts as written now."""
+        content = (self._desired or {}).get(str(path))
+        if content is None or self.files is not self.remote:
+            return self.files.written_at(path)
+        mounted = self.files.read_file(path, len(content))
+        is_updated = isinstance(mounted, Seen) and mounted.value == content
+        written_at = self.files.written_at(path)
+        return written_at if is_updated else time.time()
 
     async def settle(self, work: Callable[[], T], deadline: Deadline) -> T:
         """Run ``work``; if exec fails, on the mounted files. Raises ``UnreachedError`` or ``TimeoutError``."""
+        if self._desired is None:
+            finding = partial(desired_contents, self._host, self._kubectl, self._configuration)
+            self._desired = await run_in_thread(finding, deadline)
         if self.files is self.remote:
             try:
                 return await self.remote.settle(work, deadline)
@@ -46,39 +101,64 @@ class PodFiles(DelegatingFiles):
                     if self.files is self.remote:
                         missing = self._debug_failure or error.missing
                         has_shell = error.missing.reason is not Reason.NO_SHELL
-                        reading = partial(contents_without_exec, self._host, self._kubectl, has_shell=has_shell)
-                        contents = await run_in_thread(reading, deadline)
-                        if not contents:
+                        reading = partial(files_without_exec, self._host, self._kubectl, missing, has_shell=has_shell)
+                        mounted = await run_in_thread(reading, deadline)
+                        if mounted is None:
                             raise UnreachedError(missing) from None
-                        self.files = MountedFiles(contents, missing)
+                        self.files = mounted
         return await run_in_thread(work, deadline)
 
 
-def contents_without_exec(host: ContainerHost, kubectl: Kubectl, *, has_shell: bool) -> dict[str, bytes]:
-    """Return the files from ConfigMaps and Secrets by path, if the pod does not run or has no shell."""
+def desired_contents(host: ContainerHost, kubectl: Kubectl, paths: Collection[Path]) -> dict[str, bytes]:
+    """Return the content of those ``paths`` that a pod gets from ConfigMaps and Secrets which can be read."""
+    pods = kubectl.get("pods", PodObject, "--namespace", host.namespace)
+    pod = None if isinstance(pods, Missing) else next((pod for pod in pods if pod.metadata.name == host.host), None)
+    if pod is None or not pod.spec.containers:
+        return {}
+    container = container_of(pod, host.container)
+    # other Secrets have private keys, which stay in the pod
+    directories = {Path(folder) for path in paths for folder in (path, *path.parents)}
+    mounts = tuple(mount for mount in container.volume_mounts if Path(mount.mount_path) in directories)
+    contents = mounted_contents(pod, replace(container, volume_mounts=mounts), kubectl)
+    return {path: content for path, content in contents if Path(path) in paths}
+
+
+def files_without_exec(
+    host: ContainerHost, kubectl: Kubectl, missing: Missing, *, has_shell: bool
+) -> MountedFiles | None:
+    """Return the files from ConfigMaps and Secrets, if the pod has any, and does not run or has no shell."""
     pod = get_pod(host, kubectl)
     if pod is None:
-        return {}
+        return None
     container = container_of(pod, host.container)
     status = pod.status_of(container.name)
     # a container that ends at once may run for a moment, or still be reported as running
     if has_shell and status.state.running is not None and status.last_state.terminated is None:
-        return {}
-    return dict(mounted_contents(pod, container, kubectl))
+        return None
+    contents = dict(mounted_contents(pod, container, kubectl))
+    return MountedFiles(contents, missing, pod.described(container)) if contents else None
 
 
 class MountedFiles(FileSystem):
-    """Some files in memory. Everything else may exist, and is unknown for the reason ``missing``."""
+    """Some files of a ``pod`` in memory. What is outside of their objects is unknown for the reason ``missing``."""
 
-    def __init__(self, contents: Mapping[str, bytes], missing: Missing) -> None:
+    def __init__(self, contents: Mapping[str, bytes], missing: Missing, pod: Pod | None = None) -> None:
         self.contents = contents
         self.missing = missing
+        self._pod = pod
+
+    def _is_absent(self, path: Path | str) -> bool:
+        """Tell whether a path is in a ConfigMap or a Secret that was read, and that has no such file."""
+        if self._pod is None or object_key(self._pod, str(path)) is None or self.kind(path) is not None:
+            return False
+        is_above_mount = any(PurePosixPath(mount.path).is_relative_to(path) for mount in self._pod.mounts)
+        return not is_above_mount and self._pod.mount(str(path)) in map(self._pod.mount, self.contents)
 
     def read_file(self, path: Path | str, limit: int) -> Evidence[bytes]:
         """Read a file of at most ``limit`` bytes."""
         content = self.contents.get(str(path))
         if content is None:
-            return self.missing
+            return Missing.of(Reason.NOT_FOUND, str(path)) if self._is_absent(path) else self.missing
         return Seen(content, str(path)) if len(content) <= limit else too_large(len(content), limit, str(path))
 
     def list_directory(self, path: Path | str, limit: int) -> Evidence[tuple[str, ...]]:  # noqa: ARG002 - as all file systems
@@ -91,9 +171,9 @@ class MountedFiles(FileSystem):
             return "file"
         return "directory" if any(PurePosixPath(each).is_relative_to(path) for each in self.contents) else None
 
-    def exists(self, path: Path | str) -> bool:  # noqa: ARG002 - as all file systems
-        """Return true: nothing is known to be absent."""
-        return True
+    def exists(self, path: Path | str) -> bool:
+        """Return true unless a path is known to be absent."""
+        return not self._is_absent(path)
 
     def resolve(self, path: Path) -> Path:
         """Return the path as it is."""

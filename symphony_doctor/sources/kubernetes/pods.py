@@ -1,4 +1,4 @@
-"""The pods of nodes from the Kubernetes API, with their StatefulSets, claims, disruption budgets, Services and Ingresses."""
+"""The pods of nodes from the Kubernetes API, with the other objects that concern them."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def _of_namespace(namespace: str, hosts: Mapping[str, ContainerHost], kubectl: K
     for place, host in hosts.items():
         pod = by_name.get(host.host)
         if pod is None or not pod.spec.containers:
-            found[place] = Missing.of(Reason.NO_CONNECTION, host.url, "the pod does not exist any more")
+            found[place] = Missing.of(Reason.NO_POD, host.url)
             continue
         described = pod.described(container_of(pod, host.container), deleted_claims)
         described = replace(

@@ -38,6 +38,7 @@ from symphony_doctor.sources.node.store_layout import can_have_layout, layout_of
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.node.tokens import TokenReader, token_of
 from symphony_doctor.sources.observation import NodeFiles
+from symphony_doctor.sources.remote.container_host import ContainerHost
 from symphony_doctor.sources.remote.host import NO_DIRECTORY, RemoteHost, SshHost
 
 if TYPE_CHECKING:
@@ -518,7 +519,8 @@ class NodeReader:
         for base in {str(self.directory), str(self._paths.root)}:
             if text.startswith(base + os.sep):
                 return text[len(base) + 1 :]
-        inside = self._paths.inside(PurePath(text)) if text.startswith(os.sep) else None
+        may_be_copy = not isinstance(self.node.host, ContainerHost)
+        inside = self._paths.inside(PurePath(text)) if text.startswith(os.sep) and may_be_copy else None
         return text if inside is None else str(inside.relative_to(self.directory))
 
 

@@ -18,6 +18,7 @@ from symphony_doctor.model.lookup import hangs, node_of
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.plan import Outcome, PlannedRestart, PlannedStep, Verdict
 from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.model.stateful_sets import pod_awaited_before
 from symphony_doctor.model.steps import AnyStep, OkToStop, Resume, Wait
 from symphony_doctor.model.words import join_names
 from symphony_doctor.operations.processes import resume
@@ -316,8 +317,10 @@ def _next_node(cluster: Cluster, candidates: list[str]) -> str:
     """Choose the next node: first those that are down or cut off, then those that serve, and empty ones last.
 
     The restart of a serving node needs the quorum that the first ones restore. An empty node would vote for a peer
-    that is behind, so those with data elect their leaders before it starts.
+    that is behind, so those with data elect their leaders before it starts. A pod must also wait for those that its
+    StatefulSet creates before it.
     """
     gate = Gate(cluster)
     empty_nodes = nodes_without_data(cluster)
-    return min(candidates, key=lambda name: (name in empty_nodes, gate.serves((name,))))
+    waiting = {name for name in candidates if pod_awaited_before(cluster, name)}
+    return min(candidates, key=lambda name: (name in waiting, name in empty_nodes, gate.serves((name,))))

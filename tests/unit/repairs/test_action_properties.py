@@ -78,7 +78,7 @@ def executor_with(folder, cluster, report_after=NO_FINDINGS, **properties):
         ("is_batchable", {"account.copy", *RESTORE_IDENTITY}),
         ("pushes_jwt", {"account.push", "account.reissue", "account.remove-keys"}),
         ("edits_configuration", {"config.set", "config.copy-identity", "config.restore-identity"}),
-        ("uses_all_accounts", {"cluster.join", "stream.restore-kept", "stream.adopt"}),
+        ("uses_all_accounts", {"cluster.join", "cluster.remove-dropped-pods", "stream.restore-kept", "stream.adopt"}),
         (
             "reveals_faults",
             {"meta.rescue", "nodes.procedure", "stream.restore-kept", "stream.adopt", *RESTORE_IDENTITY},

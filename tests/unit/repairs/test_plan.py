@@ -85,7 +85,8 @@ def one_replica(cluster: Cluster, name: str = "KV_jobs", account: str = USER) ->
 def test_all_actions_are_loaded() -> None:
     assert sorted(ACTIONS.actions) == [
         "account.copy", "account.delete", "account.purge", "account.push", "account.reissue", "account.remove-keys",
-        "cluster.join", "config.copy-identity", "config.restore-identity", "config.restore-saved-identity",
+        "cluster.join", "cluster.remove-dropped-pods",
+        "config.copy-identity", "config.restore-identity", "config.restore-saved-identity",
         "config.set", "meta.remove-peer", "meta.rescue",
         "nodes.procedure", "stream.add-missing-replicas", "stream.adopt", "stream.compare-kept",
         "stream.finish-scaling", "stream.move-leader", "stream.refill", "stream.request", "stream.restore-kept",

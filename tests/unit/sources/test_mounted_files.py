@@ -9,7 +9,7 @@ import pytest
 
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.sources.kubernetes.discovery import Kubectl
-from symphony_doctor.sources.kubernetes.pod_files import MountedFiles, contents_without_exec
+from symphony_doctor.sources.kubernetes.pod_files import files_without_exec
 from symphony_doctor.sources.remote.container_host import ContainerHost
 
 POD = {
@@ -44,10 +44,10 @@ def test_mounted_files_stand_in_for_a_container_that_ends(
     program.write_text(f'#!/bin/sh\ncat "{tmp_path}/$2"\n')
     program.chmod(0o755)
     missing = Missing.of(Reason.NO_CONNECTION, "k8s://prod/symphony-0")
-    contents = contents_without_exec(HOST, Kubectl(str(program), {"PATH": "/usr/bin:/bin"}), has_shell=True)
+    found = files_without_exec(HOST, Kubectl(str(program), {"PATH": "/usr/bin:/bin"}), missing, has_shell=True)
     if not is_read:
-        assert contents == {}
+        assert found is None
         return
-    found = MountedFiles(contents, missing)
     assert found.read_file("/etc/symphony/nats.config", 100) == Seen(b"port: 4222\n", "/etc/symphony/nats.config")
-    assert found.read_file("/etc/symphony/other", 100) is missing
+    assert found.read_file("/etc/symphony/other", 100).is_absence
+    assert found.read_file("/var/lib/symphony/other", 100) is missing

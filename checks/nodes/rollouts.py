@@ -1,0 +1,341 @@
+"""The template of a StatefulSet, its pods and their servers: each is what the one before it asks for."""
+
+from __future__ import annotations
+
+import re
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Inspect,
+    Iterator,
+    Kind,
+    Node,
+    Pod,
+    Remedy,
+    RequestEffect,
+    Severity,
+    Subject,
+    check,
+)
+from symphony_doctor.internal_api import (
+    StatefulSet,
+    node_finding,
+    node_of,
+    one_sample,
+    pod_awaited_before,
+    pod_name_of,
+    stateful_set_of,
+)
+
+from ..common.causes import DIVIDED, STORE_FAILS, anywhere, on_same_node
+from ..common.pods import (
+    OF_ABSENT_SERVER,
+    fails_probe,
+    fails_to_run,
+    has_wrong_probe,
+    place_of,
+    pods_of,
+    ran_out_of_memory,
+    unknown_stateful_sets,
+)
+from ..common.wording import listing, verb
+from ..remedies.charts import change_template
+from ..remedies.commands import describe_container, restart
+
+_UNUSABLE_FILES = ("CF001", "CF006", "CF007", "CF015", "ID005", "RT004", "JS037")
+"""The findings about files with which no server starts."""
+
+_DEADLOCK = on_same_node("K8008", severity=Severity.ERROR)
+
+_FIELDS_WITH_FILES = frozenset({"args", "command", "env", "envFrom", "volumeMounts", "volumes", "workingDir"})
+"""The fields that decide which files a server gets."""
+
+_PROBE_FIELDS = frozenset({"ports", "readinessProbe", "startupProbe"})
+_OF_FAILING_POD = (*OF_ABSENT_SERVER, "K8013", "K8017")
+
+_UNITS = {"": 1, "k": 10**3, "M": 10**6, "G": 10**9, "Ki": 2**10, "Mi": 2**20, "Gi": 2**30}
+_MIN_MEMORY_BYTES = 256 * 2**20
+
+
+@one_sample("the kubelet reports failures that have lasted")
+@check(
+    "K8011",
+    name="template-fails",
+    severity=Severity.ERROR,
+    transient=True,
+    needs=(Kind.POD,),
+    explained_by=on_same_node(*_UNUSABLE_FILES),
+    affects_requests=RequestEffect.LIKELY,
+)
+def template_fails(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The pods of a StatefulSet do not work with its present template.
+
+    What it means: these pods fail until the template is corrected. A rollout stops at the first of them.
+
+    How it is seen: a pod with the present template ran out of memory. Or a rollout is not complete, and such a pod does
+    not start, or fails a probe that the rollout has changed. The ControllerRevisions show the changed fields.
+
+    What else it could be: a fault of the pod's machine or volume that began during the rollout.
+
+    By hand: raise the memory limit, or return to the former revision with `kubectl rollout undo`. Make the same change
+    in the values of the Helm chart. `fix --restart` then replaces the pods that the StatefulSet leaves behind.
+
+    Verify: `kubectl rollout status statefulset NAME` ends.
+    """
+    yield from unknown_stateful_sets(cluster)
+    stateful_set = stateful_set_of(cluster)
+    if stateful_set is None:
+        return
+    pods = list(pods_of(cluster))
+    killed = [
+        (node, pod)
+        for node, pod in pods
+        if ran_out_of_memory(cluster, pod) and pod.memory_limit and pod.memory_limit == stateful_set.memory_limit
+    ]
+    if killed:
+        yield _memory_too_low(cluster, stateful_set, killed)
+    elif stuck := [(node, pod) for node, pod in pods if _stops_rollout(cluster, stateful_set, node, pod)]:
+        yield _stuck_rollout(cluster, stateful_set, stuck)
+
+
+def _memory_too_low(cluster: Cluster, stateful_set: StatefulSet, killed: list[tuple[Node, Pod]]) -> Finding:
+    names = [pod.name for _, pod in killed]
+    limit = _higher_limit(stateful_set)
+    words = ("set", "resources", f"statefulset/{stateful_set.name}", "-c", stateful_set.container)
+    is_any_down = any(pod.waiting or pod.restarts > 1 for _, pod in killed)
+    finding = node_finding(
+        title=f"The memory limit of StatefulSet {stateful_set.name} is too low: resources.limits.memory is "
+        f"{stateful_set.memory_limit}",
+        detail=f"{listing(names)} {verb(len(names), 'was', 'were')} killed for using more.",
+        subject=Subject("setting", f"{stateful_set.name}/resources.limits.memory"),
+        evidence=(
+            EvidenceEntry(node.name, place_of(stateful_set), "a limit that the server fits in", "OOMKilled")
+            for node, _ in killed
+        ),
+        remedies=change_template(
+            cluster, stateful_set, f"Raise the limit to {limit}", *words, f"--limits=memory={limit}"
+        ),
+        severity=None if is_any_down else Severity.WARNING,
+    )
+    return replace(finding, explains=_OF_FAILING_POD if is_any_down else ("K8001",), is_independent=True)
+
+
+def _higher_limit(stateful_set: StatefulSet) -> str:
+    """Return the former memory limit if it was higher, and otherwise twice the present one."""
+    present = _bytes_of(stateful_set.memory_limit)
+    if _bytes_of(stateful_set.former_memory_limit) > present:
+        return stateful_set.former_memory_limit
+    return f"{max(2 * present, _MIN_MEMORY_BYTES) // 2**20}Mi"
+
+
+def _bytes_of(quantity: str) -> int:
+    """Return the bytes of a quantity such as ``512Mi``; 0 if it has another form."""
+    found = re.fullmatch(r"(\d{1,15}(?:\.\d{1,9})?)([kMG]|[KMG]i)?", quantity)
+    return int(float(found[1]) * _UNITS[found[2] or ""]) if found else 0
+
+
+def _stops_rollout(cluster: Cluster, stateful_set: StatefulSet, node: Node, pod: Pod) -> bool:
+    """Tell whether a pod fails with the template of a rollout that has changed a setting."""
+    changed = stateful_set.rollout.changed_fields if stateful_set.rollout is not None else ()
+    if not changed or pod.is_outdated:
+        return False
+    is_probe_changed = not _PROBE_FIELDS.isdisjoint(changed)
+    return fails_to_run(cluster, node, pod) or (is_probe_changed and has_wrong_probe(cluster, node, pod))
+
+
+def _stuck_rollout(cluster: Cluster, stateful_set: StatefulSet, stuck: list[tuple[Node, Pod]]) -> Finding:
+    rollout = stateful_set.rollout
+    assert rollout is not None  # noqa: S101 - only a rollout can be stuck
+    node, pod = stuck[0]
+    state = _state_of(node, pod)
+    words = ("rollout", "undo", f"statefulset/{stateful_set.name}", f"--to-revision={rollout.former_revision}")
+    updated = [node.name for node, pod in pods_of(cluster) if not pod.is_outdated]
+    undo = change_template(
+        cluster, stateful_set, "Return to the last revision with which all pods were ready", *words, nodes=updated
+    )
+    if "image" in rollout.changed_fields and any(node.is_up for node in cluster.nodes if node.name in updated):
+        undo = replace(undo, preconditions=("Check that the former image can use the data of the new one",))
+    finding = node_finding(
+        title=f"The rollout of StatefulSet {stateful_set.name} is stuck after a change of "
+        f"{listing(rollout.changed_fields)}",
+        detail=f"With the new template, pod {pod.name} {state}.",
+        subject=Subject("setting", f"{stateful_set.name}/template"),
+        evidence=(EvidenceEntry(node.name, node.pod.where, "a ready pod", _state_of(node, pod)) for node, pod in stuck),
+        remedies=(undo, Remedy("Find out what the pod lacks, and correct the template", (describe_container(pod),))),
+    )
+    if _FIELDS_WITH_FILES.isdisjoint(rollout.changed_fields):
+        return replace(finding, explains=_OF_FAILING_POD)
+    return replace(finding, explains=(*_OF_FAILING_POD, *_UNUSABLE_FILES))
+
+
+def _state_of(node: Node, pod: Pod) -> str:
+    """Return how a pod fails, as the end of a sentence about it."""
+    if pod.waiting:
+        return f"does not run: {pod.waiting}"
+    if pod.restarts:
+        return "restarts repeatedly"
+    return "does not become ready" if node.is_up else "does not start"
+
+
+@one_sample("only an operator changes a setting")
+@check(
+    "K8012",
+    name="pod-outdated",
+    severity=Severity.ERROR,
+    transient=True,
+    needs=(Kind.POD,),
+    explained_by=(*_DEADLOCK, *on_same_node("K8011", *_UNUSABLE_FILES)),
+    repairs_start=True,
+    affects_requests=RequestEffect.LIKELY,
+)
+def pod_outdated(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A pod fails with a former template of its StatefulSet.
+
+    What it means: the template was changed, but only a new pod gets the change. With the policy OrderedReady, the
+    StatefulSet replaces no pod while one is not ready. So a correction never arrives.
+
+    How it is seen: the revision in the label controller-revision-hash of the pod is not the updateRevision of the
+    StatefulSet, and a setting differs between the two. The container does not run, or it ran out of memory with another
+    limit, or it fails a probe that was changed since.
+
+    What else it could be: the new template has the same fault. K8011 then reports it for the new pod.
+
+    By hand: delete these pods, the lowest number first. `fix --restart` does so.
+
+    Verify: `kubectl rollout status statefulset NAME` ends.
+    """
+    yield from unknown_stateful_sets(cluster)
+    stateful_set = stateful_set_of(cluster)
+    if stateful_set is None:
+        return
+    stuck = {
+        node.name: (pod, failing)
+        for node, pod in pods_of(cluster)
+        if (failing := _failing_fields(cluster, stateful_set, node, pod))
+    }
+    if not stuck:
+        return
+    fields = list(dict.fromkeys(field for _, own_fields in stuck.values() for field in own_fields))
+    names = [pod.name for pod, _ in stuck.values()]
+    # the others may need the nodes that are down for their quorum
+    in_order = sorted(stuck, key=lambda name: (bool(pod_awaited_before(cluster, name)), node_of(cluster, name).is_up))
+    finding = node_finding(
+        title=f"{verb(len(names), 'Pod', 'Pods')} {listing(names)} still {verb(len(names), 'has', 'have')} an old "
+        f"revision of StatefulSet {stateful_set.name}",
+        detail=f"The template has a new value of {listing(fields)}, which only a new pod gets.",
+        subject=Subject("setting", f"{stateful_set.name}/revision"),
+        evidence=(
+            EvidenceEntry(name, place_of(stateful_set), "the present revision", f"the former {listing(own_fields)}")
+            for name, (_, own_fields) in stuck.items()
+        ),
+        remedies=replace(restart(in_order), title=f"Replace {verb(len(names), 'the pod', 'the pods, one at a time')}"),
+    )
+    of_files = () if _FIELDS_WITH_FILES.isdisjoint(fields) else _UNUSABLE_FILES
+    yield replace(finding, explains=(*_OF_FAILING_POD, *of_files))
+
+
+def _failing_fields(cluster: Cluster, stateful_set: StatefulSet, node: Node, pod: Pod) -> tuple[str, ...]:
+    """Return the outdated fields of a pod that can be the reason for its failure; none if it does not fail."""
+    if not pod.is_outdated:
+        return ()
+    # without the revisions, the two usual corrections are still known
+    if ran_out_of_memory(cluster, pod):
+        return ("resources.limits.memory",) if pod.memory_limit != stateful_set.memory_limit else ()
+    if fails_to_run(cluster, node, pod):
+        return pod.outdated_fields
+    if not fails_probe(cluster, node, pod):
+        return ()
+    if pod.ready_probe is not None and pod.ready_probe not in stateful_set.ready_probes:
+        return (pod.ready_probe.field or "readinessProbe",)
+    return tuple(field for field in pod.outdated_fields if field in _PROBE_FIELDS)
+
+
+@check(
+    "K8013",
+    name="pod-missing",
+    severity=Severity.ERROR,
+    transient=True,
+    must_last=True,
+    needs=(Kind.POD,),
+    explained_by=(*_DEADLOCK, *on_same_node("K8012", "K8011", *_UNUSABLE_FILES, "K8001")),
+    affects_requests=RequestEffect.LIKELY,
+)
+def pod_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A StatefulSet has not created one of its pods.
+
+    What it means: that node is down. With the policy OrderedReady, the StatefulSet waits until the pods with lower
+    numbers are ready. Otherwise Kubernetes has refused the pod, for example for a quota or an admission policy.
+
+    How it is seen: spec.replicas asks for a pod that does not exist.
+
+    What else it could be: the pod was deleted a moment ago.
+
+    By hand: repair the pod that is not ready, or read the events of the StatefulSet.
+
+    Verify: `kubectl get pods` lists all pods.
+    """
+    yield from unknown_stateful_sets(cluster)
+    stateful_set = stateful_set_of(cluster)
+    missing = [name for name in stateful_set.wanted_pods if name not in stateful_set.pods] if stateful_set else []
+    if stateful_set is None or not missing:
+        return
+    nodes = [node.name for node in cluster.nodes if pod_name_of(cluster, node) in missing]
+    title = f"StatefulSet {stateful_set.name} has not created {listing(missing)}"
+    blocking = next(((node, pod) for node, pod in pods_of(cluster) if pod.is_ready is False), None)
+    if stateful_set.starts_in_order and blocking is not None:
+        node, pod = blocking
+        nodes.append(node.name)
+        detail = f"Its podManagementPolicy is OrderedReady, so it waits until pod {pod.name} is ready."
+        remedy = Remedy(f"Find out why pod {pod.name} is not ready", (describe_container(pod),))
+    else:
+        detail = f"Its spec.replicas is {stateful_set.replicas}."
+        describe = ("kubectl", "-n", stateful_set.namespace, "describe", f"statefulset/{stateful_set.name}")
+        remedy = Remedy("Find the reason in the events of the StatefulSet", (Inspect(describe),))
+    finding = node_finding(
+        title=title,
+        detail=detail,
+        subject=Subject("cluster", f"{stateful_set.name}/pods"),
+        nodes=nodes,
+        evidence=EvidenceEntry(next(iter(nodes), missing[0]), place_of(stateful_set), listing(missing), "no such pod"),
+        remedies=remedy,
+    )
+    yield replace(finding, explains=("QU001", "QU002", "QU004", "RT003", "LG004", "K8017"))
+
+
+@one_sample("the kubelet reports how long a pod has not been ready")
+@check(
+    "K8017",
+    name="pod-not-ready",
+    severity=Severity.ERROR,
+    transient=True,
+    needs=(Kind.POD, Kind.RUNNING),
+    explained_by=(*DIVIDED, *STORE_FAILS, *on_same_node("UI001", "UI002"), *anywhere("QU001", "JS006")),
+    affects_requests=RequestEffect.LIKELY,
+)
+def pod_not_ready(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A pod is not ready, although its server runs.
+
+    What it means: Services send no new clients to this pod, and a rollout stops at it.
+
+    How it is seen: the pod has not been ready for longer than its probes need. If a probe asks for the health of the
+    cluster, the server must also report that it is healthy.
+
+    What else it could be: a readiness gate, such as that of a cloud's load balancer.
+
+    By hand: read why the probe fails in `kubectl describe pod`, and correct its port or its path in the Helm chart.
+
+    Verify: `kubectl get pods` lists the pod as ready.
+    """
+    yield from unknown_stateful_sets(cluster)
+    for node, pod in pods_of(cluster):
+        if has_wrong_probe(cluster, node, pod):
+            yield node_finding(
+                title=f"Pod {pod.name} is not ready, although its server runs",
+                detail="Services send no new clients to it.",
+                evidence=EvidenceEntry(node.name, node.pod.where, "a ready pod", "not ready"),
+                remedies=Remedy("Find out why its readinessProbe fails", (describe_container(pod),)),
+            )

@@ -1,0 +1,307 @@
+"""The DNS names of pods: a StatefulSet and its headless Service make them, and the routes use them."""
+
+from __future__ import annotations
+
+import json
+from itertools import combinations
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    Cluster,
+    ConfiguredRoute,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Missing,
+    Node,
+    Reason,
+    Remedy,
+    RequestEffect,
+    Seen,
+    SettingChange,
+    Severity,
+    Subject,
+    check,
+)
+from symphony_doctor.internal_api import (
+    StatefulSet,
+    items_of,
+    node_finding,
+    object_with_config,
+    one_sample,
+    stateful_set_of,
+)
+
+from ..common.pods import OF_MISSING_ROUTES, needs_quorum, place_of, pods_of, unknown_stateful_sets
+from ..common.route_targets import are_connected, host_of
+from ..common.wording import listing, verb
+from ..remedies.charts import change_object, change_probes, patch_words
+from ..remedies.commands import edit
+
+_OF_DEADLOCK = (*OF_MISSING_ROUTES, "QU001", "QU002", "QU004", "K8013")
+
+
+@one_sample("only an operator changes a setting")
+@check("K8008", name="start-needs-quorum", severity=Severity.ERROR, needs=(Kind.POD,))
+def start_needs_quorum(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """Pods become ready only with a quorum, but cannot form one before they are ready.
+
+    What it means: once a majority of the pods is down, the cluster does not start again (nats-io/k8s, issues 441 and
+    594). Until then, this is a warning.
+
+    How it is seen: the readiness or startup probe of the StatefulSet needs a quorum. In addition, it has
+    podManagementPolicy OrderedReady, or the routes use its headless Service, which lacks publishNotReadyAddresses.
+
+    What else it could be: a version of Symphony whose endpoint responds without a quorum.
+
+    By hand: set publishNotReadyAddresses in the Service. The podManagementPolicy of a StatefulSet cannot be changed, so
+    let the probes use /api/v1/ping instead. `fix --restart` then replaces the pod that waits with the former probe.
+
+    Verify: `kubectl get pods` lists all pods as ready.
+    """
+    yield from unknown_stateful_sets(cluster)
+    stateful_set = stateful_set_of(cluster)
+    if stateful_set is None:
+        return
+    probes = [probe for probe in stateful_set.ready_probes if any(needs_quorum(node, probe) for node in cluster.nodes)]
+    if not probes:
+        return
+    waiting = [node for node, pod in pods_of(cluster) if node.is_up and pod.is_ready is False]
+    entries = [
+        EvidenceEntry(node.name, place_of(stateful_set), "a probe that passes without a quorum", probes[0].path)
+        for node, _ in pods_of(cluster)
+    ]
+    if stateful_set.starts_in_order:
+        has_too_few_pods = len(stateful_set.pods) <= stateful_set.replicas // 2
+        yield _deadlock(
+            cluster,
+            Subject("cluster", f"StatefulSet {stateful_set.name}"),
+            f"StatefulSet {stateful_set.name} starts each pod only after the previous one is ready",
+            f"Its podManagementPolicy is OrderedReady, and its {probes[0].field or 'probe'} needs a quorum.",
+            entries,
+            change_probes(cluster, stateful_set, probes),
+            is_deadlocked=bool(waiting) and has_too_few_pods,
+        )
+    service = stateful_set.service
+    if isinstance(service, Missing):
+        yield Gap(None, service)
+    elif (
+        service.value.is_headless and not service.value.publishes_unready_pods and _uses_service(cluster, stateful_set)
+    ):
+        name = stateful_set.service_name
+        words = patch_words("service", name, {"publishNotReadyAddresses": True})
+        yield _deadlock(
+            cluster,
+            Subject("cluster", f"Service {name}"),
+            f"Service {name} hides pods from routes until they are ready",
+            f"It lacks publishNotReadyAddresses, and the {probes[0].field or 'probe'} of the pods needs a quorum.",
+            entries,
+            change_object("Set publishNotReadyAddresses in the Service", stateful_set.namespace, *words),
+            is_deadlocked=service.value.selects_pods and _are_apart(waiting),
+        )
+
+
+def _deadlock(
+    cluster: Cluster,
+    subject: Subject,
+    title: str,
+    cause: str,
+    evidence: list[EvidenceEntry],
+    remedy: Remedy,
+    *,
+    is_deadlocked: bool,
+) -> Finding:
+    """Report an object that waits until a pod is ready: as the cause of an outage, or else as a precaution."""
+    consequence = "So the cluster cannot start." if is_deadlocked else "If most pods stop, they cannot start again."
+    finding = node_finding(
+        title=title,
+        detail=f"{cause} {consequence}",
+        subject=subject,
+        nodes=[node.name for node in cluster.nodes],
+        evidence=evidence,
+        remedies=remedy,
+    )
+    if is_deadlocked:
+        return replace(finding, explains=_OF_DEADLOCK)
+    return replace(finding, severity=Severity.WARNING, is_precaution=True)
+
+
+def _are_apart(nodes: list[Node]) -> bool:
+    """Tell whether two of some running nodes are not known to have a route to each other."""
+    return not all(are_connected(one, other) for one, other in combinations(nodes, 2))
+
+
+def _pod_routes(cluster: Cluster, stateful_set: StatefulSet) -> Iterator[tuple[Node, ConfiguredRoute, list[str]]]:
+    """Yield each route whose host is a pod of a StatefulSet in some domain, with its node and the host's labels."""
+    for node in cluster.nodes:
+        for route in items_of(node.configured_routes):
+            labels = host_of(route.address).lower().split(".")
+            if labels[1:] and stateful_set.ordinal_of(labels[0]) is not None:
+                yield node, route, labels
+
+
+def _uses_service(cluster: Cluster, stateful_set: StatefulSet) -> bool:
+    """Tell whether a route names the Service of a StatefulSet."""
+    routes = (route for node in cluster.nodes for route in items_of(node.configured_routes))
+    return any(stateful_set.service_name in host_of(route.address).split(".") for route in routes)
+
+
+@one_sample("only an operator changes a setting")
+@check(
+    "K8014",
+    name="route-names-other-service",
+    severity=Severity.ERROR,
+    needs=(Kind.POD, Kind.CONFIGURED_ROUTES),
+    affects_requests=RequestEffect.LIKELY,
+)
+def route_names_other_service(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A route names a pod under a Service or a namespace that is not that of its StatefulSet.
+
+    What it means: the name does not resolve. A pod has a DNS name only under the Service in spec.serviceName. Servers
+    that start with such routes do not find each other.
+
+    How it is seen: the host of a route in nats.config begins with the name of a pod, and does not resolve. The next two
+    labels are not the Service and the namespace of the StatefulSet, and no other route has the right ones.
+
+    What else it could be: a name that only the DNS server of the pods knows. Then the servers connect all the same.
+
+    By hand: correct the routes in nats.config, or in its Secret and in the Helm chart. `fix --restart` then restarts
+    the servers that have the former routes.
+
+    Verify: `symphony-doctor run` shows no problem with the routes.
+    """
+    yield from unknown_stateful_sets(cluster)
+    stateful_set = stateful_set_of(cluster)
+    if stateful_set is None or not stateful_set.service_name:
+        return
+    right_labels = [stateful_set.service_name, stateful_set.namespace]
+    routes = [found for found in _pod_routes(cluster, stateful_set) if isinstance(found[0].nats_config, Seen)]
+    reached = {(node.name, labels[0]) for node, _, labels in routes if labels[1:3] == right_labels[: len(labels) - 1]}
+    wrong: dict[str, list[tuple[Node, ConfiguredRoute]]] = {}
+    for node, route, labels in routes:
+        is_unresolved = isinstance(route.probe, Missing) and route.probe.reason is Reason.UNRESOLVED
+        is_in_cluster_domain = labels[3:4] in ([], ["svc"])
+        if is_unresolved and is_in_cluster_domain and (node.name, labels[0]) not in reached:
+            wrong.setdefault(".".join(labels[1:3]), []).append((node, route))
+    for domain, found in wrong.items():
+        yield _wrong_domain(cluster, stateful_set, domain, found)
+
+
+def _wrong_domain(
+    cluster: Cluster, stateful_set: StatefulSet, domain: str, routes: list[tuple[Node, ConfiguredRoute]]
+) -> Finding:
+    """Report routes that have ``domain`` in place of the Service, or of the Service and the namespace."""
+    right_labels = (stateful_set.service_name, stateful_set.namespace)
+    right = ".".join(right_labels[: domain.count(".") + 1])
+    nodes = list(dict.fromkeys(node.name for node, _ in routes))
+    changes: dict[str, list[SettingChange]] = {name: [] for name in nodes}
+    for node, route in routes:
+        if object_with_config(node):
+            # a person replaces the text in all routes at once
+            changes[node.name] = [SettingChange("cluster.routes", "replace", right, old=domain)]
+        else:
+            corrected = route.address.replace(domain, right, 1)
+            changes[node.name].append(SettingChange("cluster.routes", "replace", corrected, old=route.address))
+    service, _, namespace = domain.partition(".")
+    mistake = f"Service {service} instead of {stateful_set.service_name}"
+    if service == stateful_set.service_name:
+        mistake = f"namespace {namespace} instead of {stateful_set.namespace}"
+    count = len({route.address for _, route in routes})
+    is_split = _are_apart([node for node in cluster.nodes if node.is_up])
+    consequence = "" if is_split else " The servers are connected now, but may not be after their next start."
+    finding = node_finding(
+        title=f"{verb(count, 'A route', 'The routes')} in nats.config {verb(count, 'names', 'name')} {mistake}",
+        detail=f"The pods of StatefulSet {stateful_set.name} have DNS names only under {right}.{consequence}",
+        subject=Subject("route", domain),
+        nodes=[node.name for node in cluster.nodes],
+        evidence=(
+            EvidenceEntry(node.name, route.where, f"a pod under {right}", route.address) for node, route in routes
+        ),
+        remedies=edit(
+            "nats.config", nodes, f"replace {domain} with {right} in cluster.routes", setting=changes, is_choice=False
+        ),
+        severity=None if is_split else Severity.WARNING,
+    )
+    return replace(finding, explains=(*OF_MISSING_ROUTES, "CF011"))
+
+
+@one_sample("only an operator changes a setting")
+@check(
+    "K8015",
+    name="service-gives-no-names",
+    severity=Severity.ERROR,
+    needs=(Kind.POD, Kind.CONFIGURED_ROUTES),
+    affects_requests=RequestEffect.LIKELY,
+)
+def service_gives_no_names(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The Service in the routes does not give the pods their DNS names.
+
+    What it means: the names in the routes do not resolve. Routes that are open stay open, but a server that starts does
+    not find the others.
+
+    How it is seen: the routes name the Service in spec.serviceName of the StatefulSet. That Service does not exist, or
+    its selector does not match the labels of the pods.
+
+    What else it could be: another program writes the EndpointSlices of the Service.
+
+    By hand: create the Service with clusterIP None, or correct its selector. Make the same change in the Helm chart.
+
+    Verify: `kubectl get endpointslices` lists the addresses of all pods.
+    """
+    yield from unknown_stateful_sets(cluster)
+    stateful_set = stateful_set_of(cluster)
+    if stateful_set is None or not stateful_set.service_name or not _uses_service(cluster, stateful_set):
+        return
+    service = stateful_set.service
+    if isinstance(service, Missing):
+        yield Gap(None, service)
+        return
+    if service.value.selects_pods:
+        return
+    name = stateful_set.service_name
+    if service.value.exists:
+        title = f"The spec.selector of Service {name} matches no pod of StatefulSet {stateful_set.name}"
+        remedy = _correct_selector(stateful_set)
+    else:
+        title = f"Service {name} does not exist, although StatefulSet {stateful_set.name} names it in spec.serviceName"
+        remedy = _create_service(stateful_set)
+    running = [node for node in cluster.nodes if node.is_up]
+    is_split = _are_apart(running)
+    consequence = "" if is_split else " A pod that restarts will not find the others."
+    finding = node_finding(
+        title=title,
+        detail=f"The names in the routes of {listing(node.name for node in running) or 'the pods'} do not resolve."
+        f"{consequence}",
+        subject=Subject("setting", f"{name}/selector"),
+        nodes=[node.name for node in cluster.nodes],
+        evidence=EvidenceEntry(cluster.nodes[0].name, service.where, "a Service that selects the pods", "none"),
+        remedies=remedy,
+    )
+    yield replace(finding, explains=OF_MISSING_ROUTES)
+
+
+def _correct_selector(stateful_set: StatefulSet) -> Remedy:
+    # a merge would keep the wrong labels
+    patch = [{"op": "add", "path": "/spec/selector", "value": dict(stateful_set.selector)}]
+    words = (
+        "patch",
+        f"service/{stateful_set.service_name}",
+        "--type=json",
+        "-p",
+        json.dumps(patch, separators=(",", ":")),
+    )
+    return change_object("Give the Service the selector of the StatefulSet", stateful_set.namespace, *words)
+
+
+def _create_service(stateful_set: StatefulSet) -> Remedy:
+    name = stateful_set.service_name
+    namespace = stateful_set.namespace
+    creation = change_object(
+        "Create the headless Service", namespace, "create", "service", "clusterip", name, "--clusterip=None"
+    )
+    # kubectl gives a new Service the selector app=NAME
+    specification = {"selector": {"app": None, **dict(stateful_set.selector)}, "publishNotReadyAddresses": True}
+    selection = change_object("", namespace, *patch_words("service", name, specification))
+    return replace(creation, commands=(*creation.commands, *selection.commands))

@@ -1,0 +1,78 @@
+"""Claims that were deleted while their pods still run."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Inspect,
+    Iterator,
+    Kind,
+    Node,
+    Operation,
+    Pod,
+    Remedy,
+    RequestEffect,
+    Risk,
+    Run,
+    Seen,
+    Severity,
+    Wait,
+    check,
+)
+from symphony_doctor.internal_api import OnlyCopy, doctor_command, lost_with, node_finding, one_sample, require
+
+from ..common.wording import listing
+
+
+@one_sample("only an operator deletes a claim")
+@check("K8016", name="claim-deleted", severity=Severity.ERROR, needs=(Kind.POD,), affects_requests=RequestEffect.NONE)
+def claim_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The PersistentVolumeClaim of a pod was deleted, and stays only as long as the pod.
+
+    What it means: the next pod starts with an empty volume. A deletion cannot be taken back. Streams whose only replica
+    is on the node are lost then, so the doctor does not restart it.
+
+    How it is seen: the claim has a deletionTimestamp, and `kubectl get pvc` shows it as Terminating.
+
+    What else it could be: the volume is being replaced on purpose.
+
+    By hand: give each stream on the node more replicas, or save a backup. Then delete the pod while the others are
+    healthy. It copies its replicas from them.
+
+    Verify: `kubectl get pvc` lists a bound claim for each pod.
+    """
+    pods = yield from require(cluster, lambda node: node.pod)
+    claims = {
+        name: mount.deleted_claim for name, pod in pods.items() for mount in pod.value.mounts if mount.deleted_claim
+    }
+    for node in cluster.nodes:
+        if node.name in claims and isinstance(node.pod, Seen) and not node.pod.value.is_terminating:
+            pod = node.pod.value
+            yield node_finding(
+                title=f"PersistentVolumeClaim {claims[node.name]} of pod {pod.name} was deleted",
+                detail="It stays only as long as the pod. The next pod starts with an empty volume.",
+                evidence=EvidenceEntry(node.name, node.pod.where, "a bound claim", "Terminating"),
+                remedies=_replace_volume(cluster, node, pod, is_only_one=len(claims) == 1),
+            )
+
+
+def _replace_volume(cluster: Cluster, node: Node, pod: Pod, *, is_only_one: bool) -> Remedy:
+    """Return the deletion of a pod if the other nodes are known to have all its data; otherwise how to save that."""
+    kubectl = ("kubectl", "-n", pod.namespace)
+    risks = lost_with(cluster, Operation.REPLACE, (node.name,))
+    are_all_up = all(other.is_up for other in cluster.nodes if other is not node)
+    if is_only_one and are_all_up and not risks:
+        return Remedy(
+            "Delete the pod, so that it gets a new volume and copies its replicas from the others",
+            (Run((*kubectl, "delete", f"pod/{pod.name}")), Wait(codes="", minutes=10)),
+            Risk.DISRUPTIVE,
+        )
+    lost = [risk.words for risk in risks if isinstance(risk, OnlyCopy)]
+    return Remedy(
+        f"Save the data with {doctor_command('backup save', 'DIRECTORY')}, and give each stream several replicas",
+        (Inspect((*kubectl, "get", "persistentvolumeclaims")),),
+        preconditions=(f"Do not delete pod {pod.name}" + (f": that loses {listing(lost)}" if lost else ""),),
+    )

@@ -1,0 +1,158 @@
+"""Treats a file that pods get from one ConfigMap or Secret as one file: it has one finding, and needs one edit."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Hashable, Iterator, Sequence
+from typing import TypeAlias
+
+from msgspec.structs import replace
+
+from symphony_doctor.engine.run import Outcome
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.command import SettingChange, doctor_command
+from symphony_doctor.model.container_files import SAME_IN_CHART, ObjectKey, describe_keys, origin_of
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.finding import Finding, Remedy
+from symphony_doctor.model.lookup import by_key
+from symphony_doctor.model.report import ReportedFinding
+from symphony_doctor.model.steps import Edit, RemedyStep, Restart, Run, Start, Wait
+
+_Edits: TypeAlias = dict[tuple[tuple[ObjectKey, ...], SettingChange | None], Edit]
+"""The first step for each change of some shared files."""
+
+
+def merge_shared_files(outcomes: Sequence[Outcome], cluster: Cluster) -> Sequence[Outcome]:
+    """Return the outcomes with one finding for each fault of a shared file, in place of one for each pod."""
+    if not _has_pods(cluster):
+        return outcomes
+    merged = []
+    for outcome in outcomes:
+        findings = tuple(_merged_findings(outcome, cluster))
+        is_changed = len(findings) < len(outcome.findings)
+        merged.append(outcome.with_results(findings, (), cluster) if is_changed else outcome)
+    return tuple(merged)
+
+
+def name_shared_files(findings: Sequence[ReportedFinding], cluster: Cluster) -> Sequence[ReportedFinding]:
+    """Return the findings with the object and the key of each shared file, and with remedies for that object."""
+    if not _has_pods(cluster):
+        return findings
+    return tuple(replace(reported, finding=_with_objects(reported.finding, cluster)) for reported in findings)
+
+
+def restore_keys(title: str, origins: Sequence[ObjectKey]) -> Remedy:
+    """Return the remedy that fills keys of ConfigMaps and Secrets from files of the same names."""
+    steps = []
+    for (namespace, kind, name), keys in by_key(((key.namespace, key.kind, key.name), key) for key in origins).items():
+        sources = dict.fromkeys(f"--from-file={origin.key}" for origin in keys)
+        create = ("create", *(("secret", "generic") if kind == "secret" else (kind,)), name, *sources)
+        patch = ("kubectl", "-n", namespace, "patch", f"{kind}/{name}", "--patch-file=/dev/stdin")
+        heading = "In the directory with the right files"
+        steps.append(Run(("kubectl", *create, "--dry-run=client", "-o", "json"), pipe=patch, heading=heading))
+    return Remedy(title, tuple(steps), follow_ups=(_run_fix(),), notes=(SAME_IN_CHART,))
+
+
+def _run_fix() -> str:
+    return f"Run {doctor_command('fix', '--restart')}"
+
+
+def _has_pods(cluster: Cluster) -> bool:
+    return any(isinstance(node.pod, Seen) and node.pod.value.namespace for node in cluster.nodes)
+
+
+def _merged_findings(outcome: Outcome, cluster: Cluster) -> Iterator[Finding]:
+    """Yield the findings of a check, but only one of those that have the same evidence from the same shared files."""
+    numbered = enumerate(outcome.findings)
+    groups = by_key((_fault_of(finding, cluster) or position, finding) for position, finding in numbered)
+    for group in groups.values():
+        first, *others = group
+        if not others:
+            yield first
+            continue
+        nodes = [node for finding in group for node in finding.nodes]
+        yield replace(
+            first,
+            nodes=tuple(dict.fromkeys(nodes)),
+            severity=max(finding.severity or outcome.check.severity for finding in group),
+            former_subjects=(*first.former_subjects, *(other.subject for other in others)),
+        )
+
+
+def _fault_of(finding: Finding, cluster: Cluster) -> tuple[Hashable, ...]:
+    """Return what the findings about one fault of a shared file have in common; nothing for any other finding."""
+    origins = _origins(finding, cluster)
+    evidence = frozenset((entry.where, entry.expected, entry.actual) for entry in finding.evidence)
+    return (frozenset(origins), evidence) if origins else ()
+
+
+def _origins(finding: Finding, cluster: Cluster) -> list[ObjectKey]:
+    """Return the shared files that the first remedy of a finding edits, or else that the finding is about."""
+    if finding.remedies and (edits := _edits(finding.remedies[0], cluster)):
+        return _files_of(edits)
+    if finding.subject.kind != "file":
+        return []
+    paths = [(entry.source, re.sub(r"(:\d+)+$", "", entry.where)) for entry in finding.evidence]
+    origins = [origin_of(cluster.node(node), path) for node, path in paths if path.startswith("/")]
+    return list(filter(None, origins)) if None not in origins else []
+
+
+def _edits(remedy: Remedy, cluster: Cluster) -> _Edits:
+    """Return the edits of a remedy if all of them change shared files; otherwise none."""
+    edits: _Edits = {}
+    for step in remedy.procedure or remedy.commands:
+        if isinstance(step, Edit):
+            origins = [origin_of(cluster.node(step.node or ""), file) for file in step.files]
+            if None in origins:
+                return {}
+            edits.setdefault((tuple(filter(None, origins)), step.change), step)
+    return edits
+
+
+def _files_of(edits: _Edits) -> list[ObjectKey]:
+    files: list[ObjectKey] = []
+    for origins, _ in edits:
+        files += origins
+    return files
+
+
+def _with_objects(finding: Finding, cluster: Cluster) -> Finding:
+    remedies = tuple(_for_objects(remedy, cluster) for remedy in finding.remedies)
+    origins = _origins(finding, cluster)
+    is_repair_known = any(SAME_IN_CHART in remedy.notes for remedy in remedies)
+    if not origins or (is_repair_known and not _edits(finding.remedies[0], cluster)):
+        return replace(finding, remedies=remedies)
+    if not is_repair_known:
+        remedies = (restore_keys(f"Restore {describe_keys(origins)} from your deployment", origins),)
+    return replace(finding, detail=f"{finding.detail} The pods mount {describe_keys(origins)}.", remedies=remedies)
+
+
+def _for_objects(remedy: Remedy, cluster: Cluster) -> Remedy:
+    """Return a remedy with one edit of each object. It leaves the restarts to `fix`, which sees who needs one."""
+    edits = _edits(remedy, cluster)
+    if not edits:
+        return remedy
+    notes = (*remedy.notes, SAME_IN_CHART)
+    if not all(map(_only_edits_and_restarts, remedy.procedure or remedy.commands)):
+        return replace(remedy, notes=notes)
+    title = remedy.without_restart or remedy.title
+    if remedy.edit:
+        title = f"Edit {describe_keys(_files_of(edits))}: {remedy.edit}"
+    return Remedy(
+        title,
+        tuple(edits.values()),
+        is_alternative=remedy.is_alternative,
+        condition=remedy.condition,
+        preconditions=remedy.preconditions,
+        after=remedy.after,
+        follow_ups=(_run_fix(),),
+        is_last_resort=remedy.is_last_resort,
+        notes=notes,
+    )
+
+
+def _only_edits_and_restarts(step: object) -> bool:
+    """Tell whether a step edits a file, loads it, or changes nothing."""
+    if isinstance(step, Run) and step.arguments[:2] == ("symphony-doctor", "run"):
+        return True
+    return isinstance(step, Edit | Restart | Start | Wait) or (isinstance(step, RemedyStep) and step.only_reads)
