@@ -51,9 +51,12 @@ def next_steps(report: Report, *, is_healthy: bool) -> Iterator[NextStep]:
         return
     offers = list(_offers(report))
     yield from offers
-    # a few checks do not show that this is a good time for a restart
-    if report.credentials_command and is_healthy and not report.is_narrowed:
-        yield NextStep("While the cluster is healthy, set up access", shell_line(*report.credentials_command))
+    # A few checks do not show that this is a good time for a restart. Beside problems, the report has the command
+    # only if these can wait.
+    is_good_time = (is_healthy or _has_problems(report)) and not report.is_narrowed
+    if report.credentials_command and is_good_time:
+        state = "is healthy" if is_healthy else "has no error"
+        yield NextStep(f"While the cluster {state}, set up access", shell_line(*report.credentials_command))
     elif not offers and report.lacks_access:
         yield from _other_ways_to_see_more(report)
 

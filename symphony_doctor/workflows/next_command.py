@@ -16,7 +16,7 @@ from symphony_doctor.model.keys import has_seed, has_system_key, operator_keys
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.offers import PROGRAM, ssh_options
 from symphony_doctor.model.reason import SLOW_READS
-from symphony_doctor.model.report import Report
+from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.safety.file_damage import is_unusable
 from symphony_doctor.sources.connecting import is_cut_off
 from symphony_doctor.sources.remote.host import SshHost
@@ -25,6 +25,7 @@ from symphony_doctor.steps.containers import needs_second_pod, pod_of
 
 _RUN = (PROGRAM, "run")
 _LONGER_TIMEOUT_SECONDS = 60
+_KUBERNETES_CODES = "K8"
 _LOAD_BALANCER_OPTIONS = ("--url", "--load-balancer")
 
 
@@ -46,14 +47,16 @@ def with_next_command(report: Report, cluster: Cluster, request: Request) -> Rep
     lacks_credentials = Reason.NO_CREDENTIALS in gap_reasons
 
     read_command = _command_to_read_nodes(gaps, cluster, request)
-    key_command = _command_to_add_key(report, cluster, request) if lacks_credentials else ()
+    key_command: tuple[str, ...] = ()
+    if lacks_credentials or _are_pods_without_system_login(cluster, request):
+        key_command = _command_to_add_key(report, cluster, request)
     command = read_command
     if not command and _needs_longer_timeout(gaps, cluster, request):
         # not a step before a repair: `fix` itself reads again with more time
         command = (*_same_command(request), "--timeout", f"{_LONGER_TIMEOUT_SECONDS}s")
     if not command:
         command = _command_to_log_in(report, gap_reasons, cluster, request)
-    if not command:
+    if not command and lacks_credentials:
         command = key_command
     report = replace(report, next_command=command, next_reads_nodes=bool(read_command))
     if request.verification is not None or not request.network:
@@ -65,6 +68,17 @@ def with_next_command(report: Report, cluster: Cluster, request: Request) -> Rep
     lacks_access = lacks_credentials or has_unread_node or are_peers_unknown
     reading_repair = _as_repair(read_command, request)
     return replace(report, lacks_access=lacks_access, credentials_command=key_command, reading_repair=reading_repair)
+
+
+def _are_pods_without_system_login(cluster: Cluster, request: Request) -> bool:
+    """Tell whether the nodes are pods, and the doctor has not tried a login to the system account.
+
+    Charts open the monitoring port for their probes. That is enough for a diagnosis, but not for most repairs.
+    """
+    pods = (pod_of(node) for node in cluster.nodes)
+    is_in_kubernetes = any(pod is not None and pod.namespace for pod in pods)
+    has_tried_login = any(login.means.is_system for login in cluster.access)
+    return request.network and is_in_kubernetes and not has_tried_login
 
 
 def _as_repair(read_command: tuple[str, ...], request: Request) -> tuple[str, ...]:
@@ -192,7 +206,7 @@ def _command_to_add_key(report: Report, cluster: Cluster, request: Request) -> t
     command = credentials_command(cluster, request)
     if not command or report.is_interrupted:
         return ()
-    if any(finding.severity > Severity.INFO for finding in report.findings):
+    if any(map(_comes_before_access, report.findings)):
         return ()
     from symphony_doctor.safety.blind_restart import lacking_files, restart_obstacle
     from symphony_doctor.safety.gate import Gate
@@ -205,6 +219,12 @@ def _command_to_add_key(report: Report, cluster: Cluster, request: Request) -> t
         # with this call's options, `credentials` reads the same nodes and finds the one that may restart
         return credentials_command(cluster, replace(request, is_named=True))
     return command
+
+
+def _comes_before_access(reported: ReportedFinding) -> bool:
+    """Tell whether a finding must be repaired first. A warning about the objects of a chart often stays for good."""
+    is_about_chart = reported.code.startswith(_KUBERNETES_CODES)
+    return reported.severity > (Severity.WARNING if is_about_chart else Severity.INFO)
 
 
 def credentials_command(cluster: Cluster, request: Request) -> tuple[str, ...]:
