@@ -63,7 +63,7 @@ LESS_REDUNDANT = anywhere("QU002", "QU004")
 AT_RISK = (*on_same_node("DL001", "DL003"), *anywhere("DL002", "DL004", "DL005", "DL008", "JS013", "JS020"))
 """Data that the next step could destroy: no stream is changed before it is safe."""
 
-UNCHANGEABLE = (*AT_RISK, *DIVIDED, *anywhere("RT004", "QU001", "JS006"))
+UNCHANGEABLE = (*AT_RISK, *DIVIDED, *anywhere("RT004", "QU001", "JS006", "K8010"))
 """Streams cannot be changed, or a change would copy the wrong data."""
 
 EXPIRED = Because("ID006", Same.ACCOUNT, severity=Severity.ERROR)

@@ -305,7 +305,7 @@ def _finding(
     severity=Severity.WARNING,
     needs=(),
     # servers of one name are counted apart, and one of them is to be no node
-    explained_by=anywhere("RT004", "RT013"),
+    explained_by=anywhere("RT004", "RT013", "K8010"),
     affects_requests=RequestEffect.NONE,
 )
 def even_cluster(cluster: Cluster) -> Iterator[Finding | Gap]:

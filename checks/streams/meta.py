@@ -199,7 +199,7 @@ def _never_formed(cluster: Cluster, evidence: tuple[EvidenceEntry, ...]) -> Find
     name="meta-ghost-peer",
     severity=Severity.WARNING,
     needs=(Kind.JETSTREAM, Kind.SERVER_NAME),
-    explained_by=(*DIVIDED, *anywhere("RT004"), *anywhere("K8010", kind="cluster")),
+    explained_by=(*DIVIDED, *anywhere("RT004", "K8010")),
     link="servers",
 )
 def meta_ghost_peer(cluster: Cluster) -> Iterator[Finding | Gap]:

@@ -55,8 +55,10 @@ def add_discovered(
     nodes = list(given)
     for option, search in _searches(local=local, docker=docker, kubernetes=kubernetes, offline=offline):
         if not search.found:
-            _offer_sudo(search.searched)
             places = "".join(f"\n  {each}" for each in search.searched)
+            if option == "--kubernetes":
+                raise UsageError(_without_pods(kubernetes or "", places))
+            _offer_sudo(search.searched)
             raise UsageError(
                 f"{option} found no node, that is, no directory with symphony.config or nats.config. Use "
                 f"--node DIR. Searched:{places}"
@@ -74,6 +76,17 @@ def add_discovered(
         for line in search.notices:
             print_notice(f"{option}: {line}")
     return tuple(nodes)
+
+
+def _without_pods(namespace: str, places: str) -> str:
+    """Return the error of ``--kubernetes`` without a node. ``places`` are the lines on what was searched."""
+    from symphony_doctor.sources.kubernetes.discovery import kubectl_of
+    from symphony_doctor.sources.kubernetes.without_pods import why_no_pods
+
+    return why_no_pods(namespace, kubectl_of(os.environ)) or (
+        "--kubernetes found no node, that is, no pod with symphony.config or nats.config. "
+        f"Check the context of kubectl, or use --node k8s://NAMESPACE/POD/DIR. Searched:{places}"
+    )
 
 
 def discover(wanted: LoginOptions, *, offline: bool, seconds: float) -> tuple[FoundNode, ...]:

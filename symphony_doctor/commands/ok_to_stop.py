@@ -42,7 +42,7 @@ def command(target: Target, names: tuple[str, ...], *, is_json: bool) -> int:
     """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.model.command import shell_line
     from symphony_doctor.model.copies import Copies
-    from symphony_doctor.reports.stopping import stopping_document, stopping_lines
+    from symphony_doctor.reports.stopping import scaling_lines, stopping_document, stopping_lines
     from symphony_doctor.safety.blind_restart import is_blind
     from symphony_doctor.safety.stopping import stopping
     from symphony_doctor.terminal.prose import wrapped_prose
@@ -66,6 +66,8 @@ def command(target: Target, names: tuple[str, ...], *, is_json: bool) -> int:
     if not is_json and found.is_safe and found.unknown and is_blind(cluster):
         making = credentials_command(cluster, request)
         text += f"\nTo see all streams, run `{shell_line(*making)}` once." if making else "\nUse --creds FILE."
+    if not is_json:
+        text = "\n".join((text, *scaling_lines(cluster, names)))
     # mask first: wrapping can break a secret across lines
     text, masked_count = secrets.clean(text)
     if not is_json:

@@ -47,7 +47,7 @@ from symphony_doctor.repairs.batching import (
 )
 from symphony_doctor.repairs.plan import is_same_step, lack_of_room, repair_of
 from symphony_doctor.repairs.scaling_guard import Audit, ScalingGuard
-from symphony_doctor.repairs.step_io import Compose, Join, Restore, SavedFiles, StepIO
+from symphony_doctor.repairs.step_io import Compose, Join, Remove, Restore, SavedFiles, StepIO
 from symphony_doctor.repairs.verification import (
     AppliedStep,
     has_unread_files,
@@ -135,6 +135,7 @@ class Executor(Struct, frozen=True):
     compose: Compose | None = None
     join: Join | None = None
     restore: Restore | None = None
+    remove: Remove | None = None
     saved_files: SavedFiles | None = None
 
     @property
@@ -519,6 +520,7 @@ class Executor(Struct, frozen=True):
             join=self.join,
             compose=self.compose,
             restore=self.restore,
+            remove=self.remove,
             saved_files=self.saved_files,
         )
 

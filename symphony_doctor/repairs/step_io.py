@@ -42,6 +42,9 @@ Join = Callable[[Change, Sequence[NodeShell]], Awaitable[str]]
 Restore = Callable[[Change, ActionIO, Sequence[str]], Awaitable[str]]
 """A function that starts the named nodes, restores the streams in all restore points, and returns the result."""
 
+Remove = Callable[[Change, str], Awaitable[str]]
+"""A function that removes a stopped node from the meta group and from its streams, and returns the result."""
+
 SavedFiles = Callable[[str, str, str], Awaitable[Mapping[str, bytes]]]
 """A function that returns the saved configuration files by name. See ``StepIO.saved_identity`` for its arguments."""
 
@@ -102,6 +105,7 @@ class StepIO(ActionRequests):
         join: Join | None = None,
         compose: Compose | None = None,
         restore: Restore | None = None,
+        remove: Remove | None = None,
         saved_files: SavedFiles | None = None,
     ) -> None:
         """Prepare one step, which may change only the files and stop only the nodes of ``access``.
@@ -120,6 +124,7 @@ class StepIO(ActionRequests):
         self._record = record
         self._join = join
         self._restore = restore
+        self._remove = remove
         self._saved_files = saved_files
         self._compose = compose
         local_resolvers = [Path(location) for location in access.resolvers if not is_remote(location)]
@@ -221,6 +226,12 @@ class StepIO(ActionRequests):
         if self._restore is None:
             raise RepairRefused("streams cannot be restored here")
         return await self._restore(self._change, self, nodes)
+
+    async def remove_node(self, name: str) -> str:
+        """Remove a stopped node from the meta group, and give its replicas to the other nodes."""
+        if self._remove is None:
+            raise RepairRefused("nodes cannot be removed here")
+        return await self._remove(self._change, name)
 
     async def saved_identity(self, backups: str, system_account: str, node: str) -> Mapping[str, bytes]:
         """Return the configuration files for a node, by name, from a directory of backups of a system account."""

@@ -44,8 +44,8 @@ class Result(Struct, frozen=True):
 def plan_text(removal: Removal, step_lines: Iterable[str]) -> str:
     """Return the plan around the lines of its steps."""
     count = len(removal.remaining)
-    state = "" if removal.is_up else ", which is down"
-    lines = [one_line(f"Plan: remove {removal.node}{state}. {plural(count, 'node')} remain."), "", *step_lines]
+    state = "" if removal.is_up else f", which {'are' if removal.further_servers else 'is'} down"
+    lines = [one_line(f"Plan: remove {removal.names}{state}. {plural(count, 'node')} remain."), "", *step_lines]
     notes = [*_few(removal), *_losses(removal)]
     if count % 2 == 0:
         notes.append(f"{count} nodes tolerate no more failures than {count - 1}.")
@@ -98,7 +98,7 @@ def _few(removal: Removal) -> Iterator[str]:
 
 def _losses(removal: Removal) -> Iterator[str]:
     if removal.lost:
-        yield one_line(f"DATA LOSS: only {removal.node} has this data:")
+        yield one_line(f"DATA LOSS: only {removal.names} {'have' if removal.further_servers else 'has'} this data:")
         yield from (_wrapped(each.words, "  - ") for each in removal.lost)
     for each in removal.doubts:
         yield _wrapped(f"POSSIBLE DATA LOSS: {each}")

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import Any, Final
 
 from symphony_doctor.formats.printable import one_line
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.command import doctor_command
+from symphony_doctor.model.stateful_sets import pod_name_of, stateful_set_of
 from symphony_doctor.reports._words import listing, plural
 from symphony_doctor.safety.gate import Ground, objections
+from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT
 from symphony_doctor.safety.stopping import Stopping
 
 _MAX_LISTED: Final = 5
@@ -40,6 +44,23 @@ def stopping_lines(found: Stopping, size: int) -> Iterator[str]:
         if len(each.items) > _MAX_LISTED:
             yield f"    and {len(each.items) - _MAX_LISTED} more"
         yield f"  {each.advice}."
+
+
+def scaling_lines(cluster: Cluster, names: Collection[str]) -> Iterator[str]:
+    """Yield how to scale down, if the nodes are pods of a StatefulSet: the answer holds only for pods that return."""
+    stateful_set = stateful_set_of(cluster)
+    if stateful_set is None:
+        return
+    wanted = stateful_set.wanted_pods
+    pods = [pod_name_of(cluster, node) for node in cluster.nodes if node.name in names]
+    if set(pods).isdisjoint(wanted):
+        return
+    yield "This answer is for a restart. Do not just lower spec.replicas: the pod would stay a peer."
+    if stateful_set.replicas <= MIN_FAULT_TOLERANT:
+        yield f"With fewer than {MIN_FAULT_TOLERANT} pods, writes stop whenever one fails."
+        return
+    yield f"To scale down, run {doctor_command('remove-node', wanted[-1])}. Only the last pod can leave."
+    yield "It moves the data, prints the `kubectl scale` command, and then removes the peer."
 
 
 def stopping_document(found: Stopping) -> dict[str, Any]:

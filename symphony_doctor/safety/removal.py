@@ -14,13 +14,14 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation, doctor_command, repair_advice
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.jetstream import Stream
-from symphony_doctor.model.lookup import by_key, items_of, leader_views, reported_consumers
+from symphony_doctor.model.lookup import by_key, items_of, reported_consumers
 from symphony_doctor.model.mirroring import is_system_view
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.model.quorum import absent_members, has_gateways, quorum_of
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.retention import setting
 from symphony_doctor.model.scaling_mark import mark_in
+from symphony_doctor.model.stateful_sets import pod_name_of, stateful_set_of
 from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.safety.ledger import Record
 from symphony_doctor.safety.node_store import meta_store
@@ -28,6 +29,7 @@ from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
 from symphony_doctor.safety.prediction import PossibleLoss, Prediction
 from symphony_doctor.safety.preflight import Change, Shortage, Verdict, preflight, source_needs
 from symphony_doctor.safety.room import Room, StreamUse
+from symphony_doctor.safety.scaled_down import DroppedPod, dropped_pods, meta_peers
 from symphony_doctor.safety.scaling import is_staged, stream_obstacle
 
 MIN_FAULT_TOLERANT: Final = 3
@@ -106,6 +108,15 @@ class Removal(Struct, frozen=True):
     restarts: tuple[str, ...]
     lost: tuple[OnlyCopy, ...] = ()
     doubts: tuple[str, ...] = ()
+    peers: tuple[tuple[str, str], ...] = ()
+    """the id and the server name of each leaving node that is still a peer"""
+    further_servers: tuple[str, ...] = ()
+    """the servers that leave with the node, because the same scaling down has dropped their pods"""
+
+    @property
+    def names(self) -> str:
+        """Return the names of all leaving nodes, for a sentence."""
+        return join_names((*self.further_servers, self.node))
 
     def treated(self, treatment: Treatment) -> tuple[StreamPlan, ...]:
         """Return the plans of the streams that the removal treats in this way, such as those that it moves."""
@@ -147,7 +158,7 @@ def find_node(cluster: Cluster, name: str, addresses: Collection[str] = ()) -> N
     nameless = [node for node in cluster.nodes if not node.is_up and not isinstance(node.server_name, Seen)]
     if not matches:
         matches = [node for node in nameless if node.name in addresses or _address_has_name(node.name, name)]
-    peers_without_node = _meta_peers(cluster) - {peer_id(node.peer_name) for node in cluster.nodes}
+    peers_without_node = meta_peers(cluster) - {peer_id(node.peer_name) for node in cluster.nodes}
     is_only_peer_without_node = peers_without_node in ({name}, {peer_id(name)})
     if not matches and is_only_peer_without_node:
         matches = nameless
@@ -166,7 +177,7 @@ def former_nodes(cluster: Cluster) -> tuple[Node, ...]:
 
 def is_known(cluster: Cluster, name: str) -> bool:
     """Tell whether a name is that of a node, a peer or a host in the routes."""
-    peers = _meta_peers(cluster)
+    peers = meta_peers(cluster)
     if name in peers or peer_id(name) in peers:
         return True
     if find_node(cluster, name) is not None:
@@ -193,14 +204,24 @@ def plan_removal(
     """
     node = find_node(cluster, name, addresses)
     server_name = node.peer_name if node is not None and isinstance(node.server_name, Seen) else name
-    others = tuple(other for other in cluster.nodes if other is not node)
-    meta_peers = _meta_peers(cluster)
-    peer = name if name in meta_peers else peer_id(server_name)
+    group = meta_peers(cluster)
+    pod, further_pods = _dropped_with(cluster, name, node)
+    if pod is not None and name not in group:
+        server_name = pod.server
+    peer = name if name in group else peer_id(server_name)
+    further_nodes = [other for other in cluster.nodes if any(other.name == gone.node for gone in further_pods)]
+    others = tuple(other for other in cluster.nodes if other is not node and other not in further_nodes)
+    leaving = {peer: server_name} | {peer_id(gone.server): gone.server for gone in further_pods}
+    leaving_peers = {leaving_id: server for leaving_id, server in leaving.items() if leaving_id in group}
     is_up = node is not None and node.is_up
-    is_peer = peer in meta_peers
-    if refusal := _cluster_obstacle(cluster, node, name, others, meta_peers):
+    is_peer = bool(leaving_peers)
+    if refusal := _cluster_obstacle(cluster, node, name, others, group):
         return refusal
-    if refusal := _remainder_obstacle(name, others, meta_peers - {peer}, shrinks=is_up or is_peer):
+    # after a scaling down, the operator has decided on the size
+    decides_size = (is_up or is_peer) and pod is None
+    if refusal := _remainder_obstacle(cluster, name, others, group.difference(leaving), decides_size=decides_size):
+        return refusal
+    if refusal := _ordinal_obstacle(cluster, node) or _consumer_obstacle(cluster, leaving_peers):
         return refusal
 
     # without a directory, node.name may be just a route address, so it is not used
@@ -209,12 +230,14 @@ def plan_removal(
     doubts: tuple[str, ...] = ()
     if is_peer and not is_up:
         # data cannot be moved off a peer that is down: find its only copies, and the reasons why there may be more
-        lost, doubts = _lost_with(cluster, node_name or peer)
-    stream_plans = _StreamPlanner(cluster, node, peer, others, has_access, is_peer=is_peer).plan(lost)
+        lost, doubts = _lost_with(cluster, [node_name] if node_name and not further_pods else leaving_peers)
+    stream_plans = _StreamPlanner(cluster, node, leaving, others, has_access, is_peer=is_peer).plan(lost)
     if isinstance(stream_plans, Refusal):
         return stream_plans
 
     all_addresses = frozenset((*addresses, *_addresses(others, node, name)))
+    for further_node in further_nodes:
+        all_addresses |= frozenset(_addresses(others, further_node, further_node.name))
     # these servers run with a route to the node, and need a restart to drop it
     still_routing = [other for other in others if all_addresses.intersection(_running_routes(other))]
     return Removal(
@@ -231,7 +254,43 @@ def plan_removal(
         restarts=tuple(other.name for other in still_routing),
         lost=lost,
         doubts=doubts,
+        peers=tuple(leaving_peers.items()),
+        further_servers=tuple(gone.server for gone in further_pods),
     )
+
+
+def _dropped_with(cluster: Cluster, name: str, node: Node | None) -> tuple[DroppedPod | None, list[DroppedPod]]:
+    """Return the pod of a node or peer if a scaling down has dropped it, and then also the other dropped pods."""
+    pods = dropped_pods(cluster)
+    for pod in pods:
+        if name in {pod.name, pod.server, peer_id(pod.server)} or (node is not None and node.name == pod.node):
+            return pod, [other for other in pods if other is not pod]
+    return None, []
+
+
+def _ordinal_obstacle(cluster: Cluster, node: Node | None) -> Refusal | None:
+    """Refuse a pod that its StatefulSet would create again. A scaling down takes only the last one."""
+    stateful_set = stateful_set_of(cluster)
+    if stateful_set is None or node is None:
+        return None
+    pod = pod_name_of(cluster, node)
+    wanted = stateful_set.wanted_pods
+    if pod not in wanted[:-1]:
+        return None
+    return Refusal(
+        f"StatefulSet {stateful_set.name} would create {pod} again. Only its last pod can leave. "
+        f"To scale down, run {doctor_command('remove-node', wanted[-1])}"
+    )
+
+
+def _consumer_obstacle(cluster: Cluster, peers: Collection[str]) -> Refusal | None:
+    """Refuse to remove several peers while a consumer lacks a leader: they may have its newest position."""
+    if len(peers) <= 1:
+        return None
+    consumers = reported_consumers(*cluster.nodes)
+    leaderless = [consumer for consumer in consumers if consumer.is_durable and not consumer.leader]
+    names = [f"{consumer.stream} > {consumer.name}" for consumer in leaderless]
+    return Unready(f"No server leads these consumers: {first_few(names, 3)}. {repair_advice()}") if names else None
 
 
 def early_obstacle(cluster: Cluster, name: str) -> Refusal | None:
@@ -249,31 +308,40 @@ def early_obstacle(cluster: Cluster, name: str) -> Refusal | None:
     if not is_known(cluster, name) and not is_stored_peer:
         return Refusal(f"No node {name} was found. The nodes: {join_names(member.name for member in cluster.nodes)}")
     others = tuple(other for other in cluster.nodes if other is not node)
-    return _remainder_obstacle(name, others, peers=frozenset(), shrinks=True)
+    pod, _ = _dropped_with(cluster, name, node)
+    too_few = _remainder_obstacle(cluster, name, others, peers=frozenset(), decides_size=pod is None)
+    return too_few or _ordinal_obstacle(cluster, node)
 
 
-def _remainder_obstacle(name: str, others: tuple[Node, ...], peers: frozenset[str], *, shrinks: bool) -> Refusal | None:
+def _remainder_obstacle(
+    cluster: Cluster, name: str, others: tuple[Node, ...], peers: frozenset[str], *, decides_size: bool
+) -> Refusal | None:
     """Return why the cluster would not be sound without the node ``name``: it has stale peers, or too few nodes.
 
-    ``others`` are the remaining nodes, and ``peers`` the ids of the remaining meta group peers. ``shrinks`` is false if
-    the node has left already, so that only the cleanup remains and the number of nodes does not matter.
+    ``others`` are the remaining nodes, and ``peers`` the ids of the remaining meta group peers. ``decides_size`` is
+    false if the node or its pod has left already. Only the cleanup remains, so the number of nodes does not matter.
     """
     if stale_peers := peers - {peer_id(other.peer_name) for other in others}:
         return Refusal(
             f"The meta group has {plural(len(stale_peers), 'peer')} without a running node "
             f"({first_few(sorted(stale_peers), 3)}). Specify the server name or the id of the peer to remove"
         )
-    if shrinks and len(others) < MIN_FAULT_TOLERANT:
+    if not decides_size or len(others) >= MIN_FAULT_TOLERANT:
+        return None
+    danger = f"{plural(len(others), 'node')} would remain, and the cluster would stop when one of them fails"
+    if stateful_set := stateful_set_of(cluster):
         return Refusal(
-            f"{plural(len(others), 'node')} would remain, and the cluster would stop when one of them fails. Add a "
-            f"node first with {doctor_command('join')}. To replace a node that is down, use its option --replace {name}"
+            f"{danger}. Keep spec.replicas of StatefulSet {stateful_set.name} at {MIN_FAULT_TOLERANT} or more"
         )
-    return None
+    return Refusal(
+        f"{danger}. Add a node first with {doctor_command('join')}. "
+        f"To replace a node that is down, use its option --replace {name}"
+    )
 
 
-def _lost_with(cluster: Cluster, name: str) -> tuple[tuple[OnlyCopy, ...], tuple[str, ...]]:
-    """Return the data that only a node or peer has, and the reasons why there may be more."""
-    risks = lost_with(cluster, Operation.REMOVE, (name,))
+def _lost_with(cluster: Cluster, names: Iterable[str]) -> tuple[tuple[OnlyCopy, ...], tuple[str, ...]]:
+    """Return the data that only some nodes or peers have, and the reasons why there may be more."""
+    risks = lost_with(cluster, Operation.REMOVE, names)
     lost = tuple(risk for risk in risks if isinstance(risk, OnlyCopy))
     doubts = dict.fromkeys(risk.missing.why for risk in risks if isinstance(risk, PossibleLoss))
     return lost, tuple(doubts)
@@ -311,16 +379,6 @@ def deleted_consumers(cluster: Cluster, removal: Removal, records: Iterable[Reco
         if (consumer.account, consumer.stream, consumer.name) not in with_durable_name:
             names.append(f"{consumer.stream} > {consumer.name}")
     return tuple(names)
-
-
-def _meta_peers(cluster: Cluster) -> frozenset[str]:
-    """Return the ids of the meta group's peers as its leader reports them; none without a leader."""
-    views = leader_views(cluster)
-    if not views:
-        return frozenset()
-    view = views[0]
-    followers = [replica.peer or peer_id(replica.name) for replica in view.replicas]
-    return frozenset((peer_id(view.leader), *followers))
 
 
 def _cluster_obstacle(
@@ -416,19 +474,19 @@ class _StreamPlanner:
         self,
         cluster: Cluster,
         node: Node | None,
-        peer: str,
+        peers: Iterable[str],
         others: tuple[Node, ...],
         has_access: Callable[[str], bool],
         *,
         is_peer: bool,
     ) -> None:
-        """Prepare to plan the streams for the removal of the peer with the id ``peer``.
+        """Prepare to plan the streams for the removal of the peers with some ids.
 
-        ``node`` is its node, if it has one, and ``others`` are the remaining nodes. ``has_access`` returns whether the
+        ``node`` is the named node, if known, and ``others`` are the remaining nodes. ``has_access`` returns whether the
         streams of an account can be changed. ``is_peer`` is false if the meta group has dropped the peer already.
         """
         self._cluster = cluster
-        self._peer = peer
+        self._peers = frozenset(peers)
         self._remaining_count = len(others)
         self._has_access = has_access
         self._is_up = node is not None and node.is_up and is_peer
@@ -476,12 +534,12 @@ class _StreamPlanner:
         return is_pair and self._is_peer and not self._is_up and self._is_on_node(stream)
 
     def _is_on_node(self, stream: Stream) -> bool:
-        """Tell whether the peer to remove is the leader or a follower of a stream."""
+        """Tell whether a peer to remove is the leader or a follower of a stream."""
         state = stream.state
         if state is None:
             return False
         followers = {replica.peer or peer_id(replica.name) for replica in state.replicas}
-        return self._peer == peer_id(state.leader) or self._peer in followers
+        return not self._peers.isdisjoint((peer_id(state.leader), *followers))
 
     def _initial_plan(self, stream: Stream) -> StreamPlan:
         """Return the plan that takes a stream off the node, if necessary, without giving it more replicas.
@@ -495,7 +553,8 @@ class _StreamPlanner:
         final_replicas = present_replicas
         if present_replicas > self._remaining_count:
             treatment = Treatment.LOWER
-            final_replicas = replicas_wanted(self._remaining_count)
+            # two nodes keep both of their copies, although the policy asks for only one
+            final_replicas = max(replicas_wanted(self._remaining_count), min(self._remaining_count, MIN_FAULT_TOLERANT))
         elif self._is_on_node(stream):
             must_move_first = present_replicas < MIN_FAULT_TOLERANT and self._is_up
             treatment = Treatment.MOVE if must_move_first else Treatment.REPLACE
@@ -524,6 +583,8 @@ class _StreamPlanner:
 
         A user's mirror of a system bucket is exempt, because Symphony creates it again.
         """
+        if self._remaining_count < MIN_FAULT_TOLERANT:
+            return False
         is_view = is_system_view(stream.config.mirror or "", stream.config.storage)
         return plans[stream.account, stream.name].replicas < MIN_FAULT_TOLERANT and not is_view
 

@@ -30,6 +30,7 @@ from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import confirmation, doctor_command
+from symphony_doctor.model.stateful_sets import stateful_set_of
 from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.reports.removal import Result, Status, balancer_advice, plan_text
 from symphony_doctor.safety.gate import Consent, Gate, Ground
@@ -42,6 +43,7 @@ from symphony_doctor.safety.removal import (
     is_known,
     plan_removal,
 )
+from symphony_doctor.safety.scaled_down import dropped_pods, way_back_line
 from symphony_doctor.workflows.access_step import (
     accounts_needing_keys,
     get_system_account,
@@ -140,7 +142,9 @@ class NodeRemoval:
         node = find_node(self._cluster, self._name, state.addresses)
         if state.is_start_needed and not (node and node.is_up):
             name = state.removal.node
-            lines.append(f"Start {name} again too: it is still a peer, and can have data that the others need.")
+            sentence = f"Start {name} again too: it is still a peer, and can have data that the others need."
+            way_back = way_back_line(self._cluster)
+            lines.append(f"{sentence}\n{way_back}" if way_back else sentence)
         if failure.way_back.problems:
             lines.append(failure.way_back.next_command)
         return tuple(lines)
@@ -187,6 +191,8 @@ class NodeRemoval:
             lost = []
         else:
             lost = [node.name]
+        if lost:
+            lost += (pod.node for pod in dropped_pods(self._cluster))
         next_work = (
             f"Then give the data of {name} to the other nodes, remove {name}, and restart the others one at a time."
         )
@@ -291,8 +297,10 @@ class NodeRemoval:
             return APPLY
         if self._session.dialogue.agrees_to_loss(f"Remove {name} and lose this data", name):
             return ""
+        way_back = way_back_line(self._cluster)
+        start = f"scale back with `{way_back}`," if way_back else f"start {name}"
         raise RepairRefused(
-            f"To keep this data, start {name} and run the command again.\n"
+            f"To keep this data, {start} and run the command again.\n"
             f"If {name} is permanently lost, confirm the loss with {confirmation(name)}"
         )
 
@@ -304,6 +312,11 @@ def _changed_accounts(removal: Removal) -> list[str]:
 
 def _cleanup_advice(cluster: Cluster, node: Node | None, name: str) -> list[str]:
     """Return the operator's tasks after the removal of the node ``name``."""
+    if stateful_set_of(cluster) is not None:
+        claim = "Never scale up while the claim of a removed pod exists: its server would delete its streams."
+        return [
+            f"The claim of {name} remains, and can contain seeds. Delete it when you have checked the data. {claim}"
+        ]
     files = f"Its files stay in {node.directory}" if node is not None and node.directory else "Its files stay"
     return [
         *balancer_advice(cluster, node, name),

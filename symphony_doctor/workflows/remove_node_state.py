@@ -17,11 +17,13 @@ from symphony_doctor.changes.session import ChangeSession
 from symphony_doctor.legacy.removals import continue_earlier_removal
 from symphony_doctor.model.action import Refusal, RepairRefused
 from symphony_doctor.model.keys import system_account
+from symphony_doctor.model.kubernetes import StatefulSet
+from symphony_doctor.model.stateful_sets import pod_name_of, stateful_set_of
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.polling import poll
 from symphony_doctor.safety.ledger import Record
 from symphony_doctor.safety.only_copies import OnlyCopy
-from symphony_doctor.safety.removal import Removal, Unready, plan_removal
+from symphony_doctor.safety.removal import Removal, Unready, find_node, plan_removal
 from symphony_doctor.workflows.remove_node_streams import StreamWork
 
 SETTLE_SECONDS: Final = 120.0
@@ -144,6 +146,21 @@ class RemovalState:
         """Return the shell that stops the node, if any. A pod has none, because its StatefulSet would start it."""
         shell = self.session.shells.get(self.removal.node)
         return shell if shell is not None and shell.pod is None else None
+
+    @property
+    def stateful_set(self) -> StatefulSet | None:
+        """Return the StatefulSet of the nodes, if they are its pods."""
+        return stateful_set_of(self.session.cluster)
+
+    @property
+    def is_pod_wanted(self) -> bool:
+        """Tell whether the node is a pod that its StatefulSet would create again."""
+        cluster = self.session.cluster
+        stateful_set = self.stateful_set
+        if stateful_set is None:
+            return False
+        node = find_node(cluster, self.where, self.addresses)
+        return node is not None and pod_name_of(cluster, node) in stateful_set.wanted_pods
 
     async def exclude_directories(self, places: set[str | None]) -> None:
         """Stop reading some node directories and observe again, unless no directory would remain."""

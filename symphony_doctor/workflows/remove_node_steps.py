@@ -12,15 +12,19 @@ from typing import Final
 
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.restarter import Restarter, in_order
+from symphony_doctor.changes.runner.checklist import Checklist
 from symphony_doctor.changes.runner.node_steps import RestartNode
+from symphony_doctor.changes.runner.runner import PlanFailed, Runner
 from symphony_doctor.changes.runner.step import ChangeStep, Setback, StepResult, Undoing
 from symphony_doctor.changes.session import Change
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.model.action import Action, Refusal, RepairFailed, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import Operation, confirmation, doctor_command
+from symphony_doctor.model.command import Operation, confirmation, doctor_command, doctor_line
+from symphony_doctor.model.container_files import SAME_IN_CHART, object_with_config
 from symphony_doctor.model.keys import system_account
+from symphony_doctor.model.kubernetes import StatefulSet
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.plan import Verdict
 from symphony_doctor.model.words import first_few, join_names, plural
@@ -32,6 +36,7 @@ from symphony_doctor.reports.removal import completion_lines, preparation_lines,
 from symphony_doctor.safety.gate import Consent, Gate, Ground
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
 from symphony_doctor.safety.removal import deleted_consumers, find_node
+from symphony_doctor.safety.scaled_down import scale_line
 from symphony_doctor.workflows.remove_node_state import SETTLE_SECONDS, RemovalState
 
 _MAX_PREPARE_ROUNDS: Final = 3
@@ -42,15 +47,53 @@ def removal_steps(state: RemovalState, consent: Consent) -> list[ChangeStep]:
     """Return the steps for the newest plan. ``consent`` has the accepted costs of stops and restarts."""
     removal = state.removal
     steps: list[ChangeStep] = [RecordStreams(state)]
-    if removal.is_up:
-        steps += [MoveData(state), StopLeavingNode(state, consent)]
+    is_pod_ending = state.stateful_set is not None and not state.is_pod_wanted
+    if removal.is_up and not is_pod_ending:
+        steps.append(MoveData(state))
+    if removal.is_up or state.is_pod_wanted:
+        steps.append(StopLeavingNode(state, consent))
+    if state.is_pod_wanted:
+        return steps  # the chart owns spec.replicas, so the operator scales down, and a further call does the rest
     steps += [RemovePeer(state), CompleteReplicas(state)]
     if removal.routes or removal.unread:
         steps.append(RemoveRoutes(state))
+    if removal.routes and _object_with_routes(state.session.cluster):
+        return steps  # the chart owns that object too
     if removal.restarts:
         steps += [DropRoute(name, state, consent) for name in in_order(state.session.cluster, removal.restarts)]
         steps.append(CompareReplicas(state))
     return steps
+
+
+async def remove_for_fix(change: Change, name: str) -> str:
+    """Remove the pods that a scaling down has dropped, as a confirmed step of `fix`. Return a sentence on the result.
+
+    ``name`` is one of them. No loss of data is accepted. The next diagnosis reports the routes that are left.
+    """
+    session = change.session
+    state = RemovalState(name, session)
+    removal = await state.replan()
+    if removal.is_up or state.is_pod_wanted:
+        raise RepairRefused(f"{name} has started since the plan")
+    if state.has_unaccepted_loss:
+        risks = [copy.words for copy in removal.lost] or removal.doubts
+        raise RepairRefused(f"the removal could lose data: {first_few(risks, 3)}. Scale back first")
+    steps = (RecordStreams(state), RemovePeer(state), CompleteReplicas(state))
+    runner = Runner(session, Checklist(session.dialogue, is_shown=False), state.record)
+    state.record.plan(steps)
+    try:
+        await runner.run(change, steps)
+    except PlanFailed as failure:
+        raise RepairFailed(f"{failure}\nTo continue, run {doctor_command('remove-node', name)}") from None
+    state.record.finish()
+    compared = sum(len(record.streams) for record in state.stream_records)
+    outcome = f"{plural(compared, 'stream')} compared: no difference"
+    return f"{outcome}. The routes to {removal.names} must still be removed" if removal.routes else outcome
+
+
+def _object_with_routes(cluster: Cluster) -> str:
+    """Return the Secret or the ConfigMap that has the nats.config of the nodes; empty if each has its own file."""
+    return next(filter(None, map(object_with_config, cluster.nodes)), "")
 
 
 class _RemovalStep(ChangeStep):
@@ -144,22 +187,31 @@ class StopLeavingNode(_RemovalStep):
         name = state.removal.node
         super().__init__(state, f"Stop {name}")
         self._consent = consent
-        if state.shell is None:
+        if (stateful_set := state.stateful_set) and state.is_pod_wanted:
+            self.title = f"Scale StatefulSet {stateful_set.name} down to {stateful_set.replicas - 1}"
+            self.details = (
+                "By hand: the doctor prints the command.",
+                f"Afterwards, the same call removes {name} from the meta group and from the routes.",
+            )
+        elif stateful_set:
+            self.title = f"Wait until pod {name} has ended"
+        elif state.shell is None:
             self.details = ("By hand: the doctor cannot stop it from here.",)
 
     async def is_done(self, change: Change) -> bool:  # noqa: ARG002 - the plan is new
-        """Tell whether the node is down."""
-        return not self._state.removal.is_up
+        """Tell whether the node is down, and no StatefulSet starts it again."""
+        return not (self._state.removal.is_up or self._state.is_pod_wanted)
 
-    async def apply(self, change: Change) -> None:
+    async def apply(self, change: Change) -> Sequence[StepResult] | None:
         """Stop the node, and wait until the others have noticed that."""
         state = self._state
         name = state.removal.node
+        if state.stateful_set is not None:
+            return await self._end_pod(change, state.stateful_set)
         if state.shell is None:
             raise RepairRefused(
                 f"All data of {name} is on other nodes now, but it cannot be stopped from here.\n"
-                f"Use {node_options('--ssh')}, or stop it and keep it from starting again. "
-                "In Kubernetes, scale the StatefulSet down."
+                f"Use {node_options('--ssh')}, or stop it and keep it from starting again."
             )
 
         def before_stop(_: Operation) -> None:
@@ -171,6 +223,23 @@ class StopLeavingNode(_RemovalStep):
         await Restarter(change, self._consent, announce=before_stop).control(state.shell, Operation.STOP)
         if (await state.replan(lambda plan: not plan.is_up)).is_up:
             raise RepairFailed(f"{name} is still up. Specify the command that stops it with --service")
+        return None
+
+    async def _end_pod(self, change: Change, stateful_set: StatefulSet) -> Sequence[StepResult] | None:
+        """Leave the scaling down to the operator if the gate agrees. If that is done, wait for the end of the pod."""
+        state = self._state
+        name = state.removal.node
+        if not state.is_pod_wanted:
+            if (await state.replan(lambda plan: not plan.is_up)).is_up:
+                raise RepairRefused(f"Pod {name} has not ended yet")
+            return None
+        if state.removal.is_up:
+            _require_no_loss(change.session.cluster, name)
+            if objections := await change.session.objections((name,), Operation.STOP, self._consent):
+                raise RepairRefused(f"{name} cannot be stopped: {objections[0].sentence}")
+        command = scale_line(stateful_set, stateful_set.replicas - 1)
+        state.manual_steps.append(f"Scale down now, and keep the claim of {name}. {SAME_IN_CHART}:\n{command}")
+        return self.result(Verdict.LEFT_OUT)
 
     async def undo(self, change: Change, setback: Setback) -> Sequence[Undoing]:  # noqa: ARG002 - the start undoes it
         """Drop the proof that the others have all data, because the runner starts the node again."""
@@ -189,6 +258,8 @@ class RemovePeer(_RemovalStep):
         if removal.is_peer:
             size = len(removal.remaining)
             self.title += ", and remove it from the meta group"
+            if state.stateful_set is not None:
+                self.title = f"Remove {removal.names} from the meta group"
             self.details = (f"The quorum is then {size // 2 + 1} of {size}. This cannot be undone.",)
 
     async def apply(self, change: Change) -> None:
@@ -197,6 +268,8 @@ class RemovePeer(_RemovalStep):
         removal = state.removal
         name = removal.node
         node = find_node(change.session.cluster, self.where, state.addresses)
+        if state.is_pod_wanted:
+            raise RepairRefused(f"The StatefulSet was scaled up since the plan, so {name} starts again")
         if state.has_unaccepted_loss:
             state.note(f"{name} must start again", is_emptied=False)
             state.is_start_needed = True
@@ -207,12 +280,14 @@ class RemovePeer(_RemovalStep):
         self.is_final = True
         state.is_start_needed = False
         await self._retire(change)
-        if removal.is_peer:
-            state.note(f"remove the peer {removal.peer}")
-            system = system_account(change.session.cluster) or ""
-            step = meta.removal_step(removal.server, removal.peer, system, len(removal.remaining) + 1)
+        system = system_account(change.session.cluster) or ""
+        size = len(removal.remaining) + len(removal.peers)
+        for peer, server in removal.peers:
+            state.note(f"remove the peer {peer}")
+            step = meta.removal_step(server, peer, system, size)
             async with state.streams.clients() as clients:
                 await self._remove(change, step, await clients.system(step.access.publish if step.access else ()))
+            size -= 1
         state.is_peer_removed = True
         state.advice += restore_advice(removal, str(change.session.request.backups or "DIR"))
         await state.exclude_directories({node.directory} if node is not None else set())
@@ -230,7 +305,7 @@ class RemovePeer(_RemovalStep):
             tell(str(error))
         if outcome:
             tell(f"{name}: {outcome}")
-        else:
+        elif state.stateful_set is None:
             self.title = f"Remove {name} from the meta group"
             state.advice.insert(0, f"Make sure that nothing starts {name} again: it would delete its streams.")
 
@@ -241,7 +316,7 @@ class RemovePeer(_RemovalStep):
                 outcome = await self._apply_action(change, meta.remove_peer, step, client)
             except FAILURES:
                 # the request may have worked, and only its response got lost
-                if not (await self._state.replan()).is_peer:
+                if step["peer_id"] not in dict((await self._state.replan()).peers):
                     return
                 if not attempt.reserve_retry():
                     raise
@@ -273,14 +348,21 @@ class RemoveRoutes(_RemovalStep):
     def __init__(self, state: RemovalState) -> None:
         removal = state.removal
         names = list(dict.fromkeys((*(name for name, _ in removal.routes), *removal.unread)))
-        super().__init__(state, f"Remove the route to {removal.node} from nats.config on {join_names(names)}")
-        if unreachable := [name for name in names if name not in state.session.shells]:
+        super().__init__(state, f"Remove the route to {removal.names} from nats.config on {join_names(names)}")
+        self._shared = _object_with_routes(state.session.cluster) if removal.routes else ""
+        if self._shared:
+            self.title = f"Remove the route to {removal.names} from nats.config in {self._shared}"
+            self.details = ("By hand. Afterwards, the same call restarts the other pods one at a time.",)
+        elif unreachable := [name for name in names if name not in state.session.shells]:
             self.details = (f"By hand on {join_names(unreachable)}.",)
 
     async def apply(self, change: Change) -> Sequence[StepResult] | None:
         """Edit the files that can be reached, and leave the others to the operator."""
         state = self._state
         removal = state.removal
+        if self._shared:
+            state.manual_steps.append(f"{self.title}. This prints the command:\n{doctor_line('run')}")
+            return self.result(Verdict.LEFT_OUT)
         addresses = join_names(removal.addresses)
         manual_steps = [f"On {name}, remove {addresses} from cluster.routes in nats.config." for name in removal.unread]
         for name, address in removal.routes:

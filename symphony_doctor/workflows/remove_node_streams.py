@@ -18,6 +18,7 @@ from symphony_doctor.model import timing
 from symphony_doctor.model.action import Access, RepairFailed
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.lookup import by_key
+from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.scaling_mark import without_mark
 from symphony_doctor.repairs.scaling_guard import ScalingGuard
 from symphony_doctor.safety.ledger import Record, StreamCopy
@@ -86,15 +87,15 @@ class StreamWork(Struct, frozen=True):
 
     async def protect(self) -> None:
         """Prepare interest streams and consumers for the new replicas that the removal of the peer gives them."""
-        peer = self.removal.peer
 
         async def protect_stream(account_ledger: Ledger, plan: StreamPlan) -> None:
             """Replicate the listed consumers, and protect the messages of a stream whose replica is replaced."""
-            if plan.consumers:
-                await evacuation.replicate_consumers(account_ledger.account, plan.name, plan.consumers, dead=peer)
-            if plan.treatment is Treatment.REPLACE:
-                # gives an interest stream limits retention, if its server needs that
-                await evacuation.hold(account_ledger.account, plan.name, peer)
+            for peer, _ in self.removal.peers:
+                if plan.consumers:
+                    await evacuation.replicate_consumers(account_ledger.account, plan.name, plan.consumers, dead=peer)
+                if plan.treatment is Treatment.REPLACE:
+                    # gives an interest stream limits retention, if its server needs that
+                    await evacuation.hold(account_ledger.account, plan.name, peer)
 
         affected = (*self.removal.treated(Treatment.REPLACE), *self.removal.treated(Treatment.LOWER))
         # a stream without a leader takes no change; `compare` refills a new replica that has dropped messages
@@ -111,7 +112,8 @@ class StreamWork(Struct, frozen=True):
 
         async def complete_stream(account_ledger: Ledger, plan: StreamPlan) -> None:
             """Wait until the removed peer's replica is replaced, then scale the stream and its consumers as planned."""
-            await evacuation.await_replacement(account_ledger.account, plan.name, self.removal.peer)
+            for peer in (self.removal.peer, *map(peer_id, self.removal.further_servers)):
+                await evacuation.await_replacement(account_ledger.account, plan.name, peer)
             if plan.treatment is Treatment.LOWER:
                 # refuses if the copy that is sure to stay lacks messages
                 await ScalingGuard(account_ledger, plan.account, ()).record(plan.name, plan.replicas)

@@ -28,6 +28,7 @@ from symphony_doctor.model.steps import ChangeOwner
 from symphony_doctor.repairs.actions.procedure import steps_in
 from symphony_doctor.repairs.plan import decline, first_remedy, make_plan, proposals
 from symphony_doctor.safety.gate import Consent, Gate, Ground
+from symphony_doctor.safety.scaled_down import dropped_pods
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.fix.partial_edits import with_one_rebuild_each, without_edits, without_partial_edits
@@ -262,7 +263,9 @@ class Planner:
 
         candidates = [name for name in starting if name in shells]
         # ``None`` forbids a restart that pauses the cluster; to plan one, ``plan_key`` must know the lost nodes
-        lost = self._options.lost if Permit.ALLOW_PAUSE in permits else None
+        lost = None
+        if Permit.ALLOW_PAUSE in permits:
+            lost = (*self._options.lost, *(pod.node for pod in dropped_pods(self.cluster)))
         return plan_key(self.cluster, self._access, shells, candidates, lost)
 
     def _plan_repairs(

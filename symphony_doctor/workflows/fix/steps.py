@@ -24,6 +24,7 @@ from symphony_doctor.workflows.fix.partial_edits import edited_node, partial_edi
 from symphony_doctor.workflows.fix.planner import with_permits
 from symphony_doctor.workflows.fix.saved_identity import SavedIdentities
 from symphony_doctor.workflows.join.run import join_for_fix
+from symphony_doctor.workflows.remove_node_steps import remove_for_fix
 
 
 def all_actions(providers: Iterable[Provider], notify: Callable[[str], None]) -> dict[str, Action]:
@@ -43,6 +44,7 @@ def executor_of(change: Change, access: RepairAccess, actions: Mapping[str, Acti
         join=join_for_fix,
         compose=compose_files,
         restore=restore_for_fix,
+        remove=remove_for_fix,
         saved_files=SavedIdentities(change.session.options.backup_secret).files,
     )
 

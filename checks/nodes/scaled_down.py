@@ -1,0 +1,206 @@
+"""A StatefulSet that was scaled down, while the cluster still counts on the pods that are gone."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Missing,
+    Remedy,
+    RequestEffect,
+    Risk,
+    Run,
+    Seen,
+    SettingChange,
+    Severity,
+    Subject,
+    check,
+    plural,
+    quorum_of,
+)
+from symphony_doctor.internal_api import (
+    MIN_FAULT_TOLERANT,
+    DroppedPod,
+    StatefulSet,
+    doctor_command,
+    dropped_pods,
+    items_of,
+    node_finding,
+    object_with_config,
+    replicas_with,
+    require,
+    scale_words,
+    stateful_set_of,
+)
+
+from ..common.causes import AT_RISK
+from ..common.wording import listing, verb
+from ..remedies.charts import change_object
+from ..remedies.commands import edit
+
+_SYMPTOMS = ("QU001", "QU002", "QU004", "RT003")
+
+
+@check(
+    "K8010",
+    name="scaled-down",
+    severity=Severity.ERROR,
+    transient=True,
+    needs=(Kind.POD,),
+    explained_by=tuple(cause for cause in AT_RISK if cause.code != "DL003"),
+    affects_requests=RequestEffect.LIKELY,
+)
+def scaled_down(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The StatefulSet was scaled down, but the cluster still counts on the pods that are gone.
+
+    What it means: Kubernetes only deletes the pods with the highest numbers. Their servers stay peers of the meta group
+    and of their streams, so the quorum does not shrink. Their claims usually remain, with the data.
+
+    How it is seen: a route or a peer of the meta group has the name of a pod whose number is beyond spec.replicas, and
+    that node is down.
+
+    What else it could be: a step of `symphony-doctor remove-node`, which continues with the same command.
+
+    By hand: scale back. To keep the smaller cluster, let `symphony-doctor fix` remove the peers and lower the replicas
+    of the streams. It refuses without a quorum, or if only those pods have some data. Then remove their routes, and
+    delete their claims: a pod must not start with the store of a removed peer.
+
+    Verify: `nats server report jetstream` lists as many servers as `kubectl get statefulset` has replicas.
+    """
+    pods = yield from require(cluster, lambda node: node.pod)
+    for name, seen in pods.items():
+        desired_state = seen.value.stateful_set
+        if seen.value.namespace and isinstance(desired_state, Missing) and not desired_state.is_absence:
+            yield Gap(name, desired_state)
+    stateful_set = stateful_set_of(cluster)
+    dropped = dropped_pods(cluster)
+    if stateful_set is None or not dropped:
+        return
+    peers = [pod for pod in dropped if pod.is_peer]
+    if peers:
+        finding = _peers_without_pods(cluster, stateful_set, peers)
+    elif _has_route_to_each_pod(cluster):
+        finding = _routes_without_pods(cluster, stateful_set, dropped)
+    else:
+        return  # a route was probably meant for another pod
+    # both are stages of one scaling down, so they have one identity
+    subject = Subject("cluster", f"statefulset/{stateful_set.name}")
+    yield replace(finding, subject=subject, nodes=tuple(pod.label for pod in dropped), explains=_SYMPTOMS)
+
+
+def _peers_without_pods(cluster: Cluster, stateful_set: StatefulSet, peers: Sequence[DroppedPod]) -> Finding:
+    names = listing(pod.name for pod in peers)
+    former_replicas = replicas_with(stateful_set, peers[-1])
+    quorum = quorum_of(cluster)
+    up_count = quorum.votes(node.name for node in cluster.nodes if not node.is_down)
+    state = f"The quorum needs {quorum.needed} of {quorum.size} peers, and {up_count} {verb(up_count, 'is', 'are')} up."
+    remedies = [_scale_back(cluster, stateful_set, peers)]
+    if up_count >= quorum.needed:
+        remedies.append(_keep_smaller_cluster(cluster, stateful_set, peers))
+    else:
+        state += " Without it, writes fail and no peer can be removed."
+    return node_finding(
+        title=f"StatefulSet {stateful_set.name} is scaled down to {stateful_set.replicas}, without {names}",
+        detail=f"spec.replicas is {stateful_set.replicas}, but {names} still "
+        f"{verb(len(peers), 'counts as a peer', 'count as peers')}. {state}",
+        evidence=_entry(stateful_set, peers[-1], f"spec.replicas: {former_replicas}"),
+        remedies=remedies,
+    )
+
+
+def _scale_back(cluster: Cluster, stateful_set: StatefulSet, peers: Sequence[DroppedPod]) -> Remedy:
+    """Return the remedy that brings the pods back. If they are a majority, it requires that their claims exist."""
+    replicas = replicas_with(stateful_set, peers[-1])
+    title = f"Scale StatefulSet {stateful_set.name} back to {plural(replicas, 'replica')}"
+    remedy = change_object(title, stateful_set.namespace, *scale_words(stateful_set.name, replicas))
+    # the pods start by themselves, and leave nothing to `fix`
+    remedy = replace(remedy, follow_ups=(f"Run {doctor_command('run', '--wait', '2m')}",))
+    if len(peers) < quorum_of(cluster).needed:
+        return remedy
+    claims = [f"{template}-{pod.name}" for pod in peers for template in _claim_templates(cluster)]
+    warning = "If a claim is gone, add one pod at a time: empty pods can outvote those with the data"
+    if not claims:
+        return replace(remedy, preconditions=(warning,))
+    require_claims = Run(("kubectl", "-n", stateful_set.namespace, "get", "pvc", *claims))
+    scale = replace(remedy.commands[0], is_joined=True)
+    return replace(remedy, commands=(require_claims, scale), notes=(warning, *remedy.notes))
+
+
+def _claim_templates(cluster: Cluster) -> list[str]:
+    """Return the volumeClaimTemplates with the stores. A claim has such a name, followed by that of its pod."""
+    templates = set()
+    for node in cluster.nodes:
+        if isinstance(node.pod, Seen) and isinstance(node.store, Seen):
+            mount = node.pod.value.mount(node.store.value.path)
+            if mount is not None and mount.kind == "persistentVolumeClaim":
+                templates.add(mount.name)
+    return sorted(templates)
+
+
+def _keep_smaller_cluster(cluster: Cluster, stateful_set: StatefulSet, peers: Sequence[DroppedPod]) -> Remedy:
+    names = listing(pod.name for pod in peers)
+    follow_ups = [_claim_advice(peers)]
+    if any(pod.node for pod in peers):
+        follow_ups.insert(
+            0, f"Remove the {verb(len(peers), 'route', 'routes')} to {names} from {_routes_place(cluster)}"
+        )
+    costs = ["This cannot be undone"]
+    if stateful_set.replicas < MIN_FAULT_TOLERANT:
+        costs.insert(0, f"With {plural(stateful_set.replicas, 'pod')}, writes stop whenever one fails or restarts")
+    return Remedy(
+        f"Remove {names} from the cluster, and lower the replicas of the streams",
+        (),
+        Risk.DESTRUCTIVE,
+        action="cluster.remove-dropped-pods",
+        is_choice=True,
+        is_alternative=True,
+        condition="the smaller cluster is intended",
+        follow_ups=tuple(follow_ups),
+        costs=tuple(costs),
+    )
+
+
+def _claim_advice(pods: Sequence[DroppedPod]) -> str:
+    claims = f"{verb(len(pods), 'claim', 'claims')} of {listing(pod.name for pod in pods)}"
+    return f"Delete the {claims} before you scale up again"
+
+
+def _has_route_to_each_pod(cluster: Cluster) -> bool:
+    routed = {name for node in cluster.nodes for route in items_of(node.configured_routes) for name in route.targets}
+    return all(node.name in routed for node in cluster.nodes if isinstance(node.pod, Seen))
+
+
+def _routes_without_pods(cluster: Cluster, stateful_set: StatefulSet, dropped: Sequence[DroppedPod]) -> Finding:
+    names = listing(pod.name for pod in dropped)
+    targets = {(pod.node,) for pod in dropped}
+    changes_by_node = {}
+    for node in cluster.nodes:
+        addresses = [route.address for route in items_of(node.configured_routes) if route.targets in targets]
+        if addresses:
+            changes_by_node[node.name] = [SettingChange("cluster.routes", "remove", address) for address in addresses]
+    change = f"remove the {verb(len(dropped), 'route', 'routes')} to {names} from cluster.routes"
+    remedy = edit("nats.config", changes_by_node, change, setting=changes_by_node, is_choice=False)
+    return node_finding(
+        title=f"The routes in {_routes_place(cluster)} still name {names}",
+        detail=f"spec.replicas of StatefulSet {stateful_set.name} is {stateful_set.replicas}, and {names} "
+        f"{verb(len(dropped), 'is not a peer', 'are not peers')} of the meta group.",
+        evidence=_entry(stateful_set, dropped[-1], f"no route to {names}"),
+        remedies=replace(remedy, notes=(*remedy.notes, _claim_advice(dropped))),
+    )
+
+
+def _routes_place(cluster: Cluster) -> str:
+    """Return the Secret or the ConfigMap that has the routes, else the name of their file."""
+    return next(filter(None, map(object_with_config, cluster.nodes)), "nats.config")
+
+
+def _entry(stateful_set: StatefulSet, pod: DroppedPod, expected: str) -> EvidenceEntry:
+    where = f"statefulset {stateful_set.namespace}/{stateful_set.name}"
+    return EvidenceEntry(pod.label, where, expected, f"spec.replicas: {stateful_set.replicas}")

@@ -1,0 +1,72 @@
+"""The action that keeps a smaller cluster after a StatefulSet was scaled down, by the steps of `remove-node`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import cast
+
+from symphony_doctor.model.action import Access, Action, ActionIO, Refusal, Step
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.command import Operation
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.finding import Risk
+from symphony_doctor.model.keys import system_account
+from symphony_doctor.model.words import first_few, join_names
+from symphony_doctor.repairs.actions._shared import DIAGNOSE_AGAIN
+from symphony_doctor.repairs.step_io import StepIO
+from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
+from symphony_doctor.safety.removal import plan_removal
+from symphony_doctor.safety.scaled_down import dropped_pods
+
+
+def _plan(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+    """Plan one step that removes all dropped pods from the meta group. Refuse if only they have some data."""
+    pods = [pod for pod in dropped_pods(cluster) if pod.is_peer]
+    system = system_account(cluster)
+    if not pods or system is None:
+        return Refusal(f"no pod beyond spec.replicas is known to be a peer. {DIAGNOSE_AGAIN}")
+    names = join_names(pod.name for pod in pods)
+    risks = lost_with(cluster, Operation.REMOVE, [pod.server for pod in pods])
+    if lost := [risk.words for risk in risks if isinstance(risk, OnlyCopy)]:
+        return Refusal(f"without {names}, the cluster would lose {first_few(lost, 3)}. Scale back first")
+
+    last = pods[-1]
+    # without reports of the servers, the step waits for the system account, and is planned again with it
+    if any(isinstance(node.jetstream, Seen) for node in cluster.nodes):
+        removal = plan_removal(cluster, last.label, has_access=lambda _: True)
+        if isinstance(removal, Refusal):
+            return removal
+    step = Step(
+        action=remove.name,
+        parameters=(("peer", last.server),),
+        title=f"Remove {names} from the cluster permanently",
+        where="the meta group",
+        changes=(
+            "streams with more replicas than pods get fewer; others get their lost replica on a remaining pod",
+            "streams with one or two replicas get more, if three pods remain",
+            "accounts without credentials get a temporary signing key",
+            f"{names} must never start again with the present storage",
+        ),
+        risk=Risk.DESTRUCTIVE,
+        access=Access(system, ("$SYS.REQ.SERVER.PING",)),
+        confirm=last.name,
+        # the finding stays until the routes are removed too
+        waits=any(pod.node for pod in pods),
+    )
+    return (step,)
+
+
+async def _apply(step: Step, action_io: ActionIO) -> str:
+    action_io.began({"peer": step["peer"]})
+    return await cast("StepIO", action_io).remove_node(step["peer"])
+
+
+remove = Action(
+    name="cluster.remove-dropped-pods",
+    title="Remove the pods beyond spec.replicas from the cluster",
+    plan=_plan,
+    apply=_apply,
+    why_no_undo="a removed peer must start with an empty store. Delete its claim, and scale up",
+    needs_quorum=False,
+    uses_all_accounts=True,
+)

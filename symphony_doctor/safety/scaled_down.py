@@ -1,0 +1,103 @@
+"""The nodes and peers whose pods a StatefulSet no longer asks for, and the words for a scaling."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec import Struct
+
+from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.command import shell_line
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.kubernetes import StatefulSet
+from symphony_doctor.model.lookup import leader_views
+from symphony_doctor.model.quorum import has_gateways, quorum_of
+from symphony_doctor.model.raft import peer_id
+from symphony_doctor.model.stateful_sets import pod_name_of, stateful_set_of
+from symphony_doctor.safety.lost_machines import stored_peers
+
+_MAX_SEARCHED_ORDINALS: Final = 16
+"""Ordinals beyond ``spec.replicas`` whose pod names are compared with the ids of the peers."""
+
+
+class DroppedPod(Struct, frozen=True):
+    """A pod beyond ``spec.replicas`` that does not run, and that the routes or the meta group still name."""
+
+    name: str
+    ordinal: int
+    server: str
+    """the name of its server; that of the pod if it is unknown"""
+    node: str
+    """the name of its node; empty if no route leads to it"""
+    is_peer: bool
+    """it is, or may be, a peer of the meta group"""
+
+    @property
+    def label(self) -> str:
+        """Return the name by which the doctor's commands find it."""
+        return self.node or self.server
+
+
+def meta_peers(cluster: Cluster) -> frozenset[str]:
+    """Return the ids of the meta group's peers as its leader reports them; none without a leader."""
+    views = leader_views(cluster)
+    if not views:
+        return frozenset()
+    view = views[0]
+    followers = [replica.peer or peer_id(replica.name) for replica in view.replicas]
+    return frozenset((peer_id(view.leader), *followers))
+
+
+def dropped_pods(cluster: Cluster) -> tuple[DroppedPod, ...]:
+    """Return the pods that a scaling down has taken from the cluster, with the lowest ordinal first."""
+    stateful_set = stateful_set_of(cluster)
+    if stateful_set is None:
+        return ()
+    nodes_by_pod = {pod_name_of(cluster, node): node for node in cluster.nodes}
+    peers = meta_peers(cluster) or stored_peers(cluster)
+    known_peers = peers & {peer_id(name) for node in cluster.nodes for name in _possible_server_names(cluster, node)}
+    has_unknown_peer = quorum_of(cluster).size > len(known_peers)
+
+    dropped = []
+    first_dropped = stateful_set.first_ordinal + stateful_set.replicas
+    for ordinal in range(first_dropped, first_dropped + _MAX_SEARCHED_ORDINALS):
+        name = f"{stateful_set.name}-{ordinal}"
+        node = nodes_by_pod.get(name)
+        if node is None:
+            # a chart can derive the routes from spec.replicas. With gateways, the peer can be of another cluster
+            if peer_id(name) in peers - known_peers and not has_gateways(cluster):
+                dropped.append(DroppedPod(name, ordinal, server=name, node="", is_peer=True))
+        elif node.is_down:
+            has_server_name = isinstance(node.server_name, Seen)
+            server = node.peer_name if has_server_name else name
+            may_be_peer = not peers or (has_unknown_peer and not has_server_name)
+            dropped.append(DroppedPod(name, ordinal, server, node.name, peer_id(server) in peers or may_be_peer))
+    return tuple(dropped)
+
+
+def _possible_server_names(cluster: Cluster, node: Node) -> tuple[str, ...]:
+    return (node.peer_name,) if isinstance(node.server_name, Seen) else (node.name, pod_name_of(cluster, node))
+
+
+def replicas_with(stateful_set: StatefulSet, pod: DroppedPod) -> int:
+    """Return the smallest value of ``spec.replicas`` with which a pod exists."""
+    return pod.ordinal - stateful_set.first_ordinal + 1
+
+
+def scale_words(name: str, replicas: int) -> tuple[str, ...]:
+    """Return the arguments of kubectl that set ``spec.replicas`` of a StatefulSet."""
+    return "scale", "statefulset", name, f"--replicas={replicas}"
+
+
+def scale_line(stateful_set: StatefulSet, replicas: int) -> str:
+    """Return the command that sets ``spec.replicas``, as a line to paste."""
+    return shell_line("kubectl", "-n", stateful_set.namespace, *scale_words(stateful_set.name, replicas))
+
+
+def way_back_line(cluster: Cluster) -> str:
+    """Return the command that brings back all dropped pods that are still peers; empty if there are none."""
+    stateful_set = stateful_set_of(cluster)
+    peers = [pod for pod in dropped_pods(cluster) if pod.is_peer]
+    if stateful_set is None or not peers:
+        return ""
+    return scale_line(stateful_set, replicas_with(stateful_set, peers[-1]))
