@@ -42,6 +42,7 @@ _PLAN = re.compile(
 _USAGE_ERROR = 2
 _KILLED = (-9, 137)
 _PROBLEM = re.compile(r"^(?:CRITICAL|ERROR|WARNING)  .*|Reading .* timed out", re.MULTILINE)
+_SECTION = re.compile(r"^(?:CRITICAL  |ERROR  |WARNING  |Next:)", re.MULTILINE)
 
 
 @dataclass(frozen=True)
@@ -66,6 +67,16 @@ class ObjectChange:
 
     line: Line
     sequel: Line | None
+
+    @classmethod
+    def of(cls, text: str, line_after_work: Line | None) -> ObjectChange:
+        """Read the rows of a command, which can end with ``&&`` and the doctor's."""
+        command = text.removeprefix(f"{_KUBECTL_PROGRAM} ")
+        chained = _THEN_DOCTOR.search(command)
+        if chained is None:
+            return cls(Line(_KUBECTL_PROGRAM, command), line_after_work)
+        arguments = " ".join(chained[2].replace("\\\n", " ").split())
+        return cls(Line(_KUBECTL_PROGRAM, command[: chained.start()]), Line(chained[1], arguments))
 
 
 @dataclass(frozen=True)
@@ -102,27 +113,20 @@ class Screen:
     @property
     def line_after_work(self) -> Line | None:
         """The `fix` to type once a person has done what the screen asks. One that reads more nodes comes first."""
-        if self.says(_READS_ALL_NODES) and self.offered_lines:
+        if self.says(_READS_ALL_NODES):
             return self.offered_lines[0]
-        found = _AFTER_WORK.search(self.text)
-        return Line(*found.groups()) if found else None
+        return _line_after_work(self.text)
 
     def object_changes(self, is_expected: Callable[[str], bool], offer: Line | None) -> Iterator[ObjectChange]:
         """Yield the changes of objects above the doctor's ``offer``, except those for a problem that is expected."""
         for found in _KUBECTL.finditer(self.text):
             above = replace(self, text=self.text[: found.start()])
-            headings = _PROBLEM.findall(above.text)
             if offer is not None and offer.command in above.offers:
                 return
-            if _STEP_ON_POD.match(found[1]) or (headings and is_expected(headings[-1])):
-                continue
-            command = found[1].removeprefix(f"{_KUBECTL_PROGRAM} ")
-            if chained := _THEN_DOCTOR.search(command):
-                sequel: Line | None = Line(chained[1], " ".join(chained[2].replace("\\\n", " ").split()))
-                command = command[: chained.start()]
-            else:
-                sequel = replace(self, text=self.text[found.end() :]).line_after_work
-            yield ObjectChange(Line(_KUBECTL_PROGRAM, command), sequel)
+            start = max((heading.start() for heading in _SECTION.finditer(above.text)), default=0)
+            section = self.text[start:]
+            if not _STEP_ON_POD.match(found[1]) and not is_expected(section.partition("\n")[0]):
+                yield ObjectChange.of(found[1], _line_after_work(section))
 
     @property
     def offers(self) -> list[str]:
@@ -189,6 +193,11 @@ class Screen:
         """Tell whether the text matches, wherever its lines break. The notice of how a node was found is no advice."""
         text = re.sub(r"(?m)^Found (\d+ )?nodes?\b.*(\n  .*)*", "", self.text)
         return re.search(pattern, " ".join(text.split())) is not None
+
+
+def _line_after_work(text: str) -> Line | None:
+    found = _AFTER_WORK.search(text)
+    return Line(*found.groups()) if found else None
 
 
 def transcript_of(screens: Sequence[Screen]) -> str:

@@ -86,6 +86,12 @@ def test_the_command_of_the_doctor_is_typed_after_that_of_kubectl(sequel):
 
 
 @pytest.mark.quick
+def test_the_command_of_the_doctor_can_stand_above_that_of_kubectl():
+    summary = "WARNING   3 of 3 nodes run on machine machine-1   K8003\n"
+    assert _changes(f"{summary}\nNext: Scale up\nThen: Run `{FIX}`\n  {SCALE}\n") == [(SCALE, FIX)]
+
+
+@pytest.mark.quick
 def test_a_continued_command_of_kubectl_is_pasted_whole():
     command = "kubectl -n prod patch service symphony-headless \\\n      -p '{}'"
     assert _changes(f"    {command}\n  Change the chart too.\n") == [(command, "None")]
