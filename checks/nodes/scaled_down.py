@@ -18,7 +18,6 @@ from symphony_doctor.api import (
     Risk,
     Run,
     Seen,
-    SettingChange,
     Severity,
     Subject,
     check,
@@ -31,7 +30,6 @@ from symphony_doctor.internal_api import (
     StatefulSet,
     doctor_command,
     dropped_pods,
-    items_of,
     node_finding,
     object_with_config,
     replicas_with,
@@ -43,7 +41,6 @@ from symphony_doctor.internal_api import (
 from ..common.causes import AT_RISK
 from ..common.wording import listing, verb
 from ..remedies.charts import change_object
-from ..remedies.commands import edit
 
 _SYMPTOMS = ("QU001", "QU002", "QU004", "RT003")
 
@@ -63,8 +60,8 @@ def scaled_down(cluster: Cluster) -> Iterator[Finding | Gap]:
     What it means: Kubernetes only deletes the pods with the highest numbers. Their servers stay peers of the meta group
     and of their streams, so the quorum does not shrink. Their claims usually remain, with the data.
 
-    How it is seen: a route or a peer of the meta group has the name of a pod whose number is beyond spec.replicas, and
-    that node is down.
+    How it is seen: a peer of the meta group is down, and its name or its route is that of a pod whose number is beyond
+    spec.replicas.
 
     What else it could be: a step of `symphony-doctor remove-node`, which continues with the same command.
 
@@ -80,24 +77,16 @@ def scaled_down(cluster: Cluster) -> Iterator[Finding | Gap]:
         if seen.value.namespace and isinstance(desired_state, Missing) and not desired_state.is_absence:
             yield Gap(name, desired_state)
     stateful_set = stateful_set_of(cluster)
-    dropped = dropped_pods(cluster)
-    if stateful_set is None or not dropped:
-        return
-    peers = [pod for pod in dropped if pod.is_peer]
-    if peers:
-        finding = _peers_without_pods(cluster, stateful_set, peers)
-    elif _has_route_to_each_pod(cluster):
-        finding = _routes_without_pods(cluster, stateful_set, dropped)
-    else:
-        return  # a route was probably meant for another pod
-    # both are stages of one scaling down, so they have one identity
-    subject = Subject("cluster", f"statefulset/{stateful_set.name}")
-    yield replace(finding, subject=subject, nodes=tuple(pod.label for pod in dropped), explains=_SYMPTOMS)
+    peers = [pod for pod in dropped_pods(cluster) if pod.is_peer]
+    if stateful_set is not None and peers:
+        yield replace(_finding(cluster, stateful_set, peers), explains=_SYMPTOMS)
 
 
-def _peers_without_pods(cluster: Cluster, stateful_set: StatefulSet, peers: Sequence[DroppedPod]) -> Finding:
+def _finding(cluster: Cluster, stateful_set: StatefulSet, peers: Sequence[DroppedPod]) -> Finding:
     names = listing(pod.name for pod in peers)
-    former_replicas = replicas_with(stateful_set, peers[-1])
+    where = f"statefulset {stateful_set.namespace}/{stateful_set.name}"
+    expected = f"spec.replicas: {replicas_with(stateful_set, peers[-1])}"
+    actual = f"spec.replicas: {stateful_set.replicas}"
     quorum = quorum_of(cluster)
     up_count = quorum.votes(node.name for node in cluster.nodes if not node.is_down)
     state = f"The quorum needs {quorum.needed} of {quorum.size} peers, and {up_count} {verb(up_count, 'is', 'are')} up."
@@ -110,7 +99,8 @@ def _peers_without_pods(cluster: Cluster, stateful_set: StatefulSet, peers: Sequ
         title=f"StatefulSet {stateful_set.name} is scaled down to {stateful_set.replicas}, without {names}",
         detail=f"spec.replicas is {stateful_set.replicas}, but {names} still "
         f"{verb(len(peers), 'counts as a peer', 'count as peers')}. {state}",
-        evidence=_entry(stateful_set, peers[-1], f"spec.replicas: {former_replicas}"),
+        subject=Subject("cluster", f"statefulset/{stateful_set.name}"),
+        evidence=(EvidenceEntry(pod.label, where, expected, actual) for pod in peers),
         remedies=remedies,
     )
 
@@ -146,7 +136,7 @@ def _claim_templates(cluster: Cluster) -> list[str]:
 
 def _keep_smaller_cluster(cluster: Cluster, stateful_set: StatefulSet, peers: Sequence[DroppedPod]) -> Remedy:
     names = listing(pod.name for pod in peers)
-    follow_ups = [_claim_advice(peers)]
+    follow_ups = [f"Delete the {verb(len(peers), 'claim', 'claims')} of {names} before you scale up again"]
     if any(pod.node for pod in peers):
         follow_ups.insert(
             0, f"Remove the {verb(len(peers), 'route', 'routes')} to {names} from {_routes_place(cluster)}"
@@ -167,40 +157,6 @@ def _keep_smaller_cluster(cluster: Cluster, stateful_set: StatefulSet, peers: Se
     )
 
 
-def _claim_advice(pods: Sequence[DroppedPod]) -> str:
-    claims = f"{verb(len(pods), 'claim', 'claims')} of {listing(pod.name for pod in pods)}"
-    return f"Delete the {claims} before you scale up again"
-
-
-def _has_route_to_each_pod(cluster: Cluster) -> bool:
-    routed = {name for node in cluster.nodes for route in items_of(node.configured_routes) for name in route.targets}
-    return all(node.name in routed for node in cluster.nodes if isinstance(node.pod, Seen))
-
-
-def _routes_without_pods(cluster: Cluster, stateful_set: StatefulSet, dropped: Sequence[DroppedPod]) -> Finding:
-    names = listing(pod.name for pod in dropped)
-    targets = {(pod.node,) for pod in dropped}
-    changes_by_node = {}
-    for node in cluster.nodes:
-        addresses = [route.address for route in items_of(node.configured_routes) if route.targets in targets]
-        if addresses:
-            changes_by_node[node.name] = [SettingChange("cluster.routes", "remove", address) for address in addresses]
-    change = f"remove the {verb(len(dropped), 'route', 'routes')} to {names} from cluster.routes"
-    remedy = edit("nats.config", changes_by_node, change, setting=changes_by_node, is_choice=False)
-    return node_finding(
-        title=f"The routes in {_routes_place(cluster)} still name {names}",
-        detail=f"spec.replicas of StatefulSet {stateful_set.name} is {stateful_set.replicas}, and {names} "
-        f"{verb(len(dropped), 'is not a peer', 'are not peers')} of the meta group.",
-        evidence=_entry(stateful_set, dropped[-1], f"no route to {names}"),
-        remedies=replace(remedy, notes=(*remedy.notes, _claim_advice(dropped))),
-    )
-
-
 def _routes_place(cluster: Cluster) -> str:
     """Return the Secret or the ConfigMap that has the routes, else the name of their file."""
     return next(filter(None, map(object_with_config, cluster.nodes)), "nats.config")
-
-
-def _entry(stateful_set: StatefulSet, pod: DroppedPod, expected: str) -> EvidenceEntry:
-    where = f"statefulset {stateful_set.namespace}/{stateful_set.name}"
-    return EvidenceEntry(pod.label, where, expected, f"spec.replicas: {stateful_set.replicas}")

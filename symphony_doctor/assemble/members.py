@@ -176,6 +176,7 @@ def with_expected(
         # it is more likely the last node of the cluster, which has never started
         even = len(members) % 2 == 0
         silent = [address for address in silent if even and not _is_former(address, members, routes)]
+        silent = [address for address in silent if not _is_of_dropped_pod(address, members)]
     addresses = silent[len(unplaced) :]
     # as many unaccounted peers as addresses: they are these, though it is not known which is which
     names = peers if len(peers) == len(addresses) else [_name_at(each, routes, members) for each in addresses]
@@ -199,6 +200,15 @@ def _name_at(address: str, routes: RouteMap, members: Iterable[NodeDraft]) -> st
     stateful_set = shared_stateful_set(member.node for member in members)
     is_pod = stateful_set is not None and stateful_set.ordinal_of(label) is not None
     return label if is_pod else routes.name_at(address)
+
+
+def _is_of_dropped_pod(address: str, members: Iterable[NodeDraft]) -> bool:
+    """Tell whether an address is that of a pod beyond ``spec.replicas``, which its StatefulSet will not start."""
+    label = split(address)[0].partition(".")[0]
+    stateful_set = shared_stateful_set(member.node for member in members)
+    if stateful_set is None or stateful_set.ordinal_of(label) is None:
+        return False
+    return label not in stateful_set.wanted_pods
 
 
 def _is_complete(members: Iterable[NodeDraft]) -> bool:

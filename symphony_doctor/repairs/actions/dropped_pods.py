@@ -50,8 +50,6 @@ def _plan(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
         risk=Risk.DESTRUCTIVE,
         access=Access(system, ("$SYS.REQ.SERVER.PING",)),
         confirm=last.name,
-        # the finding stays until the routes are removed too
-        waits=any(pod.node for pod in pods),
     )
     return (step,)
 

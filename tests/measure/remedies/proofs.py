@@ -163,7 +163,7 @@ ELSEWHERE: Mapping[str, str] = {
     "DL004 keep_used_store": "tests/hosts/test_units.py",
     "JS041 cluster_renamed": "tests/integration/checks/test_data_loss.py",
     "JS039 restart": "tests/hosts/test_stalled_replica.py",
-    **dict.fromkeys(("K8010 change_object", "K8010 edit"), "tests/integration/commands/test_scaling_down.py"),
+    "K8010 change_object": "tests/integration/commands/test_scaling_down.py",
     "K8008 _deadlocks": "tests/integration/sources/test_kubernetes.py",
     "CF015 edit": "tests/hosts/test_rebuild_files.py",
     "CF018 rename_keeping_copies": "tests/hosts/test_second_copies.py",

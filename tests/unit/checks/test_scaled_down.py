@@ -56,11 +56,8 @@ def test_k8010_without_a_quorum_has_only_the_way_back_and_requires_the_claims() 
     assert "get pvc data-symphony-1 data-symphony-2 && kubectl" in back.lines[0]
 
 
-def test_k8010_a_removed_peer_is_not_scaled_back() -> None:
-    finding = only("K8010", scaled(4, 3, peers=3))
-    (edit,) = finding.remedies
-    assert "still name symphony-3" in finding.title
-    assert not any("--replicas" in line for line in edit.lines)
+def test_k8010_near_miss_a_removed_peer_must_not_be_scaled_back() -> None:
+    assert silent("K8010", scaled(4, 3, peers=3))
 
 
 def test_k8010_absent() -> None:
