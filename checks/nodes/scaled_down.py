@@ -109,7 +109,8 @@ def _scale_back(cluster: Cluster, stateful_set: StatefulSet, peers: Sequence[Dro
     """Return the remedy that brings the pods back. If they are a majority, it requires that their claims exist."""
     replicas = replicas_with(stateful_set, peers[-1])
     title = f"Scale StatefulSet {stateful_set.name} back to {plural(replicas, 'replica')}"
-    remedy = change_object(title, stateful_set.namespace, *scale_words(stateful_set.name, replicas))
+    words = scale_words(stateful_set.name, replicas)
+    remedy = change_object(title, stateful_set.namespace, *words)
     # the pods start by themselves, and leave nothing to `fix`
     remedy = replace(remedy, follow_ups=(f"Run {doctor_command('run', '--wait', '2m')}",))
     if len(peers) < quorum_of(cluster).needed:
@@ -118,8 +119,9 @@ def _scale_back(cluster: Cluster, stateful_set: StatefulSet, peers: Sequence[Dro
     warning = "If a claim is gone, add one pod at a time: empty pods can outvote those with the data"
     if not claims:
         return replace(remedy, preconditions=(warning,))
-    require_claims = Run(("kubectl", "-n", stateful_set.namespace, "get", "pvc", *claims))
-    scale = replace(remedy.commands[0], is_joined=True)
+    kubectl = ("kubectl", "-n", stateful_set.namespace)
+    require_claims = Run((*kubectl, "get", "pvc", *claims))
+    scale = Run((*kubectl, *words), is_joined=True)
     return replace(remedy, commands=(require_claims, scale), notes=(warning, *remedy.notes))
 
 

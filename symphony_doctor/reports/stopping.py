@@ -12,6 +12,7 @@ from symphony_doctor.model.stateful_sets import pod_name_of, stateful_set_of
 from symphony_doctor.reports._words import listing, plural
 from symphony_doctor.safety.gate import Ground, objections
 from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT
+from symphony_doctor.safety.scaled_down import scale_line
 from symphony_doctor.safety.stopping import Stopping
 
 _MAX_LISTED: Final = 5
@@ -60,7 +61,9 @@ def scaling_lines(cluster: Cluster, names: Collection[str]) -> Iterator[str]:
         yield f"With fewer than {MIN_FAULT_TOLERANT} pods, writes stop whenever one fails."
         return
     yield f"To scale down, run {doctor_command('remove-node', wanted[-1])}. Only the last pod can leave."
-    yield "It moves the data, prints the `kubectl scale` command, and then removes the peer."
+    scaling = scale_line(stateful_set, stateful_set.replicas - 1)
+    yield f"It moves the data, asks you for `{scaling}`, and then removes the peer."
+    yield "Delete the claim of that pod before you scale up again."
 
 
 def stopping_document(found: Stopping) -> dict[str, Any]:

@@ -209,7 +209,8 @@ def plan_removal(
     if pod is not None and name not in group:
         server_name = pod.server
     peer = name if name in group else peer_id(server_name)
-    further_nodes = [other for other in cluster.nodes if any(other.name == gone.node for gone in further_pods)]
+    further_names = {gone.node for gone in further_pods}
+    further_nodes = [other for other in cluster.nodes if other.name in further_names]
     others = tuple(other for other in cluster.nodes if other is not node and other not in further_nodes)
     leaving = {peer: server_name} | {peer_id(gone.server): gone.server for gone in further_pods}
     leaving_peers = {leaving_id: server for leaving_id, server in leaving.items() if leaving_id in group}

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
 
 from msgspec import Struct
 
-from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.kubernetes import StatefulSet
@@ -55,7 +56,7 @@ def dropped_pods(cluster: Cluster) -> tuple[DroppedPod, ...]:
         return ()
     nodes_by_pod = {pod_name_of(cluster, node): node for node in cluster.nodes}
     peers = meta_peers(cluster) or stored_peers(cluster)
-    known_peers = peers & {peer_id(name) for node in cluster.nodes for name in _possible_server_names(cluster, node)}
+    known_peers = peers.intersection(map(peer_id, _possible_server_names(cluster)))
     has_unknown_peer = quorum_of(cluster).size > len(known_peers)
 
     dropped = []
@@ -75,8 +76,12 @@ def dropped_pods(cluster: Cluster) -> tuple[DroppedPod, ...]:
     return tuple(dropped)
 
 
-def _possible_server_names(cluster: Cluster, node: Node) -> tuple[str, ...]:
-    return (node.peer_name,) if isinstance(node.server_name, Seen) else (node.name, pod_name_of(cluster, node))
+def _possible_server_names(cluster: Cluster) -> Iterator[str]:
+    """Yield the server name of each node. If that is unknown, also yield the name of its pod."""
+    for node in cluster.nodes:
+        yield node.peer_name
+        if not isinstance(node.server_name, Seen):
+            yield pod_name_of(cluster, node)
 
 
 def replicas_with(stateful_set: StatefulSet, pod: DroppedPod) -> int:

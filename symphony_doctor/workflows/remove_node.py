@@ -313,9 +313,9 @@ def _changed_accounts(removal: Removal) -> list[str]:
 def _cleanup_advice(cluster: Cluster, node: Node | None, name: str) -> list[str]:
     """Return the operator's tasks after the removal of the node ``name``."""
     if stateful_set_of(cluster) is not None:
-        claim = "Never scale up while the claim of a removed pod exists: its server would delete its streams."
         return [
-            f"The claim of {name} remains, and can contain seeds. Delete it when you have checked the data. {claim}"
+            f"Delete the claim of {name} when you have checked the data. It can contain the seeds of the cluster.",
+            "Never scale up while the claim of a removed pod exists: its server would delete its streams.",
         ]
     files = f"Its files stay in {node.directory}" if node is not None and node.directory else "Its files stay"
     return [
