@@ -20,7 +20,7 @@ from symphony_doctor.model.ages import is_new, read_at, reported_at
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.claims import Claim
 from symphony_doctor.model.command import doctor_command, shell_line
-from symphony_doctor.model.container_files import SAME_IN_CHART, object_with_config
+from symphony_doctor.model.container_files import SAME_IN_CHART, ObjectKey, describe_keys, object_with_config, origin_of
 from symphony_doctor.model.copy_samples import CopySamples
 from symphony_doctor.model.edits import RESTORE_IDENTITY, RESTORE_SAVED_IDENTITY, action_of_edits
 from symphony_doctor.model.file_times import (
@@ -45,7 +45,7 @@ from symphony_doctor.model.finding import (
 from symphony_doctor.model.identity import Share
 from symphony_doctor.model.instance import UnitStart
 from symphony_doctor.model.jetstream import OWN_NAME, MetaStore
-from symphony_doctor.model.kubernetes import StatefulSet
+from symphony_doctor.model.kubernetes import GoverningService, StatefulSet
 from symphony_doctor.model.listeners import ALL_INTERFACES, DEFAULT_UI_PORT
 from symphony_doctor.model.log import INTERNAL_CLIENT_CLOSED, QUOTA, ROUTE_ENDED, SLOW_CLIENT, failed_path
 from symphony_doctor.model.log_history import EntryKind
@@ -226,10 +226,12 @@ __all__ = [
     "DroppedPod",
     "DroppedSetting",
     "EntryKind",
+    "GoverningService",
     "Holdings",
     "KnownError",
     "MetaStore",
     "MoveTorn",
+    "ObjectKey",
     "OnlyCopy",
     "RefusedLogin",
     "Resume",
@@ -257,6 +259,7 @@ __all__ = [
     "copy_if_absent",
     "covers",
     "denied_data",
+    "describe_keys",
     "doctor_command",
     "dropped_pods",
     "dropped_settings",
@@ -308,6 +311,7 @@ __all__ = [
     "node_of",
     "object_with_config",
     "one_sample",
+    "origin_of",
     "overlap",
     "own_subjects",
     "owner_repair",

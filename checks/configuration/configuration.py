@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from itertools import chain
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
@@ -43,6 +44,8 @@ from symphony_doctor.api import (
     path_argument,
 )
 from symphony_doctor.internal_api import (
+    ObjectKey,
+    describe_keys,
     effective,
     gaps_in,
     is_absent,
@@ -51,7 +54,9 @@ from symphony_doctor.internal_api import (
     items_of,
     nats_models,
     node_finding,
+    node_of,
     one_sample,
+    origin_of,
     remove_byte_order_mark,
     require,
 )
@@ -61,7 +66,7 @@ from ..common.ongoing_complaints import events_of
 from ..common.settings import setting_of
 from ..common.terminating import terminating
 from ..common.unread import read_first
-from ..common.wording import listing
+from ..common.wording import listing, verb
 from ..remedies.commands import RESTART, copy_key, edit, restart, set_key
 from ..remedies.identities import ADAPT_COPY
 from ..remedies.lost_machines import replace_machines
@@ -441,6 +446,7 @@ def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `symphony-doctor run` shows no CF011.
     """
     yield from symphony_not_loaded(cluster)
+    changed: list[Finding] = []
     for node in cluster.nodes:
         if node.is_down or terminating(node) is not None:
             continue
@@ -454,9 +460,33 @@ def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
         elif state is effective.FileState.CHANGED and lacks_store_key(node):
             yield _lost_key(node.name, entries[0])
         elif state is effective.FileState.CHANGED or pending:
-            yield _with_differences(_changed_since(cluster, node, entries), pending)
+            changed.append(_with_differences(_changed_since(cluster, node, entries), pending))
         elif not entries:
             yield from gaps_in(node.name, node.nats_config, node.server, node.log)
+    yield from _once_for_shared_file(cluster, changed)
+
+
+def _once_for_shared_file(cluster: Cluster, findings: list[Finding]) -> Iterator[Finding]:
+    """Yield findings about an edit that is not loaded, with one for all pods that only need to load the same object."""
+    shared: dict[tuple[ObjectKey, str], list[Finding]] = {}
+    for finding in findings:
+        origin = origin_of(node_of(cluster, finding.nodes[0]), "nats.config")
+        if origin is None or len(finding.remedies) > 1:
+            yield finding
+        else:
+            shared.setdefault((origin, finding.detail), []).append(finding)
+    for (origin, _), group in shared.items():
+        names = [finding.nodes[0] for finding in group]
+        pods = f"{listing(names)} {verb(len(names), 'does', 'do')}"
+        yield replace(
+            group[0],
+            title=f"{pods} not use the present {describe_keys([origin])} yet",
+            subject=Subject("file", f"{origin.name}/nats.config"),
+            nodes=tuple(names),
+            evidence=tuple(chain.from_iterable(finding.evidence for finding in group)),
+            remedies=(restart(names),),
+            former_subjects=tuple(finding.subject for finding in group),
+        )
 
 
 def _digests(node: Node) -> tuple[EvidenceEntry, ...]:

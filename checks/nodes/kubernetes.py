@@ -5,6 +5,7 @@ from __future__ import annotations
 from symphony_doctor.api import (
     AnyStep,
     Cluster,
+    ContainerExit,
     EvidenceEntry,
     Finding,
     Gap,
@@ -36,10 +37,11 @@ from symphony_doctor.internal_api import (
     one_sample,
     require,
     stateful_set_of,
+    written_at,
 )
 
 from ..common.causes import anywhere, on_same_node
-from ..common.failure_causes import fatal_line
+from ..common.failure_causes import fatal_line, outdated_fatal_line
 from ..common.wording import listing, verb
 from ..remedies.charts import change_probes
 from ..remedies.commands import container_name, describe_container, report, restart
@@ -55,6 +57,14 @@ def _logs(pod: Pod) -> AnyStep:
         return Inspect(("docker", "logs", "--tail=50", *name))
     last = ("--previous", "--tail=50")
     return Inspect(("kubectl", "-n", pod.namespace, "logs", *last, "-c", pod.container, *name))
+
+
+def _is_corrected(node: Node, last_exit: ContainerExit | None) -> bool:
+    """Tell whether a container runs with files that were repaired after its last exit."""
+    if last_exit is None or last_exit.at is None:
+        return False
+    times = (written_at(node, file) for file in ("nats.config", "symphony.config"))
+    return any(time is not None and time >= last_exit.at for time in times) or outdated_fatal_line(node) is not None
 
 
 @one_sample("a container that crashes repeatedly runs in between")
@@ -76,7 +86,7 @@ def pod_restarting(
 
     How it is seen: the API server reports why the container waits, for example CrashLoopBackOff, and its last exit. A
     container that runs is reported if it ran out of memory within recent_seconds, or if it ended within
-    that time and has at least most_restarts restarts.
+    that time and has at least most_restarts restarts, unless its configuration was changed since.
 
     What else it could be: a user deletes the pod, or an upgrade of the machines is under way.
 
@@ -91,7 +101,8 @@ def pod_restarting(
         last = seen.value.last_exit
         recent = last is not None and last.at is not None and cluster.observed_at - last.at <= recent_seconds
         killed = last is not None and last.out_of_memory and (recent or pod.waiting != "")
-        if not pod.waiting and not killed and not (recent and pod.restarts >= most_restarts):
+        is_unstable = recent and pod.restarts >= most_restarts and not _is_corrected(node_of(cluster, node), last)
+        if not pod.waiting and not killed and not is_unstable:
             continue
         exited = f"{last.reason or 'ended'}, exit status {last.status}" if last is not None else "no container ran"
         what = _kind(pod).capitalize()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Generator
 from itertools import combinations
 
 from msgspec.structs import replace
@@ -26,7 +27,10 @@ from symphony_doctor.api import (
     check,
 )
 from symphony_doctor.internal_api import (
+    GoverningService,
     StatefulSet,
+    gaps_in,
+    gaps_of,
     items_of,
     node_finding,
     object_with_config,
@@ -61,8 +65,10 @@ def start_needs_quorum(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `kubectl get pods` lists all pods as ready.
     """
-    yield from unknown_stateful_sets(cluster)
     stateful_set = stateful_set_of(cluster)
+    if stateful_set is None:
+        yield from gaps_of(cluster, Kind.POD)
+        stateful_set = yield from _inferred_from_pods(cluster)
     if stateful_set is None:
         return
     probes = [probe for probe in stateful_set.ready_probes if any(needs_quorum(node, probe) for node in cluster.nodes)]
@@ -101,6 +107,28 @@ def start_needs_quorum(cluster: Cluster) -> Iterator[Finding | Gap]:
             change_object("Set publishNotReadyAddresses in the Service", stateful_set.namespace, *words),
             is_deadlocked=service.value.selects_pods and _are_apart(waiting),
         )
+
+
+def _inferred_from_pods(cluster: Cluster) -> Generator[Gap, None, StatefulSet | None]:
+    """Return what a pod that needs a quorum shows of its StatefulSet, which an earlier bundle does not contain."""
+    pods = list(pods_of(cluster))
+    for node, pod in pods:
+        if pod.ready_probe is None:
+            continue
+        yield from gaps_in(node.name, pod.starts_in_order, pod.services)
+        service = GoverningService(exists=True, is_headless=bool(pod.hidden_by), selects_pods=True)
+        return StatefulSet(
+            namespace=pod.namespace,
+            name=pod.workload.partition(" ")[2],
+            container=pod.container,
+            replicas=cluster.size,
+            pods=tuple(other.name for _, other in pods),
+            starts_in_order=isinstance(pod.starts_in_order, Seen) and pod.starts_in_order.value,
+            service_name=pod.hidden_by,
+            service=Seen(service, node.pod.where),
+            ready_probes=(pod.ready_probe,),
+        )
+    return None
 
 
 def _deadlock(

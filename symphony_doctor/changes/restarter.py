@@ -315,8 +315,12 @@ class _Recovery:
         if is_up_enough and len(live_nodes) < cluster.majority:
             return ""
         election_deadline = min(self._started_at + timing.ELECTION, self._deadline)
-        may_be_electing = report.awaits_evidence and now < election_deadline
-        return "some servers do not respond yet" if may_be_electing else ""
+        if report.awaits_evidence and now < election_deadline:
+            return "some servers do not respond yet"
+        # until then, its StatefulSet may not create the next pod again
+        pod = pod_of(node)
+        is_unready = pod is not None and pod.is_ready is False
+        return "its pod is not ready" if is_unready and now < self._advanced_at + timing.ELECTION else ""
 
     def _looks_hopeless(self, cluster: Cluster) -> bool:
         """Tell whether the old server still runs, the new one has crashed, or it is up and another node has failed."""

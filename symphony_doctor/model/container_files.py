@@ -60,6 +60,11 @@ class ObjectKey(Struct, frozen=True):
     name: str
     key: str
 
+    @property
+    def owner(self) -> str:
+        """Return the object, as in ``Secret symphony``."""
+        return f"{'Secret' if self.kind == 'secret' else 'ConfigMap'} {self.name}"
+
 
 def object_key(pod: Pod, path: str) -> ObjectKey | None:
     """Return the origin of a file that a pod gets from a ConfigMap or a Secret; ``None`` for any other file."""
@@ -82,9 +87,8 @@ def origin_of(node: Node | None, file: str) -> ObjectKey | None:
 def describe_keys(origins: Iterable[ObjectKey]) -> str:
     """Return a text such as ``keys tls.crt and tls.key of Secret symphony-tls``."""
     parts = []
-    for (kind, name), keys in by_key(((origin.kind, origin.name), origin.key) for origin in origins).items():
+    for owner, keys in by_key((origin.owner, origin.key) for origin in origins).items():
         unique_keys = list(dict.fromkeys(keys))
-        owner = f"{'Secret' if kind == 'secret' else 'ConfigMap'} {name}"
         parts.append(f"{'keys' if unique_keys[1:] else 'key'} {join_names(unique_keys)} of {owner}")
     return join_names(parts)
 
@@ -92,7 +96,7 @@ def describe_keys(origins: Iterable[ObjectKey]) -> str:
 def object_with_config(node: Node) -> str:
     """Return the Secret or ConfigMap from which a pod has its nats.config, such as ``Secret symphony``; else empty."""
     origin = origin_of(node, "nats.config")
-    return f"{origin.kind} {origin.name}" if origin is not None else ""
+    return origin.owner if origin is not None else ""
 
 
 def why_unchangeable(pod: Pod, path: str) -> str:

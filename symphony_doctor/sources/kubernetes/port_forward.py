@@ -8,6 +8,7 @@ import re
 import shutil
 import socket
 from collections.abc import Mapping, Sequence
+from itertools import chain
 from typing import Final
 
 from msgspec.structs import replace
@@ -77,7 +78,9 @@ async def query_pods(
             if isinstance(opened, Missing):
                 unreachable.append(ServerAnswers(format_address(name, DEFAULT_CLIENT_PORT), node.place, opened))
             else:
-                closed = configured.get(node.place, set()) - {inside for inside, _, _ in opened}
+                # a pod without files should have the ports of the others
+                expected = configured[node.place] or set(chain.from_iterable(configured.values()))
+                closed = expected - {inside for inside, _, _ in opened}
                 ports = (*opened, *((each, _LOOPBACK, _refusing_port(stack)) for each in sorted(closed)))
                 containers[node.place] = replace(container, ports=ports)
                 names |= {format_address(_LOOPBACK, here): format_address(name, inside) for inside, _, here in ports}
