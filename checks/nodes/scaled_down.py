@@ -42,7 +42,7 @@ from ..common.causes import AT_RISK
 from ..common.wording import listing, verb
 from ..remedies.charts import change_object
 
-_SYMPTOMS = ("QU001", "QU002", "QU004", "RT003")
+_SYMPTOMS = ("QU001", "QU002", "QU004", "RT003", "JS007")
 
 
 @check(

@@ -1,0 +1,44 @@
+"""An operator who has only kubectl follows the screen from a plain `run` to the system account."""
+
+import pytest
+
+from tests.support import kubernetes
+from tests.support.installation_clients import surviving, type_command
+from tests.support.pod_nodes import PODS
+from tests.support.running_kubernetes import kubernetes_with_image
+from tests.support.scaling import in_own_namespace
+from tests.support.volumes import DATA_ONLY, WIZARD, StatefulSet, stopped_lab
+
+pytestmark = [pytest.mark.cluster, pytest.mark.skipif(not kubernetes.CAN_RUN, reason=kubernetes.WHY)]
+
+
+@pytest.fixture(scope="module")
+def runtime(tmp_path_factory):
+    root = tmp_path_factory.mktemp("runtime")
+    lab = stopped_lab(root / "lab")
+    with kubernetes_with_image(root) as cluster:
+        yield cluster, lab
+
+
+def installation(runtime, folder, layout, setting):
+    site = in_own_namespace(StatefulSet(*runtime, folder, layout))
+    for pod in PODS:
+        with (folder / "files" / pod / "nats.config").open("a") as file:
+            file.write(f"\n{setting}\n")
+    return site
+
+
+@pytest.mark.parametrize("setting", ["", "http_port: 8222"], ids=["plain", "monitored"])
+@pytest.mark.parametrize("layout", [DATA_ONLY, WIZARD], ids=["secret", "volumes"])
+def test_the_screens_lead_to_the_system_account(runtime, tmp_path, layout, setting):
+    with installation(runtime, tmp_path, layout, setting).running() as site, surviving(site):
+        assert type_command(site, "run").offers == ["run --kubernetes"]
+        diagnosis = type_command(site, f"run {site.access} --wait=1m --fail-on=error")
+        offers = [offer for offer in diagnosis.offers if offer.startswith("credentials")]
+        assert offers, diagnosis.text
+        key = type_command(site, offers[0])
+        assert key.says("3 servers accepted the key"), key.text
+
+        afterwards = type_command(site, key.offers[-1])
+        assert afterwards.says("Access: system account"), afterwards.text
+        assert not afterwards.says("set up access")

@@ -1,0 +1,136 @@
+"""A StatefulSet is scaled down: the way back, the way on, and the safe way with `remove-node`."""
+
+import shlex
+
+import pytest
+
+from tests.measure.following.screens import Screen
+from tests.support import kubernetes
+from tests.support.chart import Chart
+from tests.support.installation_clients import environment_of
+from tests.support.kubernetes import wait
+from tests.support.program import doctor
+from tests.support.running_kubernetes import kubernetes_with_image
+from tests.support.scaling import (
+    files_for,
+    grow,
+    has_peers,
+    in_own_namespace,
+    keeping_writes,
+    paste,
+    scale,
+    wait_for_pods,
+    wait_for_routes,
+)
+from tests.support.volumes import stopped_lab
+
+pytestmark = [pytest.mark.cluster, pytest.mark.skipif(not kubernetes.CAN_RUN, reason=kubernetes.WHY)]
+
+HOST_ADVICE = "systemctl|journalctl|--ssh|--node|`symphony-doctor join"
+
+
+@pytest.fixture(scope="module")
+def runtime(tmp_path_factory):
+    root = tmp_path_factory.mktemp("runtime")
+    lab = stopped_lab(root / "lab")
+    with kubernetes_with_image(root) as cluster:
+        yield cluster, lab
+
+
+@pytest.fixture
+def site(runtime, tmp_path):
+    with in_own_namespace(Chart(*runtime, tmp_path)).running() as running:
+        yield running
+
+
+def typed(site, command, *answers):
+    arguments = shlex.split(command)
+    if not any(word.startswith("--kubernetes") for word in arguments):
+        arguments.append(site.access)
+    done = doctor(*arguments, *answers, environment=environment_of(site), directory=site.folder, within=600)
+    screen = Screen(command, done.err + done.out, done.status)
+    print(f"$ {command}\n{screen.text}")  # noqa: T201
+    assert not screen.says(HOST_ADVICE)
+    return screen
+
+
+def diagnosis_with(site, pattern):
+    """Return the first diagnosis that matches a pattern, once the servers have noticed a change."""
+    screens = []
+
+    def is_shown():
+        screens.append(typed(site, "run --ignore=K8003"))
+        return screens[-1].says(pattern)
+
+    wait(is_shown, pattern)
+    return screens[-1]
+
+
+def root_causes(screen):
+    lines = (line.split() for line in screen.text.splitlines())
+    return {words[-1] for words in lines if words and words[0] in {"WARNING", "ERROR", "CRITICAL"}}
+
+
+def remove_route(site, pod):
+    """Paste the command that edits the Secret, with an editor that deletes the route to a pod."""
+    screen = diagnosis_with(site, f"Secret symphony: remove {pod}")
+    assert not screen.says("--replicas")
+    paste(site, screen, "secret", editor=f"sed -i /{pod}/d")
+    wait_for_routes(site, without=pod)
+
+
+def way_on(screen):
+    return next(offer for offer in screen.offers if offer.startswith("fix --select K8010"))
+
+
+def test_k8010_fault_the_way_back_from_two_one_and_no_pods(site):
+    with keeping_writes(site, 3):
+        assert typed(site, "remove-node symphony-2 --yes").says("Keep spec.replicas of StatefulSet symphony at 3")
+        for count, pattern in ((2, "scaled down to 2"), (1, "no peer can be removed"), (0, "spec.replicas of .* is 0")):
+            scale(site, count)
+            screen = diagnosis_with(site, pattern)
+            assert root_causes(screen) == ({"K8010"} if count else set())
+            assert bool(screen.says("fix --select K8010")) == (count == 2)
+            assert screen.says("Helm or GitOps")
+            paste(site, screen, "--replicas=3")
+            wait_for_pods(site, 3)
+            wait(lambda: has_peers(site, 3), "three healthy peers")
+    assert typed(site, "run --ignore=K8003 --wait=1m").status == 0
+
+
+def test_fix_keeps_two_pods_without_credentials(site):
+    with keeping_writes(site, 2):
+        scale(site, 2)
+        screen = diagnosis_with(site, "fix --select K8010")
+        assert typed(site, "fix --restart --system-key --temporary-keys --yes").says("Nothing (will be|was) changed")
+        assert typed(site, way_on(screen), "--yes", "--yes-destructive=symphony-2").says("no difference")
+        remove_route(site, "symphony-2")
+    assert root_causes(typed(site, "run --ignore=K8003,QU003 --wait=1m")) == set()
+
+
+def test_fix_keeps_three_of_five_pods_whose_routes_the_chart_has_changed(site):
+    system = f"--creds={site.lab.credentials_of('system')}"
+    with keeping_writes(site, 3):
+        grow(site, 5)
+        typed(site, f"fix {system} --temporary-keys --yes")
+        scale(site, 3)
+        site.share(files_for(site, 3))
+        screen = diagnosis_with(site, "fix --select K8010")
+        assert screen.says("--replicas=5")
+        assert typed(site, way_on(screen), system, "--yes", "--yes-destructive=symphony-4").says("no difference")
+    assert typed(site, f"run {system} --ignore=K8003 --wait=1m").status == 0
+
+
+def test_remove_node_leads_from_four_pods_to_three(site):
+    removal = f"remove-node symphony-3 --creds={site.lab.credentials_of('system')} --temporary-keys --yes"
+    with keeping_writes(site, 3):
+        grow(site, 4)
+        assert typed(site, "ok-to-stop symphony-1").says("To scale down, run .*remove-node symphony-3")
+        assert typed(site, removal.replace("symphony-3", "symphony-1")).says("Only its last pod can leave")
+
+        paste(site, typed(site, removal), "--replicas=3")
+        assert typed(site, removal).says("from nats.config in Secret symphony")
+        remove_route(site, "symphony-3")
+        wait(lambda: typed(site, removal).says("symphony-3 is removed"), "the end of the removal")
+        assert sorted(site.pods()) == ["symphony-0", "symphony-1", "symphony-2"]
+    assert typed(site, "run --ignore=K8003 --wait=1m").status == 0
