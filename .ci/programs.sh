@@ -45,7 +45,7 @@ install_programs() {
     from_debian systemd-container procps dbus nftables
     from_debian docker.io busybox-static containernetworking-plugins
     test -n "${COMPOSE_PROGRAMS:-}" || from_conda_forge compose docker-compose traefik
-    test -n "${KUBERNETES_PROGRAMS:-}" || command -v kube-apiserver >/dev/null || from_conda_forge kubernetes kubernetes-server etcd coredns
+    test -n "${KUBERNETES_PROGRAMS:-}" || command -v kube-apiserver >/dev/null || from_conda_forge kubernetes kubernetes-server kubernetes-client etcd coredns
     if [ "$1" = thorough ]; then
         from_debian chromium
         command -v promtool >/dev/null || from_debian prometheus

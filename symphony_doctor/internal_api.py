@@ -45,7 +45,7 @@ from symphony_doctor.model.finding import (
 from symphony_doctor.model.identity import Share
 from symphony_doctor.model.instance import UnitStart
 from symphony_doctor.model.jetstream import OWN_NAME, MetaStore
-from symphony_doctor.model.kubernetes import GoverningService, StatefulSet
+from symphony_doctor.model.kubernetes import GoverningService, Rollout, StatefulSet
 from symphony_doctor.model.listeners import ALL_INTERFACES, DEFAULT_UI_PORT
 from symphony_doctor.model.log import INTERNAL_CLIENT_CLOSED, QUOTA, ROUTE_ENDED, SLOW_CLIENT, failed_path
 from symphony_doctor.model.log_history import EntryKind
@@ -69,7 +69,13 @@ from symphony_doctor.model.oidc import plain_issuer
 from symphony_doctor.model.restore_points import SECOND_COPIES, UNFINISHED_COPY
 from symphony_doctor.model.server import ClientLoad
 from symphony_doctor.model.shared_host import are_units_of_one_host, last_ports, store_sharers
-from symphony_doctor.model.stateful_sets import namespace_of, pod_awaited_before, pod_name_of, stateful_set_of
+from symphony_doctor.model.stateful_sets import (
+    namespace_of,
+    pod_awaited_before,
+    pod_name_of,
+    returns_with_its_data,
+    stateful_set_of,
+)
 from symphony_doctor.model.steps import ChangeOwner, MoveTorn, Resume, ScaleStream
 from symphony_doctor.model.subjects import covers, overlap, own_subjects, selects_all, stored_subjects, texts
 from symphony_doctor.model.units import unit_of, unit_start
@@ -235,6 +241,7 @@ __all__ = [
     "OnlyCopy",
     "RefusedLogin",
     "Resume",
+    "Rollout",
     "ScaleStream",
     "Share",
     "StatefulSet",
@@ -331,6 +338,7 @@ __all__ = [
     "reserved_ui_port",
     "restrict_file",
     "retention",
+    "returns_with_its_data",
     "route_addresses",
     "route_tls_key",
     "routes_between",

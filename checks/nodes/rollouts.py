@@ -22,6 +22,7 @@ from symphony_doctor.api import (
     check,
 )
 from symphony_doctor.internal_api import (
+    Rollout,
     StatefulSet,
     node_finding,
     node_of,
@@ -98,14 +99,14 @@ def template_fails(cluster: Cluster) -> Iterator[Finding | Gap]:
     ]
     if killed:
         yield _memory_too_low(cluster, stateful_set, killed)
-    elif stuck := [(node, pod) for node, pod in pods if _stops_rollout(cluster, stateful_set, node, pod)]:
-        yield _stuck_rollout(cluster, stateful_set, stuck)
+        return
+    rollout = stateful_set.rollout
+    if rollout is not None and (stuck := [entry for entry in pods if _stops_rollout(cluster, rollout, *entry)]):
+        yield _stuck_rollout(cluster, stateful_set, rollout, stuck)
 
 
 def _memory_too_low(cluster: Cluster, stateful_set: StatefulSet, killed: list[tuple[Node, Pod]]) -> Finding:
     names = [pod.name for _, pod in killed]
-    limit = _higher_limit(stateful_set)
-    words = ("set", "resources", f"statefulset/{stateful_set.name}", "-c", stateful_set.container)
     is_any_down = any(pod.waiting or pod.restarts > 1 for _, pod in killed)
     finding = node_finding(
         title=f"The memory limit of StatefulSet {stateful_set.name} is too low: resources.limits.memory is "
@@ -116,20 +117,34 @@ def _memory_too_low(cluster: Cluster, stateful_set: StatefulSet, killed: list[tu
             EvidenceEntry(node.name, place_of(stateful_set), "a limit that the server fits in", "OOMKilled")
             for node, _ in killed
         ),
-        remedies=change_template(
-            cluster, stateful_set, f"Raise the limit to {limit}", *words, f"--limits=memory={limit}"
-        ),
+        remedies=_raise_memory_limit(cluster, stateful_set),
         severity=None if is_any_down else Severity.WARNING,
     )
     return replace(finding, explains=_OF_FAILING_POD if is_any_down else ("K8001",), is_independent=True)
 
 
-def _higher_limit(stateful_set: StatefulSet) -> str:
-    """Return the former memory limit if it was higher, and otherwise twice the present one."""
+def _raise_memory_limit(cluster: Cluster, stateful_set: StatefulSet) -> Remedy:
+    """Return to the former memory limit if it was higher, and otherwise double the present one."""
     present = _bytes_of(stateful_set.memory_limit)
+    limit = f"{max(2 * present, _MIN_MEMORY_BYTES) // 2**20}Mi"
     if _bytes_of(stateful_set.former_memory_limit) > present:
-        return stateful_set.former_memory_limit
-    return f"{max(2 * present, _MIN_MEMORY_BYTES) // 2**20}Mi"
+        limit = stateful_set.former_memory_limit
+        rollout = stateful_set.rollout
+        if rollout is not None and rollout.changed_fields == ("resources",):
+            # the pods that the rollout has not reached then keep running
+            return _undo(cluster, stateful_set, rollout)
+    words = ("set", "resources", f"statefulset/{stateful_set.name}", "-c", stateful_set.container)
+    return change_template(cluster, stateful_set, f"Raise the limit to {limit}", *words, f"--limits=memory={limit}")
+
+
+def _undo(cluster: Cluster, stateful_set: StatefulSet, rollout: Rollout) -> Remedy:
+    words = ("rollout", "undo", f"statefulset/{stateful_set.name}", f"--to-revision={rollout.former_revision}")
+    updated = [node for node, pod in pods_of(cluster) if not pod.is_outdated]
+    title = "Return to the last revision with which all pods were ready"
+    undo = change_template(cluster, stateful_set, title, *words, nodes=[node.name for node in updated])
+    if "image" in rollout.changed_fields and any(node.is_up for node in updated):
+        return replace(undo, preconditions=("Check that the former image can use the data of the new one",))
+    return undo
 
 
 def _bytes_of(quantity: str) -> int:
@@ -138,31 +153,23 @@ def _bytes_of(quantity: str) -> int:
     return int(float(found[1]) * _UNITS[found[2] or ""]) if found else 0
 
 
-def _stops_rollout(cluster: Cluster, stateful_set: StatefulSet, node: Node, pod: Pod) -> bool:
+def _stops_rollout(cluster: Cluster, rollout: Rollout, node: Node, pod: Pod) -> bool:
     """Tell whether a pod fails with the template of a rollout that has changed a setting."""
-    changed = stateful_set.rollout.changed_fields if stateful_set.rollout is not None else ()
-    if not changed or pod.is_outdated:
+    if not rollout.changed_fields or pod.is_outdated:
         return False
-    is_probe_changed = not _PROBE_FIELDS.isdisjoint(changed)
+    is_probe_changed = not _PROBE_FIELDS.isdisjoint(rollout.changed_fields)
     return fails_to_run(cluster, node, pod) or (is_probe_changed and has_wrong_probe(cluster, node, pod))
 
 
-def _stuck_rollout(cluster: Cluster, stateful_set: StatefulSet, stuck: list[tuple[Node, Pod]]) -> Finding:
-    rollout = stateful_set.rollout
-    assert rollout is not None  # noqa: S101 - only a rollout can be stuck
+def _stuck_rollout(
+    cluster: Cluster, stateful_set: StatefulSet, rollout: Rollout, stuck: list[tuple[Node, Pod]]
+) -> Finding:
     node, pod = stuck[0]
-    state = _state_of(node, pod)
-    words = ("rollout", "undo", f"statefulset/{stateful_set.name}", f"--to-revision={rollout.former_revision}")
-    updated = [node.name for node, pod in pods_of(cluster) if not pod.is_outdated]
-    undo = change_template(
-        cluster, stateful_set, "Return to the last revision with which all pods were ready", *words, nodes=updated
-    )
-    if "image" in rollout.changed_fields and any(node.is_up for node in cluster.nodes if node.name in updated):
-        undo = replace(undo, preconditions=("Check that the former image can use the data of the new one",))
+    undo = _undo(cluster, stateful_set, rollout)
     finding = node_finding(
         title=f"The rollout of StatefulSet {stateful_set.name} is stuck after a change of "
         f"{listing(rollout.changed_fields)}",
-        detail=f"With the new template, pod {pod.name} {state}.",
+        detail=f"With the new template, pod {pod.name} {_state_of(node, pod)}.",
         subject=Subject("setting", f"{stateful_set.name}/template"),
         evidence=(EvidenceEntry(node.name, node.pod.where, "a ready pod", _state_of(node, pod)) for node, pod in stuck),
         remedies=(undo, Remedy("Find out what the pod lacks, and correct the template", (describe_container(pod),))),

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from msgspec.structs import replace
 from symphony_doctor.api import (
     AnyStep,
@@ -30,12 +32,13 @@ from symphony_doctor.api import (
     check,
     size_words,
 )
-from symphony_doctor.internal_api import node_finding, node_of, one_sample, require
+from symphony_doctor.internal_api import namespace_of, node_finding, node_of, one_sample, require
 
 from ..common.causes import FULL_DISK, on_same_node
 from ..common.ongoing_complaints import recent_events
 from ..common.stalls import delays, logged_stalls
 from ..common.wording import time_words
+from ..remedies.charts import open_files_of_pod
 from ..remedies.commands import RESTART, describe_container, edit, report
 
 
@@ -83,7 +86,7 @@ def server_limit(
         limit = seen.value.max_ha_assets
         if limit > 0 and 100 * used >= most_percent * limit:
             yield _replicated(node, seen)
-    for kind, finding in ((LogKind.FILES, _files), (LogKind.REQUESTS, _requests)):
+    for kind, finding in ((LogKind.FILES, partial(_files, cluster)), (LogKind.REQUESTS, _requests)):
         latest = dict(recent_events(cluster, logs, kind, recent_seconds))
         for node, event in latest.items():
             if not node_of(cluster, node).is_down:
@@ -126,20 +129,23 @@ def _replicated(node: str, seen: Seen[Server]) -> Finding:
     )
 
 
-def _files(node: str, event: LogEvent) -> Finding:
+def _files(cluster: Cluster, node: str, event: LogEvent) -> Finding:
+    remedy = Remedy(
+        f"On {node}, set LimitNOFILE=65536 in section [Service] of the Symphony service, and restart it",
+        (
+            Inspect(("systemctl", "show", Unit(), "--property=LimitNOFILE"), node=node),
+            Run(("systemctl", "edit", Unit()), as_root=True, node=node),
+            replace(RESTART, node=node),
+        ),
+        Risk.DISRUPTIVE,
+    )
+    if namespace_of(cluster, node):
+        remedy = Remedy(f"{open_files_of_pod(node)}, and restart the pod", (), restarts_by_hand=(node,))
     return node_finding(
         title=f"{node} has too many open files",
         detail="The server may fail to open stream files or to accept connections.",
         evidence=EvidenceEntry(node, event.where, "a free file descriptor", event.text),
-        remedies=Remedy(
-            f"On {node}, set LimitNOFILE=65536 in section [Service] of the Symphony service, and restart it",
-            (
-                Inspect(("systemctl", "show", Unit(), "--property=LimitNOFILE"), node=node),
-                Run(("systemctl", "edit", Unit()), as_root=True, node=node),
-                replace(RESTART, node=node),
-            ),
-            Risk.DISRUPTIVE,
-        ),
+        remedies=remedy,
     )
 
 

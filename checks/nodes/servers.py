@@ -29,7 +29,7 @@ from symphony_doctor.api import (
     on_each,
     plural,
 )
-from symphony_doctor.internal_api import node_finding, one_sample, require
+from symphony_doctor.internal_api import namespace_of, node_finding, one_sample, require
 
 from ..common.causes import DIVIDED, LESS_REDUNDANT, SLOW_SERVER, STORE_FAILS, STORE_OUTDATED, anywhere, on_same_node
 from ..common.clocks import THIS_MACHINE, Clock, electing, odd_clocks
@@ -257,7 +257,8 @@ def clock_skew(cluster: Cluster, *, most_seconds: float = 1.0) -> Iterator[Findi
             )
             for node, clock in clocks.items()
         ),
-        remedies=Remedy(
+        remedies=_check_machines(cluster, odd)
+        or Remedy(
             f"Check on {listing(odd) or 'this machine'} why the clock is not synchronised",
             on_each(
                 odd or (THIS_MACHINE,),
@@ -268,6 +269,15 @@ def clock_skew(cluster: Cluster, *, most_seconds: float = 1.0) -> Iterator[Findi
         ),
         severity=severity,
     )
+
+
+def _check_machines(cluster: Cluster, names: tuple[str, ...]) -> Remedy | None:
+    """Return the remedy for the clocks of pods, which are those of their machines; ``None`` for other nodes."""
+    namespace = namespace_of(cluster, names[0]) if names else ""
+    if not namespace:
+        return None
+    show_machines = Inspect(("kubectl", "-n", namespace, "get", "pods", "-o", "wide"))
+    return Remedy(f"Check why the clock is not synchronised on the machine of {listing(names)}", (show_machines,))
 
 
 def _clock(node: Node) -> Evidence[Server | Ping]:

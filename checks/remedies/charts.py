@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 from msgspec.structs import replace
 from symphony_doctor.api import Cluster, Inspect, Operation, Probe, Remedy, Risk, Run
-from symphony_doctor.internal_api import SAME_IN_CHART, OnlyCopy, StatefulSet, doctor_command, lost_with
+from symphony_doctor.internal_api import SAME_IN_CHART, Holdings, OnlyCopy, StatefulSet, doctor_command
 
 from ..common.wording import listing
 
@@ -50,7 +50,7 @@ def change_template(
         return remedy
     # Kubernetes does not ask the gate, and waits only for the readiness probe
     costs = [f"This restarts {listing(running)}"]
-    risks = lost_with(cluster, Operation.RESTART, running)
+    risks = Holdings(cluster).lost_in_turn((Operation.RESTART, name) for name in running)
     if lost := [risk.words for risk in risks if isinstance(risk, OnlyCopy)]:
         costs.append(f"This can lose {listing(lost)}")
     return replace(remedy, risk=Risk.DESTRUCTIVE if lost else Risk.DISRUPTIVE, costs=tuple(costs))
@@ -69,3 +69,8 @@ def change_probes(cluster: Cluster, stateful_set: StatefulSet, probes: Sequence[
 
 def _path_without_quorum(probe: Probe) -> str:
     return "/healthz?js-enabled-only=true" if probe.path.startswith("/healthz") else PING
+
+
+def open_files_of_pod(node: str) -> str:
+    """Return the instruction to let a pod open more files. Kubernetes has no field for that."""
+    return f"Raise the limit of open files in the container runtime on the machine of {node}"

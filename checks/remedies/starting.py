@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from symphony_doctor.api import (
     AnyStep,
     Aside,
+    ByHand,
     Cluster,
     FatalLine,
     FatalReason,
@@ -47,6 +48,7 @@ from symphony_doctor.internal_api import (
 
 from ..common.failure_causes import fatal_line
 from ..common.wording import listing, verb
+from .charts import open_files_of_pod
 from .commands import CHECK_CONFIGURATION, START, edit_file, read_log, restart, together
 from .replacing import copy_meta_state
 
@@ -226,6 +228,8 @@ def preparation(node: Node, fatal: FatalLine) -> _Preparation:
                 f"Set a listen address in {_CONFIGURATION} on {name} that belongs to this host",
                 (Inspect(("ip", "-brief", "address")), edit_file(_CONFIGURATION)),
             )
+        case FatalReason.OPEN_FILES if isinstance(node.pod, Seen) and node.pod.value.namespace:
+            return open_files_of_pod(name), (ByHand(heading="Raise the limit"),)
         case FatalReason.OPEN_FILES:
             return (
                 f"Raise the limit of open files on {name}: set LimitNOFILE=65536 in section [Service]",

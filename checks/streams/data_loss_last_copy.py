@@ -37,6 +37,7 @@ from symphony_doctor.internal_api import (
     items_of,
     node_finding,
     node_of,
+    returns_with_its_data,
     with_precondition,
 )
 
@@ -326,7 +327,8 @@ def _unreachable_streams(
     """Return the streams whose complete copies are all on nodes that are down or no longer configured.
 
     Each key is the sorted names of the nodes with these copies. A stream is omitted if one of them is expected to
-    return: it went down less than ``restart_seconds`` ago, or the whole cluster is stopped.
+    return: it went down less than ``restart_seconds`` ago, its StatefulSet is about to create its pod, or the whole
+    cluster is stopped.
     """
     configured_peers = {prediction.peer(node.name) for node in cluster.nodes}
     # a peer counts as removed only if all server names are known: a node without one could be that peer
@@ -338,7 +340,9 @@ def _unreachable_streams(
     returning_peers = {
         peer
         for peer, name in down_name_by_peer.items()
-        if prediction.is_restarting(name, restart_seconds) or is_cluster_stopped
+        if prediction.is_restarting(name, restart_seconds)
+        or is_cluster_stopped
+        or returns_with_its_data(cluster, node_of(cluster, name))
     }
     # a pending rename has a separate finding
     streams_of_renamed = set(chain.from_iterable(prediction.renamed.values()))

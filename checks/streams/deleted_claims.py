@@ -7,6 +7,7 @@ from symphony_doctor.api import (
     EvidenceEntry,
     Finding,
     Gap,
+    Goal,
     Inspect,
     Iterator,
     Kind,
@@ -65,9 +66,10 @@ def _replace_volume(cluster: Cluster, node: Node, pod: Pod, *, is_only_one: bool
     risks = lost_with(cluster, Operation.REPLACE, (node.name,))
     are_all_up = all(other.is_up for other in cluster.nodes if other is not node)
     if is_only_one and are_all_up and not risks:
+        in_sync = Wait(Goal.CURRENT.value, minutes=10)
         return Remedy(
-            "Delete the pod, so that it gets a new volume and copies its replicas from the others",
-            (Run((*kubectl, "delete", f"pod/{pod.name}")), Wait(codes="", minutes=10)),
+            "Delete the pod while all replicas are in sync. It gets a new volume, and copies them from the others",
+            (in_sync, Run((*kubectl, "delete", f"pod/{pod.name}")), in_sync),
             Risk.DISRUPTIVE,
         )
     lost = [risk.words for risk in risks if isinstance(risk, OnlyCopy)]

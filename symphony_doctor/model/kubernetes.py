@@ -152,6 +152,8 @@ class StatefulSet(Struct, frozen=True):
     former_memory_limit: str = ""
     """the limit before the last change of it; empty if there was none, or if it is unknown"""
     rollout: Rollout | None = None
+    claims: tuple[str, ...] = ()
+    """the claims of its pods that are not deleted; none if they are unknown"""
 
     @property
     def wanted_pods(self) -> tuple[str, ...]:

@@ -7,6 +7,7 @@ from itertools import takewhile
 
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.file_times import last_start
 from symphony_doctor.model.kubernetes import StatefulSet
 from symphony_doctor.model.lookup import items_of
 
@@ -75,3 +76,26 @@ def pod_awaited_before(cluster: Cluster, name: str) -> str:
     own = pod_name_of(cluster, node)
     earlier = takewhile(lambda pod: pod != own, stateful_set.wanted_pods) if own in stateful_set.wanted_pods else ()
     return next((pod for pod in earlier if pod in unready or pod not in stateful_set.pods), "")
+
+
+def returns_with_its_data(cluster: Cluster, node: Node) -> bool:
+    """Tell whether the pod of a node does not exist, but its StatefulSet wants it, and its claim is still there."""
+    stateful_set = stateful_set_of(cluster)
+    if stateful_set is None:
+        return False
+    pod = pod_name_of(cluster, node)
+    has_claim = any(claim.endswith(f"-{pod}") for claim in stateful_set.claims)
+    return has_claim and pod in stateful_set.wanted_pods and pod not in stateful_set.pods
+
+
+def has_never_had_quorum(node: Node) -> bool:
+    """Tell whether the server of a pod has waited for a quorum since its start, by its probe and by its log.
+
+    Such a server has got no replica from a leader, and no client from a Service.
+    """
+    pod = node.pod.value if isinstance(node.pod, Seen) else None
+    started_at = last_start(node)
+    if pod is None or pod.ready_probe is None or pod.unready_since is None or not isinstance(node.log, Seen):
+        return False
+    has_logged_leader = any(log.truncated or (log.quorum_at or 0.0) >= started_at for log in node.log.value)
+    return pod.unready_since <= started_at + 1 and not has_logged_leader

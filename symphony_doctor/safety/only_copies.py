@@ -19,6 +19,7 @@ from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.replica_sync import ReplicaSync
 from symphony_doctor.model.retention import consumer_replicas
+from symphony_doctor.model.stateful_sets import has_never_had_quorum
 from symphony_doctor.safety.node_store import StreamKey, assignments_in, held_streams, meta_logs
 from symphony_doctor.safety.prediction import Loss, PossibleLoss, Prediction
 
@@ -85,6 +86,12 @@ def lost_with(cluster: Cluster, operation: Operation, names: Iterable[str]) -> t
     return Holdings(cluster).lost_with(operation, names)
 
 
+def _has_empty_memory(node: Node) -> bool:
+    """Tell whether a running server cannot have got any message or position since its start."""
+    has_messages = any(state.messages for state in reported_streams(node) if not state.config.is_file)
+    return has_never_had_quorum(node) and not has_messages
+
+
 class Holdings:
     """The placement of a cluster's streams and consumers, cached for repeated queries."""
 
@@ -112,7 +119,7 @@ class Holdings:
         named = [node for node in self._cluster.nodes if node.name in unique_names]
         risks: list[OnlyCopy | PossibleLoss] = []
         # the memory of a node that is down is gone already, unless its server only hangs
-        if running := [node for node in named if not node.is_down]:
+        if running := [node for node in named if not node.is_down and not _has_empty_memory(node)]:
             risks.extend(self._lost_with_memory(running))
         if hung := [node for node in named if hangs(node)]:
             risks.extend(self._lost_with_hung_servers(hung))

@@ -5,6 +5,8 @@ They print scripts of ``scripts``, so checks contain no shell code.
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from symphony_doctor.model.command import path_argument
 from symphony_doctor.model.steps import Argument, Aside, NodePath, Run
 from symphony_doctor.steps.file_commands import ALL_LEVELS, script_command
@@ -34,7 +36,7 @@ def remove_file(path: str) -> Run:
 def restrict_file(real_path: str, new_owner: int | None) -> Run:
     """Return the step that gives a file on a node's host to any ``new_owner``, and closes it to other users."""
     owner = () if new_owner is None else (str(new_owner),)
-    return _run("restrict_file", path_argument(real_path), *owner)
+    return replace(_run("restrict_file", path_argument(real_path), *owner), is_inside=True)
 
 
 def _run(name: str, *arguments: Argument) -> Run:

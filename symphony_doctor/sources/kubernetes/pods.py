@@ -100,6 +100,7 @@ def _of_namespace(namespace: str, hosts: Mapping[str, ContainerHost], kubectl: K
             hidden_by=_hidden_by(pod, services),
         )
         described = _with_stateful_set(described, pod, pods, workloads.result(), _listed(revisions.result()), services)
+        described = _with_claims(described, _listed(claims.result()))
         found[place] = Seen(described, f"pod {namespace}/{host.host}")
     return found
 
@@ -141,6 +142,17 @@ def _with_stateful_set(
         is_outdated=owner.has_replaced_template_of(pod),
         outdated_fields=owner.fields_changed_since(pod, revisions),
     )
+
+
+def _with_claims(pod: Pod, claims: tuple[ClaimObject, ...]) -> Pod:
+    """Give the StatefulSet of a pod its claims. Each has the name of its pod at the end."""
+    if isinstance(pod.stateful_set, Missing):
+        return pod
+    stateful_set = pod.stateful_set.value
+    endings = tuple(f"-{name}" for name in stateful_set.wanted_pods)
+    kept = [claim.metadata.name for claim in claims if not claim.metadata.deletion_timestamp]
+    with_claims = replace(stateful_set, claims=tuple(name for name in kept if name.endswith(endings)))
+    return replace(pod, stateful_set=replace(pod.stateful_set, value=with_claims))
 
 
 def _hidden_by(pod: PodObject, services: tuple[ServiceObject, ...] | Missing) -> str:

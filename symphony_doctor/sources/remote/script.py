@@ -1,7 +1,10 @@
 """Shell script that reads files on a remote host, and the parser of its answers.
 
-The script writes nothing on the host, not even itself. A query is one line with a letter and an argument. A round of
-queries ends with a line that has only a dot. The answers come in the same order:
+The script writes nothing on the host, not even itself. It avoids the timeout of BusyBox, which leaves a zombie in a
+container.
+
+A query is one line with a letter and an argument. A round of queries ends with a line that has only a dot. The answers
+come in the same order:
 
     P path      the status: file type, whether it is readable, whether it is a link
     R path      the status; the content follows in the tar archives at the end of the round
@@ -136,7 +139,7 @@ blocks() {
   find "$@" -type f -name '*.blk' -size -"$left"c -exec sha256sum {} +
 }
 tree() {
-  t=; command -v timeout >/dev/null 2>&1 && t="timeout 20"; QUOTING_STYLE=literal; export QUOTING_STYLE
+  t=; timeout --version >/dev/null 2>&1 && t="timeout 20"; QUOTING_STYLE=literal; export QUOTING_STYLE
   set -- \( -name lost+found -o -name "*$n*" \) -prune -o
   l='printf "\006" >&4; exec ls -ldn "$@"'
   $t find . -maxdepth 2 "$@" -exec ls -ldn {} +; $t find . "$@" -path './*/*/*' -exec sh -c "$l" sh {} + && echo +

@@ -167,14 +167,15 @@ def test_k8015_fault_the_service_gives_the_pods_no_names(chart, mistake):
         assert_healthy(site)
 
 
-def test_k8016_fault_a_claim_is_deleted_and_its_pod_is_not_restarted(chart):
-    with chart.running() as site:
-        wait(lambda: is_whole(site), "a healthy cluster")
-        site.kubectl("delete", "persistentvolumeclaim", f"data-{PODS[1]}", "--wait=false")
-        assert diagnosis_of(site, "K8016").says(f"data-{PODS[1]} of pod {PODS[1]} was deleted")
-        answer = typed(site, f"ok-to-stop {PODS[1]} {site.access}")
-        assert answer.status == 1
-        assert answer.says("a new pod would start without it")
+def test_k8016_fault_a_claim_is_deleted_and_its_pod_gets_a_new_one(chart):
+    with chart.running() as site, surviving(site):
+        site.kubectl("delete", "persistentvolumeclaim", f"data-{PODS[2]}", "--wait=false")
+        screen = diagnosis_of(site, "K8016")
+        assert screen.says(f"data-{PODS[2]} of pod {PODS[2]} was deleted")
+        assert typed(site, f"ok-to-stop {PODS[2]} {site.access}").says("a new pod would start without it")
+        assert screen.says(f"kubectl -n {site.name} delete pod/{PODS[2]}")
+        site.lose_volume(PODS[2])
+        assert_healthy(site)
 
 
 def test_k8013_fault_a_quota_forbids_a_pod(chart):

@@ -26,7 +26,7 @@ COPY = (
     ("mount", "expected"),
     [
         (PodMount("/opt", "persistentVolumeClaim", "data", is_persistent=True), ""),
-        (PodMount("/opt", "configMap", "nats", is_persistent=True), "`kubectl -n prod edit configmap nats`"),
+        (PodMount("/opt", "configMap", "nats", is_persistent=True), "key nats.config of ConfigMap nats"),
         (PodMount("/opt", "emptyDir", "scratch", is_persistent=False), "is not on a persistent volume"),
         (PodMount("/other", "persistentVolumeClaim", "data", is_persistent=True), "is not on a persistent volume"),
     ],

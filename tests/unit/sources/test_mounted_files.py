@@ -9,7 +9,7 @@ import pytest
 
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.sources.kubernetes.discovery import Kubectl
-from symphony_doctor.sources.kubernetes.pod_files import files_without_exec
+from symphony_doctor.sources.kubernetes.pod_files import RememberingKubectl, desired_contents, files_without_exec
 from symphony_doctor.sources.remote.container_host import ContainerHost
 
 POD = {
@@ -51,3 +51,20 @@ def test_mounted_files_stand_in_for_a_container_that_ends(
     assert found.read_file("/etc/symphony/nats.config", 100) == Seen(b"port: 4222\n", "/etc/symphony/nats.config")
     assert found.read_file("/etc/symphony/other", 100).is_absence
     assert found.read_file("/var/lib/symphony/other", 100) is missing
+
+
+def test_the_configuration_comes_from_its_object_and_no_other_secret_is_fetched(tmp_path):
+    container = POD["spec"]["containers"][0]
+    mounts = [*container["volumeMounts"], {"name": "tls", "mountPath": "/etc/tls"}]
+    volumes = [*POD["spec"]["volumes"], {"name": "tls", "secret": {"secretName": "tls"}}]
+    pod = POD | {"spec": {"containers": [container | {"volumeMounts": mounts}], "volumes": volumes}}
+    (tmp_path / "pods").write_text(json.dumps({"items": [pod]}))
+    (tmp_path / "configMap").write_text(json.dumps(CONFIG_MAP))
+    program = tmp_path / "kubectl"
+    program.write_text(f'#!/bin/sh\necho "$2" >>"{tmp_path}/asked"\ncat "{tmp_path}/$2"\n')
+    program.chmod(0o755)
+    kubectl = RememberingKubectl(str(program), {"PATH": "/usr/bin:/bin"})
+    for _ in range(2):
+        found = desired_contents(HOST, kubectl, [Path("/etc/symphony/nats.config")])
+        assert found == {"/etc/symphony/nats.config": b"port: 4222\n"}
+    assert (tmp_path / "asked").read_text().split() == ["pods", "configMap"]

@@ -237,8 +237,8 @@ def test_a_node_with_an_unknown_service_manager_is_a_service_of_systemd() -> Non
     ("place", "namespace", "kind", "expected"),
     [
         ("docker://n1/opt", "", "bind", "docker exec -it n1 vi /opt/nats.config"),
-        ("k8s://prod/n1/opt", "prod", "configMap", "kubectl -n prod edit configmap nats"),
-        ("k8s://prod/n1/opt", "prod", "hostPath", "kubectl -n prod exec -it n1 -c main -- vi /opt/nats.config"),
+        ("k8s://prod/n1/opt", "prod", "configMap", "kubectl -n prod edit configmap/nats"),
+        ("k8s://prod/n1/opt", "prod", "hostPath", " sh /opt/nats.config kubectl -n prod exec -i n1 -c main --"),
     ],
 )
 def test_a_file_in_a_container_is_edited_where_it_is_kept(place: str, namespace: str, kind: str, expected: str) -> None:
@@ -248,10 +248,10 @@ def test_a_file_in_a_container_is_edited_where_it_is_kept(place: str, namespace:
         CLUSTER, nodes=(replace(CLUSTER.nodes[0], directory=place, pod=Seen(pod, ""), nats_config=NOT_ASKED),)
     )
     command = Command((EDITOR, "nats.config"), CLUSTER.nodes[0].name, change=SettingChange("port", "set", "4222"))
-    assert printed((command,), cluster, here="/here", services={place: "own {action}"}) == (
-        "# Edit /opt/nats.config: set port to 4222",
-        expected,
-    )
+    instruction, editor = printed((command,), cluster, here="/here", services={place: "own {action}"})
+    file = "key nats.config of ConfigMap nats" if kind == "configMap" else "/opt/nats.config"
+    assert instruction == f"# Edit {file}: set port to 4222"
+    assert editor.endswith(expected)
 
 
 def on_hosts() -> Cluster:

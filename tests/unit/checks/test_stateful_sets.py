@@ -1,0 +1,191 @@
+"""K8008 and K8011 to K8017: the StatefulSet, its pods and their servers are compared."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from symphony_doctor.api import ContainerExit, Missing, Operation, PodMount, Probe, Reason, Seen, Severity
+from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.model.kubernetes import GoverningService, Rollout, StatefulSet
+from symphony_doctor.model.server import Health, Running
+from symphony_doctor.model.stateful_sets import has_never_had_quorum
+from symphony_doctor.safety.gate import Gate, Ground
+from symphony_doctor.testing import NOW, changed, healthy, installed_checks
+
+from .judging import only, silent, skipped
+from .pods import POD
+
+CODES = ("K8008", "K8011", "K8012", "K8013", "K8014", "K8015", "K8016", "K8017")
+PODS = ("symphony-0", "symphony-1", "symphony-2")
+PING = Probe("/api/v1/ping", 30, needs_quorum=False, field="readinessProbe", delay=10)
+READY = replace(PING, path="/api/v1/ready", needs_quorum=True)
+SERVICE = GoverningService(exists=True, is_headless=True, selects_pods=True, publishes_unready_pods=True)
+STATEFUL_SET = StatefulSet(
+    "prod",
+    "symphony",
+    "symphony",
+    3,
+    PODS,
+    selector=(("app", "symphony"),),
+    service_name="headless",
+    service=Seen(SERVICE, "service"),
+    ready_probes=(PING,),
+    memory_limit="2Gi",
+)
+UNREADY = {"is_ready": False, "unready_since": NOW - 300}
+OUT_OF_MEMORY = ContainerExit("OOMKilled", 137, NOW - 5, out_of_memory=True)
+KILLED = {**UNREADY, "waiting": "CrashLoopBackOff", "last_exit": OUT_OF_MEMORY}
+NO_IMAGE = {**UNREADY, "waiting": "ImagePullBackOff"}
+SECRET = PodMount("/etc/symphony", "secret", "files", is_persistent=True)
+
+
+def chart(first=None, domain="headless.prod", **desired):
+    """Return a healthy cluster in a StatefulSet with the ``desired`` fields. ``first`` has those of the first pod."""
+    cluster = healthy()
+    stateful_set = Seen(replace(STATEFUL_SET, **desired), "statefulset")
+    pod_names = dict(zip((node.name for node in cluster.nodes), PODS, strict=True))
+    for node in cluster.nodes:
+        name = pod_names[node.name]
+        fields = {"name": name, "machine": name, "is_ready": True, "mounts": (*POD.mounts, SECRET)}
+        fields |= (first or {}) if name == PODS[0] else {}
+        routes = []
+        for route in node.configured_routes.value:
+            address = f"{pod_names[route.targets[0]]}.{domain}.svc:6222"
+            probe = route.probe if domain == "headless.prod" else Missing.of(Reason.UNRESOLVED, address)
+            routes.append(replace(route, address=address, probe=probe))
+        cluster = changed(
+            cluster,
+            node.name,
+            pod=Seen(replace(POD, stateful_set=stateful_set, **fields), "pod"),
+            configured_routes=replace(node.configured_routes, value=tuple(routes)),
+            nats_config=replace(node.nats_config, where="/etc/symphony/nats.config"),
+            directory=f"k8s://prod/{name}/etc/symphony",
+        )
+    return cluster
+
+
+def commands_of(finding):
+    return "\n".join(finding.remedies[0].lines)
+
+
+def with_service(**fields):
+    return chart(service=Seen(replace(SERVICE, **fields), "service"))
+
+
+@pytest.mark.parametrize("code", CODES)
+def test_k8011_absent_and_k8012_absent_and_k8013_absent_and_k8014_absent_and_k8015_absent(code):
+    assert silent(code, chart())
+    assert silent(code, healthy())
+
+
+def test_k8016_absent_and_k8017_absent():
+    assert silent("K8016", chart())
+    assert silent("K8017", chart())
+
+
+@pytest.mark.parametrize("code", ["K8011", "K8012", "K8013", "K8014", "K8015"])
+def test_an_unknown_stateful_set_is_not_healthy(code):
+    cluster = chart()
+    denied = Missing.of(Reason.KUBERNETES_PERMISSION, "kubectl get statefulsets", "list statefulsets -n prod")
+    for node in cluster.nodes:
+        cluster = changed(cluster, node.name, pod=Seen(replace(node.pod.value, stateful_set=denied), "pod"))
+    assert "list statefulsets" in skipped(code, cluster)
+
+
+def test_a_possible_deadlock_is_a_warning_with_the_patch_and_its_cost():
+    finding = only("K8008", chart(starts_in_order=True, ready_probes=(READY,)))
+    assert finding.severity is Severity.WARNING
+    assert not finding.explains
+    assert '"readinessProbe":{"httpGet":{"path":"/api/v1/ping"}}' in commands_of(finding)
+    assert finding.remedies[0].costs == ("This restarts node1, node2 and node3",)
+
+
+@pytest.mark.parametrize(
+    ("former", "rollout", "words"),
+    [
+        ("", None, "--limits=memory=4096Mi"),
+        ("1Gi", Rollout(3, ("resources",)), "--limits=memory=4096Mi"),
+        ("3Gi", None, "--limits=memory=3Gi"),
+        ("3Gi", Rollout(3, ("resources",)), "rollout undo statefulset/symphony --to-revision=3"),
+    ],
+)
+def test_a_memory_limit_only_rises(former, rollout, words):
+    assert words in commands_of(only("K8011", chart(KILLED, former_memory_limit=former, rollout=rollout)))
+
+
+def test_k8011_near_miss_the_rollout_is_not_the_reason():
+    """It has only restarted the pods, or has not reached the failing one, or its pod has just started."""
+    assert "change of image" in only("K8011", chart(NO_IMAGE, rollout=Rollout(1, ("image",)))).title
+    assert silent("K8011", chart(NO_IMAGE, rollout=Rollout(1, ())))
+    assert silent("K8011", chart({**NO_IMAGE, "is_outdated": True}, rollout=Rollout(1, ("image",))))
+    assert silent("K8011", chart({**UNREADY, "unready_since": NOW - 12}, rollout=Rollout(1, ("readinessProbe",))))
+
+
+def test_k8012_near_miss_an_outdated_pod_works_or_has_the_same_limit():
+    outdated = {"is_outdated": True, "outdated_fields": ("image",)}
+    assert "old revision" in only("K8012", chart({**NO_IMAGE, **outdated})).title
+    assert silent("K8012", chart(outdated))
+    assert silent("K8012", chart({**UNREADY, **outdated}))
+    assert silent("K8012", chart({**KILLED, **outdated}))
+
+
+def test_a_corrected_limit_is_not_advised_again():
+    cluster = chart({**KILLED, "is_outdated": True}, memory_limit="4Gi")
+    cluster = changed(cluster, "node1", running=Seen(Running(up=False, how="its container does not run"), "pod"))
+    (root,) = diagnose(installed_checks(), cluster).roots
+    assert root.code == "K8012"
+    assert "kubectl -n prod delete pod symphony-0" in commands_of(root.finding)
+
+
+def test_k8013_near_miss_the_pod_is_not_wanted():
+    assert "has not created symphony-2" in only("K8013", chart(pods=PODS[:2])).title
+    assert silent("K8013", chart(pods=PODS[:2], replicas=2))
+
+
+def test_a_typo_in_the_shared_routes_needs_one_edit():
+    report = diagnose(installed_checks(), chart(domain="hedless.prod"))
+    (root,) = (root for root in report.roots if root.code == "K8014")
+    assert "Service hedless instead of headless" in root.finding.title
+    assert root.finding.remedies[0].title.startswith("Edit key nats.config of Secret files")
+    assert commands_of(root.finding).count("s/hedless.prod/headless.prod/g") == 1
+
+
+def test_k8014_near_miss_the_name_is_outside_of_kubernetes():
+    assert silent("K8014", chart(domain="nats.example.com"))
+
+
+def test_k8015_near_miss_the_routes_do_not_use_the_service():
+    assert "does not exist" in only("K8015", with_service(exists=False, selects_pods=False)).title
+    assert '"value":{"app":"symphony"}' in commands_of(only("K8015", with_service(selects_pods=False)))
+    assert silent("K8015", chart(service_name="unused", service=Seen(GoverningService(exists=False), "service")))
+
+
+def test_k8016_near_miss_the_pod_of_a_deleted_claim_ends_already():
+    mounts = (replace(POD.mounts[0], is_persistent=False, deleted_claim="data-symphony-0"),)
+    assert "data-symphony-0" in only("K8016", chart({"mounts": mounts})).title
+    assert Ground.VOLUME in {objection.ground for objection in Gate(chart({"mounts": mounts})).objections(["node1"])}
+    assert silent("K8016", chart({"mounts": mounts, "is_terminating": True}))
+
+
+def test_k8017_near_miss_the_probe_rightly_waits_for_the_server():
+    assert "is not ready" in only("K8017", chart(UNREADY)).title
+    catching_up = Seen(Health(ok=False, problems=("catching up",)), "HEALTHZ")
+    assert silent("K8017", changed(chart(UNREADY, ready_probes=(READY,)), "node1", health=catching_up))
+
+
+@pytest.mark.parametrize("starts_in_order", [True, False])
+def test_no_pod_is_deleted_that_its_stateful_set_would_not_create_again(starts_in_order):
+    gate = Gate(chart(UNREADY, starts_in_order=starts_in_order), is_preview=True)
+    texts = [objection.text for objection in gate.objections(["node2"], Operation.RESTART)]
+    assert any("until symphony-0 is ready" in text for text in texts) == starts_in_order
+    assert not gate.objections(["node1"], Operation.RESTART)
+
+
+def test_only_a_server_that_was_never_ready_and_saw_no_leader_has_empty_memory():
+    never_ready = {"is_ready": False, "unready_since": NOW - 7200, "ready_probe": READY}
+    node = chart(never_ready).nodes[0]
+    alone = Seen((replace(node.log.value[0], quorum_at=None),), "log")
+    assert has_never_had_quorum(replace(node, log=alone))
+    assert not has_never_had_quorum(node)
+    assert not has_never_had_quorum(replace(chart({**never_ready, **UNREADY}).nodes[0], log=alone))
