@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
+from symphony_doctor.model.container_files import SAME_IN_CHART
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.finding import Gap, Severity
 from symphony_doctor.model.keys import has_seed, has_system_key, operator_keys
@@ -26,6 +27,7 @@ from symphony_doctor.steps.containers import needs_second_pod, pod_of
 _RUN = (PROGRAM, "run")
 _LONGER_TIMEOUT_SECONDS = 60
 _KUBERNETES_CODES = "K8"
+_OUTDATED_POD = "K8012"
 _LOAD_BALANCER_OPTIONS = ("--url", "--load-balancer")
 
 
@@ -46,7 +48,7 @@ def with_next_command(report: Report, cluster: Cluster, request: Request) -> Rep
         gap_reasons = {gap.missing.reason for gap in gaps if gap.node not in down}
     lacks_credentials = Reason.NO_CREDENTIALS in gap_reasons
 
-    read_command = _command_to_read_nodes(gaps, cluster, request)
+    read_command = () if _begins_with_object(report) else _command_to_read_nodes(gaps, cluster, request)
     key_command: tuple[str, ...] = ()
     if lacks_credentials or _are_pods_without_system_login(cluster, request):
         key_command = _command_to_add_key(report, cluster, request)
@@ -68,6 +70,14 @@ def with_next_command(report: Report, cluster: Cluster, request: Request) -> Rep
     lacks_access = lacks_credentials or has_unread_node or are_peers_unknown
     reading_repair = _as_repair(read_command, request)
     return replace(report, lacks_access=lacks_access, credentials_command=key_command, reading_repair=reading_repair)
+
+
+def _begins_with_object(report: Report) -> bool:
+    """Tell whether the first thing to do is a change in Kubernetes, which the files of no volume could refute."""
+    first = next(iter(report.roots), None)
+    if first is None or first.severity < Severity.ERROR:
+        return False
+    return first.code == _OUTDATED_POD or any(SAME_IN_CHART in remedy.notes for remedy in first.finding.remedies[:1])
 
 
 def _are_pods_without_system_login(cluster: Cluster, request: Request) -> bool:
