@@ -14,7 +14,7 @@ OF_MISSING_ROUTES = ("RT002", "RT003", "RT005", "RT006", "LG004", "JS006", "SV00
 """The findings that end when the pods can connect to each other."""
 
 RECENT_SECONDS = 3600.0
-"""How long the last exit of a container says something about its settings."""
+"""How long the last exit of a container counts as evidence about its settings."""
 
 _MARGIN_SECONDS = 5.0
 _START_SECONDS = 60.0

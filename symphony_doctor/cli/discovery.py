@@ -79,7 +79,7 @@ def add_discovered(
 
 
 def _without_pods(namespace: str, places: str) -> str:
-    """Return the error of ``--kubernetes`` without a node. ``places`` are the lines on what was searched."""
+    """Return the error of ``--kubernetes`` without a node. ``places`` lists the searches, one in each line."""
     from symphony_doctor.sources.kubernetes.discovery import kubectl_of
     from symphony_doctor.sources.kubernetes.without_pods import why_no_pods
 

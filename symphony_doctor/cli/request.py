@@ -185,7 +185,7 @@ def _discovered(
 def _without_cluster(loaded_inventory: LoadedInventory | None) -> str:
     """Return the error of a command without a cluster. If only root can find a node here, it offers ``--sudo``.
 
-    If kubectl is installed, it offers ``--kubernetes``. The doctor does not ask an API server unless it is told to.
+    If kubectl is installed, it offers ``--kubernetes``. Only that option lets the doctor query an API server.
     """
     message = no_cluster_error(loaded_inventory)
     as_root = command_with_sudo()

@@ -28,7 +28,7 @@ def shared_stateful_set(nodes: Iterable[Node]) -> StatefulSet | None:
 def pod_name_of(cluster: Cluster, node: Node) -> str:
     """Return the name of a node's pod; empty if it is not known to have one.
 
-    Of a pod that does not exist, the name of its server or the host in a route to it shows the name.
+    If the pod does not exist, the name comes from the server or from the host in a route to it.
     """
     if isinstance(node.pod, Seen):
         return node.pod.value.name if node.pod.value.namespace else ""

@@ -57,7 +57,7 @@ def edit_object(origin: ObjectKey, change: SettingChange | None) -> Command:
 
 
 def is_plain_replacement(change: SettingChange | None) -> bool:
-    """Tell whether ``edit_object`` makes a change by itself."""
+    """Tell whether ``edit_object`` makes a change without an editor."""
     if change is None or change.operation != "replace":
         return False
     return all(re.fullmatch(_PLAIN_VALUE, text) for text in (change.old, change.value))

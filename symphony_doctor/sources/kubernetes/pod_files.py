@@ -140,7 +140,7 @@ def files_without_exec(
 
 
 class MountedFiles(FileSystem):
-    """Some files of a ``pod`` in memory. What is outside of their objects is unknown for the reason ``missing``."""
+    """Some files of a ``pod`` in memory. Paths outside of their objects are unknown for the reason ``missing``."""
 
     def __init__(self, contents: Mapping[str, bytes], missing: Missing, pod: Pod | None = None) -> None:
         self.contents = contents

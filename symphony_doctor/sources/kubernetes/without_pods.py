@@ -16,7 +16,7 @@ from symphony_doctor.sources.kubernetes.discovery import Kubectl
 
 
 def why_no_pods(namespace: str, kubectl: Kubectl) -> str:
-    """Return a message with the way back for each such StatefulSet; empty if there is none.
+    """Return a message with the way back for each such StatefulSet; empty if none is found.
 
     Without a ``namespace``, search that of the current context, then all.
     """

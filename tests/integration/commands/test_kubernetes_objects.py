@@ -87,6 +87,7 @@ def require_quorum_for_readiness(site):
 
 @pytest.mark.extended
 def test_k8008_fault_and_k8012_fault_all_pods_are_deleted_and_the_first_waits_for_a_quorum(ordered):
+    """With OrderedReady, one pod waits for a quorum, and keeps its probe after the correction."""
     with ordered.running() as site, surviving(site):
         require_quorum_for_readiness(site)
         site.kubectl("delete", "pods", "--all")
@@ -100,6 +101,7 @@ def test_k8008_fault_and_k8012_fault_all_pods_are_deleted_and_the_first_waits_fo
 
 
 def test_k8008_fault_the_service_hides_pods_that_are_not_ready(chart):
+    """All pods are deleted, and get no DNS names before they have a quorum."""
     with chart.running() as site, surviving(site):
         require_quorum_for_readiness(site)
         site.kubectl("patch", "service", HEADLESS, "-p", '{"spec":{"publishNotReadyAddresses":false}}')
@@ -110,6 +112,7 @@ def test_k8008_fault_the_service_hides_pods_that_are_not_ready(chart):
 
 
 def test_k8011_fault_a_memory_limit_is_too_low_and_no_pod_gets_its_correction(ordered):
+    """The limit is 10Mi. The pods are killed, and only new ones get the former limit."""
     with ordered.running() as site, surviving(site):
         site.patch_container(resources={"limits": {"memory": "10Mi"}})
         killed = diagnosis_of(site, "K8011")
@@ -127,6 +130,7 @@ def test_k8011_fault_a_memory_limit_is_too_low_and_no_pod_gets_its_correction(or
     ids=["image", "probe"],
 )
 def test_k8011_fault_a_rollout_sticks(ordered, field, value):
+    """The first new pod has an image that does not exist, or a probe for a closed port."""
     ordered.container["imagePullPolicy"] = "Never"
     with ordered.running() as site, surviving(site):
         site.wait_for_rollout()
@@ -139,6 +143,7 @@ def test_k8011_fault_a_rollout_sticks(ordered, field, value):
 
 
 def test_k8014_fault_the_routes_in_the_secret_name_another_service(chart):
+    """All pods start with a typo in the name of the Service."""
     with chart.running() as site, surviving(site):
         files = site.shared_files()
         site.share(files | {"nats.config": files["nats.config"].replace(HEADLESS, "symphony-hedless")})
@@ -160,6 +165,7 @@ def test_k8014_fault_the_routes_in_the_secret_name_another_service(chart):
     ids=["deleted", "selector"],
 )
 def test_k8015_fault_the_service_gives_the_pods_no_names(chart, mistake):
+    """The headless Service is deleted or selects other pods, and then a pod restarts."""
     with chart.running() as site, surviving(site):
         site.kubectl(*mistake)
         site.restart(PODS[2])
@@ -168,6 +174,7 @@ def test_k8015_fault_the_service_gives_the_pods_no_names(chart, mistake):
 
 
 def test_k8016_fault_a_claim_is_deleted_and_its_pod_gets_a_new_one(chart):
+    """The pod still runs, and the gate refuses its stop."""
     with chart.running() as site, surviving(site):
         site.kubectl("delete", "persistentvolumeclaim", f"data-{PODS[2]}", "--wait=false")
         screen = diagnosis_of(site, "K8016")
@@ -178,7 +185,18 @@ def test_k8016_fault_a_claim_is_deleted_and_its_pod_gets_a_new_one(chart):
         assert_healthy(site)
 
 
+def test_a_liveness_probe_is_corrected_in_pods_that_only_a_person_replaces(chart):
+    chart.workload["updateStrategy"] = {"type": "OnDelete"}
+    chart.container["livenessProbe"] = {"httpGet": NEEDS_QUORUM, "initialDelaySeconds": 3600}
+    with chart.running() as site, surviving(site):
+        screen = diagnosis_of(site, "K8005")
+        change_object(site, screen)
+        assert repair(site, screen).says("done: Restart symphony-2")
+        assert_healthy(site)
+
+
 def test_k8013_fault_a_quota_forbids_a_pod(chart):
+    """A deleted pod cannot be created again."""
     with chart.running() as site:
         wait(lambda: is_whole(site), "a healthy cluster")
         site.kubectl("create", "quota", "pods", "--hard=pods=2")
@@ -187,6 +205,7 @@ def test_k8013_fault_a_quota_forbids_a_pod(chart):
 
 
 def test_k8017_fault_no_pod_has_ever_passed_its_probe(chart):
+    """The readiness probe asks a closed port."""
     chart.container["readinessProbe"]["httpGet"] = {**PING, "port": 8081}
     with chart.running() as site:
         assert diagnosis_of(site, "K8017").says("is not ready, although its server runs")

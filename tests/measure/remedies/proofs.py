@@ -164,7 +164,13 @@ ELSEWHERE: Mapping[str, str] = {
     "JS041 cluster_renamed": "tests/integration/checks/test_data_loss.py",
     "JS039 restart": "tests/hosts/test_stalled_replica.py",
     "K8010 change_object": "tests/integration/commands/test_scaling_down.py",
-    "K8008 _deadlocks": "tests/integration/sources/test_kubernetes.py",
+    **dict.fromkeys(
+        (
+            *("K8005 change_object", "K8005 restart", "K8008 change_object", "K8011 change_object", "K8012 restart"),
+            *("K8014 edit", "K8015 change_object", "K8016 _replace_volume"),
+        ),
+        "tests/integration/commands/test_kubernetes_objects.py",
+    ),
     "CF015 edit": "tests/hosts/test_rebuild_files.py",
     "CF018 rename_keeping_copies": "tests/hosts/test_second_copies.py",
     "RT004 rename_keeping_copies": "tests/hosts/test_second_copies.py",

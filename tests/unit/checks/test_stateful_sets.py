@@ -75,11 +75,13 @@ def with_service(**fields):
 
 @pytest.mark.parametrize("code", CODES)
 def test_k8011_absent_and_k8012_absent_and_k8013_absent_and_k8014_absent_and_k8015_absent(code):
+    """Ready pods with the present template, and nodes that run in no pod."""
     assert silent(code, chart())
     assert silent(code, healthy())
 
 
 def test_k8016_absent_and_k8017_absent():
+    """Ready pods with bound claims."""
     assert silent("K8016", chart())
     assert silent("K8017", chart())
 
@@ -123,6 +125,7 @@ def test_k8011_near_miss_the_rollout_is_not_the_reason():
 
 
 def test_k8012_near_miss_an_outdated_pod_works_or_has_the_same_limit():
+    """It waits for its turn in a rollout, or a new pod would fail in the same way."""
     outdated = {"is_outdated": True, "outdated_fields": ("image",)}
     assert "old revision" in only("K8012", chart({**NO_IMAGE, **outdated})).title
     assert silent("K8012", chart(outdated))
@@ -139,6 +142,7 @@ def test_a_corrected_limit_is_not_advised_again():
 
 
 def test_k8013_near_miss_the_pod_is_not_wanted():
+    """The StatefulSet was scaled down."""
     assert "has not created symphony-2" in only("K8013", chart(pods=PODS[:2])).title
     assert silent("K8013", chart(pods=PODS[:2], replicas=2))
 
@@ -152,16 +156,19 @@ def test_a_typo_in_the_shared_routes_needs_one_edit():
 
 
 def test_k8014_near_miss_the_name_is_outside_of_kubernetes():
+    """Its host begins with the name of a pod, but has another domain."""
     assert silent("K8014", chart(domain="nats.example.com"))
 
 
 def test_k8015_near_miss_the_routes_do_not_use_the_service():
+    """The StatefulSet names a Service that does not exist, and nothing needs it."""
     assert "does not exist" in only("K8015", with_service(exists=False, selects_pods=False)).title
     assert '"value":{"app":"symphony"}' in commands_of(only("K8015", with_service(selects_pods=False)))
     assert silent("K8015", chart(service_name="unused", service=Seen(GoverningService(exists=False), "service")))
 
 
 def test_k8016_near_miss_the_pod_of_a_deleted_claim_ends_already():
+    """The volume is being replaced."""
     mounts = (replace(POD.mounts[0], is_persistent=False, deleted_claim="data-symphony-0"),)
     assert "data-symphony-0" in only("K8016", chart({"mounts": mounts})).title
     assert Ground.VOLUME in {objection.ground for objection in Gate(chart({"mounts": mounts})).objections(["node1"])}
@@ -169,6 +176,7 @@ def test_k8016_near_miss_the_pod_of_a_deleted_claim_ends_already():
 
 
 def test_k8017_near_miss_the_probe_rightly_waits_for_the_server():
+    """The server is catching up."""
     assert "is not ready" in only("K8017", chart(UNREADY)).title
     catching_up = Seen(Health(ok=False, problems=("catching up",)), "HEALTHZ")
     assert silent("K8017", changed(chart(UNREADY, ready_probes=(READY,)), "node1", health=catching_up))
