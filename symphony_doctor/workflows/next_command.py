@@ -232,7 +232,7 @@ def _command_to_add_key(report: Report, cluster: Cluster, request: Request) -> t
 
 
 def _comes_before_access(reported: ReportedFinding) -> bool:
-    """Tell whether a finding must be repaired first. A warning about the objects of a chart often stays for good."""
+    """Tell whether a finding must be repaired first. A warning about the objects of a chart is often permanent."""
     is_about_chart = reported.code.startswith(_KUBERNETES_CODES)
     return reported.severity > (Severity.WARNING if is_about_chart else Severity.INFO)
 

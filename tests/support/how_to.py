@@ -41,6 +41,9 @@ RUN_BY = {
     "hosts/test_restart_on_hosts.py": {
         "test_an_upgrade_runs_on_each_host_while_its_service_is_stopped": r"^symphony-doctor restart ",
     },
+    "integration/commands/test_scaling_down.py": {
+        "test_remove_node_leads_from_four_pods_to_three": r"remove-node symphony-3 "
+    },
     "integration/sources/test_kubernetes.py": {
         "test_a_pod_without_a_shell_is_read_through_a_debug_pod": r"--debug-pods",
         "test_nodes_are_found_and_asked_through_kubectl": r"--kubernetes",
@@ -54,9 +57,6 @@ RUN_BY = {
     },
     "integration/commands/test_removing_a_node.py": {
         "test_a_node_with_a_single_copy_is_removed": r"remove-node node5 "
-    },
-    "integration/commands/test_scaling_down.py": {
-        "test_remove_node_leads_from_four_pods_to_three": r"remove-node symphony-3 "
     },
     "integration/commands/test_probe.py": {"test_an_api_key_and_one_address_reach_all_nodes": r"probe --server "},
     "integration/commands/test_probe_proxies.py": {

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import re
+import shlex
 import subprocess
 import time
 from collections.abc import Iterator
@@ -14,12 +15,15 @@ from symphony_doctor.lab import buckets, control
 from tests.measure.following.screens import Screen
 from tests.measure.following.symphony import UNAVAILABLE
 from tests.support.chart import Chart
-from tests.support.installation_clients import BUCKET, connected, is_whole, writing
+from tests.support.installation_clients import BUCKET, connected, environment_of, is_whole, writing
 from tests.support.kubernetes import wait
 from tests.support.pod_nodes import PODS
+from tests.support.program import doctor
 from tests.support.volumes import StatefulSet
 
 Site = TypeVar("Site", bound=StatefulSet)
+
+_HOST_ADVICE = "systemctl|journalctl|--ssh|--node|`symphony-doctor join"
 
 
 def in_own_namespace(site: Site) -> Site:
@@ -27,6 +31,18 @@ def in_own_namespace(site: Site) -> Site:
     site.name = f"scale-{site.name}"
     site.access = f"--kubernetes={site.name}"
     return site
+
+
+def typed(site: StatefulSet, command: str, *answers: str) -> Screen:
+    """Run a command on the pods of a site, and require that it has no advice for hosts."""
+    arguments = shlex.split(command)
+    if not any(word.startswith("--kubernetes") for word in arguments):
+        arguments.append(site.access)
+    done = doctor(*arguments, *answers, environment=environment_of(site), directory=site.folder, within=600)
+    screen = Screen(command, done.err + done.out, done.status)
+    print(f"$ {command}\n{screen.text}")  # noqa: T201
+    assert not screen.says(_HOST_ADVICE)
+    return screen
 
 
 def paste(site: Chart, screen: Screen, pattern: str, editor: str = "false") -> None:

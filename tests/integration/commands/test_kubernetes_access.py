@@ -6,7 +6,7 @@ from tests.support import kubernetes
 from tests.support.installation_clients import surviving, type_command
 from tests.support.pod_nodes import PODS
 from tests.support.running_kubernetes import kubernetes_with_image
-from tests.support.scaling import in_own_namespace
+from tests.support.scaling import in_own_namespace, typed
 from tests.support.volumes import DATA_ONLY, WIZARD, StatefulSet, stopped_lab
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(not kubernetes.CAN_RUN, reason=kubernetes.WHY)]
@@ -33,12 +33,12 @@ def installation(runtime, folder, layout, setting):
 def test_the_screens_lead_to_the_system_account(runtime, tmp_path, layout, setting):
     with installation(runtime, tmp_path, layout, setting).running() as site, surviving(site):
         assert type_command(site, "run").offers == ["run --kubernetes"]
-        diagnosis = type_command(site, f"run {site.access} --wait=1m --fail-on=error")
+        diagnosis = typed(site, "run --wait=1m --fail-on=error")
         offers = [offer for offer in diagnosis.offers if offer.startswith("credentials")]
         assert offers, diagnosis.text
-        key = type_command(site, offers[0])
+        key = typed(site, offers[0], "--yes")
         assert key.says("3 servers accepted the key"), key.text
 
-        afterwards = type_command(site, key.offers[-1])
+        afterwards = typed(site, key.offers[-1])
         assert afterwards.says("Access: system account"), afterwards.text
         assert not afterwards.says("set up access")

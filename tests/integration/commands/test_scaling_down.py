@@ -1,15 +1,10 @@
 """A StatefulSet is scaled down: the way back, the way on, and the safe way with `remove-node`."""
 
-import shlex
-
 import pytest
 
-from tests.measure.following.screens import Screen
 from tests.support import kubernetes
 from tests.support.chart import Chart
-from tests.support.installation_clients import environment_of
 from tests.support.kubernetes import wait
-from tests.support.program import doctor
 from tests.support.running_kubernetes import kubernetes_with_image
 from tests.support.scaling import (
     files_for,
@@ -19,14 +14,13 @@ from tests.support.scaling import (
     keeping_writes,
     paste,
     scale,
+    typed,
     wait_for_pods,
     wait_for_routes,
 )
 from tests.support.volumes import stopped_lab
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(not kubernetes.CAN_RUN, reason=kubernetes.WHY)]
-
-HOST_ADVICE = "systemctl|journalctl|--ssh|--node|`symphony-doctor join"
 
 
 @pytest.fixture(scope="module")
@@ -41,17 +35,6 @@ def runtime(tmp_path_factory):
 def site(runtime, tmp_path):
     with in_own_namespace(Chart(*runtime, tmp_path)).running() as running:
         yield running
-
-
-def typed(site, command, *answers):
-    arguments = shlex.split(command)
-    if not any(word.startswith("--kubernetes") for word in arguments):
-        arguments.append(site.access)
-    done = doctor(*arguments, *answers, environment=environment_of(site), directory=site.folder, within=600)
-    screen = Screen(command, done.err + done.out, done.status)
-    print(f"$ {command}\n{screen.text}")  # noqa: T201
-    assert not screen.says(HOST_ADVICE)
-    return screen
 
 
 def diagnosis_with(site, pattern):
@@ -84,6 +67,7 @@ def way_on(screen):
 
 
 def test_k8010_fault_the_way_back_from_two_one_and_no_pods(site):
+    """A StatefulSet of three pods is scaled down to two, one and zero, and the printed command scales it back."""
     with keeping_writes(site, 3):
         assert typed(site, "remove-node symphony-2 --yes").says("Keep spec.replicas of StatefulSet symphony at 3")
         for count, pattern in ((2, "scaled down to 2"), (1, "no peer can be removed"), (0, "spec.replicas of .* is 0")):
@@ -121,8 +105,9 @@ def test_fix_keeps_three_of_five_pods_whose_routes_the_chart_has_changed(site):
     assert typed(site, f"run {system} --ignore=K8003 --wait=1m").status == 0
 
 
-def test_remove_node_leads_from_four_pods_to_three(site):
-    removal = f"remove-node symphony-3 --creds={site.lab.credentials_of('system')} --temporary-keys --yes"
+def test_remove_node_leads_from_four_pods_to_three(site, documented):
+    command = documented.take("remove-node", {"prod": site.name}).removeprefix("symphony-doctor ")
+    removal = f"{command} --creds={site.lab.credentials_of('system')} --yes"
     with keeping_writes(site, 3):
         grow(site, 4)
         assert typed(site, "ok-to-stop symphony-1").says("To scale down, run .*remove-node symphony-3")

@@ -57,15 +57,18 @@ def test_k8010_without_a_quorum_has_only_the_way_back_and_requires_the_claims() 
 
 
 def test_k8010_near_miss_a_removed_peer_must_not_be_scaled_back() -> None:
+    """A pod beyond spec.replicas is no longer a peer."""
     assert silent("K8010", scaled(4, 3, peers=3))
 
 
 def test_k8010_absent() -> None:
+    """All pods that the StatefulSet asks for run, or the nodes are not pods."""
     assert silent("K8010", scaled(3, 3))
     assert silent("K8010", healthy())
 
 
 def test_k8010_near_miss_a_wanted_pod_is_down_or_a_dropped_one_still_runs() -> None:
+    """A pod within spec.replicas is down, or one beyond it has not ended yet."""
     assert silent("K8010", scaled(3, 3, running=2))
     assert silent("K8010", scaled(4, 3, running=4))
 
