@@ -261,6 +261,8 @@ class RemovePeer(_RemovalStep):
             if state.stateful_set is not None:
                 self.title = f"Remove {removal.names} from the meta group"
             self.details = (f"The quorum is then {size // 2 + 1} of {size}. This cannot be undone.",)
+        elif state.stateful_set is not None:
+            self.title = f"Check that the StatefulSet does not start {removal.names} again"
 
     async def apply(self, change: Change) -> None:
         """Remove the peer. Raises ``RepairRefused`` if that may lose more data than the operator has confirmed."""
