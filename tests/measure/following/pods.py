@@ -36,7 +36,6 @@ from .shapes import STATEFUL_SET
 
 _INSTALLED_WITHIN = 150.0
 _STARTS_WITHIN = 20.0
-_REFRESHED_AFTER = 3.0
 _OWN_ADDRESS = re.compile(r"(?!127\.)\b(\d+\.\d+\.\d+\.\d+)\n +/32 host LOCAL")
 """In the file ``net/fib_trie`` of a process."""
 
@@ -150,7 +149,18 @@ class Pods(Site):
     def refresh_mounts(self) -> None:
         """Save that time: the kubelet updates the volumes of a pod that has changed."""
         self.kubectl("annotate", "pods", "--all", "--overwrite", f"refreshed={time.time()}", check=False)
-        time.sleep(_REFRESHED_AFTER)
+        _wait(lambda: all(map(self._has_current_secrets, self.shape.nodes)), _STARTS_WITHIN)
+
+    def _has_current_secrets(self, node: str) -> bool:
+        configuration, _ = self.directories_on_host(node)
+        mounted = Path(f"/proc/{self.process_of(node).pid}/root{configuration}")
+        try:
+            return all(
+                _files_in(mounted / folder.relative_to(self.configuration_of(node))) == _files_in(folder)
+                for folder in self._secret_folders().values()
+            )
+        except OSError:
+            return False
 
     def fetch_files(self) -> None:
         for name, folder in self._secret_folders().items():
