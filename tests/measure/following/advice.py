@@ -14,7 +14,7 @@ _EXEC = re.compile(r"kubectl\b[^`\n]*? exec\b[^`\n]*? -- ([^`\n]*)")
 _SHELL = {"sh", ".", ":", "[", "cd", "echo", "exit", "export", "kill", "printf", "read", "set", "test", "true", "umask"}
 _FILE_TOOLS = {
     "cat", "chmod", "chown", "cmp", "cp", "df", "du", "find", "grep", "head", "id", "ln", "ls", "mkdir", "mv",
-    "readlink", "rm", "rmdir", "sed", "stat", "tail", "tar", "tee", "touch", "wc",
+    "readlink", "rm", "rmdir", "sed", "stat", "tail", "tar", "tee", "touch", "tr", "wc", "xargs",
 }  # fmt: skip
 _BEFORE_PROGRAM = {"if", "then", "else", "elif", "while", "until", "do", "!", "{", "exec", "env"}
 _WITHOUT_PROGRAM = {"for", "case", "fi", "done", "esac", "}"}
