@@ -191,7 +191,7 @@ from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.safety.preflight import Need, Shortage, Verdict, preflight_scaling, preflight_unmeasured
 from symphony_doctor.steps.containers import pod_of, start_pod
 
-VERSION = 18
+VERSION = 19
 """The API version. Each addition raises it, and nothing is removed. See docs/writing-a-check.md."""
 
 Hands = ActionIO

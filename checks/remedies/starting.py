@@ -47,9 +47,10 @@ from symphony_doctor.internal_api import (
 )
 
 from ..common.failure_causes import fatal_line
+from ..common.pods import has_no_pod
 from ..common.wording import listing, verb
 from .charts import open_files_of_pod
-from .commands import CHECK_CONFIGURATION, START, edit_file, read_log, restart, together
+from .commands import CHECK_CONFIGURATION, START, WAIT_UP, edit_file, read_log, restart, together
 from .replacing import copy_meta_state
 
 _CONFIGURATION = "nats.config"
@@ -66,6 +67,9 @@ def bring_up(cluster: Cluster, nodes: Iterable[str]) -> tuple[Remedy, ...]:
     started.
     """
     down = [node for node in map(cluster.node, nodes) if node is not None]
+    if down and all(map(has_no_pod, down)):
+        return (Remedy(f"Wait until Kubernetes has created {listing(node.name for node in down)}", (WAIT_UP,)),)
+    down = [node for node in down if not has_no_pod(node)]
     loading = [node.name for node in down if node.loading]
     startable = [node for node in down if node.name not in loading and not cannot_start(node) and not denied_data(node)]
     startable = [node for node in startable if not unit_obstacle(cluster, node) and not refused_system_account(node)]

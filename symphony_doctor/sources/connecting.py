@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from symphony_doctor.sources.remote.open_masters import current_masters, keeping_masters
 
@@ -26,6 +26,7 @@ class _Command(Struct):
     """The state of the command that runs. Every event loop and thread of the process sees the same."""
 
     tunnels: Tunnels | None = None
+    certificates: dict[str, bytes] = field(default_factory=dict)
 
 
 _command: Final = _Command()
@@ -42,6 +43,7 @@ def forwarding() -> Iterator[None]:
         finally:
             tunnels = _command.tunnels
             _command.tunnels = None
+            _command.certificates.clear()
             if tunnels is not None:
                 tunnels.close()
 
@@ -61,6 +63,11 @@ def open_tunnels(environment: Mapping[str, str], *, is_outside: bool) -> Tunnels
 def current_tunnels() -> Tunnels | None:
     """Return the tunnels of this command, if it has any."""
     return _command.tunnels
+
+
+def remote_certificates() -> dict[str, bytes]:
+    """Return the certificates and CA certificates that this command has read on other hosts and in pods, by node."""
+    return _command.certificates if current_masters() is not None else {}
 
 
 def is_cut_off() -> bool:

@@ -62,8 +62,7 @@ class NodeHosts:
             if self._kubectl is None:
                 self._kubectl = RememberingKubectl(kubectl_of(self.environment).program, self.environment)
             debug = self._debug_pods[node.place].files if node.place in self._debug_pods else None
-            configuration = (node.nats_config, node.symphony_config)
-            self._pods[node.place] = PodFiles(remote, node.host, self._kubectl, debug, configuration)
+            self._pods[node.place] = PodFiles(remote, node.host, self._kubectl, debug)
         return self._pods[node.place]
 
     async def update_debug_pods(self, nodes: Iterable[NodeDirectory], image: str, deadline: Deadline) -> None:

@@ -10,7 +10,7 @@ from typing import Final
 from symphony_doctor.formats.certificates import complete_certificates
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
-from symphony_doctor.sources.connecting import open_tunnels
+from symphony_doctor.sources.connecting import open_tunnels, remote_certificates
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.discovery.container import AddressMap
 from symphony_doctor.sources.files.file_system import FileSystem, UnreachedError
@@ -48,16 +48,24 @@ async def prepare_tunnels(
             reached.append(ReachedNode(place, host, frozenset(map(str.lower, names)), loopback_ports))
     tunnels.update(reached, elsewhere.keys() - {node.place for node in reached}, seconds)
 
-    async def read_certificates(node: NodeDirectory) -> None:
-        if content := await _certificates(
-            files_by_place[node.place], hosts.files(node), Deadline.when_stalled(seconds)
-        ):
-            tunnels.certificates[node.place] = content
-
     # a node needs the CA files of its peers too, because its own may be the damaged one
     places = {node.place for node in reached}
-    readings = [read_certificates(node) for node in nodes if node.place in places]
-    await asyncio.gather(*readings, *([tunnels.start()] if tunnels.is_outside else []))
+    reading = read_certificates([node for node in nodes if node.place in places], files, hosts, seconds)
+    await asyncio.gather(reading, *([tunnels.start()] if tunnels.is_outside else []))
+
+
+async def read_certificates(
+    nodes: Sequence[NodeDirectory], files: Sequence[NodeFiles], hosts: NodeHosts, seconds: float
+) -> None:
+    """Let this command trust the certificates of some nodes that are not on this machine."""
+    files_by_place = {node_files.directory: node_files for node_files in files}
+
+    async def read(node: NodeDirectory) -> None:
+        deadline = Deadline.when_stalled(seconds)
+        if content := await _certificates(files_by_place[node.place], hosts.files(node), deadline):
+            remote_certificates()[node.place] = content
+
+    await asyncio.gather(*map(read, nodes))
 
 
 def _loopback_ports(node: NodeFiles) -> Mapping[int, str]:

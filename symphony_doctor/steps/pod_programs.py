@@ -41,6 +41,11 @@ def in_place_of(words: tuple[str, ...], namespace: str, pod: str, reader: tuple[
     return None
 
 
+def feed_for_pod(words: tuple[str, ...]) -> tuple[str, ...]:
+    """Return a filter that adds a missing line end with a program that an image has. Any other filter stays."""
+    return ("grep", ".") if words == ("awk", "1") else words
+
+
 def edit_object(origin: ObjectKey, change: SettingChange | None) -> Command:
     """Return the command that edits a key of a ConfigMap or a Secret. It replaces a plain text without an editor."""
     editor: tuple[str, ...] = ()

@@ -56,7 +56,7 @@ from symphony_doctor.steps.containers import Containers, pod_of
 from symphony_doctor.steps.edits import located
 from symphony_doctor.steps.file_commands import FileCommand, script_command
 from symphony_doctor.steps.managers import Manager, Program, manager_of
-from symphony_doctor.steps.pod_programs import in_place_of, is_plain_replacement
+from symphony_doctor.steps.pod_programs import feed_for_pod, in_place_of, is_plain_replacement
 from symphony_doctor.steps.scaling import FIX_REPLICAS, Scalings
 from symphony_doctor.steps.surroundings import Access, Surroundings, completed
 
@@ -459,8 +459,9 @@ class _Pass:
         # the CLI takes -x for an option, and replaces @FILE by the content of the file, unless -- stands before it
         is_special = (step.name or "").startswith(("-", "@"))
         words = ("nats", *step.words, *((*options, "--", *name) if is_special else (*name, *options)))
+        feed = feed_for_pod(step.feed) if step.node in self._renderer.pods else step.feed
         command = Command(
-            step.feed or words,
+            feed or words,
             node,
             input=self._input(step),
             pipe=words if step.feed else step.pipe,
@@ -469,7 +470,7 @@ class _Pass:
             nats_version=step.version,
             asks=step.asks,
         )
-        yield self._inside(step.node, command, step.feed) if step.feed else command
+        yield self._inside(step.node, command, feed) if feed else command
 
     def _input(self, step: Nats) -> str | None:
         if step.input is None or (step.node is None and isinstance(step.input, str)):

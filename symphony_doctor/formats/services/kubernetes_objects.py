@@ -608,6 +608,8 @@ class ConfigObject(ApiObject, frozen=True):
     """A ConfigMap, or a Secret, whose values are in base64."""
 
     data: dict[str, str] = field(default_factory=dict)
+    binary_data: dict[str, bytes] = field(default_factory=dict)
+    """the further values of a ConfigMap"""
 
 
 def parse_object(data: bytes, kind: type[T]) -> T:

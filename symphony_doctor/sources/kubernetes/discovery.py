@@ -223,7 +223,7 @@ def _contents(kubectl: Kubectl, namespace: str, kind: str, name: str) -> dict[st
         return {}
     if kind == "secret":
         return {name: base64.b64decode(value) for name, value in found.data.items()}
-    return {name: value.encode() for name, value in found.data.items()}
+    return {name: value.encode() for name, value in found.data.items()} | found.binary_data
 
 
 def _files(mount: VolumeMount, items: object, contents: Mapping[str, bytes]) -> Iterator[tuple[str, bytes]]:

@@ -1,7 +1,7 @@
 """Files of a pod: inside its container; without a running shell there, those mounted from ConfigMaps and Secrets.
 
-A configuration file from such an object is always read from the object. The kubelet updates its copy in a pod a minute
-later, or never, while the next pod starts with the present content.
+A file from such an object is always read from the object. The kubelet updates its copy in a pod a minute later, or
+never, while the next pod starts with the present content.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import asyncio
 import errno
 import threading
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path, PurePosixPath
 from typing import TypeVar
@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.services.kubernetes_objects import PodObject
 from symphony_doctor.model.container_files import object_key
-from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
+from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.model.kubernetes import Pod
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
@@ -33,6 +33,9 @@ from symphony_doctor.sources.remote.container_host import ContainerHost
 from symphony_doctor.sources.remote.files import RemoteFiles
 
 T = TypeVar("T")
+
+_OF_KUBERNETES = "/var/run/secrets/kubernetes.io/"
+"""The place of the service account, which each pod gets."""
 
 
 class RememberingKubectl(Kubectl, frozen=True):
@@ -53,46 +56,49 @@ class PodFiles(DelegatingFiles):
     """Reads inside the container or its ``debug`` pod, and from the API server once that is impossible."""
 
     def __init__(
-        self,
-        remote: RemoteFiles,
-        host: ContainerHost,
-        kubectl: Kubectl,
-        debug: RemoteFiles | Missing | None = None,
-        configuration: Collection[Path] = (),
+        self, remote: RemoteFiles, host: ContainerHost, kubectl: Kubectl, debug: RemoteFiles | Missing | None = None
     ) -> None:
-        """Prepare to read a pod. ``configuration`` has the paths of its configuration files."""
         self.remote = debug if isinstance(debug, RemoteFiles) else remote
         super().__init__(self.remote)
         self._debug_failure = debug if isinstance(debug, Missing) else None
         self._host = host
         self._kubectl = kubectl
         self._falling_back = asyncio.Lock()
-        self._configuration = configuration
-        self._desired: dict[str, bytes] | None = None
-        """the configuration files that come from ConfigMaps and Secrets, by path"""
+        self._desired: MountedFiles | None = None
+        """the files that the next pod gets from ConfigMaps and Secrets"""
+
+    def _source_of(self, path: Path | str) -> FileSystem:
+        """Return the objects if they have a path, or are known to lack it; otherwise the files of the pod."""
+        if self._desired is None:
+            return self.files
+        is_known = str(path) in self._desired.contents or not self._desired.exists(path)
+        return self._desired if is_known else self.files
 
     def read_file(self, path: Path | str, limit: int) -> Evidence[bytes]:
         """Read a file of at most ``limit`` bytes."""
-        content = (self._desired or {}).get(str(path))
-        if content is None or len(content) > limit:
-            return self.files.read_file(path, limit)
-        return Seen(content, str(path))
+        return self._source_of(path).read_file(path, limit)
+
+    def read_key(self, path: Path, limit: int) -> bytes | None:
+        """Read a private key from its Secret, or only its public key from the pod."""
+        return self._source_of(path).read_key(path, limit)
+
+    def exists(self, path: Path | str) -> bool:
+        """Tell whether a path exists."""
+        return self._source_of(path).exists(path)
 
     def written_at(self, path: Path) -> float | None:
         """Return when a file was last written. One whose content has not reached the pod yet counts as written now."""
-        content = (self._desired or {}).get(str(path))
-        if content is None or self.files is not self.remote:
-            return self.files.written_at(path)
-        mounted = self.files.read_file(path, len(content))
-        is_updated = isinstance(mounted, Seen) and mounted.value == content
+        content = self._desired.contents.get(str(path)) if self._desired is not None else None
         written_at = self.files.written_at(path)
-        return written_at if is_updated else time.time()
+        if content is None or self.files is not self.remote:
+            return written_at
+        mounted = self.files.read_file(path, len(content))
+        return written_at if isinstance(mounted, Seen) and mounted.value == content else time.time()
 
     async def settle(self, work: Callable[[], T], deadline: Deadline) -> T:
         """Run ``work``; if exec fails, on the mounted files. Raises ``UnreachedError`` or ``TimeoutError``."""
         if self._desired is None:
-            finding = partial(desired_contents, self._host, self._kubectl, self._configuration)
-            self._desired = await run_in_thread(finding, deadline)
+            self._desired = await run_in_thread(partial(desired_files, self._host, self._kubectl), deadline)
         if self.files is self.remote:
             try:
                 return await self.remote.settle(work, deadline)
@@ -109,18 +115,16 @@ class PodFiles(DelegatingFiles):
         return await run_in_thread(work, deadline)
 
 
-def desired_contents(host: ContainerHost, kubectl: Kubectl, paths: Collection[Path]) -> dict[str, bytes]:
-    """Return the content of those ``paths`` that a pod gets from ConfigMaps and Secrets which can be read."""
+def desired_files(host: ContainerHost, kubectl: Kubectl) -> MountedFiles:
+    """Return the files that a pod gets from those of its ConfigMaps and Secrets that can be read."""
     pods = kubectl.get("pods", PodObject, "--namespace", host.namespace)
     pod = None if isinstance(pods, Missing) else next((pod for pod in pods if pod.metadata.name == host.host), None)
     if pod is None or not pod.spec.containers:
-        return {}
+        return MountedFiles({}, NOT_ASKED)
     container = container_of(pod, host.container)
-    # other Secrets have private keys, which stay in the pod
-    directories = {Path(folder) for path in paths for folder in (path, *path.parents)}
-    mounts = tuple(mount for mount in container.volume_mounts if Path(mount.mount_path) in directories)
-    contents = mounted_contents(pod, replace(container, volume_mounts=mounts), kubectl)
-    return {path: content for path, content in contents if Path(path) in paths}
+    mounts = tuple(mount for mount in container.volume_mounts if not mount.mount_path.startswith(_OF_KUBERNETES))
+    contents = dict(mounted_contents(pod, replace(container, volume_mounts=mounts), kubectl))
+    return MountedFiles(contents, NOT_ASKED, pod.described(container))
 
 
 def files_without_exec(
@@ -162,8 +166,10 @@ class MountedFiles(FileSystem):
         return Seen(content, str(path)) if len(content) <= limit else too_large(len(content), limit, str(path))
 
     def list_directory(self, path: Path | str, limit: int) -> Evidence[tuple[str, ...]]:  # noqa: ARG002 - as all file systems
-        """Return that the names are unknown: other volumes may be mounted there."""
-        return self.missing
+        """Return the names in the directory of an object that was read; any other directory is unknown."""
+        names = sorted(file.name for file in map(PurePosixPath, self.contents) if file.parent == PurePosixPath(path))
+        is_of_object = self._pod is not None and object_key(self._pod, str(path)) is not None
+        return Seen(tuple(names), str(path)) if names and is_of_object else self.missing
 
     def kind(self, path: Path | str) -> Kind | None:
         """Return the file type at a path; ``None`` if it is unknown."""

@@ -28,6 +28,7 @@ from symphony_doctor.sources.network import query_network
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.observation import NodeFiles, Observation, ServerAnswers
+from symphony_doctor.sources.reached_nodes import read_certificates
 from symphony_doctor.sources.reading import Reading
 from symphony_doctor.sources.remote.container_host import ContainerHost, harmless_line, missing_permission
 from symphony_doctor.sources.request import Request
@@ -53,6 +54,7 @@ async def query_pods(
     pods = [each for each in nodes if isinstance(each.host, ContainerHost) and each.host.is_pod]
     configured = {each.directory: _configured_ports(each) for each in files}
     states = {each.directory: each.pod.value for each in files if isinstance(each.pod, Seen)}
+    await read_certificates(pods, files, hosts, request.seconds)
     async with contextlib.AsyncExitStack() as stack:
         deadline = Deadline.after(request.seconds)
         forwarded = await asyncio.gather(

@@ -61,9 +61,13 @@ async def collect_output(
     is_tail = any(content.count(b"\n") >= most_lines for content in contents.values())
     reading = partial(read, tuple(contents), mask, deadline, mixed=False, utc=True, files=outputs, since=since)
     try:
-        return await run_in_thread(partial(reading, lacks_older_lines=is_tail), deadline)
+        logs = await run_in_thread(partial(reading, lacks_older_lines=is_tail), deadline)
     except TimeoutError:
         return Missing.of(Reason.LOG_TIMED_OUT, detail=title)
+    if isinstance(logs, Missing) and logs.reason is Reason.INVALID:
+        # the usual advice is about files that a person has given
+        return Missing.of(Reason.INVALID, logs.where, f"`{' '.join(asked)}` prints no line of the server")
+    return logs
 
 
 async def _output_of(

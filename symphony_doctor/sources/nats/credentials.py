@@ -24,7 +24,7 @@ from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
-from symphony_doctor.sources.connecting import current_tunnels
+from symphony_doctor.sources.connecting import remote_certificates
 from symphony_doctor.sources.files.reading import read_file, read_raw, read_text
 from symphony_doctor.sources.node.tokens import token_of
 from symphony_doctor.sources.tls_context import client_context
@@ -47,7 +47,7 @@ class Tls(Struct, frozen=True):
     of_nodes: tuple[Path, ...] = ()
     """certificates and CA certificates that the nodes of this machine are configured with: they are trusted, too"""
     of_remote_nodes: tuple[bytes, ...] = ()
-    """the content of those files on nodes behind SSH"""
+    """the content of those files on nodes behind SSH and in pods"""
 
     def over(self, other: Tls) -> Tls:
         """Return a copy with the unset files taken from ``other``. A certificate and its key stay together."""
@@ -58,8 +58,7 @@ class Tls(Struct, frozen=True):
         """Return a copy that uses the TLS files of the local nodes as defaults, or the certificates of remote ones."""
         own = [each.client_tls for each in configs if each.client_tls is not None]
         paths = tuple(Path(path) for each in own for path in (each.certificate, each.authorities) if path)
-        tunnels = current_tunnels()
-        remote = tuple(sorted(set(tunnels.certificates.values()))) if tunnels is not None else ()
+        remote = tuple(sorted(set(remote_certificates().values())))
         found = replace(self, of_nodes=paths, of_remote_nodes=remote)
         pair = next((each for each in own if each.key), None)
         if self.certificate is not None or pair is None:

@@ -61,8 +61,6 @@ class Tunnels:
 
     def __init__(self, environment: Mapping[str, str], *, is_outside: bool) -> None:
         self.is_outside = is_outside
-        self.certificates: dict[str, bytes] = {}
-        """what each node has in the certificate and the ``ca_file`` of its client port, by its place"""
         self.prefers_direct = False
         """the operator has given credentials, whose JWT may allow only this machine's address"""
         self.has_begun_change = False

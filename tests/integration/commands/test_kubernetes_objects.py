@@ -116,7 +116,7 @@ def test_k8011_fault_a_memory_limit_is_too_low_and_no_pod_gets_its_correction(or
     with ordered.running() as site, surviving(site):
         site.patch_container(resources={"limits": {"memory": "10Mi"}})
         killed = diagnosis_of(site, "K8011")
-        assert killed.says(r"resources.limits.memory is 10Mi|after a change of resources")
+        assert killed.says("resources.limits.memory is 10Mi|after a change of K8011 resources")
         assert not typed(site, f"run -v {site.access}").says("CF009")
         change_object(site, killed)
         repair(site, killed)
@@ -136,7 +136,7 @@ def test_k8011_fault_a_rollout_sticks(ordered, field, value):
         site.wait_for_rollout()
         site.patch_container(**{field: value})
         stuck = diagnosis_of(site, "K8011")
-        assert stuck.says(f"StatefulSet symphony is stuck after a .*change of {field}")
+        assert stuck.says(f"StatefulSet symphony is stuck after a change of K8011 {field}")
         change_object(site, stuck)
         assert repair(site, stuck).says("done: Restart symphony-2")
         assert_healthy(site)

@@ -9,7 +9,7 @@ import pytest
 
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.sources.kubernetes.discovery import Kubectl
-from symphony_doctor.sources.kubernetes.pod_files import RememberingKubectl, desired_contents, files_without_exec
+from symphony_doctor.sources.kubernetes.pod_files import RememberingKubectl, desired_files, files_without_exec
 from symphony_doctor.sources.remote.container_host import ContainerHost
 
 POD = {
@@ -53,18 +53,16 @@ def test_mounted_files_stand_in_for_a_container_that_ends(
     assert found.read_file("/var/lib/symphony/other", 100) is missing
 
 
-def test_the_configuration_comes_from_its_object_and_no_other_secret_is_fetched(tmp_path):
-    container = POD["spec"]["containers"][0]
-    mounts = [*container["volumeMounts"], {"name": "tls", "mountPath": "/etc/tls"}]
-    volumes = [*POD["spec"]["volumes"], {"name": "tls", "secret": {"secretName": "tls"}}]
-    pod = POD | {"spec": {"containers": [container | {"volumeMounts": mounts}], "volumes": volumes}}
-    (tmp_path / "pods").write_text(json.dumps({"items": [pod]}))
+def test_the_object_of_several_pods_is_fetched_once_and_shows_which_files_the_next_pod_has(tmp_path):
+    (tmp_path / "pods").write_text(json.dumps({"items": [POD]}))
     (tmp_path / "configMap").write_text(json.dumps(CONFIG_MAP))
     program = tmp_path / "kubectl"
     program.write_text(f'#!/bin/sh\necho "$2" >>"{tmp_path}/asked"\ncat "{tmp_path}/$2"\n')
     program.chmod(0o755)
     kubectl = RememberingKubectl(str(program), {"PATH": "/usr/bin:/bin"})
     for _ in range(2):
-        found = desired_contents(HOST, kubectl, [Path("/etc/symphony/nats.config")])
-        assert found == {"/etc/symphony/nats.config": b"port: 4222\n"}
+        found = desired_files(HOST, kubectl)
+        assert found.contents == {"/etc/symphony/nats.config": b"port: 4222\n"}
+        assert not found.exists("/etc/symphony/key.pem")
+        assert found.exists("/var/lib/symphony/storage")
     assert (tmp_path / "asked").read_text().split() == ["pods", "configMap"]
