@@ -49,7 +49,6 @@ _SYMPTOMS = ("QU001", "QU002", "QU004", "RT003", "JS007")
     "K8010",
     name="scaled-down",
     severity=Severity.ERROR,
-    transient=True,
     needs=(Kind.POD,),
     explained_by=tuple(cause for cause in AT_RISK if cause.code != "DL003"),
     affects_requests=RequestEffect.LIKELY,
