@@ -22,6 +22,8 @@ _KUBECTL = re.compile(
 """A command that changes an object of Kubernetes, with the rows that continue it."""
 _STEP_ON_POD = re.compile(r"kubectl -n \S+ (?:patch|set image) pods?\b")
 """The doctor stops and starts a pod in this way. The chart owns no pod, so that is no work of a person."""
+_THEN_RUN = re.compile(r"Then(?:\s+run|:\s+Run)\s+`([^`\n]*?symphony[-_]doctor) ([^`\n]*)`")
+"""After a change of an object, the next command can also be a diagnosis."""
 _THEN_DOCTOR = re.compile(r"[\s\\]*&&[\s\\]*(\S*symphony[-_]doctor) (.*)", re.DOTALL)
 _KUBECTL_PROGRAM = "kubectl"
 _LABEL = re.compile(r".*: ")
@@ -42,7 +44,7 @@ _PLAN = re.compile(
 _USAGE_ERROR = 2
 _KILLED = (-9, 137)
 _PROBLEM = re.compile(r"^(?:CRITICAL|ERROR|WARNING)  .*|Reading .* timed out", re.MULTILINE)
-_SECTION = re.compile(r"^(?:CRITICAL  |ERROR  |WARNING  |Next:)", re.MULTILINE)
+_SECTION = re.compile(r"^(?=CRITICAL  |ERROR  |WARNING  |Next:)", re.MULTILINE)
 
 
 @dataclass(frozen=True)
@@ -69,12 +71,13 @@ class ObjectChange:
     sequel: Line | None
 
     @classmethod
-    def of(cls, text: str, line_after_work: Line | None) -> ObjectChange:
-        """Read the rows of a command, which can end with ``&&`` and the doctor's."""
+    def of(cls, text: str, section: str) -> ObjectChange:
+        """Read the rows of a command. The doctor's follows ``&&``, or is named in the ``section`` of the finding."""
         command = text.removeprefix(f"{_KUBECTL_PROGRAM} ")
         chained = _THEN_DOCTOR.search(command)
         if chained is None:
-            return cls(Line(_KUBECTL_PROGRAM, command), line_after_work)
+            named = _THEN_RUN.search(section)
+            return cls(Line(_KUBECTL_PROGRAM, command), Line(*named.groups()) if named else None)
         arguments = " ".join(chained[2].replace("\\\n", " ").split())
         return cls(Line(_KUBECTL_PROGRAM, command[: chained.start()]), Line(chained[1], arguments))
 
@@ -115,18 +118,20 @@ class Screen:
         """The `fix` to type once a person has done what the screen asks. One that reads more nodes comes first."""
         if self.says(_READS_ALL_NODES):
             return self.offered_lines[0]
-        return _line_after_work(self.text)
+        found = _AFTER_WORK.search(self.text)
+        return Line(*found.groups()) if found else None
 
     def object_changes(self, is_expected: Callable[[str], bool], offer: Line | None) -> Iterator[ObjectChange]:
         """Yield the changes of objects above the doctor's ``offer``, except those for a problem that is expected."""
-        for found in _KUBECTL.finditer(self.text):
-            above = replace(self, text=self.text[: found.start()])
-            if offer is not None and offer.command in above.offers:
-                return
-            start = max((heading.start() for heading in _SECTION.finditer(above.text)), default=0)
-            section = self.text[start:]
-            if not _STEP_ON_POD.match(found[1]) and not is_expected(section.partition("\n")[0]):
-                yield ObjectChange.of(found[1], _line_after_work(section))
+        above = ""
+        for section in _SECTION.split(self.text):
+            for found in _KUBECTL.finditer(section):
+                earlier = replace(self, text=above + _THEN_RUN.sub("", section[: found.start()]))
+                if offer is not None and offer.command in earlier.offers:
+                    return
+                if not _STEP_ON_POD.match(found[1]) and not is_expected(section.partition("\n")[0]):
+                    yield ObjectChange.of(found[1], section)
+            above += section
 
     @property
     def offers(self) -> list[str]:
@@ -193,11 +198,6 @@ class Screen:
         """Tell whether the text matches, wherever its lines break. The notice of how a node was found is no advice."""
         text = re.sub(r"(?m)^Found (\d+ )?nodes?\b.*(\n  .*)*", "", self.text)
         return re.search(pattern, " ".join(text.split())) is not None
-
-
-def _line_after_work(text: str) -> Line | None:
-    found = _AFTER_WORK.search(text)
-    return Line(*found.groups()) if found else None
 
 
 def transcript_of(screens: Sequence[Screen]) -> str:

@@ -92,6 +92,14 @@ def test_the_command_of_the_doctor_can_stand_above_that_of_kubectl():
 
 
 @pytest.mark.quick
+def test_a_diagnosis_can_follow_kubectl_and_another_finding_names_no_command_for_it():
+    waiting = "symphony-doctor run --wait 2m"
+    other = f"WARNING  Another problem\n  Then: Run `{FIX}`\n"
+    assert _changes(f"ERROR  Scaled down\n  Then: Run `{waiting}`\n    {SCALE}\n{other}") == [(SCALE, waiting)]
+    assert _changes(f"ERROR  Scaled down\n    {SCALE}\n{other}") == [(SCALE, "None")]
+
+
+@pytest.mark.quick
 def test_a_continued_command_of_kubectl_is_pasted_whole():
     command = "kubectl -n prod patch service symphony-headless \\\n      -p '{}'"
     assert _changes(f"    {command}\n  Change the chart too.\n") == [(command, "None")]
