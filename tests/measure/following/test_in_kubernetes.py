@@ -21,8 +21,8 @@ SCALE = "kubectl -n prod scale statefulset symphony --replicas=3"
 FIX = "symphony-doctor fix --kubernetes prod --restart"
 
 REPAIRED = {
+    400011: "a key of the shared nats.config is misspelt, and one pod is deleted",
     400012: "a StatefulSet is scaled down beside a single copy",
-    400019: "all pods are deleted, and the first one waits for a quorum",
 }
 
 
