@@ -34,6 +34,7 @@ from symphony_doctor.internal_api import (
     aside_base,
     change_owner_like,
     denied_data,
+    dropped_pods,
     hangs,
     has_lost_store,
     is_unusable,
@@ -67,6 +68,10 @@ def bring_up(cluster: Cluster, nodes: Iterable[str]) -> tuple[Remedy, ...]:
     started.
     """
     down = [node for node in map(cluster.node, nodes) if node is not None]
+    # Kubernetes will not create a pod beyond spec.replicas; K8010 has the remedy
+    dropped = {pod.node for pod in dropped_pods(cluster)}
+    if down and dropped.issuperset(node.name for node in down):
+        return ()
     if down and all(map(has_no_pod, down)):
         return (Remedy(f"Wait until Kubernetes has created {listing(node.name for node in down)}", (WAIT_UP,)),)
     down = [node for node in down if not has_no_pod(node)]

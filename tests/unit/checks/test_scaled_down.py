@@ -49,6 +49,7 @@ def test_k8010_explains_the_nodes_that_are_down() -> None:
     causes = {found.code: found.cause for found in report.findings}
     assert causes["K8010"] is None
     assert causes["QU002"].startswith("K8010")
+    assert not only("QU002", scaled(3, 2)).remedies
 
 
 def test_k8010_without_a_quorum_has_only_the_way_back_and_requires_the_claims() -> None:
