@@ -246,11 +246,18 @@ def credentials_command(cluster: Cluster, request: Request) -> tuple[str, ...]:
     command = (PROGRAM, "credentials")
     if request.is_named:
         # the user's options name the nodes, so the command needs them too
-        return (*command, *_without_options(request.options, _LOAD_BALANCER_OPTIONS))
+        return (*command, *_without_debug_pods(_without_options(request.options, _LOAD_BALANCER_OPTIONS), request))
     # the node was found on this machine and has the seed, so no other option is needed
     if "--sudo" in request.options:
         return (*command, "--sudo")
     return command
+
+
+def _without_debug_pods(options: tuple[str, ...], request: Request) -> tuple[str, ...]:
+    """Remove ``--debug-pods``, which has a value only if it names an image."""
+    if request.debug_image:
+        return _without_options(options, ("--debug-pods",))
+    return tuple(option for option in options if not option.startswith("--debug-pods"))
 
 
 def _without_options(options: tuple[str, ...], names: tuple[str, ...]) -> tuple[str, ...]:
