@@ -45,7 +45,7 @@ from symphony_doctor.model.finding import (
 from symphony_doctor.model.identity import Share
 from symphony_doctor.model.instance import UnitStart
 from symphony_doctor.model.jetstream import OWN_NAME, MetaStore
-from symphony_doctor.model.kubernetes import GoverningService, Rollout, StatefulSet
+from symphony_doctor.model.kubernetes import FILE_FIELDS, READINESS_FIELDS, GoverningService, Rollout, StatefulSet
 from symphony_doctor.model.listeners import ALL_INTERFACES, DEFAULT_UI_PORT
 from symphony_doctor.model.log import INTERNAL_CLIENT_CLOSED, QUOTA, ROUTE_ENDED, SLOW_CLIENT, failed_path
 from symphony_doctor.model.log_history import EntryKind
@@ -211,12 +211,14 @@ __all__ = [
     "ALL_INTERFACES",
     "CATCH_UP_SECONDS",
     "DEFAULT_UI_PORT",
+    "FILE_FIELDS",
     "INTERNAL_CLIENT_CLOSED",
     "MIN_FAULT_TOLERANT",
     "NEW_CREDENTIALS",
     "NODE_DOWN",
     "OWN_NAME",
     "QUOTA",
+    "READINESS_FIELDS",
     "RESTORE_IDENTITY",
     "RESTORE_SAVED_IDENTITY",
     "ROUTE_ENDED",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from symphony_doctor.api import Cluster, Gap, Iterator, Missing, Node, Pod, Probe, Reason, Seen
-from symphony_doctor.internal_api import StatefulSet, last_start
+from symphony_doctor.internal_api import StatefulSet, last_start, server_versions
 
 OF_ABSENT_SERVER = (
     "QU001", "QU002", "QU004", "RT003", "RT006", "LG004", "JS006", "SV004", "SV008", "SV012", "UI001", "K8001",
@@ -92,8 +92,8 @@ def _may_need_quorum(node: Node, pod: Pod) -> bool:
 
 
 def needs_quorum(node: Node, probe: Probe) -> bool:
-    """Tell whether a probe fails on a node without a quorum. Before 2.11, js-server-only needs the meta leader."""
-    is_old = isinstance(node.version, Seen) and node.version.value.startswith("2.10.")
+    """Tell whether a probe fails on a node without a quorum."""
+    is_old = isinstance(node.version, Seen) and node.version.value in server_versions.SERVER_HEALTH_NEEDS_LEADER
     return probe.needs_quorum or (is_old and "js-server-only" in probe.path)
 
 

@@ -22,8 +22,11 @@ from symphony_doctor.api import (
     check,
 )
 from symphony_doctor.internal_api import (
+    FILE_FIELDS,
+    READINESS_FIELDS,
     Rollout,
     StatefulSet,
+    gaps_of,
     node_finding,
     node_of,
     one_sample,
@@ -52,10 +55,6 @@ _UNUSABLE_FILES = ("CF001", "CF006", "CF007", "CF015", "ID005", "RT004", "JS037"
 
 _DEADLOCK = on_same_node("K8008", severity=Severity.ERROR)
 
-_FIELDS_WITH_FILES = frozenset({"args", "command", "env", "envFrom", "volumeMounts", "volumes", "workingDir"})
-"""The fields that decide which files a server gets."""
-
-_PROBE_FIELDS = frozenset({"ports", "readinessProbe", "startupProbe"})
 _OF_FAILING_POD = (*OF_ABSENT_SERVER, "K8013", "K8017")
 
 _UNITS = {"": 1, "k": 10**3, "M": 10**6, "G": 10**9, "Ki": 2**10, "Mi": 2**20, "Gi": 2**30}
@@ -157,7 +156,7 @@ def _stops_rollout(cluster: Cluster, rollout: Rollout, node: Node, pod: Pod) -> 
     """Tell whether a pod fails with the template of a rollout that has changed a setting."""
     if not rollout.changed_fields or pod.is_outdated:
         return False
-    is_probe_changed = not _PROBE_FIELDS.isdisjoint(rollout.changed_fields)
+    is_probe_changed = not READINESS_FIELDS.isdisjoint(rollout.changed_fields)
     return fails_to_run(cluster, node, pod) or (is_probe_changed and has_wrong_probe(cluster, node, pod))
 
 
@@ -174,7 +173,7 @@ def _stuck_rollout(
         evidence=(EvidenceEntry(node.name, node.pod.where, "a ready pod", _state_of(node, pod)) for node, pod in stuck),
         remedies=(undo, Remedy("Find out what the pod lacks, and correct the template", (describe_container(pod),))),
     )
-    if _FIELDS_WITH_FILES.isdisjoint(rollout.changed_fields):
+    if FILE_FIELDS.isdisjoint(rollout.changed_fields):
         return replace(finding, explains=_OF_FAILING_POD)
     return replace(finding, explains=(*_OF_FAILING_POD, *_UNUSABLE_FILES))
 
@@ -241,7 +240,7 @@ def pod_outdated(cluster: Cluster) -> Iterator[Finding | Gap]:
         ),
         remedies=replace(restart(in_order), title=f"Replace {verb(len(names), 'the pod', 'the pods, one at a time')}"),
     )
-    of_files = () if _FIELDS_WITH_FILES.isdisjoint(fields) else _UNUSABLE_FILES
+    of_files = () if FILE_FIELDS.isdisjoint(fields) else _UNUSABLE_FILES
     yield replace(finding, explains=(*_OF_FAILING_POD, *of_files))
 
 
@@ -258,7 +257,7 @@ def _failing_fields(cluster: Cluster, stateful_set: StatefulSet, node: Node, pod
         return ()
     if pod.ready_probe is not None and pod.ready_probe not in stateful_set.ready_probes:
         return (pod.ready_probe.field or "readinessProbe",)
-    return tuple(field for field in pod.outdated_fields if field in _PROBE_FIELDS)
+    return tuple(field for field in pod.outdated_fields if field in READINESS_FIELDS)
 
 
 @check(
@@ -338,6 +337,7 @@ def pod_not_ready(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `kubectl get pods` lists the pod as ready.
     """
     yield from unknown_stateful_sets(cluster)
+    yield from gaps_of(cluster, Kind.RUNNING)
     for node, pod in pods_of(cluster):
         if has_wrong_probe(cluster, node, pod):
             yield node_finding(

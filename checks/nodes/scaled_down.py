@@ -32,6 +32,7 @@ from symphony_doctor.internal_api import (
     dropped_pods,
     node_finding,
     object_with_config,
+    one_sample,
     replicas_with,
     require,
     scale_words,
@@ -45,6 +46,7 @@ from ..remedies.charts import change_object
 _SYMPTOMS = ("QU001", "QU002", "QU004", "RT003", "JS007")
 
 
+@one_sample("only an operator changes a setting")
 @check(
     "K8010",
     name="scaled-down",

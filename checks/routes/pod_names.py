@@ -201,6 +201,7 @@ def route_names_other_service(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `symphony-doctor run` shows no problem with the routes.
     """
     yield from unknown_stateful_sets(cluster)
+    yield from gaps_of(cluster, Kind.CONFIGURED_ROUTES)
     stateful_set = stateful_set_of(cluster)
     if stateful_set is None or not stateful_set.service_name:
         return
@@ -279,6 +280,7 @@ def service_gives_no_names(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `kubectl get endpointslices` lists the addresses of all pods.
     """
     yield from unknown_stateful_sets(cluster)
+    yield from gaps_of(cluster, Kind.CONFIGURED_ROUTES)
     stateful_set = stateful_set_of(cluster)
     if stateful_set is None or not stateful_set.service_name or not _uses_service(cluster, stateful_set):
         return

@@ -29,7 +29,7 @@ from symphony_doctor.formats.nats import nkey
 from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.formats.secrets.document_texts import Form, change_texts
 from symphony_doctor.formats.secrets.find import FINGERPRINT
-from symphony_doctor.model.kubernetes import VOLUME_KINDS
+from symphony_doctor.model.kubernetes import TEMPLATE_FIELDS, VOLUME_KINDS
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.texts import Changes, with_fields
@@ -111,13 +111,16 @@ _EXACT: Final = frozenset(
         "SymphonyConfig.fingerprints",
         "Override.option",
         "Override.key",
-        "Pod.outdated_fields",
-        "Probe.field",
-        "Rollout.changed_fields",
         "Server.jetstream_limits",
     }
 )
 """Fields that the doctor makes itself, and that must be equal in several bundles."""
+
+_KEYWORDS: Final = {
+    "PodMount.kind": VOLUME_KINDS,
+    **dict.fromkeys(("Pod.outdated_fields", "Probe.field", "Rollout.changed_fields"), TEMPLATE_FIELDS),
+}
+"""Fields with keywords of Kubernetes, each with those that checks must recognise."""
 
 _SERVER_FIELDS: Final = frozenset(
     {
@@ -325,7 +328,7 @@ class Pseudonyms:
         return text
 
     def _field(self, text: str, field: str) -> str:
-        if field in _EXACT or (field == "PodMount.kind" and text in VOLUME_KINDS):
+        if field in _EXACT or text in _KEYWORDS.get(field, ()):
             return text
         return self.text(text) if field in _SENTENCES else self.name(text)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -18,6 +19,8 @@ from symphony_doctor.model.offers import PROGRAM
 from symphony_doctor.sources.discovery.search import DENIED, Search
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.host import SshHost
+
+_PLAIN_ARGUMENT = re.compile(r"[\w@%+=:,./-]*")
 
 
 def use_local_sudo(named: Iterable[str] = ()) -> None:
@@ -49,10 +52,14 @@ def command_with_sudo() -> str:
 
 
 def command_with(option: str) -> str:
-    """Return the typed command with one more option; empty if it has that option already."""
+    """Return the typed command with one more option; empty if it has that option, or a pasted error.
+
+    Such an error can contain a secret, which would not be recognised after the quoting for the shell.
+    """
     context = click.get_current_context(silent=True)
     typed = list(context.ensure_object(Invocation).arguments) if context is not None else []
-    if not typed or option in typed:
+    has_pasted_error = typed[:1] == ["why"] and not all(map(_PLAIN_ARGUMENT.fullmatch, typed))
+    if not typed or option in typed or has_pasted_error:
         return ""
     typed.insert(typed.index("--") if "--" in typed else len(typed), option)
     return redact_message(shell_line(PROGRAM, *typed))

@@ -185,16 +185,26 @@ def _discovered(
 def _without_cluster(loaded_inventory: LoadedInventory | None) -> str:
     """Return the error of a command without a cluster. If only root can find a node here, it offers ``--sudo``.
 
-    If kubectl is installed, it offers ``--kubernetes``. Only that option lets the doctor query an API server.
+    If kubectl is set up, it offers ``--kubernetes``. Only that option lets the doctor query an API server.
     """
-    message = no_cluster_error(loaded_inventory)
     as_root = command_with_sudo()
     if as_root and has_node_here():
-        message = f"No cluster specified, and only root can look for a node here. Run:\n  {as_root}"
+        return f"No cluster specified, and only root can look for a node here. Run:\n  {as_root}"
+    if loaded_inventory is not None or not _has_kubectl():
+        return no_cluster_error(loaded_inventory)
     in_pods = command_with("--kubernetes")
-    if in_pods and shutil.which("kubectl"):
-        message += f"\nIf Symphony runs in Kubernetes, run:\n  {in_pods}"
-    return message
+    offer = f"run:\n  {in_pods}" if in_pods else "add --kubernetes."
+    return (
+        f"No cluster specified and no node found here. If Symphony runs in Kubernetes, {offer}\n"
+        "Otherwise use --node or --server, which --help explains"
+    )
+
+
+def _has_kubectl() -> bool:
+    """Tell whether kubectl is installed, and has a configuration."""
+    has_variable = bool(os.environ.get("KUBECONFIG") or os.environ.get("KUBERNETES_SERVICE_HOST"))
+    has_configuration = has_variable or os.path.exists(os.path.expanduser("~/.kube/config"))  # noqa: PTH110, PTH111 - never raises
+    return has_configuration and shutil.which("kubectl") is not None
 
 
 def _ssh_user(target: Target, named: tuple[NodeDirectory, ...]) -> str | None:

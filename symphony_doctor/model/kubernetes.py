@@ -22,6 +22,13 @@ _VOLATILE: Final = frozenset({"emptyDir", "ephemeral", "tmpfs"})
 VOLUME_KINDS: Final = READABLE_VOLUMES | _VOLATILE
 """All kinds that checks and remedies distinguish."""
 
+FILE_FIELDS: Final = frozenset({"args", "command", "env", "envFrom", "volumeMounts", "volumes", "workingDir"})
+"""The fields of a template that decide which files a server gets."""
+
+READINESS_FIELDS: Final = frozenset({"ports", "readinessProbe", "startupProbe"})
+TEMPLATE_FIELDS: Final = FILE_FIELDS | READINESS_FIELDS | {"image", "livenessProbe", "resources"}
+"""All fields that checks and remedies distinguish."""
+
 _READY_FOR_TRAFFIC: Final = ("/ready", "/health")
 """Endpoints of Symphony that fail while the cluster has no quorum, although the process works."""
 

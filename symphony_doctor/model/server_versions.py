@@ -88,6 +88,9 @@ of them first drops all older messages."""
 KEEPS_REMOVED_PEERS: Final = Versions(before=("2.11.12", "2.12.3"), source="69aebe8de; raft.go: doRemovePeerAsLeader")
 """The leader removes a peer from its memory, but not from its ``peers.idx``."""
 
+SERVER_HEALTH_NEEDS_LEADER: Final = Versions(before=("2.11",), source="monitor.go: healthz, JSServerOnly")
+"""/healthz with js-server-only fails without a meta leader."""
+
 META_RESCUE: Final = Versions(since=("2.15",), source="jetstream_api.go: $JS.API.META.RESCUE")
 """The quorum of the meta group can be lowered."""
 

@@ -26,7 +26,7 @@ def shared_stateful_set(nodes: Iterable[Node]) -> StatefulSet | None:
 
 
 def pod_name_of(cluster: Cluster, node: Node) -> str:
-    """Return the name of a node's pod; empty if it is not known to have one.
+    """Return the name of a node's pod; empty if it has none, or if that is unknown.
 
     If the pod does not exist, the name comes from the server or from the host in a route to it.
     """

@@ -167,7 +167,7 @@ class _Pass:
             commands = [self._placed(command, step) for command in [*self._commands(step)]]
             if step.is_joined and rendered and len(commands) == 1 and not (rendered[-1].then or commands[0].withheld):
                 rendered[-1] = replace(rendered[-1], then=commands[0].arguments)
-            elif not (commands and commands[0].only_reads and commands == rendered[-1:]):
+            elif not (commands == rendered[-1:] and self._manager(step.node).program is Program.KUBERNETES):
                 # several programs of a host can have one counterpart for a pod
                 rendered += commands
         return (*rendered, *self._containers.finish())

@@ -18,7 +18,7 @@ SECTIONS = ("What it means:", "How it is seen:", "What else it could be:", "By h
 TRANSIENT = {
     "AC001", "AC008", "CO001", "CO002", "JS002", "JS003", "JS004", "JS005", "JS006", "JS008", "JS018", "JS022", "K8001",
     "LG001", "LG002", "LG003", "LG005", "QU001", "QU002", "QU004", "RT003", "RT006", "RT011", "SV004", "SV014", "UI001",
-    "JS038", "JS040",
+    "JS038", "JS040", "K8011", "K8012", "K8013", "K8017",
     "EX002", "LB005", "LB006", "LB007",
 }  # fmt: skip
 

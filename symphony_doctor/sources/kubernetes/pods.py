@@ -132,7 +132,7 @@ def _with_stateful_set(
         return replace(described, stateful_set=workloads, starts_in_order=workloads)
     owner = next((workload for workload in _listed(workloads) if workload.owns(pod.metadata)), None)
     if owner is None:
-        absent = Missing(State.ABSENT, "the pod has no StatefulSet", pod.workload)
+        absent = Missing.of(Reason.LACKS, pod.workload, "StatefulSet", name="the pod")
         return replace(described, stateful_set=absent, starts_in_order=Seen(value=False, where=pod.workload))
     stateful_set = owner.described(described.container, pods, revisions, services)
     return replace(

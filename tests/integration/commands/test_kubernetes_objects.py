@@ -69,7 +69,7 @@ def diagnosis_of(site, code):
 def change_object(site, screen):
     """Paste the commands that a screen has for an object."""
     assert screen.says("Helm or GitOps must get the same change")
-    commands = re.search(r"(?m)^    ((?:kubectl -n|env) .*(?:&&\n.*)*)$", screen.text)[1]
+    commands = re.search(r"(?m)^    ((?:kubectl -n|env) (?:.*&&\n)*.*)", screen.text)[1]
     subprocess.run(["/bin/bash", "-ec", commands], env=site.environment, check=True)
 
 
@@ -178,7 +178,7 @@ def test_k8016_fault_a_claim_is_deleted_and_its_pod_gets_a_new_one(chart):
     with chart.running() as site, surviving(site):
         site.kubectl("delete", "persistentvolumeclaim", f"data-{PODS[2]}", "--wait=false")
         screen = diagnosis_of(site, "K8016")
-        assert screen.says(f"data-{PODS[2]} of pod {PODS[2]} was deleted")
+        assert screen.says(f"data-{PODS[2]} of pod {PODS[2]} was K8016 deleted")
         assert typed(site, f"ok-to-stop {PODS[2]} {site.access}").says("a new pod would start without it")
         assert screen.says(f"kubectl -n {site.name} delete pod/{PODS[2]}")
         site.lose_volume(PODS[2])
