@@ -322,9 +322,8 @@ def objections(effects: Stopping) -> Iterator[Objection]:
     """Yield all reasons not to stop nodes, the worst first."""
     if not effects.keeps_quorum and not effects.is_blind:
         counts = f"{plural(effects.peers_left, 'node')} would remain up, {effects.peers_needed} are needed"
-        yield Objection(
-            Ground.QUORUM, f"Quorum: {counts}, so all writes would stop", advice="Start the nodes that are down first"
-        )
+        advice = "Add a third node first" if effects.is_whole_pair else "Start the nodes that are down first"
+        yield Objection(Ground.QUORUM, f"Quorum: {counts}, so all writes would stop", advice=advice)
     elif not effects.keeps_quorum:
         # is_blind: the quorum depends on nodes whose state is unknown
         yield Objection(Ground.UNKNOWN, "Unknown: whether enough other nodes are up to keep the quorum")

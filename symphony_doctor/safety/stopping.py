@@ -84,6 +84,8 @@ class Stopping(Struct, frozen=True):
     """nodes whose server may not come back, because another user owns a part of its data"""
     wrong_units: tuple[str, ...] = ()
     """for each node whose systemd unit would not bring it back, a clause with the reason"""
+    is_whole_pair: bool = False
+    """the cluster has two nodes, and neither is down"""
     awaited_pods: tuple[tuple[str, str], ...] = ()
     """nodes whose StatefulSet would not create their pod again, each with the pod that it waits for"""
     shared_stores: tuple[tuple[str, str], ...] = ()
@@ -196,6 +198,7 @@ def _with_next_start(effects: Stopping, cluster: Cluster, running: list[Node]) -
         unstartable=tuple(node.name for node in running if cannot_start(node) or refused_system_account(node)),
         denied=tuple(node.name for node in running if denied_data(node) or _changes_user(node)),
         wrong_units=tuple(filter(None, (unit_obstacle(cluster, node) for node in running))),
+        is_whole_pair=[node.is_down for node in cluster.nodes] == [False, False],
         awaited_pods=tuple((node.name, pod) for node in running if (pod := pod_awaited_before(cluster, node.name))),
         shared_stores=tuple(shared_stores(cluster, [node.name for node in running])),
         older_copies=tuple(_older_copies(cluster, running)),
