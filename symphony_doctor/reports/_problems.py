@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.blocks import Block, block_lines
+from symphony_doctor.model.container_files import SAME_IN_CHART
 from symphony_doctor.model.finding import CommandHost, EvidenceEntry, Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report, ReportedFinding, findings_by_root
@@ -50,6 +51,8 @@ class Repair(Struct, frozen=True):
     parts: tuple[tuple[str, str], ...] = ()
     """the texts around the action, each with its label"""
     is_last_resort: bool = False
+    changes_object: bool = False
+    """it changes an object of Kubernetes, which `fix` leaves to a person"""
 
     @property
     def blocks(self) -> tuple[Block, ...]:
@@ -348,6 +351,7 @@ def _repair(group: Sequence[_Shared]) -> Repair:
         is_alternative=any(remedy.is_alternative for remedy in remedies),
         is_last_resort=all(remedy.is_last_resort for remedy in remedies),
         calls_doctor=any(map(_calls_doctor, remedies)),
+        changes_object=SAME_IN_CHART in words.notes,
         only_diagnoses=all(map(_only_diagnoses, remedies)),
     )
 

@@ -56,7 +56,8 @@ def shortened(
         if Omitted.CASES in omitted:
             short = replace(short, title=problem.headline, cases=(), more_cases=0)
         if (Omitted.FIRST_STEPS if problem is first else Omitted.LATER_STEPS) in omitted:
-            short = replace(short, repairs=tuple(map(_folded, short.repairs)))
+            folded = (_folded(repair, is_first_problem=problem is first) for repair in short.repairs)
+            short = replace(short, repairs=tuple(folded))
         if (Omitted.FIRST_DETAILS if problem is first else Omitted.LATER_DETAILS) in omitted and not _warns(problem):
             short = replace(short, details=())
         shown.append(short)
@@ -69,9 +70,11 @@ def _warns(problem: Problem) -> bool:
     return forbids or problem.is_data_at_risk or problem.severity is Severity.CRITICAL
 
 
-def _folded(repair: Repair) -> Repair:
-    """Leave the steps by hand to ``-v``, unless they are a single command of the doctor."""
-    return repair if repair.calls_doctor and repair.length == 1 else replace(repair, is_folded=True)
+def _folded(repair: Repair, *, is_first_problem: bool) -> Repair:
+    """Leave the steps by hand to ``-v``, unless they are one command of the doctor or the operator's next step."""
+    is_one_command = repair.calls_doctor and repair.length == 1
+    is_next_step = is_first_problem and repair.is_first and repair.changes_object
+    return repair if is_one_command or is_next_step else replace(repair, is_folded=True)
 
 
 def _beside(problem: Problem, next_steps: Sequence[NextStep], omitted: Collection[Omitted]) -> Problem:
