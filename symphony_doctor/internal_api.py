@@ -70,11 +70,14 @@ from symphony_doctor.model.restore_points import SECOND_COPIES, UNFINISHED_COPY
 from symphony_doctor.model.server import ClientLoad
 from symphony_doctor.model.shared_host import are_units_of_one_host, last_ports, store_sharers
 from symphony_doctor.model.stateful_sets import (
+    misnamed_routes,
     namespace_of,
     pod_awaited_before,
     pod_name_of,
     returns_with_its_data,
     stateful_set_of,
+    uses_service,
+    why_no_route_resolves,
 )
 from symphony_doctor.model.steps import ChangeOwner, MoveTorn, Resume, ScaleStream
 from symphony_doctor.model.subjects import covers, overlap, own_subjects, selects_all, stored_subjects, texts
@@ -311,6 +314,7 @@ __all__ = [
     "meta_logs",
     "meta_peers",
     "meta_view",
+    "misnamed_routes",
     "missed_streams",
     "misspelt_symphony_keys",
     "name_of",
@@ -367,8 +371,10 @@ __all__ = [
     "unloaded_streams",
     "unusable_listeners",
     "upgrade_risks",
+    "uses_service",
     "valid_key_paths",
     "voters",
+    "why_no_route_resolves",
     "with_blocker",
     "with_precondition",
     "with_wrong_name",

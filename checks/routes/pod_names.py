@@ -17,7 +17,6 @@ from symphony_doctor.api import (
     Kind,
     Missing,
     Node,
-    Reason,
     Remedy,
     RequestEffect,
     Seen,
@@ -32,14 +31,17 @@ from symphony_doctor.internal_api import (
     gaps_in,
     gaps_of,
     items_of,
+    misnamed_routes,
     node_finding,
     object_with_config,
     one_sample,
     stateful_set_of,
+    uses_service,
+    why_no_route_resolves,
 )
 
 from ..common.pods import OF_MISSING_ROUTES, needs_quorum, place_of, pods_of, unknown_stateful_sets
-from ..common.route_targets import are_connected, host_of
+from ..common.route_targets import are_connected
 from ..common.wording import listing, verb
 from ..remedies.charts import change_object, change_probes, patch_words
 from ..remedies.commands import edit
@@ -161,19 +163,10 @@ def _are_apart(nodes: list[Node]) -> bool:
     return not all(are_connected(one, other) for one, other in combinations(nodes, 2))
 
 
-def _pod_routes(cluster: Cluster, stateful_set: StatefulSet) -> Iterator[tuple[Node, ConfiguredRoute, list[str]]]:
-    """Yield each route whose host is a pod of a StatefulSet in some domain, with its node and the host's labels."""
-    for node in cluster.nodes:
-        for route in items_of(node.configured_routes):
-            labels = host_of(route.address).lower().split(".")
-            if labels[1:] and stateful_set.ordinal_of(labels[0]) is not None:
-                yield node, route, labels
-
-
 def _uses_service(cluster: Cluster, stateful_set: StatefulSet) -> bool:
     """Tell whether a route names the Service of a StatefulSet."""
     routes = (route for node in cluster.nodes for route in items_of(node.configured_routes))
-    return any(stateful_set.service_name in host_of(route.address).split(".") for route in routes)
+    return any(uses_service(stateful_set, route) for route in routes)
 
 
 @one_sample("only an operator changes a setting")
@@ -205,15 +198,11 @@ def route_names_other_service(cluster: Cluster) -> Iterator[Finding | Gap]:
     stateful_set = stateful_set_of(cluster)
     if stateful_set is None or not stateful_set.service_name:
         return
-    right_labels = [stateful_set.service_name, stateful_set.namespace]
-    routes = [found for found in _pod_routes(cluster, stateful_set) if isinstance(found[0].nats_config, Seen)]
-    reached = {(node.name, labels[0]) for node, _, labels in routes if labels[1:3] == right_labels[: len(labels) - 1]}
     wrong: dict[str, list[tuple[Node, ConfiguredRoute]]] = {}
-    for node, route, labels in routes:
-        is_unresolved = isinstance(route.probe, Missing) and route.probe.reason is Reason.UNRESOLVED
-        is_in_cluster_domain = labels[3:4] in ([], ["svc"])
-        if is_unresolved and is_in_cluster_domain and (node.name, labels[0]) not in reached:
-            wrong.setdefault(".".join(labels[1:3]), []).append((node, route))
+    for node in cluster.nodes:
+        if isinstance(node.nats_config, Seen):
+            for route, domain in misnamed_routes(stateful_set, node):
+                wrong.setdefault(domain, []).append((node, route))
     for domain, found in wrong.items():
         yield _wrong_domain(cluster, stateful_set, domain, found)
 
@@ -240,6 +229,7 @@ def _wrong_domain(
     count = len({route.address for _, route in routes})
     is_split = _are_apart([node for node in cluster.nodes if node.is_up])
     consequence = "" if is_split else " The servers are connected now, but may not be after their next start."
+    has_no_route = any(why_no_route_resolves(cluster, node) for node, _ in routes)
     finding = node_finding(
         title=f"{verb(count, 'A route', 'The routes')} in nats.config {verb(count, 'names', 'name')} {mistake}",
         detail=f"The pods of StatefulSet {stateful_set.name} have DNS names only under {right}.{consequence}",
@@ -251,7 +241,7 @@ def _wrong_domain(
         remedies=edit(
             "nats.config", nodes, f"replace {domain} with {right} in cluster.routes", setting=changes, is_choice=False
         ),
-        severity=None if is_split else Severity.WARNING,
+        severity=None if is_split or has_no_route else Severity.WARNING,
     )
     return replace(finding, explains=(*OF_MISSING_ROUTES, "CF011"))
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from itertools import takewhile
 
-from symphony_doctor.model.cluster import Cluster, Node
-from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.cluster import Cluster, ConfiguredRoute, Node
+from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.file_times import last_start
 from symphony_doctor.model.kubernetes import StatefulSet
 from symphony_doctor.model.lookup import items_of
@@ -76,6 +76,49 @@ def pod_awaited_before(cluster: Cluster, name: str) -> str:
     own = pod_name_of(cluster, node)
     earlier = takewhile(lambda pod: pod != own, stateful_set.wanted_pods) if own in stateful_set.wanted_pods else ()
     return next((pod for pod in earlier if pod in unready or pod not in stateful_set.pods), "")
+
+
+def _labels_of(route: ConfiguredRoute) -> list[str]:
+    """Return the labels of the DNS name in a route."""
+    return route.address.partition(":")[0].lower().split(".")
+
+
+def uses_service(stateful_set: StatefulSet, route: ConfiguredRoute) -> bool:
+    """Tell whether a route names the Service of a StatefulSet."""
+    return stateful_set.service_name in _labels_of(route)
+
+
+def misnamed_routes(stateful_set: StatefulSet, node: Node) -> Iterator[tuple[ConfiguredRoute, str]]:
+    """Yield the routes of a node that name a pod under a wrong Service or namespace, each with those wrong labels.
+
+    A route does not count if it resolves, or if another one has the right name of its pod.
+    """
+    right_labels = [stateful_set.service_name, stateful_set.namespace]
+    to_pods = []
+    for route in items_of(node.configured_routes):
+        pod, *domain = _labels_of(route)
+        if domain and stateful_set.ordinal_of(pod) is not None:
+            to_pods.append((route, pod, domain))
+    reached = {pod for _, pod, domain in to_pods if domain[:2] == right_labels[: len(domain)]}
+    for route, pod, domain in to_pods:
+        is_unresolved = isinstance(route.probe, Missing) and route.probe.reason is Reason.UNRESOLVED
+        is_in_cluster_domain = domain[2:3] in ([], ["svc"])
+        if is_unresolved and is_in_cluster_domain and pod not in reached:
+            yield route, ".".join(domain[:2])
+
+
+def why_no_route_resolves(cluster: Cluster, node: Node) -> str:
+    """Return a clause with the reason why no route of a pod has a DNS name; empty unless that is known."""
+    stateful_set = stateful_set_of(cluster)
+    routes = list(items_of(node.configured_routes))
+    if stateful_set is None or not stateful_set.service_name or not routes:
+        return ""
+    if len(list(misnamed_routes(stateful_set, node))) == len(routes):
+        return f"its routes do not name the pods under Service {stateful_set.service_name}"
+    gives_no_names = isinstance(stateful_set.service, Seen) and not stateful_set.service.value.selects_pods
+    if gives_no_names and all(uses_service(stateful_set, route) for route in routes):
+        return f"Service {stateful_set.service_name} gives the pods no DNS names"
+    return ""
 
 
 def returns_with_its_data(cluster: Cluster, node: Node) -> bool:

@@ -346,6 +346,9 @@ def _obstacles_to_return(effects: Stopping) -> Iterator[Objection]:
     for node, pod in effects.awaited_pods:
         text = f"{node} would not come back, because its StatefulSet creates no pod until {pod} is ready"
         yield Objection(Ground.QUORUM, text, advice=f"Repair {pod} first")
+    for node, reason in effects.without_routes:
+        text = f"{node} may not find the other nodes after a start, because {reason}"
+        yield Objection(Ground.CONFIGURATION, text, advice=repair_advice())
     for node, other in effects.shared_stores:
         yield _shared_store(node, other)
     for node in effects.denied:

@@ -18,7 +18,7 @@ from symphony_doctor.model.mirroring import Refill
 from symphony_doctor.model.quorum import Quorum, misnamed_nodes, quorum_of
 from symphony_doctor.model.replica_sync import Group, Shortfall
 from symphony_doctor.model.shared_host import store_sharers
-from symphony_doctor.model.stateful_sets import pod_awaited_before
+from symphony_doctor.model.stateful_sets import pod_awaited_before, why_no_route_resolves
 from symphony_doctor.model.units import unit_start
 from symphony_doctor.model.unloaded import reloadable_copies, unloaded_copies
 from symphony_doctor.model.words import plural
@@ -88,6 +88,8 @@ class Stopping(Struct, frozen=True):
     """the cluster has two nodes, and neither is down"""
     awaited_pods: tuple[tuple[str, str], ...] = ()
     """nodes whose StatefulSet would not create their pod again, each with the pod that it waits for"""
+    without_routes: tuple[tuple[str, str], ...] = ()
+    """pods none of whose routes has a DNS name, each with a clause that gives the reason"""
     shared_stores: tuple[tuple[str, str], ...] = ()
     """nodes that would start on the store of another node, each with that node"""
     older_copies: tuple[tuple[str, str], ...] = ()
@@ -118,6 +120,7 @@ class Stopping(Struct, frozen=True):
             or self.denied
             or self.wrong_units
             or self.awaited_pods
+            or self.without_routes
             or self.shared_stores
             or self.older_copies
             or self.refused
@@ -200,6 +203,7 @@ def _with_next_start(effects: Stopping, cluster: Cluster, running: list[Node]) -
         wrong_units=tuple(filter(None, (unit_obstacle(cluster, node) for node in running))),
         is_whole_pair=[node.is_down for node in cluster.nodes] == [False, False],
         awaited_pods=tuple((node.name, pod) for node in running if (pod := pod_awaited_before(cluster, node.name))),
+        without_routes=tuple((node.name, why) for node in running if (why := why_no_route_resolves(cluster, node))),
         shared_stores=tuple(shared_stores(cluster, [node.name for node in running])),
         older_copies=tuple(_older_copies(cluster, running)),
         refused=tuple((name, flaw) for name, flaw in certificate_flaws if flaw),

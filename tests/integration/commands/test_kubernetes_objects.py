@@ -148,7 +148,7 @@ def test_k8014_fault_the_routes_in_the_secret_name_another_service(chart):
         files = site.shared_files()
         site.share(files | {"nats.config": files["nats.config"].replace(HEADLESS, "symphony-hedless")})
         site.kubectl("delete", "pods", "--all")
-        wait(lambda: typed(site, f"run {site.access}").says("ERROR .*K8014"), "pods without routes")
+        wait(lambda: typed(site, f"run {site.access}").says("only under \\S+ The pods mount"), "pods without routes")
         typo = diagnosis_of(site, "K8014")
         assert typo.says(f"Edit key nats.config of Secret symphony: replace symphony-hedless\\S* with {HEADLESS}")
         change_object(site, typo)

@@ -10,6 +10,7 @@ from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.kubernetes import GoverningService, Rollout, StatefulSet
 from symphony_doctor.model.server import Health, Running
 from symphony_doctor.model.stateful_sets import has_never_had_quorum
+from symphony_doctor.reports.text.screen import to_screen
 from symphony_doctor.safety.gate import Gate, Ground
 from symphony_doctor.testing import NOW, changed, healthy, installed_checks
 
@@ -103,6 +104,13 @@ def test_a_possible_deadlock_is_a_warning_with_the_patch_and_its_cost():
     assert finding.remedies[0].costs == ("This restarts node1, node2 and node3",)
 
 
+def test_a_short_screen_keeps_the_command_for_the_first_object():
+    """The second fault leaves too little room for all steps."""
+    cluster = chart(KILLED, starts_in_order=True, ready_probes=(READY,))
+    screen = to_screen(replace(diagnose(installed_checks(), cluster), is_interactive=True), width=60)
+    assert "kubectl -n prod " in screen.partition("K8008")[0]
+
+
 @pytest.mark.parametrize(
     ("former", "rollout", "words"),
     [
@@ -188,6 +196,15 @@ def test_no_pod_is_deleted_that_its_stateful_set_would_not_create_again(starts_i
     texts = [objection.text for objection in gate.objections(["node2"], Operation.RESTART)]
     assert any("until symphony-0 is ready" in text for text in texts) == starts_in_order
     assert not gate.objections(["node1"], Operation.RESTART)
+
+
+@pytest.mark.parametrize(
+    ("cluster", "is_refused"),
+    [(chart(domain="hedless.prod"), True), (with_service(selects_pods=False), True), (chart(), False)],
+)
+def test_no_pod_is_restarted_whose_routes_have_no_names(cluster, is_refused):
+    texts = [objection.text for objection in Gate(cluster, is_preview=True).objections(["node2"], Operation.RESTART)]
+    assert any("may not find the other nodes" in text for text in texts) == is_refused
 
 
 def test_only_a_server_that_was_never_ready_and_saw_no_leader_has_empty_memory():
