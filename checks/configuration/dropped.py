@@ -27,9 +27,12 @@ from symphony_doctor.internal_api import (
     gaps_of,
     lost_at_last_start,
     node_finding,
+    origin_of,
 )
 
 from ..common.causes import DIVIDED, on_same_node
+from ..common.failure_causes import fatal_line
+from ..common.pods import OF_ABSENT_SERVER, pods_of
 from ..common.wording import listing, verb
 from ..remedies.commands import edit, with_action
 
@@ -132,7 +135,27 @@ def _pending(cluster: Cluster, key: str, settings: Mapping[str, DroppedSetting])
         remedies=(_put_back(key, settings), _keep(settings)),
         severity=Severity.ERROR if first.in_use and not first.written else None,
     )
-    return _as_cause(cluster, finding, first)
+    finding = _as_cause(cluster, finding, first)
+    return _with_failed_pods(cluster, finding, next(iter(settings))) if first.block == "identity" else finding
+
+
+def _with_failed_pods(cluster: Cluster, finding: Finding, running: str) -> Finding:
+    """Add the pods that share symphony.config with the node ``running``, and crash for no other known reason."""
+    origin = origin_of(cluster.node(running), "symphony.config")
+    failed = []
+    for node, pod in pods_of(cluster):
+        has_ended = bool(pod.waiting) and pod.last_exit is not None and not pod.last_exit.out_of_memory
+        if origin and origin_of(node, "symphony.config") == origin and has_ended and fatal_line(node) is None:
+            failed.append(node.name)
+    if not failed:
+        return finding
+    return replace(
+        finding,
+        detail=f"{finding.detail} The container of {listing(failed)} has the same file, and keeps ending.",
+        nodes=(*finding.nodes, *failed),
+        severity=Severity.ERROR,
+        explains=(*finding.explains, *OF_ABSENT_SERVER),
+    )
 
 
 def _in_effect(cluster: Cluster, key: str, settings: Mapping[str, DroppedSetting]) -> Finding:
@@ -179,7 +202,8 @@ def _put_back(key: str, settings: Mapping[str, DroppedSetting]) -> Remedy:
     if first.is_block or not first.in_use:
         what = f"the {key} block" if first.is_block else f"the former {key}"
         title = f"Restore {what} in {first.file} on {listing(settings)} from an earlier version of the file"
-        return Remedy(title, tuple(Edit((first.file,), node=name) for name in settings))
+        steps = tuple(Edit((first.file,), node=name) for name in settings)
+        return Remedy(title, steps, edit=f"restore {what} from an earlier version")
     changes = {name: SettingChange(key, "set", setting.in_use) for name, setting in settings.items()}
     edits = tuple(Edit(("nats.config",), change, node=name) for name, change in changes.items())
     values = {setting.in_use for setting in settings.values()}

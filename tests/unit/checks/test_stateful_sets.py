@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.api import ContainerExit, Missing, Operation, PodMount, Probe, Reason, Seen, Severity
 from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.model.instance import Instance
 from symphony_doctor.model.kubernetes import GoverningService, Rollout, StatefulSet
 from symphony_doctor.model.server import Health, Running
 from symphony_doctor.model.stateful_sets import has_never_had_quorum
@@ -161,6 +162,25 @@ def test_a_typo_in_the_shared_routes_needs_one_edit():
     assert "Service hedless instead of headless" in root.finding.title
     assert root.finding.remedies[0].title.startswith("Edit key nats.config of Secret files")
     assert commands_of(root.finding).count("s/hedless.prod/headless.prod/g") == 1
+
+
+@pytest.mark.parametrize("is_out_of_memory", [False, True])
+def test_a_shared_file_without_its_seed_is_the_cause_of_a_crash(is_out_of_memory):
+    """A container that runs out of memory has another cause."""
+    last_exit = OUT_OF_MEMORY if is_out_of_memory else ContainerExit("Error", 1, NOW - 5, out_of_memory=False)
+    cluster = chart({**KILLED, "last_exit": last_exit})
+    instance = Seen(Instance("symphony", is_running=True, started_at=NOW - 3600), "host")
+    for node in cluster.nodes:
+        written_at = None if node.name == "node1" else NOW - 10
+        config = replace(node.symphony_config.value, seeds=(), written_at=written_at)
+        file = Seen(config, "/etc/symphony/symphony.config")
+        cluster = changed(cluster, node.name, symphony_config=file, instance=instance)
+    roots = diagnose(installed_checks(), cluster).roots
+    assert (roots[0].code == "CF019") != is_out_of_memory
+    assert "K8001" not in {root.code for root in roots}
+    dropped = next(root.finding for root in roots if root.code == "CF019")
+    assert ("node1" in dropped.nodes) != is_out_of_memory
+    assert dropped.remedies[0].title.startswith("Edit key symphony.config of Secret files: restore")
 
 
 def test_k8014_near_miss_the_name_is_outside_of_kubernetes():
