@@ -6,6 +6,7 @@ Only that ``Change`` can stop or start a node.
 
 from __future__ import annotations
 
+import asyncio
 import copy
 import posixpath
 import time
@@ -37,6 +38,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import push_cost
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.restore_points import UNFINISHED_COPY
+from symphony_doctor.model.stateful_sets import namespace_of
 from symphony_doctor.model.words import join_names, plural
 from symphony_doctor.operations import services
 from symphony_doctor.operations.processes import Footprint, Launch, has_no_process, sign_of_life, unit_state
@@ -45,6 +47,7 @@ from symphony_doctor.polling import poll
 from symphony_doctor.safety.gate import Consent, Gate, Ground, Objection
 from symphony_doctor.safety.passing import seconds_to_wait
 from symphony_doctor.sources.deadline import pause_after
+from symphony_doctor.sources.kubernetes.discovery import with_containers
 from symphony_doctor.sources.request import Request
 
 Diagnosis = tuple[Report, Cluster]
@@ -221,6 +224,7 @@ class ChangeSession:
     async def observe(self) -> Cluster:
         """Read the cluster again for the gate: without checks, and without a costly log whose server still runs."""
         cluster = await self._observer.observe(replace(self.with_retries(self.request), reuses_costly_logs=True))
+        await self._add_new_pods(cluster)
         return self.remember(cluster)
 
     async def diagnose(self, checks: Sequence[Check] | None = None, wait: float | None = None) -> Diagnosis:
@@ -231,9 +235,19 @@ class ChangeSession:
         if checks is None:
             checks = self.checks
         self.report, cluster = await self._observer.diagnose(self.with_retries(self.request), checks, wait)
+        await self._add_new_pods(cluster)
         self.remember(cluster)
         self.has_current_report = len(checks) == len(self.checks)
         return self.report, cluster
+
+    async def _add_new_pods(self, cluster: Cluster) -> None:
+        """Let later steps reach the pods that a StatefulSet has created since the command began."""
+        request = self.request
+        known = {directory.place for directory in request.directories}
+        pods = {node.directory for node in cluster.nodes if node.directory and namespace_of(cluster, node.name)}
+        if not pods <= known:
+            present = await asyncio.to_thread(with_containers, request.directories, request.environment, adds_pods=True)
+            self.request = replace(request, directories=present)
 
     async def wait_for(
         self,
