@@ -171,7 +171,9 @@ def _goes_on(log: Log, event: LogEvent, end: float | None, lasts: float, silent:
     if event.first_at is None or event.last_at is None or end is None:
         return event.count >= REPEATED and event.routes_since < _POOL
     since = end - event.last_at
-    if event.routes_since >= _POOL and since >= _SETTLED:
+    # a route that was opened can still be refused, but its address does respond
+    has_settled = since >= _SETTLED or event.about == UNREACHABLE
+    if event.routes_since >= _POOL and has_settled:
         return False
     lasted = event.last_at - event.first_at
     interval = lasted / (event.count - 1)
