@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import re
 from typing import Final
 
 from symphony_doctor.model.command import Command, SettingChange
 from symphony_doctor.model.container_files import ObjectKey
+from symphony_doctor.model.kubernetes import Pod
 from symphony_doctor.scripts import printed_script
 
 _OF_HOSTS: Final = frozenset(
@@ -39,6 +41,24 @@ def in_place_of(words: tuple[str, ...], namespace: str, pod: str, reader: tuple[
         position = words.index("-in")
         return Command((*reader, "cat", words[position + 1]), pipe=(*words[:position], *words[position + 2 :]))
     return None
+
+
+def change_owner_as_root(words: tuple[str, ...], pod: Pod | None) -> Command | None:
+    """Return the command for a pod if some words run change_owner.sh; otherwise ``None``.
+
+    Only root can take a file from another user, so a second pod with the same volumes does it.
+    """
+    if pod is None or not pod.files_manifest or words[:3] != ("sh", "-c", printed_script("change_owner")):
+        return None
+    name = f"{pod.name}-chown"
+    manifest = json.loads(pod.files_manifest)
+    specification = manifest["spec"]
+    specification["securityContext"] = {"runAsUser": 0}
+    specification["containers"] = [{"name": name, "volumeMounts": specification["containers"][0]["volumeMounts"]}]
+    options = ("--rm", "--attach", "--restart=Never", f"--image={pod.image}", "--image-pull-policy=IfNotPresent")
+    overrides = ("--override-type=strategic", f"--overrides={json.dumps(manifest, separators=(',', ':'))}")
+    script = ("sh", "-c", printed_script("change_owner_in_pod"), *words[3:])
+    return Command(("kubectl", "-n", pod.namespace, "run", name, *options, *overrides, "--command", "--", *script))
 
 
 def feed_for_pod(words: tuple[str, ...]) -> tuple[str, ...]:

@@ -56,7 +56,7 @@ from symphony_doctor.steps.containers import Containers, pod_of
 from symphony_doctor.steps.edits import located
 from symphony_doctor.steps.file_commands import FileCommand, script_command
 from symphony_doctor.steps.managers import Manager, Program, manager_of
-from symphony_doctor.steps.pod_programs import feed_for_pod, in_place_of, is_plain_replacement
+from symphony_doctor.steps.pod_programs import change_owner_as_root, feed_for_pod, in_place_of, is_plain_replacement
 from symphony_doctor.steps.scaling import FIX_REPLICAS, Scalings
 from symphony_doctor.steps.surroundings import Access, Surroundings, completed
 
@@ -423,6 +423,8 @@ class _Pass:
             return None
         if words[0] == _DOCTOR:
             return self._doctor(Doctor(words[1], words[2:]))
+        if as_root := change_owner_as_root(words, pod_of(self._renderer.cluster.node(name or ""))):
+            return as_root
         return in_place_of(words, namespace, manager.after[-1], self._containers.inside(name, ()))
 
     def _inside(self, node: str | None, command: Command, words: tuple[str, ...]) -> Command:

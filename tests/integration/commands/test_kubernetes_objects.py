@@ -185,6 +185,19 @@ def test_k8016_fault_a_claim_is_deleted_and_its_pod_gets_a_new_one(chart):
         assert_healthy(site)
 
 
+def test_a_second_pod_takes_the_files_of_a_volume_from_root(chart):
+    """The pod runs as an ordinary user, and its image has only BusyBox."""
+    chart.workload["template"]["spec"]["securityContext"]["fsGroupChangePolicy"] = "OnRootMismatch"
+    with chart.running() as site, surviving(site):
+        subprocess.run(["/bin/chown", "-R", "0:0", next(site.volume(PODS[2]).rglob("KV_*/msgs"))], check=True)
+        site.restart(PODS[2])
+        wait(lambda: typed(site, f"run {site.access}").says("permission denied"), "the error of the store")
+        steps = re.search(r"(?m)^ +(kubectl -n \S+ run .*) &&$", typed(site, f"run -v {site.access}").text)
+        subprocess.run(["/bin/bash", "-ec", steps[1]], env=site.environment, check=True)
+        site.restart(PODS[2])
+        assert_healthy(site)
+
+
 def test_a_liveness_probe_is_corrected_in_pods_that_only_a_person_replaces(chart):
     chart.workload["updateStrategy"] = {"type": "OnDelete"}
     chart.container["livenessProbe"] = {"httpGet": NEEDS_QUORUM, "initialDelaySeconds": 3600}
