@@ -17,9 +17,11 @@ The purge of a mirror (JS029) is offered on a condition, which the archive of th
 _AFTER_WORK = re.compile(r"Then(?:\s+run|:\s+Run)\s+`([^`\n]*?symphony[-_]doctor[)\"']*) (fix[^`\n]*)`")
 """The command that follows the work of a person. It is no offer before that work is done."""
 _KUBECTL = re.compile(
-    r"^ *(kubectl -n \S+ (?:scale|patch|set|rollout undo|annotate)\b(?:.*(?:\\|&&)\n)*.*)", re.MULTILINE
+    r"^ *((?:kubectl -n \S+ get [\w -]+ && )?"
+    r"kubectl -n \S+ (?:scale|patch|set|rollout undo|annotate)\b(?:.*(?:\\|&&)\n)*.*)",
+    re.MULTILINE,
 )
-"""A command that changes an object of Kubernetes, with the rows that continue it."""
+"""A command that changes an object of Kubernetes, with a query that guards it and the rows that continue it."""
 _STEP_ON_POD = re.compile(r"kubectl -n \S+ (?:patch|set image) pods?\b")
 """The doctor stops and starts a pod in this way. The chart owns no pod, so that is no work of a person."""
 _THEN_RUN = re.compile(r"Then(?:\s+run|:\s+Run)\s+`([^`\n]*?symphony[-_]doctor) ([^`\n]*)`")
