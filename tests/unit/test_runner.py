@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from symphony_doctor.changes.runner.checklist import Checklist
 from symphony_doctor.changes.runner.record import Job, open_record
 from symphony_doctor.changes.runner.runner import PlanFailed, Runner, ServiceLost
-from symphony_doctor.changes.runner.step import ChangeStep, Undoing
+from symphony_doctor.changes.runner.step import ChangeStep, StepResult, Undoing
 from symphony_doctor.changes.session import Change
 from symphony_doctor.model.action import RepairFailed
 from symphony_doctor.model.evidence import Missing, Reason
@@ -154,3 +154,12 @@ def test_only_evidence_counts_as_a_loss_of_service():
     for now in (before, unseen, unreachable, replace(before, streams=tuple(others))):
         assert (list(lost_writes(before, now)), failed_nodes(before, now)) == ([], {})
     assert list(lost_writes(leaderless, leaderless)) == []
+
+
+def test_only_a_step_that_has_ended_gets_a_new_number_in_a_later_plan(tmp_path):
+    checklist = Checklist(FakeSession(tmp_path, (NO_FINDINGS, healthy())).dialogue)
+    ended, waiting = ("restart", "node1"), ("restart", "node2")
+    checklist.tick(StepResult((ended,), "Restart node1"))
+    checklist.number(waiting)
+    checklist.repeat(ended, waiting)
+    assert (checklist.number(waiting), checklist.number(ended)) == (2, 3)

@@ -39,6 +39,12 @@ class Checklist:
         for key in later_keys:
             self._numbers.setdefault(key, self.number(*keys))
 
+    def repeat(self, *keys: StepKey) -> None:
+        """Let a step that has ended get a new number, because a later plan has it again."""
+        for key in keys:
+            if self._numbers.get(key) in self._ended_numbers:
+                del self._numbers[key]
+
     def has(self, *keys: StepKey) -> bool:
         """Tell whether any of some keys has a number."""
         return any(key in self._numbers for key in keys)

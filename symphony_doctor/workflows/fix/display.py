@@ -75,6 +75,7 @@ class PlanDisplay:
             count = plural(len(items), "step")
             text = f"Plan with {count}\n" if self._is_first else f"Another plan is needed, with {count}\n"
             for item in items:
+                self._checklist.repeat(*item.keys)
                 number = self._checklist.number(*item.keys)
                 text += numbered_text(number, item.title, item.lines, width) + item.commands
             for item in items:
