@@ -201,6 +201,8 @@ def _put_back(key: str, settings: Mapping[str, DroppedSetting]) -> Remedy:
     first = next(iter(settings.values()))
     if first.is_block or not first.in_use:
         what = f"the {key} block" if first.is_block else f"the former {key}"
+        if first.block == "identity":
+            what = f"the former identity, with the {key},"
         title = f"Restore {what} in {first.file} on {listing(settings)} from an earlier version of the file"
         steps = tuple(Edit((first.file,), node=name) for name in settings)
         return Remedy(title, steps, edit=f"restore {what} from an earlier version")
