@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.support import kubernetes
+from tests.support import kubernetes, scaling
 from tests.support.chart import HEADLESS, NEEDS_QUORUM, PING, Chart
 from tests.support.installation_clients import assert_healthy, is_whole, surviving, type_command
 from tests.support.kubernetes import wait
@@ -179,7 +179,7 @@ def test_k8016_fault_a_claim_is_deleted_and_its_pod_gets_a_new_one(chart):
         site.kubectl("delete", "persistentvolumeclaim", f"data-{PODS[2]}", "--wait=false")
         screen = diagnosis_of(site, "K8016")
         assert screen.says(f"data-{PODS[2]} of pod {PODS[2]} was K8016 deleted")
-        assert typed(site, f"ok-to-stop {PODS[2]} {site.access}").says("a new pod would start without it")
+        assert scaling.typed(site, f"ok-to-stop {PODS[2]}").says("a new pod would start without it")
         assert screen.says(f"kubectl -n {site.name} delete pod/{PODS[2]}")
         site.lose_volume(PODS[2])
         assert_healthy(site)
@@ -189,7 +189,8 @@ def test_a_second_pod_takes_the_files_of_a_volume_from_root(chart):
     """The pod runs as an ordinary user, and its image has only BusyBox."""
     chart.workload["template"]["spec"]["securityContext"]["fsGroupChangePolicy"] = "OnRootMismatch"
     with chart.running() as site, surviving(site):
-        subprocess.run(["/bin/chown", "-R", "0:0", next(site.volume(PODS[2]).rglob("KV_*/msgs"))], check=True)
+        # the pod is in the group of root
+        subprocess.run(["/bin/chown", "-R", "0:1", next(site.volume(PODS[2]).rglob("KV_*/msgs"))], check=True)
         site.restart(PODS[2])
         wait(lambda: typed(site, f"run {site.access}").says("permission denied"), "the error of the store")
         steps = re.search(r"(?m)^ +(kubectl -n \S+ run .*) &&$", typed(site, f"run -v {site.access}").text)
