@@ -41,7 +41,8 @@ def claim_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
     What else it could be: the volume is being replaced on purpose.
 
     By hand: give each stream on the node more replicas, or save a backup. Then delete the pod while the others are
-    healthy. It copies its replicas from them.
+    healthy. It copies its replicas from them. The copy of an interest stream can stay incomplete, which JS016 shows
+    only with the system account. So get that access first, and run a diagnosis before any further restart.
 
     Verify: `kubectl get pvc` lists a bound claim for each pod.
     """
@@ -71,6 +72,9 @@ def _replace_volume(cluster: Cluster, node: Node, pod: Pod, *, is_only_one: bool
             "Delete the pod while all replicas are in sync. It gets a new volume, and copies them from the others",
             (in_sync, Run((*kubectl, "delete", f"pod/{pod.name}")), in_sync),
             Risk.DISRUPTIVE,
+            preconditions=(f"Get the system account with {doctor_command('credentials')}, and save a backup",),
+            follow_ups=(f"Before any other restart, let {doctor_command('run')} compare the copies",),
+            costs=("The new copy of an interest stream can lack messages. They are lost if it becomes the leader",),
         )
     lost = [risk.words for risk in risks if isinstance(risk, OnlyCopy)]
     return Remedy(

@@ -203,6 +203,14 @@ def test_k8016_near_miss_the_pod_of_a_deleted_claim_ends_already():
     assert silent("K8016", chart({"mounts": mounts, "is_terminating": True}))
 
 
+def test_the_advice_to_empty_a_volume_warns_of_incomplete_copies():
+    mounts = (replace(POD.mounts[0], is_persistent=False, deleted_claim="data-symphony-0"),)
+    remedy = only("K8016", chart({"mounts": mounts})).remedies[0]
+    assert "delete pod/symphony-0" in "\n".join(remedy.lines)
+    assert "interest stream" in remedy.costs[0]
+    assert "system account" in remedy.preconditions[0]
+
+
 def test_k8017_near_miss_the_probe_rightly_waits_for_the_server():
     """The server is catching up."""
     assert "is not ready" in only("K8017", chart(UNREADY)).title
