@@ -158,7 +158,8 @@ def test_only_evidence_counts_as_a_loss_of_service():
 
 def test_only_a_step_that_has_ended_gets_a_new_number_in_a_later_plan(tmp_path):
     checklist = Checklist(FakeSession(tmp_path, (NO_FINDINGS, healthy())).dialogue)
-    ended, waiting = ("restart", "node1"), ("restart", "node2")
+    ended = ("restart", "node1")
+    waiting = ("restart", "node2")
     checklist.tick(StepResult((ended,), "Restart node1"))
     checklist.number(waiting)
     checklist.repeat(ended, waiting)
