@@ -17,9 +17,18 @@ from msgspec.structs import replace
 from symphony_doctor.backup.kept.export import Place, export_streams
 from symphony_doctor.backup.kept.presence import has_messages, has_reached
 from symphony_doctor.backup.restore.follower_plan import whole_plan
+from symphony_doctor.backup.restore.gaps import lacks_messages
 from symphony_doctor.backup.restore.history import Recorder
 from symphony_doctor.backup.restore.origins import Key
-from symphony_doctor.backup.restore.plan import RestoreAction, RestorePlan, Selection, Situation, backup_id, is_restored
+from symphony_doctor.backup.restore.plan import (
+    RestoreAction,
+    RestorePlan,
+    Selection,
+    Situation,
+    backup_id,
+    is_original,
+    is_restored,
+)
 from symphony_doctor.backup.restore.result import Result
 from symphony_doctor.backup.restore.run import LOGIN_LASTS
 from symphony_doctor.changes import journal as journals
@@ -81,7 +90,12 @@ async def restore_kept(change: Change) -> str:
         # first, so that no later run takes such a copy for one that is restored
         await _set_aside(export.second_copies, session)
         backup = Backup(folder, _manifest(session.cluster, export.streams.values(), _first_read_at(session, places)))
-        verified, problems = await _restore(backup, session)
+        situation = await read_situation(backup, {}, session)
+        present = await _present_streams(backup, situation, session)
+        continued = _continued_streams(backup, situation) - present
+        old_copies = [(place, key) for place in places for key in sorted(place.streams & continued)]
+        await _set_aside([copy for copy in old_copies if copy not in export.second_copies], session)
+        verified, problems = await _restore(backup, situation, present | continued, session)
     for place in places:
         await restore_points.discard(place.shell, place.path, [KeptStream(*key) for key in place.streams & verified])
 
@@ -151,10 +165,10 @@ def _manifest(cluster: Cluster, streams: Iterable[SavedStream], started_at: date
     )
 
 
-async def _restore(backup: Backup, session: ChangeSession) -> tuple[set[Key], list[str]]:
-    """Restore the streams that the cluster lacks. Return all that it is known to have then, and why others are not."""
-    situation = await read_situation(backup, {}, session)
-    present = await _present_streams(backup, situation, session)
+async def _restore(
+    backup: Backup, situation: Situation, present: set[Key], session: ChangeSession
+) -> tuple[set[Key], list[str]]:
+    """Restore the streams that are not ``present``. Return all that the cluster has then, and why others are not."""
     lacking = {saved.key: saved for saved in backup.manifest.streams if saved.key not in present}
     # the restore frees the names in ``begun`` if no server has their stream
     history = replace(situation.history, begun=situation.history.begun | _on_no_disk(session.cluster, lacking))
@@ -205,6 +219,22 @@ async def _present_streams(backup: Backup, situation: Situation, session: Change
                 async with clients.client(Access(account, READ_SUBJECTS)) as client:
                     present.update([saved.key for saved in streams if await has_messages(client, backup, saved)])
     return present
+
+
+def _continued_streams(backup: Backup, situation: Situation) -> set[Key]:
+    """Return the streams that have got newer messages, and whose limits or consumers may have removed the kept ones.
+
+    To replace such a stream would lose the newer messages. Its kept copy is not known to be needless either.
+    """
+    continued = set()
+    for saved in backup.manifest.streams:
+        live = situation.streams.get(saved.key)
+        if live is None or restoring(live.config) or is_replacing(live.config):
+            continue
+        has_continued = is_original(saved, live) and has_reached(live, saved) and live.last > saved.last_seq
+        if has_continued and not lacks_messages(backup, saved, live):
+            continued.add(saved.key)
+    return continued
 
 
 def _on_no_disk(cluster: Cluster, keys: Iterable[Key]) -> set[Key]:

@@ -93,6 +93,28 @@ def test_dl009_fault_only_a_stream_with_other_messages_needs_its_name(start, ver
     assert contents.lost(before, asyncio.run(contents.record(lab))) == []
 
 
+def test_a_stream_whose_limit_has_removed_kept_messages_is_not_replaced(start):
+    """The replacement would lose the newer messages. The kept ones stay on disk."""
+    lab = start()
+
+    async def publish_more():
+        async with lab.client("alice") as client:
+            await buckets.create_streams(client, [{**contents.configuration("RING", 3), "max_msgs": 30}])
+            await contents.publish(client, "RING", 30)
+        await restart_all(lab, lambda: keep(lab, ["RING"]))
+        async with lab.client("alice") as client:
+            await contents.publish(client, "RING", 20, first=30)
+        return await contents.record(lab)
+
+    before = asyncio.run(publish_more())
+    done = Repairer(lab).fix(*REPAIR, "--yes-destructive", "RING")
+    assert contents.lost(before, asyncio.run(contents.record(lab))) == [], done.stdout + done.stderr
+    assert kept(lab) == set()
+    assert len(list(lab.root.glob("*/storage/second-copies*/*/streams/RING"))) == 3
+    assert "lost data" not in done.stderr
+    assert done.returncode == 0
+
+
 @pytest.mark.drawn("version")
 @pytest.mark.parametrize("version", [NEWEST, OLDEST])
 def test_dl009_fault_a_stream_is_assigned_only_to_the_former_name_of_a_node(start, version):
