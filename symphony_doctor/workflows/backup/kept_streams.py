@@ -93,8 +93,9 @@ async def restore_kept(change: Change) -> str:
         situation = await read_situation(backup, {}, session)
         present = await _present_streams(backup, situation, session)
         continued = _continued_streams(backup, situation) - present
-        old_copies = [(place, key) for place in places for key in sorted(place.streams & continued)]
-        await _set_aside([copy for copy in old_copies if copy not in export.second_copies], session)
+        for place in places:
+            old_copies = {(place, key) for key in place.streams & continued}
+            await _set_aside(old_copies.difference(export.second_copies), session)
         verified, problems = await _restore(backup, situation, present | continued, session)
     for place in places:
         await restore_points.discard(place.shell, place.path, [KeptStream(*key) for key in place.streams & verified])
@@ -224,7 +225,7 @@ async def _present_streams(backup: Backup, situation: Situation, session: Change
 def _continued_streams(backup: Backup, situation: Situation) -> set[Key]:
     """Return the streams that have got newer messages, and whose limits or consumers may have removed the kept ones.
 
-    To replace such a stream would lose the newer messages. Its kept copy is not known to be needless either.
+    To replace such a stream would lose the newer messages. Its owner may still need the kept copy.
     """
     continued = set()
     for saved in backup.manifest.streams:
