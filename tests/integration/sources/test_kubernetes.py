@@ -121,8 +121,9 @@ def test_nodes_are_found_and_asked_through_kubectl(
 ) -> None:
     folder = origin / "credentials"
     environment = kubernetes.environment
-    documented.run(" fix ", folder, more=("--timeout=20s", f"--journal={tmp_path}/journal"), environment=environment)
-    done = documented.run(" run ", folder, more=("--timeout=20s", "--format=json"), environment=environment)
+    access = ("--creds=system.creds", "--timeout=20s")
+    documented.run(" fix ", folder, more=(*access, f"--journal={tmp_path}/journal"), environment=environment)
+    done = documented.run(" run ", folder, more=(*access, "--format=json"), environment=environment)
 
     # there is one machine
     assert done.codes == {"K8003"}
