@@ -155,7 +155,8 @@ def _deadlock(
     )
     if is_deadlocked:
         return replace(finding, explains=_OF_DEADLOCK)
-    return replace(finding, severity=Severity.WARNING, is_precaution=True)
+    with_pods = tuple(node.name for node, _ in pods_of(cluster))
+    return replace(finding, nodes=with_pods or finding.nodes, severity=Severity.WARNING, is_precaution=True)
 
 
 def _are_apart(nodes: list[Node]) -> bool:

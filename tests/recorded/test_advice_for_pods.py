@@ -26,12 +26,14 @@ FOR_HOSTS = re.compile(
 OUTSIDE_OF_PODS = ("LB", "BK", "JS021")
 """The checks of load balancers, of the doctor's backups, and of /etc/fstab, which is not read in a container."""
 
+FILES_POD = '{"spec": {"containers": [{"volumeMounts": []}]}}'
+
 
 def in_pods(cluster):
     """Return a cluster whose nodes with files are pods."""
     nodes = []
     for node in cluster.nodes:
-        pod = Seen(replace(POD, name=node.name, image="symphony", files_manifest="{}"), "pod")
+        pod = Seen(replace(POD, name=node.name, image="symphony", files_manifest=FILES_POD), "pod")
         directory = f"k8s://prod/{node.name}/{(node.host_directory or '').lstrip('/')}"
         nodes.append(replace(node, directory=directory, pod=pod, instance=NOT_ASKED) if node.directory else node)
     return replace(cluster, nodes=tuple(nodes))
