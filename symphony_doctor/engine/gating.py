@@ -19,6 +19,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation, doctor_command, repair_advice
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Blocker, Remedy, Risk, with_blocker, withheld
+from symphony_doctor.model.stateful_sets import namespace_of
 from symphony_doctor.model.steps import (
     AnyStep,
     ChangeOwner,
@@ -45,7 +46,6 @@ from symphony_doctor.steps.shared_restart import without_restart
 COMING_BACK: Final = frozenset({Ground.CONFIGURATION, Ground.CERTIFICATE})
 
 _STOPS: Final = frozenset({Operation.STOP, Operation.RESTART})
-_STARTS: Final = frozenset({Operation.START, Operation.RESTART})
 _FORBID_OUTAGE: Final = COMING_BACK | {Ground.EDIT}
 _FORBID: Final = _FORBID_OUTAGE | {Ground.QUORUM, Ground.MEMORY, Ground.VOLUME, Ground.LOADING}
 _MAX_LISTED: Final = 3
@@ -122,10 +122,15 @@ class Gating:
             found.append(step)
         return tuple(found)
 
+    def _is_start(self, step: AnyStep) -> bool:
+        """Tell whether a step starts a node that is down. A pod starts by its replacement."""
+        is_pod_restart = step.operation is Operation.RESTART and bool(namespace_of(self._cluster, step.node))
+        return step.operation is Operation.START or is_pod_restart
+
     def _waived(self, steps: tuple[AnyStep, ...], at: int) -> Iterable[Ground]:
         """Yield the objections that do not apply to a step, because of the other steps of its remedy."""
         step = steps[at]
-        starts = (self._cluster.node(each.node or "") for each in steps[:at] if each.operation in _STARTS)
+        starts = (self._cluster.node(each.node or "") for each in steps[:at] if self._is_start(each))
         if any(node is not None and node.is_down for node in starts):
             yield Ground.QUORUM
         if self._corrects_edits(steps, step.node or ""):

@@ -157,6 +157,7 @@ def test_k8013_near_miss_the_pod_is_not_wanted():
 
 
 def test_a_typo_in_the_shared_routes_needs_one_edit():
+    assert only("K8014", chart(domain="hedless.prod")).severity in {None, Severity.ERROR}
     report = diagnose(installed_checks(), chart(domain="hedless.prod"))
     (root,) = (root for root in report.roots if root.code == "K8014")
     assert "Service hedless instead of headless" in root.finding.title
