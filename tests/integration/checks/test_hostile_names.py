@@ -16,6 +16,7 @@ from msgspec import Struct
 
 from symphony_doctor.api import EDITOR, Cluster, Command, Remedy
 from symphony_doctor.model.report import Status
+from symphony_doctor.scripts import printed_script
 from symphony_doctor.testing import installed_checks, judge
 from tests.support.broken_clusters import Broken, broken_clusters
 
@@ -26,6 +27,9 @@ PROGRAMS = (
 """All that remedies may start."""
 
 UNEXPECTED = ("touch", "sh", "id", "cat", "rm", "pwned")
+
+OWN_SCRIPTS = [["sh", "-c", printed_script(name)] for name in ("edit_secret", "edit_in_pod")]
+"""The only shells that a remedy may start. Their text is constant, and names are their arguments."""
 
 SHELLS = [shell for shell in ("sh", "bash", "dash", "zsh", "ksh", "fish") if shutil.which(shell)]
 
@@ -203,7 +207,7 @@ class Shell:
         assert list(self.place.iterdir()) == []
         runs = self.notes.read_bytes().decode().split("\1\0")
         started = [run.removesuffix("\0").split("\0") for run in runs if run]
-        assert {run[0] for run in started} <= set(PROGRAMS)
+        assert {run[0] for run in started if run[:3] not in OWN_SCRIPTS} <= set(PROGRAMS)
         return started
 
 
