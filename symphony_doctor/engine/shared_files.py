@@ -17,6 +17,7 @@ from symphony_doctor.model.finding import Finding, Remedy
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.steps import Edit, RemedyStep, Restart, Run, Start, Wait
+from symphony_doctor.model.words import join_names
 
 _Edits: TypeAlias = dict[tuple[tuple[ObjectKey, ...], SettingChange | None], Edit]
 """The first step for each change of some shared files."""
@@ -70,13 +71,22 @@ def _merged_findings(outcome: Outcome, cluster: Cluster) -> Iterator[Finding]:
         if not others:
             yield first
             continue
-        nodes = [node for finding in group for node in finding.nodes]
+        nodes = tuple(dict.fromkeys(node for finding in group for node in finding.nodes))
         yield replace(
             first,
-            nodes=tuple(dict.fromkeys(nodes)),
+            title=_title_for_all(first, nodes),
+            nodes=nodes,
             severity=max(finding.severity or outcome.check.severity for finding in group),
             former_subjects=(*first.former_subjects, *(other.subject for other in others)),
         )
+
+
+def _title_for_all(finding: Finding, nodes: Sequence[str]) -> str:
+    """Return the title of a finding with all ``nodes`` in place of its own, if it ends with that place."""
+    place = f" on {join_names(finding.nodes)}"
+    if not finding.title.endswith(place):
+        return finding.title
+    return f"{finding.title.removesuffix(place)} on {join_names(nodes)}"
 
 
 def _fault_of(finding: Finding, cluster: Cluster) -> tuple[Hashable, ...]:

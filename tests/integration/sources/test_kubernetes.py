@@ -173,7 +173,7 @@ exec sleep 100000"""
         )  # fmt: skip
         return {code for code in done.codes if code.startswith("K8")} if done.out else set()
 
-    wait(lambda: codes() == {f"K800{number}" for number in range(1, 7)}, "all findings on pods")
+    wait(lambda: codes() == {"K8011", *(f"K800{number}" for number in range(1, 7))}, "all findings on pods")
     kubernetes.apply(
         {
             "apiVersion": "networking.k8s.io/v1", "kind": "Ingress",
@@ -266,16 +266,17 @@ def test_the_configuration_of_a_pod_that_does_not_run_is_read(kubernetes: Kubern
 
     wait(has_ended, "containers that have ended")
 
-    def details() -> list[str]:
+    def findings() -> list[tuple[str, bool]]:
         done = doctor(
             "run", "--offline", "--kubernetes", namespace, "--format", "json", "--timeout", "20s",
             environment=kubernetes.environment, within=WITHIN,
         )  # fmt: skip
-        return [each["detail"] for each in done.findings("CF001")]
+        brace = "/etc/symphony/nats.config:4:1: expected a closing brace"
+        return [(each["title"], brace in each["detail"]) for each in done.findings("CF001")]
 
     # a container that is started again at the moment is read as one that runs
-    brace = "/etc/symphony/nats.config:4:1: expected a closing brace"
-    wait(lambda: [brace in each for each in details()] == [True] * len(PODS), "a finding on each pod")
+    title = "Cannot read nats.config on symphony-0, symphony-1 and symphony-2"
+    wait(lambda: findings() == [(title, True)], "one finding for all pods")
     kubernetes.kubectl("delete", "namespace", namespace, "--wait=false")
 
 
@@ -298,7 +299,7 @@ def test_nodes_in_pods_are_repaired_restarted_and_put_back(
     plan = call("fix", "--dry-run", "--restart", *access, *journal)
     done = call("run", "--fix", "--yes", "--restart", *access, *journal)
 
-    assert f"    symphony-1: kubectl -n {NAMESPACE} delete pod symphony-1" in plan.out, plan.out
+    assert f"with:  kubectl -n {NAMESPACE} delete pod symphony-1" in plan.out, plan.out
     assert done.status == 0, done.out + done.err
     assert path.read_text() == healthy
     undone = call("fix", "undo", "--yes", *journal)
@@ -309,7 +310,7 @@ def test_nodes_in_pods_are_repaired_restarted_and_put_back(
 
 
 def test_pods_are_restarted_in_turn(kubernetes: Kubernetes, origin: Path, tmp_path: Path) -> None:
-    """Without a command, each pod is deleted. With one it is stopped, and stays so until the command succeeds."""
+    """Without a command, each pod is deleted. With one it is stopped, and starts again if the command fails."""
     access = (f"--kubernetes={NAMESPACE}", "--timeout=20s", f"--creds={origin}/credentials/system.creds")
 
     def restart(*arguments: str) -> Done:
@@ -328,8 +329,9 @@ def test_pods_are_restarted_in_turn(kubernetes: Kubernetes, origin: Path, tmp_pa
     after = pods()
     assert len(after - before) == len(PODS)
     upgrade = ("symphony-1", "--run", f"test -e {tmp_path}/ready")
-    assert restart(*upgrade).status == 1
-    assert "@stopped" in kubernetes.kubectl("get", "pods", "-n", NAMESPACE, "-o", "json")
+    failed = restart(*upgrade)
+    assert (failed.status, "started again: symphony-1" in failed.out) == (1, True)
+    assert "@stopped" not in kubernetes.kubectl("get", "pods", "-n", NAMESPACE, "-o", "json")
     (tmp_path / "ready").touch()
     assert restart(*upgrade).status == 0
     assert pods() == after
