@@ -52,12 +52,12 @@ def place_of(stateful_set: StatefulSet) -> str:
     return f"statefulset {stateful_set.namespace}/{stateful_set.name}"
 
 
-def ran_out_of_memory(cluster: Cluster, pod: Pod) -> bool:
+def ran_out_of_memory(cluster: Cluster, pod: Pod, recent_seconds: float = RECENT_SECONDS) -> bool:
     """Tell whether the container of a pod was killed for its memory, and has not run for long since."""
     last = pod.last_exit
     if last is None or not last.out_of_memory:
         return False
-    return bool(pod.waiting) or (last.at is not None and cluster.observed_at - last.at <= RECENT_SECONDS)
+    return bool(pod.waiting) or (last.at is not None and cluster.observed_at - last.at <= recent_seconds)
 
 
 def fails_to_run(cluster: Cluster, node: Node, pod: Pod) -> bool:

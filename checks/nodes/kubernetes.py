@@ -42,6 +42,7 @@ from symphony_doctor.internal_api import (
 
 from ..common.causes import anywhere, on_same_node
 from ..common.failure_causes import fatal_line, outdated_fatal_line
+from ..common.pods import ran_out_of_memory
 from ..common.wording import listing, verb
 from ..remedies.charts import change_probes
 from ..remedies.commands import container_name, describe_container, report, restart
@@ -100,7 +101,7 @@ def pod_restarting(
         pod = seen.value
         last = seen.value.last_exit
         recent = last is not None and last.at is not None and cluster.observed_at - last.at <= recent_seconds
-        killed = last is not None and last.out_of_memory and (recent or pod.waiting != "")
+        killed = ran_out_of_memory(cluster, pod, recent_seconds)
         is_unstable = recent and pod.restarts >= most_restarts and not _is_corrected(node_of(cluster, node), last)
         if not pod.waiting and not killed and not is_unstable:
             continue
