@@ -45,6 +45,7 @@ from symphony_doctor.model.finding import (
 from symphony_doctor.model.identity import Share
 from symphony_doctor.model.instance import UnitStart
 from symphony_doctor.model.jetstream import OWN_NAME, MetaStore
+from symphony_doctor.model.keys import has_system_key
 from symphony_doctor.model.kubernetes import FILE_FIELDS, READINESS_FIELDS, GoverningService, Rollout, StatefulSet
 from symphony_doctor.model.listeners import ALL_INTERFACES, DEFAULT_UI_PORT
 from symphony_doctor.model.log import INTERNAL_CLIENT_CLOSED, QUOTA, ROUTE_ENDED, SLOW_CLIENT, failed_path
@@ -84,6 +85,7 @@ from symphony_doctor.model.subjects import covers, overlap, own_subjects, select
 from symphony_doctor.model.units import unit_of, unit_start
 from symphony_doctor.model.unloaded import missed_streams, unloaded_reservations, unloaded_streams
 from symphony_doctor.model.version_defaults import has_consumer_limit, upgrade_risks
+from symphony_doctor.safety.blind_restart import uncompared_replicas
 from symphony_doctor.safety.data_identity import DataIdentity, identity_in
 from symphony_doctor.safety.dropped_settings import DroppedSetting, dropped_settings, lost_at_last_start
 from symphony_doctor.safety.file_damage import (
@@ -287,6 +289,7 @@ __all__ = [
     "has_lost_store",
     "has_moved",
     "has_newer_settings",
+    "has_system_key",
     "has_vanished_store",
     "held_by",
     "host_port",
@@ -363,6 +366,7 @@ __all__ = [
     "texts",
     "timing",
     "tls_protections",
+    "uncompared_replicas",
     "unit_faults",
     "unit_obstacle",
     "unit_of",

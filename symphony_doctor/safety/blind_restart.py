@@ -75,9 +75,37 @@ def restart_obstacle(gate: Gate, node: Node, operation: Operation, *, pauses: bo
         return f"{name} is cut off, so it could not pass the key on"
     if streams := _streams_stored_only_on(cluster, node):
         return f"{name} must not {operation} now: no other node has the files of {streams[0]}"
+    if risk := _risk_of_incomplete_leader(cluster, node):
+        return f"{name} must not {operation} now: {risk}"
     consent = consent_to_restart(cluster, node, pauses=pauses)
     if objections := gate.without_consent((name,), operation, consent):
         return f"{name} must not {operation} now: {objections[0].clause}"
+    return ""
+
+
+def uncompared_replicas(cluster: Cluster, node: Node) -> tuple[StreamKey, ...]:
+    """Return the interest streams that have older messages than the store of a running node, unless it reports them.
+
+    Its server had to copy these messages, and may have dropped some.
+    """
+    if not node.is_up or isinstance(node.jetstream, Seen) or not isinstance(node.store, Seen):
+        return ()
+    began_at = node.store.value.began_at
+    streams = set()
+    for other in cluster.nodes:
+        if isinstance(other.store, Seen) and other.store.value.began_at < began_at - timing.CLOCK_TOLERANCE:
+            messages = other.store.value.oldest_interest_messages
+            streams |= {StreamKey(oldest.account, oldest.stream) for oldest in messages if oldest.written_at < began_at}
+    return tuple(sorted(streams & set(stream_directories(node))))
+
+
+def _risk_of_incomplete_leader(cluster: Cluster, node: Node) -> str:
+    """Return which uncompared replica could take the lead from a running node; empty if none, or if it has one too."""
+    if not node.is_up or uncompared_replicas(cluster, node):
+        return ""
+    for other in cluster.nodes:
+        if streams := uncompared_replicas(cluster, other):
+            return f"{other.name} may lack messages of {streams[0].name}, and could become its leader"
     return ""
 
 

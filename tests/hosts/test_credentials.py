@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import re
+import shutil
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -13,6 +15,7 @@ import pytest
 
 from symphony_doctor.formats.nats import jwt
 from symphony_doctor.lab import buckets, control
+from symphony_doctor.model import timing
 from tests.support.program import Done
 from tests.support.terminal import on_terminal
 
@@ -235,3 +238,34 @@ def test_join_gets_its_own_access_and_finds_the_data_directories(lab: HostLab) -
 async def _remove_peer(lab: HostLab, name: str) -> None:
     async with lab.system_client("node2") as system:
         await buckets.request(system, "SERVER.REMOVE", {"peer": name}, within=30)
+
+
+async def fill_interest_stream(lab: HostLab) -> None:
+    async with lab.client("alice") as client:
+        await buckets.create_streams(client, [{"name": "EVENTS", "retention": "interest", "num_replicas": 3}])
+        consumer = {"stream_name": "EVENTS", "config": {"durable_name": "mail", "ack_policy": "explicit"}}
+        await buckets.request(client, "CONSUMER.CREATE.EVENTS.mail", consumer)
+        await buckets.put(client, "EVENTS", b"pending", within=30)
+
+
+def test_dl011_fault_a_node_copies_an_interest_stream_into_an_empty_store(lab: HostLab) -> None:
+    """The offered command restarts that node, although another one is local, and then the replicas are compared."""
+    node1 = lab["node1"]
+    asyncio.run(fill_interest_stream(lab))
+    access_to_all = "--ssh --timeout 30s"
+    assert roots(node1.doctor(f"run --json --wait 60s {access_to_all}")) == []
+
+    lab["node3"].sh("systemctl stop symphony")
+    time.sleep(2 * timing.CLOCK_TOLERANCE)
+    shutil.rmtree(lab.node("node3").directory / "storage" / "jetstream")
+    lab["node3"].sh("systemctl start symphony")
+    lab.follow_services()
+    asyncio.run(lab.wait_healthy())
+    assert roots(node1.doctor(f"run --json {access_to_all}")) == [("DL011", ["node3"])]
+
+    pids = [node.pid for node in lab.nodes]
+    (command,) = set(re.findall(r"symphony-doctor (credentials .*)", node1.doctor(f"run {access_to_all}").out))
+    assert node1.doctor(f"{command} --yes").status == 0
+    lab.follow_services()
+    assert [node.pid == pid for node, pid in zip(lab.nodes, pids, strict=True)] == [True, True, False]
+    assert {code for code, _ in roots(node1.doctor(f"run --json --wait 30s {access_to_all}"))} <= {"JS016"}

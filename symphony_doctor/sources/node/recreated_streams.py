@@ -42,11 +42,16 @@ def single_replicas(node: NodeFiles, assignments: Iterable[Assignment]) -> list[
     ]
 
 
+def beginning_of(store: Store, files: FileSystem) -> float:
+    """Return when the server of a store first joined the meta group, in Unix seconds; 0 if that cannot be read."""
+    meta = files.read_file(f"{store.meta.where}/meta.inf", META_LIMIT)
+    return raft_state.created_at(meta.value) if isinstance(meta, Seen) else 0.0
+
+
 def with_recreated(assignments: Iterable[Assignment], node: NodeFiles, files: FileSystem) -> Store:
     """Add when a store began, and its streams that are older than that, but have no file or message that is."""
     store = node.store.get()
-    meta = files.read_file(f"{store.meta.where}/meta.inf", META_LIMIT)
-    began_at = raft_state.created_at(meta.value) if isinstance(meta, Seen) else 0.0
+    began_at = beginning_of(store, files)
     # the meta leader's clock dates a stream
     older = [each for each in single_replicas(node, assignments) if each.created_at < began_at - timing.CLOCK_TOLERANCE]
     recreated = (_recreated(store, each, began_at, files) for each in older[:_MAX_STREAMS])

@@ -31,6 +31,12 @@ from symphony_doctor.model.unloaded import missed_streams
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import MAX_ENTRIES, FileSystem, UnreachedError
 from symphony_doctor.sources.node.recreated_streams import single_replicas, with_recreated
+from symphony_doctor.sources.node.refilled_streams import (
+    interest_replicas,
+    older_stores,
+    with_beginning,
+    with_oldest_messages,
+)
 from symphony_doctor.sources.node.store import LARGEST_BLOCK, META_LIMIT, SAMPLE, block_names, unused_store
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.observation import NodeFiles, Observation, RouteProbe, ServerAnswers
@@ -165,6 +171,10 @@ async def with_states(
     assignments = _newest_assignments(found.values())
     holders = [node for node in found.values() if _meta(node) is not None and single_replicas(node, assignments)]
     await add(holders, partial(with_recreated, assignments))
+    if read_config is not None:
+        interested = [node for node in found.values() if _meta(node) is not None and interest_replicas(node)]
+        await add(interested, with_beginning)
+        await add(older_stores(found.values()), with_oldest_messages)
     return list(found.values())
 
 

@@ -1,0 +1,66 @@
+"""Replicas of interest streams in a store that is newer than their messages (DL011)."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from symphony_doctor.api import Cluster, Operation, Seen
+from symphony_doctor.model.evidence import Missing, Reason
+from symphony_doctor.model.jetstream import Position
+from symphony_doctor.safety.blind_restart import restart_obstacle
+from symphony_doctor.safety.gate import Gate
+from symphony_doctor.testing import NOW, changed, healthy, judge
+
+from .judging import only, silent
+
+FOUNDED = NOW - 7200
+REPLACED = NOW - 600
+
+
+def with_new_store(began_at: float = REPLACED, written_at: float = REPLACED - 5, *, is_blind: bool = True) -> Cluster:
+    """Return a cluster in which the store of node3 began later, and the others have a message of its first stream."""
+    cluster = healthy()
+    stream = next(stream for stream in cluster.streams if "node3" in stream.directories)
+    oldest = (Position(stream.account, stream.name, 5, written_at),)
+    for node in cluster.nodes:
+        store = replace(node.store.get(), began_at=FOUNDED, oldest_interest_messages=oldest)
+        if node.name == "node3":
+            store = replace(node.store.get(), began_at=began_at)
+        jetstream = Missing.of(Reason.NO_CREDENTIALS) if is_blind else node.jetstream
+        cluster = changed(cluster, node.name, store=Seen(store, node.store.where), jetstream=jetstream)
+    return cluster
+
+
+def test_dl011_fault_the_store_is_newer_than_a_message() -> None:
+    """No server reports its replicas, so only the system account can show a loss."""
+    finding = only("DL011", with_new_store())
+    assert finding.nodes == ("node3",)
+    assert "may lack messages on node3" in finding.title
+    assert finding.claims == ()
+
+
+def test_dl011_absent() -> None:
+    """All stores have the same age."""
+    assert silent("DL011", healthy())
+
+
+NEAR_MISSES = {
+    "the servers report their replicas": {"is_blind": False},
+    "the older messages are gone": {"written_at": REPLACED + 5},
+    "the age of the store is unknown": {"began_at": 0.0},
+    "the stores began together": {"began_at": FOUNDED + 0.5, "written_at": FOUNDED + 0.2},
+}
+
+
+@pytest.mark.parametrize("case", NEAR_MISSES)
+def test_dl011_near_miss(case: str) -> None:
+    """The replicas can be compared, or the new store has had no message to copy."""
+    assert judge("DL011", with_new_store(**NEAR_MISSES[case])).findings == ()
+
+
+def test_only_the_new_node_may_restart_for_the_system_account() -> None:
+    cluster = with_new_store()
+    gate = Gate(cluster, is_preview=True)
+    obstacles = [restart_obstacle(gate, node, Operation.RESTART) for node in cluster.nodes]
+    assert ["node3 may lack messages" in obstacle for obstacle in obstacles] == [True, True, False]
