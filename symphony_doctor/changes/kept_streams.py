@@ -170,12 +170,27 @@ async def last_message(shell: NodeShell, folder: str, files: StreamFiles) -> raf
     return raft_state.Record(0, files.changed_at + 1.0, b"")
 
 
+async def logged_streams(shell: NodeShell, meta_folder: str) -> set[StreamKey]:
+    """Return the streams in the meta log of a stopped node; none if it cannot be read. Raises ``NodeFailed``."""
+    _, name = raft_state.newest_snapshot(await shell.names(f"{meta_folder}/snapshots"))
+    snapshot = await shell.read(f"{meta_folder}/snapshots/{name}") if name else None
+    try:
+        assignments = raft_state.assignments(snapshot, await _blocks(shell, f"{meta_folder}/msgs"))
+    except raft_state.RaftStateError:
+        return set()
+    return {StreamKey(assignment.account, assignment.stream) for assignment in assignments}
+
+
+async def _blocks(shell: NodeShell, folder: str) -> list[bytes]:
+    return [await shell.read(f"{folder}/{name}") or b"" for name in block_names(await shell.names(folder))]
+
+
 async def _deletions_by_clients(shell: NodeShell, store: str, node: Node) -> dict[StreamKey, float]:
     """Return the times of the deletions in the log of the meta group. A sweep leaves no such entry."""
     if isinstance(node.system_account, Missing):
         return {}
     folder = f"{store}/{node.system_account.value}/_js_/_meta_/msgs"
     with suppress(NodeFailed, raft_state.RaftStateError):
-        blocks = [await shell.read(f"{folder}/{name}") or b"" for name in block_names(await shell.names(folder))]
+        blocks = await _blocks(shell, folder)
         return {StreamKey(*key): deleted_at for key, deleted_at in raft_state.deletions(blocks).items()}
     return {}

@@ -17,7 +17,7 @@ from msgspec import Struct
 
 from symphony_doctor import polling
 from symphony_doctor.changes.footprints import config_of, node_at, store_of
-from symphony_doctor.changes.kept_streams import compare_point, store_beside
+from symphony_doctor.changes.kept_streams import compare_point, logged_streams, store_beside
 from symphony_doctor.changes.launches import Launches
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.formats.nats.raft_state import RaftStateError, parse_peers
@@ -36,7 +36,7 @@ from symphony_doctor.operations.restore_points import StreamFiles, list_streams
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.safety import risky_start
 from symphony_doctor.safety.copy_room import lack_of_room, reserved_on
-from symphony_doctor.safety.node_store import StreamKey, will_be_clustered
+from symphony_doctor.safety.node_store import StreamKey, meta_logs, will_be_clustered
 from symphony_doctor.safety.risky_start import LastRun
 
 _SWEEP_SECONDS: Final = timing.ORPHAN_SWEEP + 3.0
@@ -137,9 +137,7 @@ class StartRisks(Struct, frozen=True):
         if unassigned is None:
             unassigned = self.state.unassigned.get(node.directory, frozenset())
         self.state.unassigned[node.directory] = unassigned
-        config = config_of(node)
-        system_account = (config and configured_system_account(config)) or last_run.system_account or "$SYS"
-        raft_folder = f"{store}/{system_account}/_js_"
+        raft_folder = self.raft_folder(node, store)
         if not is_changed:
             is_changed = risky_start.starts_changed(node, last_run, await _stored_peers(shell, raft_folder))
         if not is_changed and not unassigned:
@@ -162,12 +160,18 @@ class StartRisks(Struct, frozen=True):
             sum(stream.copy_bytes for stream in streams.values()),
             free_bytes=store_dir.free_bytes,
             store_bytes=sum(stream.copy_bytes for stream in stored.values()) if shares_disk else 0,
-            config=config if shares_disk else None,
+            config=config_of(node) if shares_disk else None,
             version=last_run.version,
             reserved_bytes=reserved_on(node) if shares_disk else 0,
         )
         obstacle = f"Its start can delete {plural(len(streams), 'stream')}, and {shortage}" if shortage else ""
         return AtRisk(store, streams, obstacle)
+
+    def raft_folder(self, node: Node, store: str) -> str:
+        """Return the directory with the Raft logs that a node will start with."""
+        config = config_of(node)
+        last_used = self.state.last_runs[node.directory].system_account
+        return f"{store}/{(config and configured_system_account(config)) or last_used or '$SYS'}/_js_"
 
     def _whole_on(
         self, nodes: Iterable[Node], cluster: Cluster, stored: Mapping[StreamKey, StreamFiles], raft_groups: set[str]
@@ -200,7 +204,12 @@ class SafetyNet(StartRisks, frozen=True):
         if pending := await self._take_over(shell, at_risk.store):
             # after an earlier risky start, a client can have created a stream again
             earlier = [other.assigned for other in self.state.pending.values() if other is not pending]
-            pending.assigned = frozenset(risky_start.assigned_streams(cluster)).intersection(*earlier)
+            assigned = risky_start.assigned_streams(cluster)
+            node = node_at(cluster, shell)
+            if node is not None and not meta_logs(cluster):
+                # a diagnosis cannot read the volumes of a stopped pod, but its shell can
+                assigned |= await logged_streams(shell, f"{self.raft_folder(node, at_risk.store)}/_meta_")
+            pending.assigned = frozenset(assigned).intersection(*earlier)
 
     async def _take_over(self, shell: NodeShell, store: str) -> _Pending | None:
         """Note all restore points beside a store that await their comparison. Return ``None`` if there are none."""

@@ -156,6 +156,13 @@ class Record(NamedTuple):
     content: bytes
 
 
+def newest_snapshot(names: Iterable[str]) -> tuple[int, str]:
+    """Return the index and the name of the newest of a Raft group's snapshots, or ``(0, "")`` without one."""
+    found = [(position, name) for name in names if (position := snapshot_position(name)) is not None]
+    (_, index), name = max(found, default=((0, 0), ""))
+    return index, name
+
+
 def records(block: bytes) -> Iterator[Record]:
     """Yield each message in a block.
 

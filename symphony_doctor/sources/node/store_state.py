@@ -421,7 +421,7 @@ def read_meta_head(store: Store, system: str | None, files: FileSystem) -> Evide
     lost = next((each for each in (snapshots, blocks) if isinstance(each, Missing) and not each.is_absence), None)
     if lost is not None:
         return lost
-    position, _ = _newest_snapshot(snapshots)
+    position, _ = raft_state.newest_snapshot(items_of(snapshots))
     last = 0
     is_encrypted = False
     for name in reversed(block_names(blocks.value) if isinstance(blocks, Seen) else ()):
@@ -457,7 +457,7 @@ def read_assignments(
     folder: str, files: FileSystem, read_config: ReadConfig | None = None, index: int = 0
 ) -> Evidence[tuple[Assignment, ...]]:
     """Read the streams that the meta group in a folder knows. Its log was seen to have the entry ``index``."""
-    _, name = _newest_snapshot(files.list_directory(f"{folder}/snapshots", MAX_ENTRIES))
+    _, name = raft_state.newest_snapshot(items_of(files.list_directory(f"{folder}/snapshots", MAX_ENTRIES)))
     snapshot = files.read_file(f"{folder}/snapshots/{name}", _LARGEST_SNAPSHOT) if name else None
     if isinstance(snapshot, Missing):
         return snapshot
@@ -471,15 +471,6 @@ def read_assignments(
     except RaftStateError as error:
         return Missing.of(Reason.UNREADABLE, folder, str(error))
     return Seen(found, folder)
-
-
-def _newest_snapshot(names: Evidence[tuple[str, ...]]) -> tuple[int, str]:
-    """Return the index and the name of the newest snapshot of a Raft group, or ``(0, "")`` without one."""
-    found = [
-        (position, name) for name in items_of(names) if (position := raft_state.snapshot_position(name)) is not None
-    ]
-    (_, index), name = max(found, default=((0, 0), ""))
-    return index, name
 
 
 def _blocks(folder: str, files: FileSystem) -> Iterator[Evidence[bytes]]:

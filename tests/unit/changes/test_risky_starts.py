@@ -31,6 +31,7 @@ from symphony_doctor.testing.parts import USER
 from tests.support.sessions import NO_FINDINGS, FakeSession, without
 from tests.support.shell_tools import TOOLS, install_tools
 from tests.unit import held_streams
+from tests.unit.checks.meta_groups import assignment, write_meta_group
 from tests.unit.held_streams import NODES, holding
 from tests.unit.sources import blocks
 
@@ -423,3 +424,17 @@ def test_expiry_and_compaction_are_no_loss_although_no_leader_is_seen(
     with pytest.raises(NotDoneError) if is_lost else nullcontext():
         node.restart(lambda: write(left))
     assert len(node.kept) == is_lost
+
+
+@pytest.mark.parametrize("is_logged", [True, False])
+def test_the_meta_log_of_the_stopped_node_counts_if_the_diagnosis_has_read_none(node, is_logged):
+    """A stream that the meta group knew may shrink. Any other must stay as it was."""
+    system_account = node.raft.parent.name
+    node.lose_meta_group()
+    streams = [assignment(USER, node.stream.name, "node2")] if is_logged else []
+    write_meta_group(node.store, system_account, NODES, streams)
+    (node.stream / "msgs/10.blk").write_bytes(blocks.block("S", 10, blocks.messages([1, 2, 3])))
+    node.rename()
+    with nullcontext() if is_logged else pytest.raises(NotDoneError):
+        node.restart(lambda: (node.stream / "msgs/10.blk").write_bytes(blocks.block("S", 10, blocks.messages([3]))))
+    assert len(node.kept) == (not is_logged)
