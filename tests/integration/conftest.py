@@ -14,6 +14,9 @@ from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults.common import MadeFault
 from symphony_doctor.lab.state import STATE_FILE
 from tests.support.diagnosing import StartBroken
+from tests.support.kubernetes import Kubernetes
+from tests.support.running_kubernetes import kubernetes_with_image
+from tests.support.volumes import stopped_lab
 
 
 @pytest.fixture
@@ -58,3 +61,12 @@ def origin(tmp_path_factory: pytest.TempPathFactory) -> Path:
             return lab.root
 
     return asyncio.run(make())
+
+
+@pytest.fixture(scope="module")
+def runtime(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Kubernetes, Lab]]:
+    """A running Kubernetes with the image of an instance, and a stopped lab whose files the pods get."""
+    root = tmp_path_factory.mktemp("runtime")
+    lab = stopped_lab(root / "lab")
+    with kubernetes_with_image(root) as cluster:
+        yield cluster, lab

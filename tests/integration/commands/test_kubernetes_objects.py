@@ -13,21 +13,11 @@ from tests.support.chart import HEADLESS, NEEDS_QUORUM, PING, Chart
 from tests.support.installation_clients import assert_healthy, is_whole, surviving, type_command
 from tests.support.kubernetes import wait
 from tests.support.pod_nodes import PODS
-from tests.support.running_kubernetes import kubernetes_with_image
-from tests.support.volumes import stopped_lab
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(not kubernetes.CAN_RUN, reason=kubernetes.WHY)]
 
 MANUAL = Path(__file__).parents[3] / "docs" / "containers.md"
 HOST_ADVICE = r"systemctl|journalctl|sudo |--ssh|/etc/hosts|firewall|exec .* -- (nc|vi|getent)\b"
-
-
-@pytest.fixture(scope="module")
-def runtime(tmp_path_factory):
-    root = tmp_path_factory.mktemp("runtime")
-    lab = stopped_lab(root / "lab")
-    with kubernetes_with_image(root) as cluster:
-        yield cluster, lab
 
 
 @pytest.fixture
@@ -185,17 +175,29 @@ def test_k8016_fault_a_claim_is_deleted_and_its_pod_gets_a_new_one(chart):
         assert_healthy(site)
 
 
-def test_a_second_pod_takes_the_files_of_a_volume_from_root(chart):
+@pytest.mark.parametrize("by_hand", [False, True], ids=["fix", "by hand"])
+def test_a_second_pod_takes_the_files_of_a_volume_from_root(chart, by_hand):
     """The pod runs as an ordinary user, and its image has only BusyBox."""
     chart.workload["template"]["spec"]["securityContext"]["fsGroupChangePolicy"] = "OnRootMismatch"
     with chart.running() as site, surviving(site):
+        folder = next(site.volume(PODS[2]).rglob("KV_*/msgs"))
+        user = folder.stat().st_uid
         # the pod is in the group of root
-        subprocess.run(["/bin/chown", "-R", "0:1", next(site.volume(PODS[2]).rglob("KV_*/msgs"))], check=True)
+        subprocess.run(["/bin/chown", "-R", "0:1", folder], check=True)
+        subprocess.run(["/bin/chmod", "-R", "go=", folder], check=True)
         site.restart(PODS[2])
-        wait(lambda: typed(site, f"run {site.access}").says("permission denied"), "the error of the store")
-        steps = re.search(r"(?m)^ +(kubectl -n \S+ run .*) &&$", typed(site, f"run -v {site.access}").text)
-        subprocess.run(["/bin/bash", "-ec", steps[1]], env=site.environment, check=True)
-        site.restart(PODS[2])
+        screen = diagnosis_of(site, "JS037")
+        assert not screen.says("JS002|are missing")
+        if by_hand:
+            steps = re.search(
+                r"(?m)^ +(kubectl -n \S+ run \S+-chown .*?)( &&)?$", typed(site, f"run -v {site.access}").text
+            )
+            subprocess.run(["/bin/bash", "-ec", steps[1]], env=site.environment, check=True)
+            site.restart(PODS[2])
+        else:
+            assert typed(site, screen.offers[-1]).says("fixed: ")
+        assert {path.stat().st_uid for path in site.volume(PODS[2]).rglob("*.blk")} == {user}
+        assert "chown" not in site.kubectl("get", "pods")
         assert_healthy(site)
 
 

@@ -1,11 +1,17 @@
 """A StatefulSet is scaled down: the way back, the way on, and the safe way with `remove-node`."""
 
+import os
+import shlex
+import signal
+import subprocess
+import sys
+
 import pytest
 
 from tests.support import kubernetes
 from tests.support.chart import Chart
+from tests.support.installation_clients import environment_of
 from tests.support.kubernetes import wait
-from tests.support.running_kubernetes import kubernetes_with_image
 from tests.support.scaling import (
     files_for,
     grow,
@@ -18,17 +24,9 @@ from tests.support.scaling import (
     wait_for_pods,
     wait_for_routes,
 )
-from tests.support.volumes import stopped_lab
+from tests.untidy import failpoints
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(not kubernetes.CAN_RUN, reason=kubernetes.WHY)]
-
-
-@pytest.fixture(scope="module")
-def runtime(tmp_path_factory):
-    root = tmp_path_factory.mktemp("runtime")
-    lab = stopped_lab(root / "lab")
-    with kubernetes_with_image(root) as cluster:
-        yield cluster, lab
 
 
 @pytest.fixture
@@ -90,6 +88,23 @@ def test_fix_keeps_two_pods_without_credentials(site):
         assert typed(site, way_on(screen), "--yes", "--yes-destructive=symphony-2").says("no difference")
         remove_route(site, "symphony-2")
     assert root_causes(typed(site, "run --ignore=K8003,QU003 --wait=1m")) == set()
+
+
+def test_the_removal_of_a_dropped_pod_continues_after_a_kill_at_each_failpoint(site, tmp_path):
+    system = f"--creds={site.lab.credentials_of('system')}"
+    log = tmp_path / "failpoints"
+    with keeping_writes(site, 2):
+        scale(site, 2)
+        removal = shlex.split(way_on(diagnosis_with(site, "fix --select K8010")))
+        killer = [sys.executable, "-P", failpoints.__file__, str(log), "0", "1.0"]
+        command = [*killer, *removal, system, "--yes", "--yes-destructive=symphony-2"]
+        status = -signal.SIGKILL
+        while status == -signal.SIGKILL:
+            environment = os.environ | environment_of(site)
+            status = subprocess.run(command, env=environment, cwd=site.folder, timeout=600, check=False).returncode
+        assert any("cluster.remove-dropped-pods" in point for point in failpoints.kills_in(log))
+        remove_route(site, "symphony-2")
+    assert root_causes(typed(site, f"run {system} --ignore=K8003,QU003 --wait=1m")) == set()
 
 
 def test_fix_keeps_three_of_five_pods_whose_routes_the_chart_has_changed(site):
