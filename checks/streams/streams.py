@@ -34,6 +34,7 @@ from symphony_doctor.internal_api import (
     NODE_DOWN,
     Blocker,
     StoreDamages,
+    denied_data,
     gaps_of,
     is_absent,
     is_new,
@@ -287,6 +288,8 @@ _Missing = tuple[Stream, tuple[str, ...], tuple[str, ...]]
 def _missing_directories(cluster: Cluster) -> Iterator[_Missing]:
     stores = {node.name: node.stream_directories for node in cluster.nodes}
     listed = {name for name, each in stores.items() if isinstance(each, Seen) or is_absent(each)}
+    # a pod is read as its own user, so the directory of another user can hide the files: see JS037
+    listed -= {node.name for node in cluster.nodes if denied_data(node) and isinstance(node.pod, Seen)}
     unlisted = {name: accounts for name, each in stores.items() if (accounts := unlisted_accounts(each))}
     has_log = any(stream.assigned for stream in cluster.streams)
     prediction = Prediction(cluster)

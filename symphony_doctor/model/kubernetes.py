@@ -233,6 +233,11 @@ class Pod(Struct, frozen=True):
         """Return the name of the helper pod that mounts the volumes while this pod is stopped."""
         return f"{self.name}-files"
 
+    @property
+    def root_name(self) -> str:
+        """Return the name of the helper pod in which root changes the owners in the volumes."""
+        return f"{self.name}-chown"
+
     def mount(self, path: str) -> PodMount | None:
         """Return the mount that contains a path; ``None`` for the container's own file system."""
         inside = [each for each in self.mounts if PurePosixPath(path).is_relative_to(each.path)]

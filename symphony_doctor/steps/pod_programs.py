@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from typing import Final
+from typing import Any, Final
 
 from symphony_doctor.model.command import Command, SettingChange
 from symphony_doctor.model.container_files import ObjectKey
@@ -43,22 +43,29 @@ def in_place_of(words: tuple[str, ...], namespace: str, pod: str, reader: tuple[
     return None
 
 
-def change_owner_as_root(words: tuple[str, ...], pod: Pod | None) -> Command | None:
-    """Return the command for a pod if some words run change_owner.sh; otherwise ``None``.
+def change_owner_as_root(pod: Pod, arguments: tuple[str, ...]) -> Command:
+    """Return the command that changes owners in the volumes of a pod. ``arguments`` are those of change_owner.sh.
 
     Only root can take a file from another user, so a second pod with the same volumes does it.
     """
-    if pod is None or not pod.files_manifest or words[:3] != ("sh", "-c", printed_script("change_owner")):
-        return None
-    name = f"{pod.name}-chown"
-    manifest = json.loads(pod.files_manifest)
-    specification = manifest["spec"]
-    specification["securityContext"] = {"runAsUser": 0}
-    specification["containers"] = [{"name": name, "volumeMounts": specification["containers"][0]["volumeMounts"]}]
+    manifest = root_manifest(pod)
+    # the command line has the image and the program
+    (container,) = manifest["spec"]["containers"]
+    manifest["spec"]["containers"] = [{"name": pod.root_name, "volumeMounts": container["volumeMounts"]}]
     options = ("--rm", "--attach", "--restart=Never", f"--image={pod.image}", "--image-pull-policy=IfNotPresent")
     overrides = ("--override-type=strategic", f"--overrides={json.dumps(manifest, separators=(',', ':'))}")
-    script = ("sh", "-c", printed_script("change_owner_in_pod"), *words[3:])
-    return Command(("kubectl", "-n", pod.namespace, "run", name, *options, *overrides, "--command", "--", *script))
+    script = ("sh", "-c", printed_script("change_owner_in_pod"), "sh", *arguments)
+    run = ("kubectl", "-n", pod.namespace, "run", pod.root_name)
+    return Command((*run, *options, *overrides, "--command", "--", *script))
+
+
+def root_manifest(pod: Pod) -> dict[str, Any]:
+    """Return an idle pod with the data volumes of a pod, in which root is the user. The pod must have such volumes."""
+    manifest: dict[str, Any] = json.loads(pod.files_manifest)
+    manifest["spec"]["securityContext"] = {"runAsUser": 0}
+    for container in manifest["spec"]["containers"]:
+        container.pop("securityContext", None)
+    return manifest
 
 
 def feed_for_pod(words: tuple[str, ...]) -> tuple[str, ...]:

@@ -17,6 +17,7 @@ from symphony_doctor.model.command import EDITOR, Command, Operation, for_login_
 from symphony_doctor.model.container_files import describe_keys, origin_of
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Finding, Remedy
+from symphony_doctor.model.kubernetes import Pod
 from symphony_doctor.model.offers import needs_sudo_on_nodes
 from symphony_doctor.model.restore_points import PARTIAL_SUFFIX
 from symphony_doctor.model.stateful_sets import namespace_of, pod_name_of
@@ -203,8 +204,10 @@ class _Pass:
                 return self._change(step.node, [file_commands.move_existing(store, target, step.parts)], store, target)
             case ChangeOwner():
                 path = self._path(step.node, step.path)
-                command = script_command("change_owner", *file_commands.owner_arguments(path, step))
-                return self._change(step.node, [command], path)
+                arguments = file_commands.owner_arguments(path, step)
+                if pod := self._pod_with_volumes(step.node):
+                    return (change_owner_as_root(pod, arguments),)
+                return self._change(step.node, [script_command("change_owner", *arguments)], path)
             case MakeDirectory():
                 path = self._path(step.node, step.path)
                 self._last_directory = (step.node, path)
@@ -423,9 +426,15 @@ class _Pass:
             return None
         if words[0] == _DOCTOR:
             return self._doctor(Doctor(words[1], words[2:]))
-        if as_root := change_owner_as_root(words, pod_of(self._renderer.cluster.node(name or ""))):
-            return as_root
+        owner_change = script_command("change_owner").printed
+        if (pod := self._pod_with_volumes(name)) and words[: len(owner_change)] == owner_change:
+            return change_owner_as_root(pod, words[len(owner_change) :])
         return in_place_of(words, namespace, manager.after[-1], self._containers.inside(name, ()))
+
+    def _pod_with_volumes(self, name: str | None) -> Pod | None:
+        """Return the pod of a node, if a second pod can mount its data volumes."""
+        pod = pod_of(self._renderer.cluster.node(name or ""))
+        return pod if pod is not None and pod.files_manifest else None
 
     def _inside(self, node: str | None, command: Command, words: tuple[str, ...]) -> Command:
         """Return a command whose first program runs in the container of a node. A filter runs where it is pasted."""
@@ -500,6 +509,8 @@ class _Pass:
             options = (*sudo, *access.tls, *(own if step.account is not None else access.credentials))
         elif step.command == "fix" and own:
             options = (*options, "--repair-creds", own[1])
+        elif step.command == "credentials":
+            options = tuple(_without(options, _ONLY_DIAGNOSIS))
         elif step.command == "backup":
             is_symphony = step.account is not None and step.account == self._renderer.cluster.symphony_account
             without_credentials = () if is_symphony else ("--temporary-keys",)

@@ -74,6 +74,10 @@ class DelegatingFiles(FileSystem):
         """Return when the content, the owner or the mode at a path last changed."""
         return self.files.changed_at(path)
 
+    def reading_user(self) -> int | None:
+        """Return the user of the shell that reads the files."""
+        return self.files.reading_user()
+
     def tree(self, path: Path) -> Tree | None:
         """Return all that is below a directory."""
         return self.files.tree(path)

@@ -154,6 +154,10 @@ class FileSystem(ABC):
         """Return when the content, the owner or the mode at a path last changed, in Unix seconds, if that is known."""
         return None
 
+    def reading_user(self) -> int | None:
+        """Return the user of the shell that reads the files; ``None`` without a shell."""
+        return None
+
     def tree(self, path: Path) -> Tree | None:  # noqa: ARG002 - optional
         """Return all that is below a directory; ``None`` if that is unknown."""
         return None

@@ -185,7 +185,9 @@ class NodeReader:
     def _read_trees(self) -> None:
         """Read the layout of the store, and find the data that belongs to another user than the server."""
         user = self._user
-        if self.container is not None and (self.node.host is not None or user != self.container.likely_user):
+        if isinstance(self.node.host, ContainerHost) and self.node.host.is_pod:
+            user = self._user_in_pod()
+        elif self.container is not None and (self.node.host is not None or user != self.container.likely_user):
             user = None  # a repair would give the data to this user, so the file and the container must agree
         denied: list[DeniedData] = []
         layout = None
@@ -202,7 +204,22 @@ class NodeReader:
         self._layout = layout
         self._denied = tuple(denied)
         if denied and self.container is not None:
-            self._instance = Seen(Instance(user=user, has_own_network=self.container.own_network), self.node.place)
+            unseen = Instance(has_own_network=self.container.own_network)
+            instance = self._instance.value if isinstance(self._instance, Seen) else unseen
+            self._instance = Seen(replace(instance, user=user), self.node.place)
+
+    def _user_in_pod(self) -> int | None:
+        """Return the user of a pod's shell if it owns a part of the data. A sidecar or a debug pod can have another."""
+        user = self.files.reading_user()
+        if not user:
+            return None
+        folders = []
+        if isinstance(self._store, StoreDirectory):
+            folders.append(self._store.path)
+        if isinstance(self._accounts, ResolverDirectory):
+            folders.append(self._accounts.directory)
+        trees = filter(None, [self.files.tree(folder) for folder in folders])
+        return user if any(entry.user == user for tree in trees for entry in tree.entries.values()) else None
 
     def found(self, over: Missing | None = None) -> NodeFiles:
         """Return the evidence read so far. ``over`` is the reason why the rest is missing."""

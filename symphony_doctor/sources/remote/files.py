@@ -219,7 +219,12 @@ class RemoteFiles(FileSystem):
 
     def lists_all_processes(self) -> bool:
         """Tell whether ``processes`` is complete: the shell runs as root, and the list was not cut off."""
-        return self._text(Query("A")) == b"0" and len(self.processes()) < MAX_PROCESSES
+        return self.reading_user() == 0 and len(self.processes()) < MAX_PROCESSES
+
+    def reading_user(self) -> int | None:
+        """Return the user of the shell that reads the files."""
+        number = self._text(Query("A"))
+        return int(number) if number.isdigit() else None
 
     def words_in(self, path: Path) -> list[str]:
         """Return the NUL-separated strings in a file of /proc; none if it is unreadable."""

@@ -5,19 +5,10 @@ import pytest
 from tests.support import kubernetes
 from tests.support.installation_clients import surviving, type_command
 from tests.support.pod_nodes import PODS
-from tests.support.running_kubernetes import kubernetes_with_image
 from tests.support.scaling import in_own_namespace, typed
-from tests.support.volumes import DATA_ONLY, WIZARD, StatefulSet, stopped_lab
+from tests.support.volumes import DATA_ONLY, WIZARD, StatefulSet
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(not kubernetes.CAN_RUN, reason=kubernetes.WHY)]
-
-
-@pytest.fixture(scope="module")
-def runtime(tmp_path_factory):
-    root = tmp_path_factory.mktemp("runtime")
-    lab = stopped_lab(root / "lab")
-    with kubernetes_with_image(root) as cluster:
-        yield cluster, lab
 
 
 def installation(runtime, folder, layout, setting):
