@@ -11,7 +11,6 @@ from symphony_doctor.api import (
     Kind,
     Node,
     Remedy,
-    Risk,
     Severity,
     StreamKey,
     check,
@@ -62,22 +61,17 @@ def _finding(cluster: Cluster, node: Node, streams: tuple[StreamKey, ...]) -> Fi
     began = time_words(store.began_at)
     subject = f"{verb(len(streams), 'Interest stream', 'Interest streams')} {stream_names(streams)}"
     return node_finding(
-        title=f"{subject} may lack messages on {node.name}, whose store is new",
+        title=f"{subject} may lack messages on {node.name}, which started with an empty store",
         detail=f"Do not restart another node yet. The store of {node.name} began at {began}. A new replica can drop "
         "earlier messages, which are lost if it becomes the leader.",
         nodes=(node.name,),
         evidence=stream_evidence(node.name, store.path, f"a comparison of the messages from before {began}", streams),
-        remedies=_compare(cluster, node),
+        remedies=_compare(cluster),
     )
 
 
-def _compare(cluster: Cluster, node: Node) -> Remedy:
+def _compare(cluster: Cluster) -> Remedy:
     """Return the remedy that lets the doctor compare the replicas."""
     if has_system_key(cluster, or_operator=True):
-        return Remedy(
-            "Get access to the system account, so that the next run compares the replicas",
-            (Doctor("credentials"),),
-            Risk.DISRUPTIVE,
-            costs=(f"{node.name} may have to restart",),
-        )
+        return Remedy("Compare the replicas, with the system account", (), needs_system_account=True)
     return Remedy("Compare the replicas, with credentials of the system account", (Doctor("run", ("--creds", "FILE")),))

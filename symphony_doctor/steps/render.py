@@ -509,8 +509,6 @@ class _Pass:
             options = (*sudo, *access.tls, *(own if step.account is not None else access.credentials))
         elif step.command == "fix" and own:
             options = (*options, "--repair-creds", own[1])
-        elif step.command == "credentials":
-            options = tuple(_without(options, _ONLY_DIAGNOSIS))
         elif step.command == "backup":
             is_symphony = step.account is not None and step.account == self._renderer.cluster.symphony_account
             without_credentials = () if is_symphony else ("--temporary-keys",)

@@ -264,8 +264,10 @@ def test_dl011_fault_a_node_copies_an_interest_stream_into_an_empty_store(lab: H
     assert roots(node1.doctor(f"run --json {access_to_all}")) == [("DL011", ["node3"])]
 
     pids = [node.pid for node in lab.nodes]
-    (command,) = set(re.findall(r"symphony-doctor (credentials .*)", node1.doctor(f"run {access_to_all}").out))
-    assert node1.doctor(f"{command} --yes").status == 0
+    (command,) = set(re.findall(r"symphony-doctor (fix .*)", node1.doctor(f"run {access_to_all}").out))
+    with lab.following():
+        fix = node1.doctor(f"{command} --yes")
+    assert fix.status == 0, fix.out
     lab.follow_services()
     assert [node.pid == pid for node, pid in zip(lab.nodes, pids, strict=True)] == [True, True, False]
-    assert {code for code, _ in roots(node1.doctor(f"run --json --wait 30s {access_to_all}"))} <= {"JS016"}
+    assert roots(node1.doctor(f"run --json --wait 30s {access_to_all}")) == []

@@ -27,6 +27,7 @@ from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import ChangeOwner
 from symphony_doctor.repairs.actions.procedure import steps_in
 from symphony_doctor.repairs.plan import decline, first_remedy, make_plan, proposals
+from symphony_doctor.safety.blind_restart import uncompared_replicas
 from symphony_doctor.safety.gate import Consent, Gate, Ground
 from symphony_doctor.safety.scaled_down import dropped_pods
 from symphony_doctor.sources.nats.credentials import Credentials
@@ -257,6 +258,8 @@ class Planner:
         faulty_nodes: set[str] = set()
         for reported in whole_plan.deferred:
             faulty_nodes.update(reported.finding.nodes)
+        # the exception is a node with a new store: the restart of another node could make it a leader
+        faulty_nodes -= {node.name for node in self.cluster.nodes if uncompared_replicas(self.cluster, node)}
         shells = {name: shell for name, shell in self._shells.items() if name not in faulty_nodes}
         if not shells:
             shells = self._shells
