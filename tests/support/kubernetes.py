@@ -194,7 +194,15 @@ def _cgroups(stack: contextlib.ExitStack) -> str:
     for tasks in [_CGROUPS / "cgroup.procs"] if is_unified else _CGROUPS.glob("*/cgroup.procs"):
         (tasks.parent / name).mkdir(exist_ok=True)
         stack.callback(_remove_cgroup, tasks.parent / name)
+    stack.callback(_thaw, _CGROUPS / "freezer" / name)
     return name
+
+
+def _thaw(group: Path) -> None:
+    """Let frozen containers run. The runtime freezes one to kill it, and can end before it has thawed it."""
+    for state in group.glob("**/freezer.state"):
+        with contextlib.suppress(OSError):
+            state.write_text("THAWED")
 
 
 def _remove_cgroup(group: Path) -> None:
