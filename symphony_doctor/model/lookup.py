@@ -109,14 +109,17 @@ def runs_on_its_host(node: Node) -> bool:
 
 
 def runs_without_server(node: Node) -> bool:
-    """Tell whether Symphony runs and serves its UI, but has started no server since the last one was shut down.
+    """Tell whether Symphony runs and serves its UI, but has started no server since its own start.
 
     That is the setup wizard after a start without symphony.config. A start of the service has no effect then.
     """
     logs = items_of(node.log)
-    is_shut_down = node.is_down and bool(logs) and all(log.stopped for log in logs)
+    is_shut_down = bool(logs) and all(log.stopped for log in logs)
+    # the output of a new container lacks the end of the former server
+    has_no_start = isinstance(node.log, Seen) and not any(log.started_at or log.truncated for log in logs)
+    is_new_container = isinstance(node.pod, Seen) and has_no_start
     serves_ui = isinstance(node.ui, Seen) and not node.ui.value.refused
-    return is_shut_down and serves_ui and runs_on_its_host(node)
+    return node.is_down and (is_shut_down or is_new_container) and serves_ui and runs_on_its_host(node)
 
 
 def logged_errors(node: Node) -> list[RepeatedLine]:

@@ -14,6 +14,7 @@ from symphony_doctor.model.stateful_sets import has_never_had_quorum
 from symphony_doctor.reports.text.screen import to_screen
 from symphony_doctor.safety.gate import Gate, Ground
 from symphony_doctor.testing import NOW, changed, healthy, installed_checks
+from symphony_doctor.testing.parts import log
 
 from .judging import only, silent, skipped
 from .pods import POD
@@ -243,3 +244,15 @@ def test_only_a_server_that_was_never_ready_and_saw_no_leader_has_empty_memory()
     assert has_never_had_quorum(replace(node, log=alone))
     assert not has_never_had_quorum(node)
     assert not has_never_had_quorum(replace(chart({**never_ready, **UNREADY}).nodes[0], log=alone))
+
+
+@pytest.mark.parametrize("has_started_server", [False, True])
+def test_a_new_pod_that_shows_only_its_ui_needs_a_restart(has_started_server):
+    """A start has no effect on a container that runs. A server that has begun its start may only need time."""
+    logs = (log("node1", started_at=NOW - 5),) if has_started_server else ()
+    refused = Missing.of(Reason.REFUSED, "symphony-0:4222")
+    evidence = {"log": Seen(logs, "output"), "server": refused, "jetstream": refused, "health": refused}
+    cluster = changed(chart(), "node1", running=Seen(Running(up=False, how="refused"), "pod"), **evidence)
+    steps = only("QU002", cluster).remedies[0].procedure
+    operations = [step.operation for step in steps if step.operation]
+    assert operations == [Operation.START if has_started_server else Operation.RESTART]
