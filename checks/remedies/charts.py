@@ -27,7 +27,14 @@ def change_object(title: str, namespace: str, *words: str, risk: Risk = Risk.SAF
 
 def patch_words(kind: str, name: str, patch: Mapping[str, object]) -> tuple[str, ...]:
     """Return the arguments of kubectl that merge ``patch`` into the field ``spec`` of an object."""
-    return "patch", f"{kind}/{name}", "-p", json.dumps({"spec": patch}, separators=(",", ":"))
+    return "patch", f"{kind}/{name}", "-p", json_word({"spec": patch})
+
+
+def json_word(value: object) -> str:
+    """Return JSON as one word of a command. With an unprintable character, no command is shown, as for any name."""
+    text = json.dumps(value, separators=(",", ":"))
+    unescaped = text.encode().decode("unicode_escape")
+    return text if unescaped.isprintable() else unescaped
 
 
 def change_container(cluster: Cluster, stateful_set: StatefulSet, title: str, fields: Mapping[str, object]) -> Remedy:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Generator
 from itertools import combinations
 
@@ -43,7 +42,7 @@ from symphony_doctor.internal_api import (
 from ..common.pods import OF_MISSING_ROUTES, needs_quorum, place_of, pods_of, unknown_stateful_sets
 from ..common.route_targets import are_connected
 from ..common.wording import listing, verb
-from ..remedies.charts import change_object, change_probes, patch_words
+from ..remedies.charts import change_object, change_probes, json_word, patch_words
 from ..remedies.commands import edit
 
 _OF_DEADLOCK = (*OF_MISSING_ROUTES, "QU001", "QU002", "QU004", "K8013")
@@ -306,13 +305,7 @@ def service_gives_no_names(cluster: Cluster) -> Iterator[Finding | Gap]:
 def _correct_selector(stateful_set: StatefulSet) -> Remedy:
     # a merge would keep the wrong labels
     patch = [{"op": "add", "path": "/spec/selector", "value": dict(stateful_set.selector)}]
-    words = (
-        "patch",
-        f"service/{stateful_set.service_name}",
-        "--type=json",
-        "-p",
-        json.dumps(patch, separators=(",", ":")),
-    )
+    words = ("patch", f"service/{stateful_set.service_name}", "--type=json", "-p", json_word(patch))
     return change_object("Give the Service the selector of the StatefulSet", stateful_set.namespace, *words)
 
 

@@ -81,7 +81,8 @@ def start_pod(pod: Pod) -> tuple[Command, ...]:
 def restart_pod(pod: Pod) -> tuple[Command, ...]:
     """Return the commands that restart a pod. Only a StatefulSet creates it again with the same name."""
     if keeps_name(pod):
-        return (Command(_kubectl(pod, "delete", "pod", pod.name)),)
+        end_of_options = ("--",) if pod.name.startswith("-") else ()
+        return (Command(_kubectl(pod, "delete", "pod", *end_of_options, pod.name)),)
     return *stop_container(pod), *start_pod(pod)[1:]
 
 

@@ -75,6 +75,9 @@ def feed_for_pod(words: tuple[str, ...]) -> tuple[str, ...]:
 
 def edit_object(origin: ObjectKey, change: SettingChange | None) -> Command:
     """Return the command that edits a key of a ConfigMap or a Secret. It replaces a plain text without an editor."""
+    for name in (origin.namespace, origin.name):
+        if name.startswith("-"):
+            return Command(("kubectl", name), withheld="kubectl would take this name for an option")
     editor: tuple[str, ...] = ()
     if change is not None and is_plain_replacement(change):
         editor = ("env", f"{'EDITOR' if origin.kind == 'secret' else 'KUBE_EDITOR'}={_sed(change, origin)}")

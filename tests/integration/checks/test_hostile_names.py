@@ -184,6 +184,8 @@ class Shell:
             (self.stubs / name).chmod(0o755)
         # it runs a pipe whose programs are stubs again
         (self.stubs / "bash").symlink_to(shutil.which("bash"))
+        # it starts a stub with another environment
+        (self.stubs / "env").symlink_to(shutil.which("env"))
 
     def paste(self, shell: str, lines: Iterable[str]) -> list[list[str]]:
         """Run lines and return the arguments of each program that was started; nothing else may have happened."""
