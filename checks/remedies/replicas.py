@@ -26,7 +26,7 @@ from symphony_doctor.api import (
     quorum_of,
     replicas_wanted,
 )
-from symphony_doctor.internal_api import retention
+from symphony_doctor.internal_api import Blocker, namespace_of, retention, with_blocker
 
 from ..common.wording import account_words, listing, verb
 from .commands import (
@@ -61,12 +61,15 @@ def bring_back(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKe
     commands += step("2. Wait until the cluster is healthy", WAIT)
     if replicas > 1:
         commands += _replicate(cluster, names, streams, replicas)
-    return Remedy(
+    remedy = Remedy(
         f"Start {listing(names)} and add replicas on other nodes",
         tuple(commands),
         Risk.DISRUPTIVE,
         preconditions=(f"Do not replace or remove {verb(len(names), 'this node', 'these nodes')} yet",),
     )
+    # a pod cannot start while the template of its StatefulSet is wrong
+    causes = frozenset(("K8011", name) for name in names if namespace_of(cluster, name))
+    return with_blocker(remedy, Blocker((), causes)) if causes else remedy
 
 
 def _replicate(

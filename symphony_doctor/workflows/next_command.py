@@ -74,7 +74,8 @@ def with_next_command(report: Report, cluster: Cluster, request: Request) -> Rep
 
 def _begins_with_object(report: Report) -> bool:
     """Tell whether the first thing to do is a change in Kubernetes, which the files of no volume could refute."""
-    first = next(iter(report.roots), None)
+    due = (root for root in report.roots if not any(remedy.after for remedy in root.finding.remedies[:1]))
+    first = next(due, None)
     if first is None or first.severity < Severity.ERROR:
         return False
     return first.code == _OUTDATED_POD or any(SAME_IN_CHART in remedy.notes for remedy in first.finding.remedies[:1])

@@ -33,7 +33,13 @@ from symphony_doctor.safety.scaled_down import dropped_pods
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.fix.partial_edits import with_one_rebuild_each, without_edits, without_partial_edits
-from symphony_doctor.workflows.fix.restarts import nodes_with_new_files, nodes_without_data, renamed_nodes, restarts_for
+from symphony_doctor.workflows.fix.restarts import (
+    effective_operation,
+    nodes_with_new_files,
+    nodes_without_data,
+    renamed_nodes,
+    restarts_for,
+)
 
 _KEY_PERMITS: Final = frozenset({Permit.SYSTEM_KEY, Permit.TEMPORARY_KEYS})
 
@@ -427,7 +433,7 @@ class Planner:
             if follows_other_node:
                 # the gate decides again right before each stop, when the earlier nodes are back
                 waived.update({Ground.QUORUM, Ground.REPLICAS})
-            operation = operation_by_node.get(name, Operation.RESTART)
+            operation = effective_operation(self.cluster, name, operation_by_node.get(name, Operation.RESTART))
             restart = self.restart(name, operation, permits, waived)
             if restart.is_possible:
                 follows_other_node = True

@@ -28,6 +28,7 @@ from symphony_doctor.reports.plan import restart_title
 from symphony_doctor.safety.gate import Consent, Gate
 from symphony_doctor.safety.lost_machines import has_lost_store, peers_to_start_first
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
+from symphony_doctor.steps.containers import pod_of
 
 
 def due(
@@ -65,6 +66,13 @@ def restarts_for(reported: ReportedFinding, failed_restarts: Collection[tuple[st
         return {}
     operations = restarts_of(remedy.procedure)
     return {name: operation for name, operation in operations.items() if (reported.id, name) not in failed_restarts}
+
+
+def effective_operation(cluster: Cluster, name: str, operation: Operation) -> Operation:
+    """Turn the start of a pod with a former template into a restart, because only a new pod gets the change."""
+    pod = pod_of(cluster.node(name))
+    is_stuck = pod is not None and bool(pod.outdated_fields) and not pod.is_stopped
+    return Operation.RESTART if is_stuck and operation is Operation.START else operation
 
 
 def applied(outcomes: Iterable[Outcome]) -> list[PlannedStep]:
@@ -168,7 +176,8 @@ class Restarts:
         while operations := self._still_due(outcomes, pending):
             name = _next_node(session.cluster, list(operations))
             pending.remove(name)
-            yield RestartForRepair(name, operations[name], self, follows_changes=bool(self.restarted or outcomes))
+            operation = effective_operation(session.cluster, name, operations[name])
+            yield RestartForRepair(name, operation, self, follows_changes=bool(self.restarted or outcomes))
 
     def _still_due(self, outcomes: Iterable[Outcome], names: Collection[str]) -> dict[str, Operation]:
         """Return the starts and restarts among some nodes that the latest diagnosis and the ``outcomes`` demand.

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from symphony_doctor.api import Cluster, Seen
+from symphony_doctor.api import Cluster, Missing, Running, Seen, State
 from symphony_doctor.lab.identity import create_identity
 from symphony_doctor.lab.layout import write_node
 from symphony_doctor.model.cluster import Node
@@ -51,3 +51,16 @@ def holding(cluster: Cluster, node: str, name: str) -> Cluster:
     config = StreamConfig(name, "file", 1, None, (), ())
     added = StreamDirectory(USER, name, config, None)
     return changed(cluster, node, stream_directories=Seen((*directories, added), "storage"))
+
+
+def down(cluster: Cluster, *names: str) -> Cluster:
+    for name in names:
+        gone = Missing(State.UNREACHABLE, "its server is down")
+        cluster = changed(
+            cluster,
+            name,
+            running=Seen(Running(up=False, how="connection refused"), "INFO"),
+            jetstream=gone,
+            server=gone,
+        )
+    return cluster

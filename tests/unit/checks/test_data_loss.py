@@ -57,7 +57,7 @@ from symphony_doctor.testing import (
 
 from .judging import only, silent, with_log, with_streams
 from .meta_groups import assignment, entry, record, write_meta_group, write_stream
-from .node_data import NODES, holding, known_streams, node_of, single, store, wizard_on_two
+from .node_data import NODES, down, holding, known_streams, node_of, single, store, wizard_on_two
 from .trees import Tree
 
 ORDERS = StreamKey(USER, "ORDERS")
@@ -77,19 +77,6 @@ def tree(tmp_path: Path) -> Tree:
 def lose_meta_group(tree: Tree, *names: str) -> None:
     for name in names:
         shutil.rmtree(store(tree, name) / tree.identity.system.key / "_js_")
-
-
-def down(cluster: Cluster, *names: str) -> Cluster:
-    for name in names:
-        gone = Missing(State.UNREACHABLE, "its server is down")
-        cluster = changed(
-            cluster,
-            name,
-            running=Seen(Running(up=False, how="connection refused"), "INFO"),
-            jetstream=gone,
-            server=gone,
-        )
-    return cluster
 
 
 @pytest.mark.quick_cases(1)

@@ -15,8 +15,10 @@ from symphony_doctor.reports.text.screen import to_screen
 from symphony_doctor.safety.gate import Gate, Ground
 from symphony_doctor.testing import NOW, changed, healthy, installed_checks
 from symphony_doctor.testing.parts import log
+from symphony_doctor.workflows.fix.restarts import effective_operation
 
 from .judging import only, silent, skipped
+from .node_data import down, holding, known_streams, single
 from .pods import POD
 
 CODES = ("K8008", "K8011", "K8012", "K8013", "K8014", "K8015", "K8016", "K8017")
@@ -256,3 +258,17 @@ def test_a_new_pod_that_shows_only_its_ui_needs_a_restart(has_started_server):
     steps = only("QU002", cluster).remedies[0].procedure
     operations = [step.operation for step in steps if step.operation]
     assert operations == [Operation.START if has_started_server else Operation.RESTART]
+
+
+def test_the_start_of_a_pod_with_the_only_copy_waits_for_the_template():
+    cluster = chart({**KILLED, "memory_limit": "10Mi"}, memory_limit="10Mi")
+    cluster = holding(known_streams(down(cluster, "node1"), single("node1")), "node1", "ORDERS")
+    cluster = changed(cluster, "node1", log=Seen((log("node1", last_at=NOW - 3600),), "output"))
+    (only_copy,) = (root for root in diagnose(installed_checks(), cluster).roots if root.code == "DL003")
+    assert only_copy.finding.remedies[0].after == ("K8011",)
+
+
+@pytest.mark.parametrize(("fields", "expected"), [((), Operation.START), (("image",), Operation.RESTART)])
+def test_fix_replaces_a_pod_with_a_former_template_instead_of_starting_it(fields, expected):
+    cluster = chart({**NO_IMAGE, "is_outdated": bool(fields), "outdated_fields": fields})
+    assert effective_operation(cluster, "node1", Operation.START) is expected
