@@ -122,6 +122,7 @@ from symphony_doctor.safety.node_store import (
 )
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy, lost_with
 from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT
+from symphony_doctor.safety.rollouts import with_rollout_costs
 from symphony_doctor.safety.scaled_down import DroppedPod, dropped_pods, replicas_with, scale_words
 from symphony_doctor.safety.scaling import is_single_by_rule
 from symphony_doctor.safety.second_copies import second_copies
@@ -381,6 +382,7 @@ __all__ = [
     "why_no_route_resolves",
     "with_blocker",
     "with_precondition",
+    "with_rollout_costs",
     "with_wrong_name",
     "written_at",
     "written_by_own_clock",

@@ -5,9 +5,8 @@ from __future__ import annotations
 import json
 from collections.abc import Collection, Mapping, Sequence
 
-from msgspec.structs import replace
-from symphony_doctor.api import Cluster, Inspect, Operation, Probe, Remedy, Risk, Run
-from symphony_doctor.internal_api import SAME_IN_CHART, Holdings, OnlyCopy, StatefulSet, doctor_command
+from symphony_doctor.api import Cluster, Inspect, Probe, Remedy, Risk, Run
+from symphony_doctor.internal_api import SAME_IN_CHART, StatefulSet, doctor_command, with_rollout_costs
 
 from ..common.wording import listing
 
@@ -55,12 +54,7 @@ def change_template(
     running = [node.name for node in cluster.nodes if node.is_up and (nodes is None or node.name in nodes)]
     if not running or not stateful_set.replaces_pods:
         return remedy
-    # Kubernetes does not ask the gate, and waits only for the readiness probe
-    costs = [f"This restarts {listing(running)}"]
-    risks = Holdings(cluster).lost_in_turn((Operation.RESTART, name) for name in running)
-    if lost := [risk.words for risk in risks if isinstance(risk, OnlyCopy)]:
-        costs.append(f"This can lose {listing(lost)}")
-    return replace(remedy, risk=Risk.DESTRUCTIVE if lost else Risk.DISRUPTIVE, costs=tuple(costs))
+    return with_rollout_costs(remedy, cluster, running)
 
 
 def change_probes(cluster: Cluster, stateful_set: StatefulSet, probes: Sequence[Probe]) -> Remedy:

@@ -18,6 +18,7 @@ from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.steps import Edit, RemedyStep, Restart, Run, Start, Wait
 from symphony_doctor.model.words import join_names
+from symphony_doctor.safety.rollouts import with_stalled_rollout
 
 _Edits: TypeAlias = dict[tuple[tuple[ObjectKey, ...], SettingChange | None], Edit]
 """The first step for each change of some shared files."""
@@ -134,6 +135,8 @@ def _with_objects(finding: Finding, cluster: Cluster) -> Finding:
         return replace(finding, remedies=remedies)
     if not is_repair_known:
         remedies = (restore_keys(f"Restore {describe_keys(origins)} from your deployment", origins),)
+    first, *others = remedies
+    remedies = (with_stalled_rollout(first, cluster), *others)
     return replace(finding, detail=f"{finding.detail} The pods mount {describe_keys(origins)}.", remedies=remedies)
 
 

@@ -272,3 +272,30 @@ def test_the_start_of_a_pod_with_the_only_copy_waits_for_the_template():
 def test_fix_replaces_a_pod_with_a_former_template_instead_of_starting_it(fields, expected):
     cluster = chart({**NO_IMAGE, "is_outdated": bool(fields), "outdated_fields": fields})
     assert effective_operation(cluster, "node1", Operation.START) is expected
+
+
+def remedy_in_stalled_rollout(changed_fields, **desired):
+    """Return the remedy for a typo in the shared routes, while only the first pod has the present template."""
+    cluster = chart(KILLED, domain="hedless.prod", rollout=Rollout(4, changed_fields), **desired)
+    for node in cluster.nodes[1:]:
+        cluster = changed(cluster, node.name, pod=Seen(replace(node.pod.value, is_outdated=True), "pod"))
+    report = diagnose(installed_checks(), down(cluster, "node1"))
+    return next(found.finding.remedies[0] for found in report.findings if found.code == "K8014")
+
+
+def test_a_rollout_that_only_restarts_is_taken_back_before_a_shared_file_is_corrected():
+    commands = [line for line in remedy_in_stalled_rollout(()).lines if not line.startswith("#")]
+    assert commands[0] == "kubectl -n prod rollout undo statefulset/symphony --to-revision=4"
+    assert "s/hedless.prod/headless.prod/" in commands[1]
+
+
+def test_a_rollout_of_a_change_stays_and_is_a_cost_of_the_correction():
+    remedy = remedy_in_stalled_rollout(("image",))
+    assert remedy.costs == ("This restarts node2 and node3",)
+    assert not any("rollout undo" in line for line in remedy.lines)
+
+
+def test_no_rollout_continues_if_a_person_replaces_the_pods():
+    remedy = remedy_in_stalled_rollout((), replaces_pods=False)
+    assert not remedy.costs
+    assert not any("rollout undo" in line for line in remedy.lines)
