@@ -71,8 +71,8 @@ def remove_files_pod(pod: Pod) -> Command:
 
 def start_pod(pod: Pod) -> tuple[Command, ...]:
     """Return the commands that delete the second pod, and start the stopped container."""
-    has_scratch_files = any(mount.kind == "emptyDir" for mount in pod.mounts)
-    if fails_to_start(pod) and keeps_name(pod) and not has_scratch_files:
+    has_files_that_end_with_pod = any(mount.kind == "emptyDir" or mount.deleted_claim for mount in pod.mounts)
+    if fails_to_start(pod) and keeps_name(pod) and not has_files_that_end_with_pod:
         # the kubelet would wait up to five minutes before it starts this pod again, but starts a new one at once
         return remove_files_pod(pod), *restart_pod(pod)
     return remove_files_pod(pod), _set_image(pod, pod.image), Command(_until(pod, "running.startedAt"))
