@@ -36,6 +36,7 @@ from symphony_doctor.internal_api import (
 )
 
 from ..common.causes import DIVIDED, STORE_FAILS, anywhere, on_same_node
+from ..common.failure_causes import fatal_line
 from ..common.pods import (
     OF_ABSENT_SERVER,
     fails_probe,
@@ -59,6 +60,9 @@ _OF_FAILING_POD = (*OF_ABSENT_SERVER, "K8013", "K8017")
 
 _UNITS = {"": 1, "k": 10**3, "M": 10**6, "G": 10**9, "Ki": 2**10, "Mi": 2**20, "Gi": 2**30}
 _MIN_MEMORY_BYTES = 256 * 2**20
+
+_FIELDS_OF_KUBELET = frozenset({"resources", "livenessProbe", "readinessProbe", "startupProbe"})
+"""The kubelet can kill a server for these fields, but they never make a server end with a fatal line."""
 
 
 @one_sample("the kubelet reports failures that have lasted")
@@ -252,7 +256,9 @@ def _failing_fields(cluster: Cluster, stateful_set: StatefulSet, node: Node, pod
     if ran_out_of_memory(cluster, pod):
         return ("resources.limits.memory",) if pod.memory_limit != stateful_set.memory_limit else ()
     if fails_to_run(cluster, node, pod):
-        return pod.outdated_fields
+        if fatal_line(node) is None:
+            return pod.outdated_fields
+        return tuple(field for field in pod.outdated_fields if field not in _FIELDS_OF_KUBELET)
     if not fails_probe(cluster, node, pod):
         return ()
     if pod.ready_probe is not None and pod.ready_probe not in stateful_set.ready_probes:

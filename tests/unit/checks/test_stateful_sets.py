@@ -9,11 +9,13 @@ from symphony_doctor.api import ContainerExit, Missing, Operation, PodMount, Pro
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.instance import Instance
 from symphony_doctor.model.kubernetes import GoverningService, Rollout, StatefulSet
+from symphony_doctor.model.log import FatalLine, FatalReason
 from symphony_doctor.model.server import Health, Running
 from symphony_doctor.model.stateful_sets import has_never_had_quorum
 from symphony_doctor.reports.text.screen import to_screen
 from symphony_doctor.safety.gate import Gate, Ground
-from symphony_doctor.testing import NOW, changed, healthy, installed_checks
+from symphony_doctor.steps.containers import start_pod
+from symphony_doctor.testing import NOW, changed, healthy, installed_checks, judge
 from symphony_doctor.testing.parts import log
 from symphony_doctor.workflows.fix.restarts import effective_operation
 
@@ -299,3 +301,23 @@ def test_no_rollout_continues_if_a_person_replaces_the_pods():
     remedy = remedy_in_stalled_rollout((), replaces_pods=False)
     assert not remedy.costs
     assert not any("rollout undo" in line for line in remedy.lines)
+
+
+def test_k8012_near_miss_the_server_ends_with_a_fatal_line_that_no_resource_explains():
+    crashing = {**KILLED, "last_exit": ContainerExit("Error", 1, NOW - 5, out_of_memory=False), "is_outdated": True}
+    fatal = FatalLine(FatalReason.OTHER, "Can't start JetStream", "output:57", NOW - 5)
+    output = Seen((log("node1", fatal=fatal),), "output")
+
+    def outdated_in(field):
+        return changed(down(chart({**crashing, "outdated_fields": (field,)}), "node1"), "node1", log=output)
+
+    assert only("K8012", outdated_in("args")).nodes == ("node1",)
+    assert judge("K8012", outdated_in("resources")).findings == ()
+
+
+@pytest.mark.parametrize("deleted_claim", ["", "data-symphony-0"])
+def test_the_start_of_a_failing_pod_keeps_it_if_its_claim_was_deleted(deleted_claim):
+    mounts = (replace(POD.mounts[0], deleted_claim=deleted_claim),)
+    pod = replace(POD, mounts=mounts, files_manifest="{}", **KILLED)
+    is_deleted = any(command.arguments[-3:] == ("delete", "pod", pod.name) for command in start_pod(pod))
+    assert is_deleted != bool(deleted_claim)
