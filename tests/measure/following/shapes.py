@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 
 from tests.support.servers import BETWEEN, MIDDLE, NEWEST, OLDEST, last_patch_of, series_of
@@ -187,9 +187,13 @@ def _draw_kubernetes(seed: int, random: Random) -> Shape:
         runs_as_root=random.random() < 0.25,
     )
     tls = random.choice((NO_TLS, NO_TLS, SHARED_CERTIFICATE))
+    versions = _draw_patches(seed, (random.choice(_VERSIONS),) * random.choice((3, 3, 3, 3, 3, 5)))
+    if policy == ORDERED_READY and series_of(versions[0]) == "2.10":
+        # there, SERVER_HEALTH needs a quorum too
+        chart = replace(chart, readiness=PING)
     return Shape(
         place=KUBERNETES,
-        versions=_draw_patches(seed, (random.choice(_VERSIONS),) * random.choice((3, 3, 3, 3, 3, 5))),
+        versions=versions,
         tls=tls,
         has_max_file=random.random() < 0.5,
         has_name_variable=random.random() < 0.25 or chart.has_shared_secret,
