@@ -74,11 +74,15 @@ def with_next_command(report: Report, cluster: Cluster, request: Request) -> Rep
 
 def _begins_with_object(report: Report) -> bool:
     """Tell whether the first thing to do is a change in Kubernetes, which the files of no volume could refute."""
-    due = (root for root in report.roots if not any(remedy.after for remedy in root.finding.remedies[:1]))
-    first = next(due, None)
+    first = next((root for root in report.roots if not _waits_for_another(root)), None)
     if first is None or first.severity < Severity.ERROR:
         return False
     return first.code == _OUTDATED_POD or any(SAME_IN_CHART in remedy.notes for remedy in first.finding.remedies[:1])
+
+
+def _waits_for_another(reported: ReportedFinding) -> bool:
+    """Tell whether the first remedy of a finding must follow the repair of another finding."""
+    return any(remedy.after for remedy in reported.finding.remedies[:1])
 
 
 def _are_pods_without_system_login(cluster: Cluster, request: Request) -> bool:

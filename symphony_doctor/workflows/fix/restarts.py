@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import Final
 
 from symphony_doctor.changes.restarter import Restarter, RestartFailed
 from symphony_doctor.changes.runner.step import ChangeStep, StepKey, StepResult
@@ -29,6 +30,9 @@ from symphony_doctor.safety.gate import Consent, Gate
 from symphony_doctor.safety.lost_machines import has_lost_store, peers_to_start_first
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
 from symphony_doctor.steps.containers import pod_of
+
+_WRONG_TEMPLATE: Final = "K8011"
+"""Only a person can correct the template of a StatefulSet, and no start helps before that."""
 
 
 def due(
@@ -63,6 +67,8 @@ def restarts_for(reported: ReportedFinding, failed_restarts: Collection[tuple[st
     """
     remedy = first_remedy(reported)
     if remedy is None or remedy.needs_system_account or reported.severity <= Severity.INFO:
+        return {}
+    if _WRONG_TEMPLATE in remedy.after:
         return {}
     operations = restarts_of(remedy.procedure)
     return {name: operation for name, operation in operations.items() if (reported.id, name) not in failed_restarts}

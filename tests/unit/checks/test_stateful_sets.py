@@ -17,7 +17,7 @@ from symphony_doctor.safety.gate import Gate, Ground
 from symphony_doctor.steps.containers import start_pod
 from symphony_doctor.testing import NOW, changed, healthy, installed_checks, judge
 from symphony_doctor.testing.parts import log
-from symphony_doctor.workflows.fix.restarts import effective_operation
+from symphony_doctor.workflows.fix.restarts import effective_operation, restarts_for
 
 from .judging import only, silent, skipped
 from .node_data import down, holding, known_streams, single
@@ -268,6 +268,7 @@ def test_the_start_of_a_pod_with_the_only_copy_waits_for_the_template():
     cluster = changed(cluster, "node1", log=Seen((log("node1", last_at=NOW - 3600),), "output"))
     (only_copy,) = (root for root in diagnose(installed_checks(), cluster).roots if root.code == "DL003")
     assert only_copy.finding.remedies[0].after == ("K8011",)
+    assert restarts_for(only_copy) == {}
 
 
 @pytest.mark.parametrize(("fields", "expected"), [((), Operation.START), (("image",), Operation.RESTART)])
