@@ -184,7 +184,7 @@ exec sleep 100000"""
             "spec": {"defaultBackend": {"service": {"name": "web", "port": {"name": "node1"}}}},
         }
     )  # fmt: skip
-    wait(lambda: codes() == {f"K800{number}" for number in range(1, 6)}, "no finding on affinity")
+    wait(lambda: codes() == {"K8011", *(f"K800{number}" for number in range(1, 6))}, "no finding on affinity")
     kubernetes.kubectl("delete", "namespace", namespace, "--wait=false")
 
 
