@@ -555,12 +555,18 @@ def test_a_certificate_need_not_name_the_forwarded_address(kubernetes: Kubernete
     certificates.write_certificate(lab.root, "node1", ("symphony.example.com",))
     pods = Pods(kubernetes)
     node = lab.nodes[0].directory
+    # the doctor would trust the authority that the pod names
+    config = node / "nats.config"
+    config.write_text(re.sub(r'ca_file: "[^"]*",?', "", config.read_text()))
     pods.start(node, ["nats-server", "-c", f"{node}/nats.config"])
     try:
         kubernetes.kubectl("wait", "--for=condition=Ready", "pod/node1")
         access = ("--kubernetes=default", f"--creds={lab.system_credentials}")
         trusting = (*access, f"--tlsca={lab.authority}")
         wait(lambda: run(kubernetes, *trusting).report["summary"]["coverage"]["nats"] == ["node1"], "a login")
+        assert run(kubernetes, *access).report["summary"]["coverage"]["nats"] == ["node1"]
+        # the server keeps the former certificate, which the files of the pod no longer vouch for
+        certificates.write_certificate(lab.root, "node1", ("symphony.example.com",))
         assert "the certificate is not trusted" in run(kubernetes, *access).out
     finally:
         pods.remove(node)
