@@ -305,6 +305,7 @@ def test_no_rollout_continues_if_a_person_replaces_the_pods():
 
 
 def test_k8012_near_miss_the_server_ends_with_a_fatal_line_that_no_resource_explains():
+    """Only a setting that the server reads can be the reason for such a line."""
     crashing = {**KILLED, "last_exit": ContainerExit("Error", 1, NOW - 5, out_of_memory=False), "is_outdated": True}
     fatal = FatalLine(FatalReason.OTHER, "Can't start JetStream", "output:57", NOW - 5)
     output = Seen((log("node1", fatal=fatal),), "output")
