@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -15,12 +16,12 @@ from symphony_doctor.model.steps import Run
 from symphony_doctor.model.words import first_few, join_names
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
 
-_MAX_NAMED = 3
+_MAX_NAMED: Final = 3
 
 
 def with_rollout_costs(remedy: Remedy, cluster: Cluster, running: Collection[str]) -> Remedy:
     """Return a remedy with the costs of the rollout that follows it, and restarts the ``running`` nodes."""
-    costs = [f"This restarts {join_names(list(running))}"]
+    costs = [f"This restarts {join_names(running)}"]
     risks = Holdings(cluster).lost_in_turn((Operation.RESTART, name) for name in running)
     lost = [risk.words for risk in risks if isinstance(risk, OnlyCopy)]
     if lost:
@@ -41,7 +42,8 @@ def with_stalled_rollout(remedy: Remedy, cluster: Cluster) -> Remedy:
         return remedy
     running = [node for node in cluster.nodes if node.is_up]
     outdated = [node.name for node in running if isinstance(node.pod, Seen) and node.pod.value.is_outdated]
-    if not outdated:
+    is_stalled = any(isinstance(node.pod, Seen) and node.pod.value.is_ready is False for node in cluster.nodes)
+    if not outdated or not is_stalled:
         return remedy
     # the way back would restart the running pods that the rollout has reached
     if stateful_set.rollout.changed_fields or len(outdated) < len(running):

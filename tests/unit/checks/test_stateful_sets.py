@@ -277,9 +277,9 @@ def test_fix_replaces_a_pod_with_a_former_template_instead_of_starting_it(fields
     assert effective_operation(cluster, "node1", Operation.START) is expected
 
 
-def remedy_in_stalled_rollout(changed_fields, **desired):
+def remedy_in_stalled_rollout(changed_fields, first=KILLED, **desired):
     """Return the remedy for a typo in the shared routes, while only the first pod has the present template."""
-    cluster = chart(KILLED, domain="hedless.prod", rollout=Rollout(4, changed_fields), **desired)
+    cluster = chart(first, domain="hedless.prod", rollout=Rollout(4, changed_fields), **desired)
     for node in cluster.nodes[1:]:
         cluster = changed(cluster, node.name, pod=Seen(replace(node.pod.value, is_outdated=True), "pod"))
     report = diagnose(installed_checks(), down(cluster, "node1"))
@@ -298,8 +298,9 @@ def test_a_rollout_of_a_change_stays_and_is_a_cost_of_the_correction():
     assert not any("rollout undo" in line for line in remedy.lines)
 
 
-def test_no_rollout_continues_if_a_person_replaces_the_pods():
-    remedy = remedy_in_stalled_rollout((), replaces_pods=False)
+@pytest.mark.parametrize("case", [{"replaces_pods": False}, {"first": {}}], ids=["OnDelete", "all pods are ready"])
+def test_no_rollout_waits_for_the_shared_file(case):
+    remedy = remedy_in_stalled_rollout((), **case)
     assert not remedy.costs
     assert not any("rollout undo" in line for line in remedy.lines)
 
