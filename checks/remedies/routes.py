@@ -26,7 +26,7 @@ def correct_route(cluster: Cluster, route: ConfiguredRoute, nodes: tuple[str, ..
     if len(candidates) != 1:
         return None
     target = candidates[0]
-    for address in _working_addresses(cluster, target) or _pod_address(cluster, target):
+    for address in _working_addresses(cluster, target) or _pod_address(cluster, target, route):
         if address != route.address:
             return _replace_route(nodes, route.address, address)
     if not candidates_on_host:
@@ -107,14 +107,18 @@ def _working_addresses(cluster: Cluster, target: Node) -> list[str]:
     return addresses
 
 
-def _pod_address(cluster: Cluster, target: Node) -> list[str]:
-    """Return the route address that a StatefulSet gives a node, if it has one."""
+def _pod_address(cluster: Cluster, target: Node, route: ConfiguredRoute) -> list[str]:
+    """Return the route address that a StatefulSet gives a node; none if ``route`` has it, with the cluster's domain."""
     stateful_set = stateful_set_of(cluster)
     pod = pod_name_of(cluster, target)
     port = _port(target)
     if stateful_set is None or not stateful_set.service_name or not pod or port is None:
         return []
-    return [f"{pod}.{stateful_set.service_name}.{stateful_set.namespace}.svc:{port}"]
+    host = f"{pod}.{stateful_set.service_name}.{stateful_set.namespace}.svc"
+    has_resolved = not isinstance(route.probe, Missing) or route.probe.reason is not Reason.UNRESOLVED
+    if has_resolved and route.address.startswith(f"{host}.") and route.address.endswith(f":{port}"):
+        return []
+    return [f"{host}:{port}"]
 
 
 def _known_hosts(cluster: Cluster, node: Node) -> set[str]:
