@@ -11,6 +11,7 @@ from enum import Enum, auto
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation, repair_advice
@@ -229,6 +230,9 @@ class Gate:
         if operation is Operation.START:
             return tuple(self._objections_to_start(nodes))
         effects = self.stopping(nodes)
+        if operation is Operation.STOP:
+            # a stopped pod still exists, so its start does not wait for the StatefulSet
+            effects = replace(effects, awaited_pods=())
         edits = tuple(self._objections_to_edits(nodes))
         if self.serves(nodes):
             return (*objections(effects), *edits)
