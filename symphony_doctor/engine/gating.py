@@ -40,6 +40,7 @@ from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
 from symphony_doctor.safety.prediction import PossibleLoss
 from symphony_doctor.safety.refusal import danger_words
 from symphony_doctor.safety.rejoining import expired_peers
+from symphony_doctor.safety.rollouts import with_rollout_after_starts
 from symphony_doctor.safety.stopping import shared_stores
 from symphony_doctor.steps.shared_restart import without_restart
 
@@ -62,6 +63,7 @@ class Gating:
         """Return a remedy with the decisions of the gate. ``repaired`` are objections that its own steps remove."""
         if blocker := self._refused_start(remedy.procedure):
             return withheld(remedy, blocker)
+        remedy = with_rollout_after_starts(remedy, self._cluster)
         if remedy.restarts_by_hand:
             remedy = self._in_words(remedy, repaired)
         if _STOPS.isdisjoint(each.operation for each in remedy.procedure):

@@ -49,6 +49,8 @@ class PlannedRestart(Struct, frozen=True):
     losses_unless_resumed: tuple[str, ...] = ()
     """the data in the memory of a server that hangs; the user confirms its loss once a resumption has failed"""
     operation: Operation = Operation.RESTART
+    consequences: tuple[str, ...] = ()
+    """what Kubernetes does by itself once the node is back"""
 
     @property
     def is_possible(self) -> bool:

@@ -16,6 +16,7 @@ from symphony_doctor.model.reason import SLOW_READS
 from symphony_doctor.model.report import Report, ReportedFinding, Status
 from symphony_doctor.model.steps import Restart
 from symphony_doctor.repairs.scaling_guard import Audit
+from symphony_doctor.safety.rollouts import awaiting_rollout
 
 _MAX_LISTED_ERRORS = 3
 
@@ -130,12 +131,16 @@ class _NewErrors:
         """recognises old faults that become visible, if the action brings nodes or stores back"""
         self._nodes_to_restart = _nodes_to_restart_for_accounts(steps)
         """the nodes that have errors until they restart with the changed JWT of an account"""
+        self._nodes_in_rollout = set(awaiting_rollout(cluster_before, [name for step in steps for name in step.stops]))
+        """the nodes that Kubernetes restarts after the steps, because these let a stalled rollout continue"""
 
     def includes(self, reported: ReportedFinding, cluster: Cluster) -> bool:
         """Tell whether a finding from the diagnosis after the steps is an error that they have caused."""
         nodes = reported.finding.nodes
         # a server that gets the JWT of an account misses its streams until the restart that follows
         if nodes and self._nodes_to_restart.issuperset(nodes):
+            return False
+        if nodes and self._nodes_in_rollout.issuperset(nodes):
             return False
         if self._revealed is not None and self._revealed.includes(reported, cluster):
             return False

@@ -70,6 +70,7 @@ def restart_lines(restart: PlannedRestart) -> list[str]:
     if restart.losses_unless_resumed:
         lines.append("a suspended process is resumed instead. A restart needs a confirmation, because it")
         lines += (f"loses {one_line(loss)}" for loss in restart.losses_unless_resumed)
+    lines += (f"cost:  {one_line(consequence)}" for consequence in restart.consequences)
     if restart.obstacle:
         lines.append(f"only once this is resolved: {one_line(restart.obstacle)}")
     return lines

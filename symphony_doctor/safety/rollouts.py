@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import Final
 
 from msgspec.structs import replace
@@ -17,18 +17,38 @@ from symphony_doctor.model.words import first_few, join_names
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
 
 _MAX_NAMED: Final = 3
+_STARTS: Final = frozenset({Operation.START, Operation.RESTART})
 
 
 def with_rollout_costs(remedy: Remedy, cluster: Cluster, running: Collection[str]) -> Remedy:
-    """Return a remedy with the costs of the rollout that follows it, and restarts the ``running`` nodes."""
-    costs = [f"This restarts {join_names(running)}"]
-    risks = Holdings(cluster).lost_in_turn((Operation.RESTART, name) for name in running)
-    lost = [risk.words for risk in risks if isinstance(risk, OnlyCopy)]
-    if lost:
-        costs.append(f"This can lose {first_few(lost, _MAX_NAMED)}")
-    if in_memory := _replicated_in_memory(cluster):
-        costs.append(f"Streams in memory can lose data if they catch up slowly: {first_few(in_memory, _MAX_NAMED)}")
-    return replace(remedy, risk=Risk.DESTRUCTIVE if lost else Risk.DISRUPTIVE, costs=(*remedy.costs, *costs))
+    """Return a remedy with the costs of the rollout that it begins, and that restarts the ``running`` nodes."""
+    return _with_costs(remedy, cluster, running, f"This restarts {join_names(running)}")
+
+
+def awaiting_rollout(cluster: Cluster, repaired: Collection[str]) -> list[str]:
+    """Return the running nodes that a stalled rollout restarts as soon as the pods of the ``repaired`` nodes work."""
+    stateful_set = stateful_set_of(cluster)
+    if stateful_set is None or stateful_set.rollout is None or not stateful_set.replaces_pods:
+        return []
+    pods = {node.name: node.pod.value for node in cluster.nodes if isinstance(node.pod, Seen)}
+    unready = {name for name, pod in pods.items() if pod.is_ready is False}
+    if unready.isdisjoint(repaired):
+        return []
+    running = [node.name for node in cluster.nodes if node.is_up and node.name in pods]
+    return [name for name in running if pods[name].is_outdated and name not in unready]
+
+
+def rollout_after_start(cluster: Cluster, name: str) -> tuple[str, ...]:
+    """Return the statements about the stalled rollout that continues after the start of a node; none without one."""
+    awaiting = awaiting_rollout(cluster, (name,))
+    return (_continuation(awaiting), *_losses(cluster, awaiting)) if awaiting else ()
+
+
+def with_rollout_after_starts(remedy: Remedy, cluster: Cluster) -> Remedy:
+    """Return a remedy with the costs of the stalled rollout that continues once it has started its nodes."""
+    started = [step.node for step in remedy.procedure if step.node and step.operation in _STARTS]
+    awaiting = awaiting_rollout(cluster, started)
+    return _with_costs(remedy, cluster, awaiting, _continuation(awaiting)) if awaiting else remedy
 
 
 def with_stalled_rollout(remedy: Remedy, cluster: Cluster) -> Remedy:
@@ -38,22 +58,45 @@ def with_stalled_rollout(remedy: Remedy, cluster: Cluster) -> Remedy:
     rollout is left to the operator, and the remedy names its costs.
     """
     stateful_set = stateful_set_of(cluster)
-    if stateful_set is None or stateful_set.rollout is None or not stateful_set.replaces_pods:
-        return remedy
-    running = [node for node in cluster.nodes if node.is_up]
-    outdated = [node.name for node in running if isinstance(node.pod, Seen) and node.pod.value.is_outdated]
-    is_stalled = any(isinstance(node.pod, Seen) and node.pod.value.is_ready is False for node in cluster.nodes)
-    if not outdated or not is_stalled:
+    awaiting = awaiting_rollout(cluster, [node.name for node in cluster.nodes])
+    if not awaiting or stateful_set is None or stateful_set.rollout is None:
         return remedy
     # the way back would restart the running pods that the rollout has reached
-    if stateful_set.rollout.changed_fields or len(outdated) < len(running):
-        return with_rollout_costs(remedy, cluster, outdated)
+    has_reached_running = any(
+        node.is_up and isinstance(node.pod, Seen) and not node.pod.value.is_outdated for node in cluster.nodes
+    )
+    if stateful_set.rollout.changed_fields or has_reached_running:
+        return _with_costs(remedy, cluster, awaiting, _continuation(awaiting))
     revision = f"--to-revision={stateful_set.rollout.former_revision}"
     undo = Run(
         ("kubectl", "-n", stateful_set.namespace, "rollout", "undo", f"statefulset/{stateful_set.name}", revision),
         heading="First take back the rollout, which would restart the other pods without a safety check",
     )
     return replace(remedy, commands=(undo, *remedy.commands))
+
+
+def _continuation(awaiting: Collection[str]) -> str:
+    return f"The stalled rollout of the StatefulSet then restarts {join_names(awaiting)}, without a safety check"
+
+
+def _with_costs(remedy: Remedy, cluster: Cluster, restarted: Collection[str], announcement: str) -> Remedy:
+    """Add to the costs of a remedy the ``announcement`` of a rollout, and what the ``restarted`` nodes can lose."""
+    costs = dict.fromkeys((*remedy.costs, announcement, *_losses(cluster, restarted)))
+    is_destructive = remedy.risk is Risk.DESTRUCTIVE or bool(_only_copies(cluster, restarted))
+    return replace(remedy, risk=Risk.DESTRUCTIVE if is_destructive else Risk.DISRUPTIVE, costs=tuple(costs))
+
+
+def _losses(cluster: Cluster, restarted: Collection[str]) -> Iterator[str]:
+    """Yield a statement for each kind of data that a rollout over the ``restarted`` nodes can lose."""
+    if lost := _only_copies(cluster, restarted):
+        yield f"This can lose {first_few(lost, _MAX_NAMED)}"
+    if in_memory := _replicated_in_memory(cluster):
+        yield f"Streams in memory can lose data if they catch up slowly: {first_few(in_memory, _MAX_NAMED)}"
+
+
+def _only_copies(cluster: Cluster, restarted: Collection[str]) -> list[str]:
+    risks = Holdings(cluster).lost_in_turn((Operation.RESTART, name) for name in restarted)
+    return [risk.words for risk in risks if isinstance(risk, OnlyCopy)]
 
 
 def _replicated_in_memory(cluster: Cluster) -> list[str]:

@@ -108,7 +108,7 @@ class Agreement:
         for restart in whole_plan.restarts:
             if restart.command:
                 yield "restart", restart.node
-                for cost in restart.costs:
+                for cost in (*restart.costs, *restart.consequences):
                     yield restart.node, cost
 
     def _access_parts(self, whole_plan: WholePlan) -> Iterator[tuple[object, ...]]:

@@ -29,6 +29,7 @@ from symphony_doctor.repairs.actions.procedure import steps_in
 from symphony_doctor.repairs.plan import decline, first_remedy, make_plan, proposals
 from symphony_doctor.safety.blind_restart import uncompared_replicas
 from symphony_doctor.safety.gate import Consent, Gate, Ground
+from symphony_doctor.safety.rollouts import rollout_after_start
 from symphony_doctor.safety.scaled_down import dropped_pods
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.request import Request
@@ -520,6 +521,7 @@ class Planner:
             permits=frozenset(used_permits),
             losses=losses,
             losses_unless_resumed=losses_unless_resumed,
+            consequences=rollout_after_start(self._gate.cluster, name),
         )
 
 

@@ -4,9 +4,23 @@ from __future__ import annotations
 
 import pytest
 from msgspec.structs import replace
+from symphony_doctor.checks.remedies.routes import correct_route
 
-from symphony_doctor.api import ContainerExit, Missing, Operation, PodMount, Probe, Reason, Seen, Severity
+from symphony_doctor.api import (
+    ContainerExit,
+    Missing,
+    Operation,
+    PodMount,
+    Probe,
+    Reason,
+    Remedy,
+    Risk,
+    Seen,
+    Severity,
+    Start,
+)
 from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.engine.gating import Gating
 from symphony_doctor.model.instance import Instance
 from symphony_doctor.model.kubernetes import GoverningService, Rollout, StatefulSet
 from symphony_doctor.model.log import FatalLine, FatalReason
@@ -14,10 +28,12 @@ from symphony_doctor.model.server import Health, Running
 from symphony_doctor.model.stateful_sets import has_never_had_quorum
 from symphony_doctor.reports.text.screen import to_screen
 from symphony_doctor.safety.gate import Gate, Ground
+from symphony_doctor.safety.rollouts import rollout_after_start
 from symphony_doctor.steps.containers import start_pod
 from symphony_doctor.testing import NOW, changed, healthy, installed_checks, judge
 from symphony_doctor.testing.parts import log
 from symphony_doctor.workflows.fix.restarts import effective_operation, restarts_for
+from tests.unit.forbidding import only_copy_in_memory
 
 from .judging import only, silent, skipped
 from .node_data import down, holding, known_streams, single
@@ -44,6 +60,7 @@ UNREADY = {"is_ready": False, "unready_since": NOW - 300}
 OUT_OF_MEMORY = ContainerExit("OOMKilled", 137, NOW - 5, out_of_memory=True)
 KILLED = {**UNREADY, "waiting": "CrashLoopBackOff", "last_exit": OUT_OF_MEMORY}
 NO_IMAGE = {**UNREADY, "waiting": "ImagePullBackOff"}
+ROLLOUT_CONTINUES = "The stalled rollout of the StatefulSet then restarts node2 and node3, without a safety check"
 SECRET = PodMount("/etc/symphony", "secret", "files", is_persistent=True)
 
 
@@ -277,12 +294,17 @@ def test_fix_replaces_a_pod_with_a_former_template_instead_of_starting_it(fields
     assert effective_operation(cluster, "node1", Operation.START) is expected
 
 
-def remedy_in_stalled_rollout(changed_fields, first=KILLED, **desired):
-    """Return the remedy for a typo in the shared routes, while only the first pod has the present template."""
-    cluster = chart(first, domain="hedless.prod", rollout=Rollout(4, changed_fields), **desired)
+def in_stalled_rollout(changed_fields, first=KILLED, **desired):
+    """Return a cluster in which only the first pod has the present template. Its server is down."""
+    cluster = chart(first, rollout=Rollout(4, changed_fields), **desired)
     for node in cluster.nodes[1:]:
         cluster = changed(cluster, node.name, pod=Seen(replace(node.pod.value, is_outdated=True), "pod"))
-    report = diagnose(installed_checks(), down(cluster, "node1"))
+    return down(cluster, "node1")
+
+
+def remedy_in_stalled_rollout(changed_fields, **case):
+    """Return the remedy for a typo in the shared routes."""
+    report = diagnose(installed_checks(), in_stalled_rollout(changed_fields, domain="hedless.prod", **case))
     return next(found.finding.remedies[0] for found in report.findings if found.code == "K8014")
 
 
@@ -294,7 +316,7 @@ def test_a_rollout_that_only_restarts_is_taken_back_before_a_shared_file_is_corr
 
 def test_a_rollout_of_a_change_stays_and_is_a_cost_of_the_correction():
     remedy = remedy_in_stalled_rollout(("image",))
-    assert remedy.costs == ("This restarts node2 and node3",)
+    assert remedy.costs == (ROLLOUT_CONTINUES,)
     assert not any("rollout undo" in line for line in remedy.lines)
 
 
@@ -303,6 +325,49 @@ def test_no_rollout_waits_for_the_shared_file(case):
     remedy = remedy_in_stalled_rollout((), **case)
     assert not remedy.costs
     assert not any("rollout undo" in line for line in remedy.lines)
+
+
+def test_the_start_of_the_pod_that_stalls_a_rollout_names_what_the_rollout_can_lose():
+    cluster = in_stalled_rollout(("resources",))
+    start = Remedy("Start it", (), procedure=(Start(node="node1"),))
+    assert Gating(cluster).remedy(start).costs == (ROLLOUT_CONTINUES,)
+
+    holder = only_copy_in_memory("node2").node("node2")
+    cluster = changed(cluster, "node2", jetstream=holder.jetstream, streams=holder.streams)
+    gated = Gating(cluster).remedy(start)
+    assert gated.risk is Risk.DESTRUCTIVE
+    assert gated.costs[-1].startswith("This can lose")
+    assert rollout_after_start(cluster, "node1") == gated.costs
+
+
+def test_a_pod_behind_an_unready_one_may_be_stopped_but_not_deleted():
+    """A repair of five nodes stops the second pod while the first one is stopped."""
+    gate = Gate(chart(UNREADY, starts_in_order=True))
+
+    def waits_for_first_pod(operation):
+        return any("creates no pod" in objection.text for objection in gate.objections(("node2",), operation))
+
+    assert waits_for_first_pod(Operation.RESTART)
+    assert not waits_for_first_pod(Operation.STOP)
+
+
+def test_only_the_pod_that_stalls_a_rollout_lets_it_continue():
+    assert not rollout_after_start(in_stalled_rollout(("resources",)), "node2")
+    assert not rollout_after_start(in_stalled_rollout(("resources",), replaces_pods=False), "node1")
+
+
+@pytest.mark.parametrize(("reason", "is_replaced"), [(Reason.CLOSED, False), (Reason.UNRESOLVED, True)])
+def test_a_route_gets_the_short_name_of_its_pod_only_if_the_long_one_does_not_resolve(reason, is_replaced):
+    cluster = chart()
+    address = "symphony-2.headless.prod.svc.cluster.local:6222"
+    for node in cluster.nodes[:2]:
+        routes = [
+            replace(route, address=address, probe=Missing.of(reason, address)) if "node3" in route.targets else route
+            for route in node.configured_routes.value
+        ]
+        cluster = changed(cluster, node.name, configured_routes=replace(node.configured_routes, value=tuple(routes)))
+    broken = next(route for route in cluster.nodes[0].configured_routes.value if route.address == address)
+    assert (correct_route(cluster, broken, ("node1", "node2")) is not None) is is_replaced
 
 
 def test_k8012_near_miss_the_server_ends_with_a_fatal_line_that_no_resource_explains():
