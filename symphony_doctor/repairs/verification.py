@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from itertools import chain
 
 from msgspec import Struct
 
@@ -131,7 +132,8 @@ class _NewErrors:
         """recognises old faults that become visible, if the action brings nodes or stores back"""
         self._nodes_to_restart = _nodes_to_restart_for_accounts(steps)
         """the nodes that have errors until they restart with the changed JWT of an account"""
-        self._nodes_in_rollout = set(awaiting_rollout(cluster_before, [name for step in steps for name in step.stops]))
+        restarted_nodes = set(chain.from_iterable(step.stops for step in steps))
+        self._nodes_in_rollout = set(awaiting_rollout(cluster_before, restarted_nodes))
         """the nodes that Kubernetes restarts after the steps, because these let a stalled rollout continue"""
 
     def includes(self, reported: ReportedFinding, cluster: Cluster) -> bool:
