@@ -50,7 +50,7 @@ class PlannedRestart(Struct, frozen=True):
     """the data in the memory of a server that hangs; the user confirms its loss once a resumption has failed"""
     operation: Operation = Operation.RESTART
     consequences: tuple[str, ...] = ()
-    """what Kubernetes does by itself once the node is back"""
+    """the effects of the rollout that Kubernetes continues once the node is back"""
 
     @property
     def is_possible(self) -> bool:
