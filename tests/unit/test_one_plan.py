@@ -11,11 +11,14 @@ from symphony_doctor.model.action import Action, Refusal, Step
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.plan import Outcome, PlannedStep, Verdict
 from symphony_doctor.model.report import ReportedFinding
-from symphony_doctor.testing import healthy
+from symphony_doctor.model.steps import Start
+from symphony_doctor.operations.shell import NodeShell
+from symphony_doctor.sources.node.directory import NodeDirectory
+from symphony_doctor.testing import changed, healthy
 from symphony_doctor.workflows.fix.progress import Progress
 from symphony_doctor.workflows.fix.repair import Repair
 from symphony_doctor.workflows.fix.selection import _is_unrelated_warning
-from tests.support.sessions import NO_FINDINGS, FakeSession
+from tests.support.sessions import NO_FINDINGS, FakeSession, without
 from tests.support.virtual_time import run
 
 
@@ -98,3 +101,40 @@ def test_a_warning_on_an_edited_node_belongs_to_the_repair(tmp_path, monkeypatch
     progress.outcomes.append(Outcome(PlannedStep("s-1", "AA001-1", "AA001", "", step), Verdict.FIXED, "edited"))
     session = FakeSession(tmp_path, (NO_FINDINGS, healthy()), yes=False)
     assert _is_unrelated_warning(session, found("CC001", Severity.WARNING), progress) is is_unrelated
+
+
+def test_a_step_behind_a_restart_runs_if_the_node_has_returned_in_the_meantime(tmp_path, monkeypatch):
+    """A liveness probe restarts a server that hangs while the operator reads the plan."""
+    monkeypatch.setattr(sys.stdin, "isatty", lambda: True)
+    answers = []
+    monkeypatch.setattr(Dialogue, "ask", lambda _dialogue, _question: answers.append("y") or "y")
+    start = (Start(node="node1"),)
+    stopped = found("QU002").with_remedies((Remedy("Start node1", start, procedure=start),))
+    repaired = []
+
+    def look():
+        cluster = changed(healthy(), "node1", directory=str(tmp_path))
+        if not answers:
+            return replace(NO_FINDINGS, findings=(stopped, found("BB001"))), without(cluster, "node1")
+        return replace(NO_FINDINGS, findings=() if repaired else (found("BB001"),)), cluster
+
+    def plan(_parameters, _cluster):
+        return (Step("x", (), "Repair BB001", "here", (), Risk.SAFE),)
+
+    async def apply(_step, action_io):
+        action_io.began({})
+        repaired.append("BB001")
+        return "changed"
+
+    directory = NodeDirectory(tmp_path, "node1")
+    session = FakeSession(tmp_path, look(), look, shells=(NodeShell("node1", directory, {}, "true"),), yes=False)
+    session.request = replace(session.request, directories=(directory,))
+    session.options = replace(session.options, restart=True)
+    session.checks = ()
+    session.observe = session.diagnose
+    course = Repair(session)
+    course.actions["x"] = Action("x", "", plan, apply, undo=apply)
+
+    run(course.in_rounds(session.report, ()))
+
+    assert (repaired, answers) == (["BB001"], ["y"])

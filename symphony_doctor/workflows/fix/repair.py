@@ -240,7 +240,10 @@ class Repair:
         if any(outcome.differences for outcome in repairs.outcomes):
             return False
         may_continue = progress.may_restart or session.dialogue.can_ask
-        return is_key_only or (may_continue and bool(repairs.outcomes or restarts.restarted))
+        has_changed = bool(repairs.outcomes or restarts.restarted)
+        # a liveness probe can restart a node first, so that the steps behind its restart no longer have to wait
+        is_unblocked = bool(whole_plan.foreseen) and restarts.have_become_needless(whole_plan.restarts)
+        return is_key_only or (may_continue and (has_changed or is_unblocked))
 
     def _steps(self, key: KeyPlan | None, repairs: Repairs, restarts: Restarts) -> Iterator[ChangeStep]:
         """Yield the steps of a round: the access, the repairs, and the restarts that these leave necessary."""

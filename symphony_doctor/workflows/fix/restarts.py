@@ -165,6 +165,11 @@ class Restarts:
         self._failed_restarts = failed_restarts
         self._ignored = ignored
 
+    def have_become_needless(self, planned: Iterable[PlannedRestart]) -> bool:
+        """Tell whether restarts were ``planned``, and the latest diagnosis demands none of them."""
+        names = {restart.node for restart in planned}
+        return bool(names) and not self._still_due((), names)
+
     def steps(self, outcomes: Sequence[Outcome]) -> Iterator[ChangeStep]:
         """Yield a step for each node that the newest diagnosis shows to need one, or whose files ``outcomes`` changed.
 
