@@ -7,9 +7,11 @@ from typing import Final
 from msgspec import Struct
 
 from symphony_doctor.model import timing
+from symphony_doctor.model.access import account_signers
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.effective import configured_system_account
 from symphony_doctor.model.evidence import Missing, Seen
+from symphony_doctor.model.identity import Token
 from symphony_doctor.model.instance import DeniedData
 from symphony_doctor.model.jetstream import Assignment, MetaStore, Store, StreamState, UnusedStore
 from symphony_doctor.model.lookup import is_healthy, items_of, reported_streams
@@ -81,8 +83,8 @@ def unused_stores(node: Node) -> tuple[UnusedStore, ...]:
 def runs_with_other_store(node: Node) -> bool:
     """Tell whether a running server has none of the streams that the store of its nats.config holds.
 
-    At its start, a server loads all stored streams of known accounts. So this one started with another directory: a
-    relative path depends on the working directory, and a volume may have been replaced.
+    At its start, a server loads all stored streams of the accounts that it knows and trusts. So this one started with
+    another directory: a relative path depends on the working directory, and a volume may have been replaced.
 
     This needs the complete report of a healthy server, and at least two stored streams.
     """
@@ -90,10 +92,26 @@ def runs_with_other_store(node: Node) -> bool:
         return False
     if not node.jetstream.value.enabled or not is_healthy(node):
         return False
+    loaded_accounts = node.accounts.value - _untrusted_accounts(node)
     # a key without a name stands for streams that were not listed in time
-    stored = {key for key in stream_directories(node) if key.name and key.account in node.accounts.value}
+    stored = {key for key in stream_directories(node) if key.name and key.account in loaded_accounts}
     served = {StreamKey(state.account, state.config.name) for state in node.jetstream.value.streams}
     return len(stored) >= _MIN_MISSING_STREAMS and stored.isdisjoint(served)
+
+
+def _untrusted_accounts(node: Node) -> set[str]:
+    """Return the accounts of a node whose JWTs the operator of its server has not signed.
+
+    If the server does not report its operator, that of nats.config counts. Without either, no account is returned.
+    """
+    operators = node.server.value.operators if isinstance(node.server, Seen) else ()
+    if not operators and isinstance(node.nats_config, Seen):
+        configured = (located.value for located in node.nats_config.value.operators)
+        operators = tuple(operator for operator in configured if isinstance(operator, Token))
+    if not operators:
+        return set()
+    signers = account_signers(operators)
+    return {account.key for account in items_of(node.account_claims) if account.token.issuer not in signers}
 
 
 def are_stored_streams_known(node: Node) -> bool:

@@ -651,6 +651,18 @@ def test_js013_fault_the_server_works_in_another_directory() -> None:
     assert "/node1/storage/jetstream" in finding.detail
 
 
+def test_js013_near_miss_the_operator_does_not_trust_the_accounts_of_the_streams() -> None:
+    """The server has started with the right store, but with the operator of another cluster."""
+    cluster = healthy()
+    for node in cluster.nodes:
+        empty = replace(node.jetstream.get(), streams=())
+        (operator,) = node.server.get().operators
+        other = replace(operator, subject="O" + "E" * 55, signing_keys=())
+        server = replace(node.server.get(), operators=(other,))
+        cluster = changed(cluster, node.name, jetstream=Seen(empty, "JSZ"), server=Seen(server, "VARZ"))
+    assert silent("JS013", replace(cluster, streams=()))
+
+
 def test_js013_near_miss_streams_that_the_server_is_still_loading() -> None:
     """A server that is not healthy yet may have the streams in a moment."""
     cluster = healthy()
