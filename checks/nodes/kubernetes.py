@@ -61,7 +61,7 @@ def _logs(pod: Pod) -> AnyStep:
 
 
 def _is_corrected(node: Node, last_exit: ContainerExit | None) -> bool:
-    """Tell whether a container runs with files that were repaired after its last exit."""
+    """Tell whether the files of a container were repaired after its last exit."""
     if last_exit is None or last_exit.at is None:
         return False
     times = (written_at(node, file) for file in ("nats.config", "symphony.config"))
@@ -123,6 +123,10 @@ def pod_restarting(
             # Docker does not start it again by itself
             title = f"{what} {pod.name} does not run: exited"
             remedy = Remedy(f"Start Symphony on {node} and check its log", (Start(node=node), _logs(pod)))
+        elif pod.namespace and pod.waiting == "CrashLoopBackOff" and _is_corrected(node_of(cluster, node), last):
+            # the kubelet waits up to five minutes before its next attempt
+            title = f"Pod {pod.name} does not run: {pod.waiting}"
+            remedy = Remedy(f"Start Symphony on {node}: its files have changed since it ended", (Start(node=node),))
         else:
             state = f"does not run: {pod.waiting}" if pod.waiting else f"restarted {pod.restarts} times"
             title = f"{what} {pod.name} {state}"

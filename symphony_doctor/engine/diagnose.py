@@ -155,4 +155,5 @@ def _coverage(node: Node) -> NodeCoverage:
         lacking = (each for each in evidence if isinstance(each, Missing))
         missing += [f"{name}: {each.why}" for each in lacking if each.state not in {State.NOT_ASKED, State.ABSENT}]
     config = node.nats_config.where if node.nats_config.where.endswith("nats.config") else ""
-    return NodeCoverage(node.name, tuple(sources), tuple(dict.fromkeys(missing)), config)
+    is_pod = isinstance(node.pod, Seen) and bool(node.pod.value.namespace)
+    return NodeCoverage(node.name, tuple(sources), tuple(dict.fromkeys(missing)), config, is_pod)

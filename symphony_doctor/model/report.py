@@ -120,6 +120,8 @@ class NodeCoverage(Struct, frozen=True):
     missing: tuple[str, ...]
     config: str = ""
     """the path of its nats.config, if known"""
+    is_pod: bool = False
+    """it runs in Kubernetes, so it has no host to log in to"""
 
 
 class EarlierFinding(Struct, frozen=True):

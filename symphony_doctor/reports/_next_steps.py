@@ -114,8 +114,9 @@ def _origin_lines(report: Report, origin: CommandHost) -> Iterator[str]:
 
 def _other_ways_to_see_more(report: Report) -> Iterator[NextStep]:
     """Yield the next step of a partial report if no other diagnosis from here can see more."""
-    unread = [node.name for node in report.nodes if "files" not in node.sources]
-    if len(down_nodes(report)) == len(report.nodes):
+    are_pods = any(node.is_pod for node in report.nodes)
+    unread_hosts = [] if are_pods else [node.name for node in report.nodes if "files" not in node.sources]
+    if len(down_nodes(report)) == len(report.nodes) and not are_pods:
         yield NextStep("To see the rest, run the doctor as root on another node.")
     elif _has_problems(report):
         return  # their remedies come first
@@ -123,8 +124,8 @@ def _other_ways_to_see_more(report: Report) -> Iterator[NextStep]:
         yield NextStep("To see the rest, diagnose without --select and --ignore.")
     elif report.credentials_command:
         yield NextStep("To see more, with one restart of a node", shell_line(*report.credentials_command))
-    elif unread:
-        yield NextStep(f"To see the rest, run the doctor as root on {listing(unread, 3)}.")
+    elif unread_hosts:
+        yield NextStep(f"To see the rest, run the doctor as root on {listing(unread_hosts, 3)}.")
     elif report.is_unproven or report.is_interrupted:
         yield NextStep("To see what could not be read, add -v.")
     else:

@@ -19,9 +19,12 @@ from symphony_doctor.api import (
     Severity,
     State,
 )
-from symphony_doctor.testing import NOW, changed, healthy
+from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.reports.text.screen import to_screen
+from symphony_doctor.testing import NOW, changed, healthy, installed_checks
 
 from .judging import only, silent, skipped
+from .node_data import down
 from .pods import POD, probe
 
 CODES = ("K8001", "K8002", "K8003", "K8004", "K8005", "K8006")
@@ -235,8 +238,23 @@ def test_a_crashed_docker_container_is_started_unless_docker_does_that(state, ad
     assert finding.remedies[0].title.startswith(advice)
 
 
+@pytest.mark.parametrize(("written_ago", "advice"), [(30, "Start Symphony"), (90, "Find out why")])
+def test_a_crashing_pod_is_started_once_its_files_have_changed(written_ago, advice):
+    cluster = pods(waiting="CrashLoopBackOff", last_exit=ContainerExit("Error", 1, NOW - 60))
+    config = replace(cluster.node("node1").nats_config.get(), written_at=NOW - written_ago)
+    finding = only("K8001", changed(cluster, "node1", nats_config=Seen(config, "nats.config")))
+    assert finding.remedies[0].title.startswith(advice)
+
+
 def test_k8001_a_stopped_pod_is_started_and_needs_no_undo() -> None:
     """An undo leaves pods stopped, too."""
     (remedy,) = only("K8001", pods(waiting="InvalidImageName", is_stopped=True)).remedies
     assert "undo" not in remedy.title
     assert [(step.operation, step.is_prepared) for step in remedy.procedure] == [("start", False)]
+
+
+@pytest.mark.parametrize(("namespace", "is_advised"), [("prod", False), ("", True)])
+def test_only_a_node_outside_kubernetes_has_a_host_to_run_the_doctor_on(namespace, is_advised):
+    cluster = down(pods(each={"namespace": namespace}), "node1", "node2", "node3")
+    report = replace(diagnose(installed_checks(), cluster), lacks_access=True)
+    assert ("run the doctor as root" in to_screen(report)) is is_advised
