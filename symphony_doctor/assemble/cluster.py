@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.accounts import Account
 from symphony_doctor.model.cluster import Cluster, HeldStream, Node
+from symphony_doctor.model.effective import configured_system_account
 from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.model.jetstream import Stream, StreamDirectory, reported_accounts
 from symphony_doctor.model.keys import keys_trusted_by
@@ -187,6 +188,13 @@ def _with_all_consumers(streams: tuple[Stream, ...], nodes: tuple[Node, ...]) ->
     return tuple(map(counted, streams)) if counts else streams
 
 
+def _system_accounts_of(node: Node) -> set[str | None]:
+    """Return the system account of a node, and that of its nats.config. They differ until it loads an edit."""
+    in_effect = node.system_account.value if isinstance(node.system_account, Seen) else None
+    written = configured_system_account(node.nats_config.value) if isinstance(node.nats_config, Seen) else None
+    return {in_effect, written}
+
+
 def _symphony_account(nodes: tuple[Node, ...], streams: tuple[Stream, ...]) -> str | None:
     """Return the owner of most system buckets, else the one account beside the system account that is preloaded.
 
@@ -198,10 +206,10 @@ def _symphony_account(nodes: tuple[Node, ...], streams: tuple[Stream, ...]) -> s
     preloaded: Counter[str] = Counter()
     named: Counter[str] = Counter()
     for node in nodes:
-        system = node.system_account.value if isinstance(node.system_account, Seen) else None
-        preloaded.update(each.account for each in items_of(node.preload) if each.account != system)
+        system_accounts = _system_accounts_of(node)
+        preloaded.update(each.account for each in items_of(node.preload) if each.account not in system_accounts)
         for located in node.symphony_config.value.tokens if isinstance(node.symphony_config, Seen) else ():
-            if located.value.kind == "account" and located.value.subject != system:
+            if located.value.kind == "account" and located.value.subject not in system_accounts:
                 named[located.value.subject] += 1
     for counted in (owners, preloaded, named):
         if counted:

@@ -7,13 +7,14 @@ its reports, its greeting, and the lines of its start. Such an edit can be inten
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.model.access import account_signers
 from symphony_doctor.model.certificate import Port
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.configuration import Listen, NatsConfig
@@ -131,9 +132,16 @@ def _lacking_seeds(cluster: Cluster, node: Node) -> list[str]:
     operators = [located.value for located in written if isinstance(located.value, Token)]
     if operators and all(seeds.isdisjoint((operator.subject, *operator.signing_keys)) for operator in operators):
         lacking.append("the operator")
-    if cluster.symphony_account is not None and cluster.symphony_account not in seeds:
+    account = cluster.symphony_account
+    if account is not None and account not in seeds and not _is_of_other_operator(cluster, account, operators):
         lacking.append("the Symphony account")
     return lacking
+
+
+def _is_of_other_operator(cluster: Cluster, key: str, operators: Sequence[Token]) -> bool:
+    """Tell whether an account is known not to be signed by any of the ``operators``. Its seed is then of no use."""
+    account = cluster.account(key)
+    return account is not None and bool(operators) and account.token.issuer not in account_signers(operators)
 
 
 def _may_be_edited(cluster: Cluster, node: Node) -> bool:

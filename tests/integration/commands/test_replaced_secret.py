@@ -62,3 +62,22 @@ def test_no_good_pod_gets_the_other_identity_and_the_third_one_returns(install, 
         assert first.says(f"{PODS[2]} runs with another identity")
         assert repair.says(f"{PODS[2]}: stop Symphony .* fixed: ")
         assert_healthy(site)
+
+
+def test_the_data_returns_after_all_pods_have_started_with_the_other_identity(install, tmp_path):
+    installation = install(tmp_path)
+    with (installation.folder / "files" / PODS[0] / "nats.config").open("a") as file:
+        file.write("\nhttp_port: 8222\n")
+    diagnosis = f"run {installation.access} --ignore=K8003"
+    with installation.running() as site, surviving(site):
+        site.share(other_files(site))
+        for pod in PODS:
+            site.restart(pod)
+        wait(lambda: type_command(site, diagnosis).says("run with another identity"), "the start of the new pods")
+        first = type_command(site, diagnosis)
+        assert first.says("ID008")
+        assert not first.says("JS013")
+
+        site.share(site.shared_files())
+        follow(site, diagnosis)
+        assert_healthy(site)

@@ -85,6 +85,21 @@ def test_the_preloaded_account_where_there_is_no_bucket_yet() -> None:
     assert cluster.symphony_account == SYMPHONY
 
 
+@pytest.mark.parametrize("written", ["A" + letter * 55 for letter in "AZ"])
+def test_a_system_account_that_is_not_loaded_yet_is_not_the_symphony_account(written) -> None:
+    observations = []
+    for node in nodes():
+        config = node.nats_config.get()
+        preload = tuple(
+            replace(entry, account=written) if entry.account != SYMPHONY else entry for entry in config.preload
+        )
+        config = replace(config, system_account=replace(config.system_account, value=written), preload=preload)
+        no_streams = Seen(replace(node.jetstream.get(), streams=()), "JSZ")
+        observations.append(files(node, nats_config=Seen(config, config.path), stream_directories=Seen((), "/storage")))
+        observations.append(answers(node, jetstream=no_streams))
+    assert assembled(observations).symphony_account == SYMPHONY
+
+
 def test_the_newest_jwt_of_an_account_names_it() -> None:
     one, two, _ = nodes()
     renamed = token("account", USER, OPERATOR, name="renamed", issued_at=int(NOW))

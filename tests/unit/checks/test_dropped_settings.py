@@ -6,8 +6,9 @@ from msgspec.structs import replace
 from symphony_doctor.api import Operation, Seen
 from symphony_doctor.model.configuration import Listen
 from symphony_doctor.model.instance import Instance
+from symphony_doctor.safety.dropped_settings import dropped_settings
 from symphony_doctor.safety.gate import Gate, Ground
-from symphony_doctor.testing import NOW, changed, healthy
+from symphony_doctor.testing import NOW, OPERATOR, changed, healthy, token
 
 from .judging import only, silent
 
@@ -45,3 +46,17 @@ def test_an_edit_on_all_nodes_is_named_and_holds_back_each_restart(fields, key):
 def test_cf019_near_miss_a_file_is_written_again_with_the_values_in_use():
     """A deployment has changed nothing that the server offers."""
     assert silent("CF019", edited())
+
+
+@pytest.mark.parametrize(("issuer", "is_needed"), [(OPERATOR, True), ("O" + "E" * 55, False)])
+def test_the_symphony_account_of_another_operator_needs_no_seed(issuer, is_needed):
+    """The servers have started with another identity, and their files were corrected since."""
+    key = "A" + "E" * 55
+    cluster = edited()
+    for node in cluster.nodes:
+        config = replace(node.symphony_config.get(), written_at=NOW - 10)
+        cluster = changed(cluster, node.name, symphony_config=Seen(config, "symphony.config"))
+    accounts = (*cluster.accounts, replace(cluster.accounts[0], key=key, token=token("account", key, issuer)))
+    cluster = replace(cluster, accounts=accounts, symphony_account=key)
+    lacking = {setting.key for setting in dropped_settings(cluster, cluster.node("node1"))}
+    assert ("seed of the Symphony account" in lacking) is is_needed
