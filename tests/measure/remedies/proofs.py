@@ -150,6 +150,7 @@ SAME: Mapping[str, str] = {
 
 ELSEWHERE: Mapping[str, str] = {
     "K8001 pod_restarting#1": "tests/integration/sources/test_kubernetes.py",
+    "K8001 pod_restarting#3": "tests/integration/commands/test_crash_loop.py",
     **{
         f"{code} _restore_files#{number}": "tests/integration/checks/test_replaced_identity.py"
         for code in ("ID008", "DL001")
