@@ -15,6 +15,7 @@ accepts these differences:
 
 - Retention or a limit removes a message.
 - The audit's own restart loses a stream or a consumer whose only copy is in memory.
+- A replica of a queue keeps up to three acknowledged messages, because a server drops deletions while it shuts down.
 - After ``restart``, or growth to five nodes on 2.10, a replica of the interest stream keeps acknowledged messages.
   On 2.10, so does a replica of any queue whose node was down for a repair.
 - ``join --yes-destructive`` loses the positions of consumers in memory, and streams in memory before NATS 2.15. Its

@@ -8,7 +8,7 @@ import json
 import sys
 import time
 from collections import Counter
-from collections.abc import Awaitable, Iterable, Iterator
+from collections.abc import Awaitable, Collection, Iterable, Iterator
 from functools import partial
 
 from nats.aio.client import Client
@@ -24,6 +24,8 @@ WITHIN = 120.0
 """Seconds for anything that heals by itself. A mirror that lost its origin can wait 40 s for its next attempt."""
 
 _MAX_SKIPPED = 5
+_MAX_DROPPED_DELETIONS = 3
+"""A consumer acknowledges one message at a time, so each stop of a server meets about one deletion."""
 _RECORD_OVERHEAD = 60
 """More than the bytes that a server counts for a message beside its subject and data."""
 
@@ -170,12 +172,29 @@ def _stream_state(record: StreamRecord, held: dict[str, Json], *, is_cluster: bo
         if is_cluster and not detail.get("stream_raft_group"):
             yield f"the meta group does not know it, so {server} will delete it"
     states = {server: (each["state"]["messages"], each["state"]["last_seq"]) for server, each in held.items()}
-    compared = {last if record.may_keep_more else (count, last) for count, last in states.values()}
-    if len(compared) > 1 and not record.may_be_lost:
+    if not replicas_agree(record, states.values()) and not record.may_be_lost:
         yield f"the replicas differ in messages and last sequence: {states}"
     for name, consumer in record.consumers.items():
         complaints = _consumer_state(consumer, consumer_replicas(held, name), len(held))
         yield from (f"consumer {name} {each}" for each in complaints)
+
+
+def replicas_agree(record: StreamRecord, states: Collection[tuple[int, int]]) -> bool:
+    """Tell whether replicas with these numbers of messages and last sequences are as equal as the servers keep them.
+
+    A server drops a deletion that it applies while it shuts down (`deleteMsgOp` in `applyStreamEntries`, NATS 2.15.1).
+    In a queue, its replica then keeps that acknowledged message until it becomes the leader.
+    """
+    if len({last_sequence for _, last_sequence in states}) > 1:
+        return False
+    counts = [count for count, _ in states]
+    surplus = max(counts) - min(counts)
+    if surplus == 0 or record.may_keep_more:
+        return True
+    if record.config["retention"] == "limits" or surplus > _MAX_DROPPED_DELETIONS:
+        return False
+    unacknowledged = [message for message in record.messages if not _is_consumed(record, message)]
+    return min(counts) >= len(unacknowledged)
 
 
 def consumer_replicas(held: dict[str, Json], name: str) -> dict[str, Json]:
@@ -252,11 +271,16 @@ def _compare(site: Site, name: Name, stored: list[Message]) -> Iterator[str]:
         yield f"messages have another sequence: {_some(moved)}"
 
 
+def _is_consumed(record: StreamRecord, message: Message) -> bool:
+    """Tell whether every consumer has sent an acknowledgement for this message."""
+    return all(message.sequence in consumer.attempted for consumer in record.consumers.values())
+
+
 def _may_be_gone(record: StreamRecord, message: Message, stored: list[Message]) -> bool:
     """Tell whether the retention or a limit of the stream removes this message."""
     config = record.config
     if config["retention"] != "limits":
-        return all(message.sequence in each.attempted for each in record.consumers.values())
+        return _is_consumed(record, message)
     # the server's clock for a message starts a moment before its acknowledgement arrives
     if config["max_age"] and time.monotonic() - message.sent > config["max_age"] / SECOND - 5:
         return True
