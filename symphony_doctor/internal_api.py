@@ -85,7 +85,7 @@ from symphony_doctor.model.subjects import covers, overlap, own_subjects, select
 from symphony_doctor.model.units import unit_of, unit_start
 from symphony_doctor.model.unloaded import missed_streams, unloaded_reservations, unloaded_streams
 from symphony_doctor.model.version_defaults import has_consumer_limit, upgrade_risks
-from symphony_doctor.safety.blind_restart import uncompared_replicas
+from symphony_doctor.safety.blind_restart import replicas_with_gaps, uncompared_replicas
 from symphony_doctor.safety.data_identity import DataIdentity, identity_in
 from symphony_doctor.safety.dropped_settings import DroppedSetting, dropped_settings, lost_at_last_start
 from symphony_doctor.safety.file_damage import (
@@ -342,6 +342,7 @@ __all__ = [
     "remove_byte_order_mark",
     "remove_file",
     "replicas_with",
+    "replicas_with_gaps",
     "reported_at",
     "reported_streams",
     "require",

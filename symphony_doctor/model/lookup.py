@@ -8,7 +8,7 @@ from typing import TypeVar
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.model.jetstream import Consumer, MetaView, Stream, StreamState
-from symphony_doctor.model.log import RepeatedLine
+from symphony_doctor.model.log import INDEX_REBUILT, Log, LogKind, RepeatedLine
 from symphony_doctor.model.server import Route
 
 K = TypeVar("K")
@@ -126,6 +126,16 @@ def logged_errors(node: Node) -> list[RepeatedLine]:
     """Return the warnings and errors of a server since its start that have no ``LogKind``, the latest last."""
     lines = [line for log in items_of(node.log) for line in (*(log.repeated or ()), *log.last_errors)]
     return sorted(lines, key=lambda line: max(line.times, default=0.0))
+
+
+def streams_with_rebuilt_index(logs: Evidence[tuple[Log, ...]]) -> frozenset[str]:
+    """Return the names of the streams whose message blocks did not match their index at the server's last start.
+
+    The server continues with the messages that the blocks have. That is harmless after a crash. If a block was deleted
+    or truncated, the replica keeps a gap.
+    """
+    events = (event for log in items_of(logs) for event in log.events if event.kind is LogKind.OTHER)
+    return frozenset(event.peer for event in events if event.about == INDEX_REBUILT and event.peer)
 
 
 def consumer_count_words(cluster: Cluster, stream: Stream) -> str:

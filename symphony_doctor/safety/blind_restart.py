@@ -12,6 +12,7 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Replica, unlisted_accounts
+from symphony_doctor.model.lookup import streams_with_rebuilt_index
 from symphony_doctor.model.quorum import has_gateways, quorum_of
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.safety.gate import Consent, Gate, Ground
@@ -84,13 +85,32 @@ def restart_obstacle(gate: Gate, node: Node, operation: Operation, *, pauses: bo
 
 
 def uncompared_replicas(cluster: Cluster, node: Node) -> tuple[StreamKey, ...]:
-    """Return the interest streams that have older messages than the store of a running node, unless it reports them.
+    """Return the streams of which a running node may lack messages, unless its server reports its replicas."""
+    if not node.is_up or isinstance(node.jetstream, Seen) or not isinstance(node.store, Seen):
+        return ()
+    return _copied_interest_streams(cluster, node) or replicas_with_gaps(node)
+
+
+def replicas_with_gaps(node: Node) -> tuple[StreamKey, ...]:
+    """Return the streams whose index a node has rebuilt, and whose blocks lack messages that other nodes store."""
+    if not isinstance(node.stored_copies, Seen):
+        return ()
+    reindexed = streams_with_rebuilt_index(node.log)
+    streams = []
+    for copy in node.stored_copies.value.copies:
+        # damage and other writes have their own findings
+        has_only_gaps = copy.affected.count > 0 and not copy.damage and not copy.is_contested
+        if has_only_gaps and copy.stream in reindexed:
+            streams.append(StreamKey(copy.account, copy.stream))
+    return tuple(streams)
+
+
+def _copied_interest_streams(cluster: Cluster, node: Node) -> tuple[StreamKey, ...]:
+    """Return the interest streams that have older messages than the store of a node.
 
     Its server had to copy these messages, and may have dropped some.
     """
-    if not node.is_up or isinstance(node.jetstream, Seen) or not isinstance(node.store, Seen):
-        return ()
-    began_at = node.store.value.began_at
+    began_at = node.store.get().began_at
     streams = set()
     for other in cluster.nodes:
         if isinstance(other.store, Seen) and other.store.value.began_at < began_at - timing.CLOCK_TOLERANCE:

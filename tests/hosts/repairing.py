@@ -11,6 +11,14 @@ from .lab import roots
 
 DIAGNOSIS = "run --json --ssh"
 
+KILLED_AT_THE_START = """cat > /run/service <<'END'
+if [ "$1" = start ]; then exec kill -KILL "$(cat /run/doctor)"; fi
+exec systemctl "$1" symphony
+END
+echo $$ > /run/doctor
+exec symphony-doctor {} --service 'sh /run/service {{action}}'"""
+"""A script that runs the doctor with the given arguments, and kills it when it starts its own node."""
+
 
 def offered_fix(lab):
     """Return the last command of `fix` on the screen of `run --ssh`."""

@@ -96,7 +96,9 @@ async def running(
 
 
 @contextmanager
-def on_hosts(folder: Path, *, single: frozenset[Name]) -> Iterator[Site]:
+def on_hosts(
+    folder: Path, *, single: frozenset[Name], server: Path | None = None, streams: tuple[Stream, ...] = data.STREAMS
+) -> Iterator[Site]:
     """Boot three hosts, and fill their cluster likewise."""
 
     class Configured(HostLab):
@@ -104,8 +106,9 @@ def on_hosts(folder: Path, *, single: frozenset[Name]) -> Iterator[Site]:
             _configure(self.root / host, encrypted=False)
             return super().power_on(host)
 
-    with lab_of_hosts(folder, base=Configured, user_accounts=1, mirror_replicas=3) as lab, lab.following():
-        site = Site(lab.root, hosts=lab)
+    options = {"server": server, "user_accounts": 1, "mirror_replicas": 3}
+    with lab_of_hosts(folder, base=Configured, **options) as lab, lab.following():
+        site = Site(lab.root, streams=streams, hosts=lab)
         asyncio.run(data.add_accounts(lab))
         asyncio.run(fill(site, single))
         yield site

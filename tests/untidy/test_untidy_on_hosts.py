@@ -7,18 +7,12 @@ import pytest
 
 from tests.hosts.lab import roots
 from tests.hosts.machine import SERVICE_USER
-from tests.hosts.repairing import DIAGNOSIS
+from tests.hosts.repairing import DIAGNOSIS, KILLED_AT_THE_START
 from tests.untidy import audit, clients, site
 
 pytestmark = [pytest.mark.cluster, pytest.mark.safety]
 
 HOME = "/opt/symphony"
-KILLED_AT_THE_START = """cat > /run/service <<'END'
-if [ "$1" = start ]; then exec kill -KILL "$(cat /run/doctor)"; fi
-exec systemctl "$1" symphony
-END
-echo $$ > /run/doctor
-exec symphony-doctor {} --service 'sh /run/service {{action}}'"""
 
 
 async def kill_and_repeat(one, machine, command):

@@ -398,8 +398,10 @@ class LogDigest:
     def _complain(
         self, service: _Service, key: tuple[LogKind, str, str], at: float | None, text: str, where: str
     ) -> None:
-        if key not in service.events and sum(each[0] is key[0] for each in service.events) >= _MAX_EVENTS:
-            key = (key[0], key[1] if key[0] is LogKind.OTHER else "", "")
+        if key not in service.events:
+            group = _group_of(key)
+            if sum(_group_of(known) == group for known in service.events) >= _MAX_EVENTS:
+                key = group
         event = service.events.setdefault(key, _Event())
         since = at - event.last_at if at is not None and event.last_at is not None else 0.0
         quiet = since > _SILENCES.get(key[0], SILENCE)
@@ -524,6 +526,12 @@ class LogDigest:
 def _opened_at(line: bytes, clock: Clock) -> float | None:
     """Return the time of the line on a new route. While routes are refused, each complaint asks for many of them."""
     return read_line(line, clock).at
+
+
+def _group_of(key: tuple[LogKind, str, str]) -> tuple[LogKind, str, str]:
+    """Return the key of all events that share one limit: those of a kind, or those of one named message."""
+    kind, about, _ = key
+    return kind, about if kind is LogKind.OTHER else "", ""
 
 
 def _begin_run(service: _Service, at: float | None) -> None:

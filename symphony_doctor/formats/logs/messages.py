@@ -17,6 +17,7 @@ from msgspec import Struct
 from symphony_doctor.formats.logs.complaints import LEVEL_FRAGMENTS
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.log import (
+    INDEX_REBUILT,
     INTERNAL_CLIENT_CLOSED,
     QUOTA,
     ROUTE_ENDED,
@@ -444,6 +445,8 @@ def _reload_fact(message: str) -> Fact:
 
 
 _STREAM: Final = r"'([^']{1,255} > [^']{1,510})'"
+_STREAM_FILES: Final = r"Filestore \[(?!_meta_\]|[SC]-R\d{1,2}[FM]-)([^\]\s]{1,255})\]"
+"""Excludes the logs of Raft groups, which the server keeps like streams."""
 
 MESSAGES: Final = (
     Message(LogKind.STALLED, ("Readloop processing time",), on_routes=True),
@@ -487,6 +490,7 @@ MESSAGES: Final = (
     Message(_failed_store, ("no space left on device",), history=_full_disk),
     Message(INTERNAL_CLIENT_CLOSED, ("JETSTREAM - maximum account active connections exceeded",)),
     Message(LogKind.FILES, ("too many open files",)),
+    Message(INDEX_REBUILT, ("Recovering stream state from index errored",), _STREAM_FILES),
     Message(_refused_reload, ("Failed to reload server configuration",), history=_reload_fact),
     Message(LogKind.STREAM_DELETED, ("Detected orphaned stream",), f"orphaned stream {_STREAM}",
             history=EntryKind.STREAM_DELETED),

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -18,6 +19,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import StreamDirectory, StreamState
+from symphony_doctor.model.lookup import items_of, streams_with_rebuilt_index
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.model.stored_copy import Affected, StoredCopies, StoredCopy, is_named
 from symphony_doctor.sources.content.block_files import BlockFiles, Listing, LocalBlocks, RemoteBlocks
@@ -34,6 +36,12 @@ from symphony_doctor.sources.request import Request, Verification
 
 _SMALL: Final = 1024 * 1024
 """Bytes of a bucket's blocks on one node up to which a diagnosis verifies it."""
+
+_MAX_REINDEXED: Final = 50
+"""Streams with a rebuilt index that a diagnosis verifies."""
+
+_MAX_BYTES_WITH_MISSING_BLOCK: Final = 256 * 1024 * 1024
+"""The limit in place of ``_SMALL`` if such a stream lacks a block on one node. The hosts hash the equal blocks."""
 
 _DIGESTED: Final = 64 * 1024
 """Bytes of a block up to which a remote listing includes its digest. `--rate` does not limit these reads."""
@@ -127,22 +135,25 @@ class _Work:
         self._streams: dict[_Key, list[Replica]] = {}
         self._results: dict[str, dict[_Key, StoredCopy | None]] = {each.directory: {} for each in nodes}
         answers = [each for each in seen if isinstance(each, ServerAnswers) and each.server_name]
+        self._reindexed = _reindexed_streams(nodes, answers)
         states = {
             (each.server_name, state.account, state.config.name): state
             for each in answers
             if isinstance(each.jetstream, Seen)
             for state in each.jetstream.value.streams
-            if self._is_chosen(state.config.name)
+            if self._is_chosen(state.account, state.config.name)
         }
         for node in nodes:
             if isinstance(node.store, Seen) and isinstance(node.stream_directories, Seen):
                 server = next((each.server_name for each in answers if each.directory == node.directory), None)
                 for each in node.stream_directories.value:
-                    if each.name and self._is_chosen(each.name):
+                    if each.name and self._is_chosen(each.account, each.name):
                         self._add(node, each, stores[node.directory], server, states, is_any_up=bool(answers))
 
-    def _is_chosen(self, stream: str) -> bool:
-        return stream in SYSTEM_BUCKETS if self._verification is None else is_named(stream, self._verification.names)
+    def _is_chosen(self, account: str, stream: str) -> bool:
+        if self._verification is not None:
+            return is_named(stream, self._verification.names)
+        return stream in SYSTEM_BUCKETS or (account, stream) in self._reindexed
 
     def _add(
         self,
@@ -244,13 +255,16 @@ class _Work:
             }
             self._results[reader.replica.place][key] = self._copy(key, last, reader, then, lasting)
 
-    def _readers(self, key: _Key, listed: Iterable[tuple[Replica, Listing]]) -> list[Reader]:
+    def _readers(self, key: _Key, listed: Sequence[tuple[Replica, Listing]]) -> list[Reader]:
         """Return a reader for each copy that was listed, and note the reason for each other one."""
+        max_bytes = _SMALL
+        if key in self._reindexed and _is_block_missing(listing for _, listing in listed):
+            max_bytes = _MAX_BYTES_WITH_MISSING_BLOCK
         readers = []
         for replica, listing in listed:
             if isinstance(listing, Missing):
                 self._results[replica.place][key] = StoredCopy(*key, unverified=listing)
-            elif self._verification is None and _size(listing) > _SMALL:
+            elif self._verification is None and _size(listing) > max_bytes:
                 self._results[replica.place][key] = StoredCopy(*key, unverified=_too_large(key[1]))
             else:
                 readers.append(Reader(replica, listing.value))
@@ -289,6 +303,34 @@ class _Work:
             is_contested=not damage and any(each.is_contested for each in faults.values()),
             unverified=unverified,
         )
+
+
+def _reindexed_streams(nodes: Iterable[NodeFiles], answers: Iterable[ServerAnswers]) -> frozenset[_Key]:
+    """Return the replicated streams whose index a running server may have rebuilt: its log names no account.
+
+    Skip servers that report their replicas, because JS016 compares these.
+    """
+    unreported = {server.directory for server in answers if not isinstance(server.jetstream, Seen)}
+    keys: set[_Key] = set()
+    for node in nodes:
+        if node.directory not in unreported:
+            continue
+        names = streams_with_rebuilt_index(node.log)
+        for directory in items_of(node.stream_directories):
+            if directory.name in names and directory.config is not None and directory.config.num_replicas > 1:
+                keys.add((directory.account, directory.name))
+    return frozenset(sorted(keys)[:_MAX_REINDEXED])
+
+
+def _is_block_missing(listings: Iterable[Listing]) -> bool:
+    """Tell whether exactly one replica lacks the number of a block, although all have a later one.
+
+    That is only a reason to compare the messages: replicas can number their blocks differently.
+    """
+    replicas = [{block.number for block in listing.value} for listing in listings if isinstance(listing, Seen)]
+    holders = Counter(number for numbers in replicas for number in numbers)
+    last_shared = max((number for number, count in holders.items() if count == len(replicas)), default=0)
+    return any(number < last_shared and count == len(replicas) - 1 for number, count in holders.items())
 
 
 def _groups(replicas: list[Replica]) -> Iterator[list[Replica]]:

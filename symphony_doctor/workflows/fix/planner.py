@@ -265,7 +265,7 @@ class Planner:
         faulty_nodes: set[str] = set()
         for reported in whole_plan.deferred:
             faulty_nodes.update(reported.finding.nodes)
-        # the exception is a node with a new store: the restart of another node could make it a leader
+        # the exception is a node that may lack messages: the restart of another node could make it a leader
         faulty_nodes -= {node.name for node in self.cluster.nodes if uncompared_replicas(self.cluster, node)}
         shells = {name: shell for name, shell in self._shells.items() if name not in faulty_nodes}
         if not shells:

@@ -1,16 +1,18 @@
-"""Replicas of interest streams in a store that is newer than their messages (DL011)."""
+"""Replicas that may lack messages: in a store that is newer than these, or after the loss of a block (DL011)."""
 
 from __future__ import annotations
 
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.api import Cluster, Operation, Seen
+from symphony_doctor.api import Affected, Cluster, LogEvent, LogKind, Operation, Seen, StoredCopies, StoredCopy
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.jetstream import Position
+from symphony_doctor.model.log import INDEX_REBUILT
 from symphony_doctor.safety.blind_restart import restart_obstacle
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.testing import NOW, changed, healthy, judge
+from symphony_doctor.testing.parts import log
 
 from .judging import only, silent
 
@@ -59,8 +61,28 @@ def test_dl011_near_miss(case: str) -> None:
     assert judge("DL011", with_new_store(**NEAR_MISSES[case])).findings == ()
 
 
-def test_only_the_new_node_may_restart_for_the_system_account() -> None:
-    cluster = with_new_store()
+def with_gap(missing: int = 30, reindexed: str = "ORDERS", *, is_blind: bool = True) -> Cluster:
+    """Return a cluster in which the blocks of ORDERS on node3 lack messages, and its server has rebuilt an index."""
+    cluster = with_new_store(began_at=FOUNDED, is_blind=is_blind)
+    copy = StoredCopy("ACCOUNT", "ORDERS", compared=2, affected=Affected(missing))
+    warning = LogEvent(LogKind.OTHER, INDEX_REBUILT, reindexed, 1, 1, REPLACED, REPLACED, "errored", "journal")
+    logs = Seen((replace(log("node3"), events=(warning,)),), "journal")
+    return changed(cluster, "node3", stored_copies=Seen(StoredCopies((copy,)), "/store"), log=logs)
+
+
+def test_a_gap_after_a_rebuilt_index_is_a_risk() -> None:
+    finding = only("DL011", with_gap())
+    assert (finding.nodes, finding.claims) == (("node3",), ())
+    assert "ORDERS may lack messages on node3" in finding.title
+
+
+@pytest.mark.parametrize("case", [{"missing": 0}, {"reindexed": "OTHER"}, {"is_blind": False}], ids=str)
+def test_a_rebuilt_index_or_a_gap_alone_is_no_finding(case: dict) -> None:
+    assert judge("DL011", with_gap(**case)).findings == ()
+
+
+@pytest.mark.parametrize("cluster", [with_new_store(), with_gap()], ids=["new store", "lost block"])
+def test_only_the_doubtful_node_may_restart_for_the_system_account(cluster: Cluster) -> None:
     gate = Gate(cluster, is_preview=True)
     obstacles = [restart_obstacle(gate, node, Operation.RESTART) for node in cluster.nodes]
     assert ["node3 may lack messages" in obstacle for obstacle in obstacles] == [True, True, False]
