@@ -358,7 +358,10 @@ class StoreDirectory(PartialRead):
             path = each.path(str(self.path))
             if not _is_doubtful(each):
                 yield each
-            elif self.files.kind(path) == "directory":
+            elif (kind := self.files.kind(path)) is None and not self._is_gone(path):
+                # the host has stopped responding, so the first reading is unconfirmed
+                yield replace(each, is_broken=False)
+            elif kind == "directory":
                 meta = self.files.read_file(f"{path}/meta.inf", META_LIMIT)
                 data = meta.value if isinstance(meta, Seen) else meta
                 again = _stream_directory(each.account, each.name, f"{path}/meta.inf", data, self._read_config)
@@ -366,6 +369,10 @@ class StoreDirectory(PartialRead):
                     again = replace(again, flaw=f"{path}/meta.inf changed while it was read", is_broken=False)
                 is_empty = isinstance(meta, Missing) and meta.is_absence and not self._has_messages(path)
                 yield replace(again, is_empty=is_empty)
+
+    def _is_gone(self, path: str) -> bool:
+        listing = self.files.list_directory(path, MAX_ENTRIES)
+        return isinstance(listing, Missing) and listing.is_absence
 
     def _has_messages(self, path: str) -> bool:
         names = self.files.list_directory(f"{path}/msgs", MAX_ENTRIES)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shutil
 from pathlib import Path
 from typing import Literal
 
@@ -12,6 +13,7 @@ from msgspec.structs import replace
 from symphony_doctor.api import Cluster, Command, Disk, Evidence, Health, Kind, LogEvent, LogKind, Seen, Severity, Store
 from symphony_doctor.formats.logs.messages import read_message
 from symphony_doctor.model.configuration import Listen
+from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.jetstream import StreamState
 from symphony_doctor.sources.files.delegating_files import DelegatingFiles
 from symphony_doctor.sources.files.file_system import LOCAL
@@ -382,3 +384,31 @@ def test_directories_without_files_are_no_streams(tmp_path: Path, file: str, *, 
     directory = StoreDirectory(tmp_path / "jetstream", StreamConfigReader(str), LOCAL)
     directory.read()
     assert [each.is_empty for each in directory.found().get()] == [is_empty]
+
+
+class LostHost(DelegatingFiles):
+    """A host that stops responding after the streams of its store were listed, as a pod that is killed then."""
+
+    def kind(self, path: Path | str) -> Literal["file", "directory", "other"] | None:
+        return None if str(path).endswith("KV_jobs") else super().kind(path)
+
+    def list_directory(self, path: Path | str, limit: int) -> Evidence[tuple[str, ...]]:
+        is_late = str(path).endswith("KV_jobs")
+        return Missing.of(Reason.READ_TIMED_OUT) if is_late else super().list_directory(path, limit)
+
+
+class DeletingServer(DelegatingFiles):
+    """A server that deletes a stream after the streams of its store were listed."""
+
+    def kind(self, path: Path | str) -> Literal["file", "directory", "other"] | None:
+        if str(path).endswith("KV_jobs"):
+            shutil.rmtree(path)
+        return super().kind(path)
+
+
+@pytest.mark.parametrize(("files", "names"), [(LostHost(LOCAL), ["KV_jobs"]), (DeletingServer(LOCAL), [])])
+def test_a_stream_without_meta_inf_counts_as_gone_only_if_that_was_seen(tmp_path: Path, files, names) -> None:
+    (tmp_path / "jetstream" / USER / "streams" / "KV_jobs" / "msgs").mkdir(parents=True)
+    directory = StoreDirectory(tmp_path / "jetstream", StreamConfigReader(str), files)
+    directory.read()
+    assert [stream.name for stream in directory.found().get()] == names
