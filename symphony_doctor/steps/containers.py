@@ -135,6 +135,10 @@ class Containers:
             return (replace(restart_pod(pod)[0], withheld=why),)
         return restart_pod(pod)
 
+    def keeps_exiting(self, name: str | None) -> bool:
+        """Tell whether no program can run in the container of a node, and no step so far has changed that."""
+        return name in self._failing
+
     def open_volumes(self, name: str | None, paths: Iterable[str]) -> tuple[Command, ...]:
         """Return the commands that give access to the volumes of a pod that keeps failing, if a path is on one."""
         if (

@@ -415,6 +415,8 @@ class _Pass:
         ]
         if not step.only_reads:
             yield from self._containers.open_volumes(step.node, paths)
+        elif (step.is_inside or paths) and self._containers.keeps_exiting(step.node):
+            return  # `kubectl exec` would fail, and a look at a file does not justify a second pod
         as_root = step.as_root or (bool(paths) and needs_sudo_on_nodes())
         command = Command((*(("sudo",) if as_root else ()), *words), input=step.input, pipe=step.pipe)
         yield self._inside(step.node, command, words) if step.is_inside or paths else command

@@ -8,10 +8,10 @@ from msgspec.structs import replace
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import paste_lines
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.kubernetes import Pod, PodMount
-from symphony_doctor.model.steps import AnyStep, CopyFiles, Move, Restart, Start, Stop
+from symphony_doctor.model.kubernetes import ContainerExit, Pod, PodMount
+from symphony_doctor.model.steps import AnyStep, CopyFiles, Inspect, Move, NodePath, Restart, Start, Stop, on_each
 from symphony_doctor.steps.render import Renderer
-from symphony_doctor.testing import healthy
+from symphony_doctor.testing import NOW, changed, healthy
 
 STOP, START, RESTART = (each(node="node1") for each in (Stop, Start, Restart))
 
@@ -60,3 +60,12 @@ def test_a_pod_that_would_not_return_under_its_name_is_not_deleted(workload: str
     found = lines(containers("prod", workload), RESTART)
     assert [each.split()[3] for each in found] == ["set", "wait", "set", "wait"]
     assert found[2] == "kubectl -n prod set image pod/node1 main=i:1"
+
+
+def test_no_file_is_inspected_in_a_container_that_keeps_exiting() -> None:
+    cluster = containers("prod")
+    last_exit = ContainerExit("Error", 1, NOW, out_of_memory=False)
+    crashing = replace(cluster.nodes[0].pod.get(), waiting="CrashLoopBackOff", last_exit=last_exit)
+    cluster = changed(cluster, "node1", pod=Seen(crashing, "pod"))
+    inspections = on_each(("node1", "node2"), Inspect(("ls", NodePath("/data"))))
+    assert lines(cluster, *inspections) == ("kubectl -n prod exec node2 -c main -- ls /data",)
