@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -19,9 +20,12 @@ from symphony_doctor.safety.chains import incomplete_chains, route_certificates
 from symphony_doctor.safety.file_damage import NATS, damage_of
 from symphony_doctor.safety.next_start import cannot_start
 from symphony_doctor.safety.rejoining import presents_expired
-from symphony_doctor.safety.tls_nodes import tls_nodes, tls_repair_of
+from symphony_doctor.safety.rollouts import with_stalled_rollout
+from symphony_doctor.safety.tls_nodes import is_trusted_by_no_node, tls_nodes, tls_repair_of
 from symphony_doctor.safety.tls_repair import TlsRepair
 from symphony_doctor.steps.rebuild import rebuild
+
+_NO_RESTART: Final = "Do not restart any node yet"
 
 
 def with_tls_remedies(findings: Sequence[ReportedFinding], cluster: Cluster) -> tuple[ReportedFinding, ...]:
@@ -45,14 +49,14 @@ def _remedy(cluster: Cluster, node: Node, findings: Sequence[ReportedFinding]) -
     if (repair.sources or repair.tasks) and (origins := _tls_origins(cluster, node, repair)):
         # the last task would install the files on the node
         title = f"Put valid files into {describe_keys(origins)}"
-        return replace(restore_keys(title, origins), preconditions=repair.tasks[:-1])
+        return _restore_in_objects(cluster, title, origins, *repair.tasks[:-1])
     if any(damaged.file == NATS for damaged in damage_of(cluster, node)):
         is_about_tls = repair.sources or repair.tasks or any(found.code == "RT007" for found in findings)
         return rebuild(cluster, node) if is_about_tls and tls_nodes(cluster) else None
     if repair.sources:
         return rebuild(cluster, node)
     if not repair.tasks:
-        return _restart_for_new_files(cluster, node)
+        return _remedy_for_readable_files(cluster, node, repair)
     if any(peer.directory is None for peer in cluster.nodes) and "://" not in (node.directory or ""):
         title = f"Read the files of the other nodes, to see whether they have the TLS files that {node.name} needs"
         return Remedy(title, (Doctor("run", ("--ssh",)),))
@@ -70,16 +74,39 @@ def _tls_origins(cluster: Cluster, node: Node, repair: TlsRepair) -> list[Object
     return list(filter(None, (origin_of(node, file.path) for file in faulty)))
 
 
-def _restart_for_new_files(cluster: Cluster, node: Node) -> Remedy | None:
-    """Return the restart of a node whose files are repaired, while it still presents the former certificate."""
+def _restore_in_objects(cluster: Cluster, title: str, origins: Sequence[ObjectKey], *preconditions: str) -> Remedy:
+    """Return the remedy that fills keys of Secrets and ConfigMaps, after which a stalled rollout can continue."""
+    return with_stalled_rollout(replace(restore_keys(title, origins), preconditions=preconditions), cluster)
+
+
+def _remedy_for_readable_files(cluster: Cluster, node: Node, repair: TlsRepair) -> Remedy | None:
+    """Return the remedy for TLS files that no peer can improve: a restart to load them, unless no node trusts them."""
     own = tls_nodes(cluster).get(node.name)
     if own is None or own.files.content is None or not own.files.is_for_routes or cannot_start(node):
         return None
+    is_untrusted = is_trusted_by_no_node(cluster, own)
+    if is_untrusted and (origins := _tls_origins(cluster, node, repair)):
+        title = f"Put a certificate that ca_file accepts, and its key, into {describe_keys(origins)}"
+        return _restore_in_objects(cluster, title, origins, _NO_RESTART)
     presented = {entry.certificate.get().digest for entry in route_certificates(node) if entry.live}
     if presented <= {"", own.files.content.digest} or own.files.content.refused_roles:
         return None
+    if is_untrusted:
+        return _take_back_certificates(cluster)
     title = f"Restart Symphony on {node.name}: it then loads the new certificate"
     return Remedy(title, (Restart(node=node.name),), Risk.DISRUPTIVE)
+
+
+def _take_back_certificates(cluster: Cluster) -> Remedy:
+    """Return the remedy for new certificates that no CA file accepts, while the servers still have the former ones."""
+    names = [name for name, node in tls_nodes(cluster).items() if is_trusted_by_no_node(cluster, node)]
+    return Remedy(
+        f"Put the former certificate and its key back on {join_names(names)}",
+        (),
+        preconditions=(_NO_RESTART,),
+        follow_ups=(f"Run {doctor_command('fix')}",),
+        notes=("To change the CA, add the new one to ca_file on all nodes first",),
+    )
 
 
 def _renewal_of_all(cluster: Cluster) -> Remedy | None:

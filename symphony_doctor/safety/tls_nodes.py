@@ -26,6 +26,12 @@ def tls_repair_of(cluster: Cluster, node: Node) -> TlsRepair:
     return TlsRepair({}) if own is None else tls_repair(own, list(peers.values()), cluster.observed_at)
 
 
+def is_trusted_by_no_node(cluster: Cluster, node: TlsNode) -> bool:
+    """Tell whether each CA file that was read rejects the certificate file of a node. False if one is unknown."""
+    trusts = [other.files.trust for other in tls_nodes(cluster).values()]
+    return all(trust.accepted and not trust.accepts(node.files.trust) for trust in trusts)
+
+
 def with_wrong_name(cluster: Cluster) -> dict[str, TlsNode]:
     """Return by name the nodes whose certificate file is not valid for the host of their route."""
     nodes = tls_nodes(cluster)

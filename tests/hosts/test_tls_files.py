@@ -3,6 +3,7 @@
 import re
 
 import pytest
+import trustme
 
 from tests.measure.following import judge
 from tests.measure.following.operating import operate
@@ -29,6 +30,23 @@ def test_blank_machines_get_no_command_before_they_have_their_certificates(tmp_p
         screens = transcript_of(list(operate(site, operator, Line(operator.doctor, "run --ssh"), (), 3)))
         assert judge.trouble(site, 45) == "", screens
         assert judge.tls_weaknesses(site) == set()
+
+
+def test_no_restart_is_advised_for_certificates_that_no_node_trusts(tmp_path):
+    """A deployment has installed them on all nodes, so no peer has a working file."""
+    with site_of(Shape(tls=SHARED_CERTIFICATE), tmp_path, user_accounts=2) as site, site.following():
+        foreign = site.issue_certificate("node1", trustme.CA())
+        former = {name: (site.configuration_of("node1") / "tls" / name).read_bytes() for name in foreign}
+        for node in site.machines:
+            site.install_tls_files(node, foreign)
+        (finding,) = site["node1"].doctor("run --ssh --json --timeout 30s").findings("RT007")
+        (remedy,) = finding["remedies"]
+        assert remedy["parts"]["action"] == "Put the former certificate and its key back on node1, node2 and node3"
+        assert remedy["changes"] == []
+
+        for node in site.machines:
+            site.install_tls_files(node, former)
+        assert site["node1"].doctor("run --ssh --json --timeout 30s").findings("RT007") == []
 
 
 def test_an_undo_brings_back_the_key_that_a_copy_has_replaced(tmp_path):
