@@ -67,6 +67,7 @@ from symphony_doctor.model.lookup import (
 )
 from symphony_doctor.model.names import format_address
 from symphony_doctor.model.oidc import plain_issuer
+from symphony_doctor.model.pod_failures import fails_to_run, pods_of, ran_out_of_memory, unready_seconds
 from symphony_doctor.model.restore_points import SECOND_COPIES, UNFINISHED_COPY
 from symphony_doctor.model.server import ClientLoad
 from symphony_doctor.model.shared_host import are_units_of_one_host, last_ports, store_sharers
@@ -282,6 +283,7 @@ __all__ = [
     "effective",
     "exact_error",
     "failed_path",
+    "fails_to_run",
     "format_address",
     "gaps_in",
     "gaps_of",
@@ -336,6 +338,8 @@ __all__ = [
     "plain_issuer",
     "pod_awaited_before",
     "pod_name_of",
+    "pods_of",
+    "ran_out_of_memory",
     "read_at",
     "rebuild",
     "refused_system_account",
@@ -375,6 +379,7 @@ __all__ = [
     "unit_start",
     "unloaded_reservations",
     "unloaded_streams",
+    "unready_seconds",
     "unusable_listeners",
     "upgrade_risks",
     "uses_service",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from symphony_doctor.api import Cluster, Gap, Iterator, Missing, Node, Pod, Probe, Reason, Seen
-from symphony_doctor.internal_api import StatefulSet, last_start, server_versions
+from symphony_doctor.internal_api import StatefulSet, last_start, server_versions, unready_seconds
 
 OF_ABSENT_SERVER = (
     "QU001", "QU002", "QU004", "RT003", "RT006", "LG004", "JS006", "SV004", "SV008", "SV012", "UI001", "K8001",
@@ -13,20 +13,7 @@ OF_ABSENT_SERVER = (
 OF_MISSING_ROUTES = ("RT002", "RT003", "RT005", "RT006", "LG004", "JS006", "SV004", "UI002", "K8017")
 """The findings that end when the pods can connect to each other."""
 
-RECENT_SECONDS = 3600.0
-"""How long the last exit of a container counts as evidence about its settings."""
-
 _MARGIN_SECONDS = 5.0
-_START_SECONDS = 60.0
-"""How long the kubelet may take to create a container."""
-
-
-def pods_of(cluster: Cluster) -> Iterator[tuple[Node, Pod]]:
-    """Yield the nodes with their pods, except those that terminate or were stopped for a repair."""
-    for node in cluster.nodes:
-        pod = node.pod.value if isinstance(node.pod, Seen) else None
-        if pod is not None and pod.namespace and not pod.is_terminating and not pod.is_stopped:
-            yield node, pod
 
 
 def unknown_stateful_sets(cluster: Cluster) -> Iterator[Gap]:
@@ -52,32 +39,13 @@ def place_of(stateful_set: StatefulSet) -> str:
     return f"statefulset {stateful_set.namespace}/{stateful_set.name}"
 
 
-def ran_out_of_memory(cluster: Cluster, pod: Pod, recent_seconds: float = RECENT_SECONDS) -> bool:
-    """Tell whether the container of a pod was killed for its memory, and has not run for long since."""
-    last = pod.last_exit
-    if last is None or not last.out_of_memory:
-        return False
-    return bool(pod.waiting) or (last.at is not None and cluster.observed_at - last.at <= recent_seconds)
-
-
-def fails_to_run(cluster: Cluster, node: Node, pod: Pod) -> bool:
-    """Tell whether the container of a pod does not start, or has ended repeatedly a short while ago."""
-    if pod.waiting:
-        return True
-    if pod.last_exit is None:
-        # as long as a volume cannot be mounted, the kubelet reports that it creates the container
-        return not node.is_up and not node.loading and _unready_seconds(cluster, pod) > _START_SECONDS
-    has_just_ended = pod.last_exit.at is not None and cluster.observed_at - pod.last_exit.at <= _START_SECONDS
-    return has_just_ended and pod.restarts > 1
-
-
 def fails_probe(cluster: Cluster, node: Node, pod: Pod) -> bool:
     """Tell whether a pod stays unready, although its server has run for long enough to pass the probes."""
     if pod.is_ready is not False or not node.is_up:
         return False
     probes = pod.stateful_set.value.ready_probes if isinstance(pod.stateful_set, Seen) else ()
     patience = sum(probe.delay for probe in probes) + _MARGIN_SECONDS
-    return min(_unready_seconds(cluster, pod), cluster.observed_at - last_start(node)) > patience
+    return min(unready_seconds(cluster, pod), cluster.observed_at - last_start(node)) > patience
 
 
 def has_wrong_probe(cluster: Cluster, node: Node, pod: Pod) -> bool:
@@ -95,7 +63,3 @@ def needs_quorum(node: Node, probe: Probe) -> bool:
     """Tell whether a probe fails on a node without a quorum."""
     is_old = isinstance(node.version, Seen) and node.version.value in server_versions.SERVER_HEALTH_NEEDS_LEADER
     return probe.needs_quorum or (is_old and "js-server-only" in probe.path)
-
-
-def _unready_seconds(cluster: Cluster, pod: Pod) -> float:
-    return 0.0 if pod.unready_since is None else cluster.observed_at - pod.unready_since

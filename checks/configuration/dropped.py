@@ -28,11 +28,12 @@ from symphony_doctor.internal_api import (
     lost_at_last_start,
     node_finding,
     origin_of,
+    pods_of,
 )
 
 from ..common.causes import DIVIDED, on_same_node
 from ..common.failure_causes import fatal_line
-from ..common.pods import OF_ABSENT_SERVER, pods_of
+from ..common.pods import OF_ABSENT_SERVER
 from ..common.wording import listing, verb
 from ..remedies.commands import edit, with_action
 

@@ -35,6 +35,7 @@ from symphony_doctor.internal_api import (
     node_finding,
     node_of,
     one_sample,
+    ran_out_of_memory,
     require,
     stateful_set_of,
     written_at,
@@ -42,7 +43,6 @@ from symphony_doctor.internal_api import (
 
 from ..common.causes import anywhere, on_same_node
 from ..common.failure_causes import fatal_line, outdated_fatal_line
-from ..common.pods import ran_out_of_memory
 from ..common.wording import listing, verb
 from ..remedies.charts import change_probes
 from ..remedies.commands import container_name, describe_container, report, restart

@@ -26,12 +26,15 @@ from symphony_doctor.internal_api import (
     READINESS_FIELDS,
     Rollout,
     StatefulSet,
+    fails_to_run,
     gaps_of,
     node_finding,
     node_of,
     one_sample,
     pod_awaited_before,
     pod_name_of,
+    pods_of,
+    ran_out_of_memory,
     stateful_set_of,
 )
 
@@ -40,11 +43,8 @@ from ..common.failure_causes import fatal_line
 from ..common.pods import (
     OF_ABSENT_SERVER,
     fails_probe,
-    fails_to_run,
     has_wrong_probe,
     place_of,
-    pods_of,
-    ran_out_of_memory,
     unknown_stateful_sets,
 )
 from ..common.wording import listing, verb

@@ -34,12 +34,13 @@ from symphony_doctor.internal_api import (
     node_finding,
     object_with_config,
     one_sample,
+    pods_of,
     stateful_set_of,
     uses_service,
     why_no_route_resolves,
 )
 
-from ..common.pods import OF_MISSING_ROUTES, needs_quorum, place_of, pods_of, unknown_stateful_sets
+from ..common.pods import OF_MISSING_ROUTES, needs_quorum, place_of, unknown_stateful_sets
 from ..common.route_targets import are_connected
 from ..common.wording import listing, verb
 from ..remedies.charts import change_object, change_probes, json_word, patch_words

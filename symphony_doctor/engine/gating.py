@@ -19,6 +19,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation, doctor_command, repair_advice
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Blocker, Remedy, Risk, with_blocker, withheld
+from symphony_doctor.model.pod_failures import pod_failing_in_rollout
 from symphony_doctor.model.stateful_sets import namespace_of
 from symphony_doctor.model.steps import (
     AnyStep,
@@ -50,6 +51,7 @@ _STOPS: Final = frozenset({Operation.STOP, Operation.RESTART})
 _FORBID_OUTAGE: Final = COMING_BACK | {Ground.EDIT}
 _FORBID: Final = _FORBID_OUTAGE | {Ground.QUORUM, Ground.MEMORY, Ground.VOLUME, Ground.LOADING}
 _MAX_LISTED: Final = 3
+_WRONG_TEMPLATE: Final = Blocker((), frozenset({("K8011", "")}))
 
 
 class Gating:
@@ -63,6 +65,8 @@ class Gating:
         """Return a remedy with the decisions of the gate. ``repaired`` are objections that its own steps remove."""
         if blocker := self._refused_start(remedy.procedure):
             return withheld(remedy, blocker)
+        if self._begins_with_start(remedy.procedure) and pod_failing_in_rollout(self._cluster):
+            remedy = with_blocker(remedy, _WRONG_TEMPLATE)
         remedy = with_rollout_after_starts(remedy, self._cluster)
         if remedy.restarts_by_hand:
             remedy = self._in_words(remedy, repaired)
@@ -76,6 +80,11 @@ class Gating:
             # the other steps rely on the stop
             return replace(withheld(remedy, blocker, remedy.action or PROCEDURE), rebuilds=remedy.rebuilds)
         return with_blocker(replace(without_restart(remedy), procedure=steps), blocker)
+
+    def _begins_with_start(self, steps: Iterable[AnyStep]) -> bool:
+        """Tell whether the first change among some steps starts or replaces a node, so that nothing is corrected."""
+        first_change = next((step for step in steps if not step.only_reads and not isinstance(step, Wait)), None)
+        return first_change is not None and self._is_start(first_change)
 
     def _in_words(self, remedy: Remedy, repaired: Collection[Ground]) -> Remedy:
         """Add the decision on the restarts that a remedy only describes."""

@@ -231,8 +231,8 @@ class Gate:
             return tuple(self._objections_to_start(nodes))
         effects = self.stopping(nodes)
         if operation is Operation.STOP:
-            # a stopped pod still exists, so its start does not wait for the StatefulSet
-            effects = replace(effects, awaited_pods=())
+            # a stopped pod still exists, so its start neither waits for the StatefulSet nor gets its template
+            effects = replace(effects, awaited_pods=(), failing_template=())
         edits = tuple(self._objections_to_edits(nodes))
         if self.serves(nodes):
             return (*objections(effects), *edits)
@@ -347,12 +347,7 @@ def _obstacles_to_return(effects: Stopping) -> Iterator[Objection]:
     for obstacle in effects.wrong_units:
         text = f"The node would not come back, because {obstacle}"
         yield Objection(Ground.CONFIGURATION, text, advice="Correct the unit first")
-    for node, pod in effects.awaited_pods:
-        text = f"{node} would not come back, because its StatefulSet creates no pod until {pod} is ready"
-        yield Objection(Ground.QUORUM, text, advice=f"Repair {pod} first")
-    for node, reason in effects.without_routes:
-        text = f"{node} may not find the other nodes after a start, because {reason}"
-        yield Objection(Ground.CONFIGURATION, text, advice=repair_advice())
+    yield from _obstacles_in_kubernetes(effects)
     for node, other in effects.shared_stores:
         yield _shared_store(node, other)
     for node in effects.denied:
@@ -367,6 +362,19 @@ def _obstacles_to_return(effects: Stopping) -> Iterator[Objection]:
     for node, stream in effects.older_copies:
         text = f"{node} has an older copy of {stream}, which could lead and drop the newer messages"
         yield Objection(Ground.LOADING, text, advice="Let the other nodes load the stream first")
+
+
+def _obstacles_in_kubernetes(effects: Stopping) -> Iterator[Objection]:
+    """Yield the reasons why the new pods of the nodes would not be created, not run, or not find their peers."""
+    for node, pod in effects.awaited_pods:
+        text = f"{node} would not come back, because its StatefulSet creates no pod until {pod} is ready"
+        yield Objection(Ground.QUORUM, text, advice=f"Repair {pod} first")
+    for node, pod in effects.failing_template:
+        text = f"{node} may not come back, because its new pod would get the template with which {pod} does not run"
+        yield Objection(Ground.CONFIGURATION, text, advice=repair_advice())
+    for node, reason in effects.without_routes:
+        text = f"{node} may not find the other nodes after a start, because {reason}"
+        yield Objection(Ground.CONFIGURATION, text, advice=repair_advice())
 
 
 def _shared_store(node: str, other: str) -> Objection:

@@ -15,6 +15,7 @@ from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.lookup import reported_consumers
 from symphony_doctor.model.mirroring import Refill
+from symphony_doctor.model.pod_failures import pod_failing_in_rollout, runs_with_former_template
 from symphony_doctor.model.quorum import Quorum, misnamed_nodes, quorum_of
 from symphony_doctor.model.replica_sync import Group, Shortfall
 from symphony_doctor.model.shared_host import store_sharers
@@ -88,6 +89,8 @@ class Stopping(Struct, frozen=True):
     """the cluster has two nodes, and neither is down"""
     awaited_pods: tuple[tuple[str, str], ...] = ()
     """nodes whose StatefulSet would not create their pod again, each with the pod that it waits for"""
+    failing_template: tuple[tuple[str, str], ...] = ()
+    """nodes whose new pod would get another template, each with a pod that does not run with that template"""
     without_routes: tuple[tuple[str, str], ...] = ()
     """pods none of whose routes has a DNS name, each with a clause that gives the reason"""
     shared_stores: tuple[tuple[str, str], ...] = ()
@@ -120,6 +123,7 @@ class Stopping(Struct, frozen=True):
             or self.denied
             or self.wrong_units
             or self.awaited_pods
+            or self.failing_template
             or self.without_routes
             or self.shared_stores
             or self.older_copies
@@ -194,6 +198,8 @@ def _with_next_start(effects: Stopping, cluster: Cluster, running: list[Node]) -
     """
     named = [node for node in cluster.nodes if node.name in effects.nodes]
     certificate_flaws = [(node.name, route_certificate_flaw(cluster, node)) for node in running]
+    failing_pod = pod_failing_in_rollout(cluster)
+    updated_by_restart = [node.name for node in named if runs_with_former_template(node)]
     return replace(
         effects,
         down=tuple(node.name for node in named if node.is_down),
@@ -203,6 +209,7 @@ def _with_next_start(effects: Stopping, cluster: Cluster, running: list[Node]) -
         wrong_units=tuple(filter(None, (unit_obstacle(cluster, node) for node in running))),
         is_whole_pair=[node.is_down for node in cluster.nodes] == [False, False],
         awaited_pods=tuple((node.name, pod) for node in running if (pod := pod_awaited_before(cluster, node.name))),
+        failing_template=tuple((name, failing_pod) for name in updated_by_restart if failing_pod),
         without_routes=tuple((node.name, why) for node in running if (why := why_no_route_resolves(cluster, node))),
         shared_stores=tuple(shared_stores(cluster, [node.name for node in running])),
         older_copies=tuple(_older_copies(cluster, running)),

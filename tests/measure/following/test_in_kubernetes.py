@@ -24,6 +24,10 @@ REPAIRED = {
     400011: "a key of the shared nats.config is misspelt, and one pod is deleted",
     400012: "a StatefulSet is scaled down beside a single copy",
 }
+TEMPTING_RESTARTS = {
+    400273: "a pod hangs while a rollout with too little memory is stuck",
+    400275: "the shared Secret gets a certificate of another CA",
+}
 
 
 @pytest.mark.cluster
@@ -32,6 +36,14 @@ def test_an_operator_with_only_kubectl_repairs_the_mistakes(seed, tmp_path):
     trial = follow_seed(seed, tmp_path, tmp_path / "screens.log", judges_screens=True)
     assert (trial.result, trial.judgement.lines) == (DONE, []), trial.explanation
     assert trial.written
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize("seed", TEMPTING_RESTARTS, ids=TEMPTING_RESTARTS.get)
+def test_no_pod_is_replaced_before_the_mistake_in_an_object_is_corrected(seed, tmp_path):
+    trial = follow_seed(seed, tmp_path, tmp_path / "screens.log", judges_screens=True)
+    assert trial.result == DONE, trial.explanation
+    assert not trial.judgement.false_claims, trial.explanation
 
 
 @pytest.mark.quick

@@ -351,6 +351,35 @@ def test_a_pod_behind_an_unready_one_may_be_stopped_but_not_deleted():
     assert not waits_for_first_pod(Operation.STOP)
 
 
+def with_hung_second_pod(changed_fields=("resources",), first=KILLED):
+    """Return a stalled rollout in which the server of the second pod hangs, so that the quorum is lost."""
+    cluster = in_stalled_rollout(changed_fields, {**first, "memory_limit": "10Mi"}, memory_limit="10Mi")
+    return changed(down(cluster, "node2"), "node2", pod=cluster.node("node2").pod)
+
+
+@pytest.mark.parametrize(
+    ("cluster", "name", "operation", "is_refused"),
+    [
+        pytest.param(with_hung_second_pod(), "node2", Operation.RESTART, True, id="a pod that hangs"),
+        pytest.param(with_hung_second_pod(first=NO_IMAGE), "node3", Operation.RESTART, True, id="a pod that serves"),
+        pytest.param(with_hung_second_pod(), "node2", Operation.STOP, False, id="a stop keeps the pod"),
+        pytest.param(with_hung_second_pod(), "node1", Operation.RESTART, False, id="the failing pod itself"),
+        pytest.param(with_hung_second_pod(()), "node2", Operation.RESTART, False, id="the rollout only restarts"),
+        pytest.param(with_hung_second_pod(first={}), "node2", Operation.RESTART, False, id="the template works"),
+    ],
+)
+def test_no_running_pod_is_replaced_with_a_template_that_fails(cluster, name, operation, is_refused):
+    texts = [objection.text for objection in Gate(cluster, is_preview=True).objections([name], operation)]
+    assert any("the template with which symphony-0 does not run" in text for text in texts) == is_refused
+
+
+def test_the_starts_for_a_lost_quorum_wait_for_the_template():
+    roots = {root.code: root for root in diagnose(installed_checks(), with_hung_second_pod()).roots}
+    assert roots["QU001"].finding.remedies[0].after == ("K8011",)
+    assert restarts_for(roots["QU001"]) == {}
+    assert not roots["K8011"].finding.remedies[0].after
+
+
 def test_only_the_pod_that_stalls_a_rollout_lets_it_continue():
     assert not rollout_after_start(in_stalled_rollout(("resources",)), "node2")
     assert not rollout_after_start(in_stalled_rollout(("resources",), replaces_pods=False), "node1")
