@@ -64,7 +64,9 @@ def _is_corrected(node: Node, last_exit: ContainerExit | None) -> bool:
     """Tell whether the files of a container were repaired after its last exit."""
     if last_exit is None or last_exit.at is None:
         return False
-    times = (written_at(node, file) for file in ("nats.config", "symphony.config"))
+    times = [written_at(node, file) for file in ("nats.config", "symphony.config")]
+    if isinstance(node.nats_config, Seen) and node.nats_config.value.tls_files is not None:
+        times.append(node.nats_config.value.tls_files.written_at)
     return any(time is not None and time >= last_exit.at for time in times) or outdated_fatal_line(node) is not None
 
 

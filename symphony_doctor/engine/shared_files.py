@@ -83,11 +83,14 @@ def _merged_findings(outcome: Outcome, cluster: Cluster) -> Iterator[Finding]:
 
 
 def _title_for_all(finding: Finding, nodes: Sequence[str]) -> str:
-    """Return the title of a finding with all ``nodes`` in place of its own, if it ends with that place."""
+    """Return the title of a finding so that it names all ``nodes``, and not only its own."""
     place = f" on {join_names(finding.nodes)}"
-    if not finding.title.endswith(place):
-        return finding.title
-    return f"{finding.title.removesuffix(place)} on {join_names(nodes)}"
+    if finding.title.endswith(place):
+        return f"{finding.title.removesuffix(place)} on {join_names(nodes)}"
+    others = [node for node in nodes if node not in finding.nodes]
+    if others and finding.title.startswith(f"{join_names(finding.nodes)} "):
+        return f"{finding.title}; the same for {join_names(others)}"
+    return finding.title
 
 
 def _fault_of(finding: Finding, cluster: Cluster) -> tuple[Hashable, ...]:

@@ -52,6 +52,8 @@ class TlsFiles(Struct, frozen=True):
     """peers verify these files, because the cluster block has no tls block"""
     user: int | None = None
     """the user that runs the server, if the diagnosis knows it"""
+    written_at: float | None = None
+    """when the certificate or the CA file was last written, by the clock of its host; ``None`` if unknown"""
 
     @property
     def by_setting(self) -> dict[str, TlsFile]:

@@ -122,7 +122,11 @@ def read_tls_files(config: Map, locate: Locate, files: FileSystem, user: int | N
         if path is None:
             return None
         found[setting] = _read_tls_file(setting, path, files, user)
-    return replace(parse_tls_files(config, found), user=user) if found else None
+    if not found:
+        return None
+    # the time of a mounted file needs its content, and a private key stays where it is
+    times = [files.written_at(Path(file.path)) for setting, file in found.items() if setting != KEY]
+    return replace(parse_tls_files(config, found), user=user, written_at=max(filter(None, times), default=None))
 
 
 def _read_tls_file(setting: str, path: Path, files: FileSystem, user: int | None) -> RawFile:

@@ -15,13 +15,15 @@ from symphony_doctor.api import (
     PodMount,
     PodService,
     Reason,
+    RouteTrust,
     Seen,
     Severity,
     State,
 )
 from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.model.tls_files import Condition, TlsFile, TlsFiles
 from symphony_doctor.reports.text.screen import to_screen
-from symphony_doctor.testing import NOW, changed, healthy, installed_checks
+from symphony_doctor.testing import NOW, changed, healthy, installed_checks, judge
 
 from .judging import only, silent, skipped
 from .node_data import down
@@ -244,6 +246,17 @@ def test_a_crashing_pod_is_started_once_its_files_have_changed(written_ago, advi
     config = replace(cluster.node("node1").nats_config.get(), written_at=NOW - written_ago)
     finding = only("K8001", changed(cluster, "node1", nats_config=Seen(config, "nats.config")))
     assert finding.remedies[0].title.startswith(advice)
+
+
+@pytest.mark.parametrize(("written_ago", "is_corrected"), [(30, True), (90, False)])
+def test_the_restarts_before_a_change_of_the_tls_files_are_over(written_ago, is_corrected):
+    cluster = pods(restarts=3, last_exit=ContainerExit("Error", 1, NOW - 60))
+    file = TlsFile("/tls/server.pem", Condition.INTACT)
+    trust = RouteTrust(file.path, (), "", ())
+    files = TlsFiles(file, file, None, None, trust, False, True, written_at=NOW - written_ago)  # noqa: FBT003
+    config = replace(cluster.node("node1").nats_config.get(), tls_files=files)
+    findings = judge("K8001", changed(cluster, "node1", nats_config=Seen(config, "nats.config"))).findings
+    assert len(findings) == (0 if is_corrected else 1)
 
 
 def test_k8001_a_stopped_pod_is_started_and_needs_no_undo() -> None:
