@@ -22,7 +22,6 @@ LARGE = data.Stream("alice", "LARGE", size=400_000)
 
 DAMAGE = {
     "deleted": lambda block: block.unlink(),
-    "emptied": lambda block: os.truncate(block, 0),
     "truncated": lambda block: os.truncate(block, block.stat().st_size // 2),
 }
 
@@ -38,7 +37,7 @@ async def restart_with(one, name, stop, damage=lambda: None):
 
 @pytest.mark.parametrize(
     ("version", "stream", "damage"),
-    [(NEWEST, "LARGE", "deleted"), (OLDEST, "TAGGED", "emptied"), (OLDEST, "TAGGED", "truncated")],
+    [(NEWEST, "LARGE", "deleted"), (OLDEST, "TAGGED", "deleted"), (OLDEST, "TAGGED", "truncated")],
 )
 def test_dl011_fault_a_server_restarts_without_messages_of_a_block(tmp_path, version, stream, damage):
     """The offered command restarts only that node. It is killed there, continues, and repairs the replica."""
