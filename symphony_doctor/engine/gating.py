@@ -51,7 +51,7 @@ _STOPS: Final = frozenset({Operation.STOP, Operation.RESTART})
 _FORBID_OUTAGE: Final = COMING_BACK | {Ground.EDIT}
 _FORBID: Final = _FORBID_OUTAGE | {Ground.QUORUM, Ground.MEMORY, Ground.VOLUME, Ground.LOADING}
 _MAX_LISTED: Final = 3
-_WRONG_TEMPLATE: Final = Blocker((), frozenset({("K8011", "")}))
+_WRONG_TEMPLATE: Final = frozenset({("K8011", "")})
 
 
 class Gating:
@@ -66,7 +66,9 @@ class Gating:
         if blocker := self._refused_start(remedy.procedure):
             return withheld(remedy, blocker)
         if self._begins_with_start(remedy.procedure) and pod_failing_in_rollout(self._cluster):
-            remedy = with_blocker(remedy, _WRONG_TEMPLATE)
+            if refusal := self._refused_replacement(remedy.procedure):
+                return withheld(remedy, Blocker((refusal,), _WRONG_TEMPLATE))
+            remedy = with_blocker(remedy, Blocker((), _WRONG_TEMPLATE))
         remedy = with_rollout_after_starts(remedy, self._cluster)
         if remedy.restarts_by_hand:
             remedy = self._in_words(remedy, repaired)
@@ -85,6 +87,14 @@ class Gating:
         """Tell whether the first change among some steps starts or replaces a node, so that nothing is corrected."""
         first_change = next((step for step in steps if not step.only_reads and not isinstance(step, Wait)), None)
         return first_change is not None and self._is_start(first_change)
+
+    def _refused_replacement(self, steps: Iterable[AnyStep]) -> str:
+        """Return why some steps must not replace a pod with the failing template; empty if its container has ended."""
+        restarted = [step.node for step in steps if step.node and step.operation is Operation.RESTART]
+        for name in restarted:
+            for _, failing_pod in self._gate.stopping((name,)).failing_template:
+                return f"Do not restart {name} yet: it would get the template with which {failing_pod} does not run"
+        return ""
 
     def _in_words(self, remedy: Remedy, repaired: Collection[Ground]) -> Remedy:
         """Add the decision on the restarts that a remedy only describes."""

@@ -27,7 +27,7 @@ def add_recap(page: Page, report: Report, next_steps: Sequence[NextStep], rows: 
     problems.sort(key=lambda each: not each.is_data_at_risk)
     lines = [(each.severity, each.severity.word.upper(), each.headline, each.code) for each in problems]
     lines += [(Severity.ERROR, "ACCESS", text, "") for text in access_problems(report)]
-    remedy = _first_remedy(problems[0], next_steps, page.width) if problems else Page(page.width)
+    remedy = _first_remedy(_first_to_repair(problems), next_steps, page.width) if problems else Page(page.width)
     room = max(2, rows - remedy.rows() - 2)
     shown = lines if len(lines) <= room else lines[: room - 1]
     page.blank()
@@ -46,6 +46,15 @@ def add_recap(page: Page, report: Report, next_steps: Sequence[NextStep], rows: 
     if len(shown) < len(lines):
         page.add((" " * _LABEL + f"and {plural(len(lines) - len(shown), 'more root cause')}", ""))
     page.extend(remedy)
+
+
+def _first_to_repair(problems: Sequence[Problem]) -> Problem:
+    """Return the most urgent problem, or the one that its remedy waits for. A warning of a loss always comes first."""
+    most_urgent = problems[0]
+    remedies = most_urgent.roots[0].finding.remedies
+    if most_urgent.is_data_at_risk or not remedies:
+        return most_urgent
+    return next((problem for problem in problems if problem.code in remedies[0].after), most_urgent)
 
 
 def _first_remedy(problem: Problem, next_steps: Sequence[NextStep], width: int) -> Page:

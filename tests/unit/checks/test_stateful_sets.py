@@ -14,6 +14,7 @@ from symphony_doctor.api import (
     Probe,
     Reason,
     Remedy,
+    Restart,
     Risk,
     Seen,
     Severity,
@@ -374,10 +375,20 @@ def test_no_running_pod_is_replaced_with_a_template_that_fails(cluster, name, op
 
 
 def test_the_starts_for_a_lost_quorum_wait_for_the_template():
-    roots = {root.code: root for root in diagnose(installed_checks(), with_hung_second_pod()).roots}
+    report = diagnose(installed_checks(), with_hung_second_pod())
+    roots = {root.code: root for root in report.roots}
     assert roots["QU001"].finding.remedies[0].after == ("K8011",)
     assert restarts_for(roots["QU001"]) == {}
     assert not roots["K8011"].finding.remedies[0].after
+    assert "Next: Raise the limit" in " ".join(to_screen(report, width=44).split())
+
+
+def test_no_command_replaces_a_pod_that_hangs_before_the_template_is_corrected():
+    restart = Remedy("Restart it", (), procedure=(Restart(node="node2"),))
+    gated = Gating(with_hung_second_pod()).remedy(restart)
+    assert gated.procedure == ()
+    assert gated.preconditions[0].startswith("Do not restart node2 yet")
+    assert Gating(with_hung_second_pod(first={})).remedy(restart).procedure == restart.procedure
 
 
 def test_only_the_pod_that_stalls_a_rollout_lets_it_continue():
