@@ -296,7 +296,7 @@ def _should_have(reader: Reader, sequence: int, stored_at: float) -> bool:
     if sequence <= max((reader.last, *reader.lost[-1:])):
         return True
     replica = reader.replica
-    if replica.state is None or not replica.is_live:
+    if replica.state is None or not replica.is_live or reader.may_be_unflushed(stored_at):
         return False
     return sequence <= replica.state.last_sequence or (replica.is_current and stored_at < time.time() - _APPLIED)
 

@@ -26,6 +26,9 @@ MAX_MESSAGES: Final = 100_000
 _CLOCKS: Final = 300.0
 """Seconds by which a server's clock may be ahead, so that it lets a message expire early."""
 
+_FLUSHED_WITHIN: Final = 150.0
+"""Seconds within which a server writes out every message: the default sync_interval of 2 minutes, and a margin."""
+
 _LARGEST_INDEX: Final = 32 * 1024 * 1024
 
 
@@ -141,6 +144,16 @@ class Reader:
         gap = self._last_gap if self._last_message == self.last else self.last
         return gap <= max(sequence, self.index.last if self.index is not None else 0)
 
+    def may_be_unflushed(self, stored_at: float) -> bool:
+        """Tell whether the server may have a message only in its buffer. Valid after the last block.
+
+        From NATS 2.12 on, a replica whose first write after a start skips a sequence starts no flusher for that block
+        (enableForWriting in filestore.go). Its later messages wait for the periodic sync.
+        """
+        may_have_skipped = self.block is not None and bool(self.block.deleted)
+        is_recent = stored_at > time.time() - _FLUSHED_WITHIN
+        return self.replica.config.num_replicas > 1 and may_have_skipped and is_recent
+
     def skip(self) -> None:
         """Skip a block that is identical on all replicas."""
         self.block = None
@@ -190,6 +203,8 @@ class Reader:
         """Tell whether the server had reported a later message before the last block was read."""
         state = self.replica.state
         if state is None or not (self.replica.is_live and retention.has_every_sequence and block.sequences):
+            return False
+        if self.may_be_unflushed(state.last_at):
             return False
         # a stream that was created again since then has newer messages
         return state.last_sequence > self.last and state.last_at > block.time(-1)

@@ -98,6 +98,37 @@ def test_js026_absent(stopped: Filled) -> None:
     assert [done.check(code)["status"] for code in ("JS025", "JS026")] == ["passed", "passed"]
 
 
+def test_a_replica_that_buffers_its_writes_after_a_catch_up_is_intact(tmp_path: Path) -> None:
+    """It has missed a message that was replaced since, and its leader has only a snapshot left."""
+
+    async def put(lab: Lab, count: int) -> None:
+        async with lab.client("symphony") as client:
+            for _ in range(count):
+                await buckets.put(client, "$KV.symphony_roles.admin", MARK, within=30)
+
+    async def scenario() -> None:
+        async with Lab.running(tmp_path / "lab") as lab:
+            await put(lab, 2)
+            await lab.stop_node("node2")
+            await put(lab, 3)
+            for name in ("node1", "node3"):
+                await lab.stop_node(name)
+            for name in ("node1", "node3"):
+                await lab.start_node(name)
+            await put(lab, 1)
+            await lab.start_node("node2")
+            await lab.wait_healthy()
+            await put(lab, 1)
+            (block,) = blocks_of(lab, "node2", ROLES)
+            stored = block.read_bytes().count(MARK)
+            done = await asyncio.to_thread(verify, ROLES, *nodes_of(lab), "--creds", lab.system_credentials, "--json")
+            assert (done.status, blamed(done)) == (0, [])
+            await lab.stop_node("node2")
+            assert block.read_bytes().count(MARK) > stored, "the server has buffered no message"
+
+    asyncio.run(scenario())
+
+
 def test_js026_near_miss_a_rebuilt_copy_has_other_blocks(stopped: Filled) -> None:
     """A rebuilt replica has the same messages in other blocks."""
     files = [[each.read_bytes() for each in blocks_of(stopped.lab, name, "LARGE")] for name in ("node1", "node3")]
