@@ -47,9 +47,8 @@ def _remedy(cluster: Cluster, node: Node, findings: Sequence[ReportedFinding]) -
         return None  # the certificate is good, and the finding names the missing intermediate certificate
     repair = tls_repair_of(cluster, node)
     if (repair.sources or repair.tasks) and (origins := _tls_origins(cluster, node, repair)):
-        # the last task would install the files on the node
         title = f"Put valid files into {describe_keys(origins)}"
-        return _restore_in_objects(cluster, title, origins, *repair.tasks[:-1])
+        return _restore_in_objects(cluster, title, origins, *_tasks_for_shared_files(cluster, node, repair))
     if any(damaged.file == NATS for damaged in damage_of(cluster, node)):
         is_about_tls = repair.sources or repair.tasks or any(found.code == "RT007" for found in findings)
         return rebuild(cluster, node) if is_about_tls and tls_nodes(cluster) else None
@@ -72,6 +71,17 @@ def _tls_origins(cluster: Cluster, node: Node, repair: TlsRepair) -> list[Object
     repaired = [files.by_setting[setting] for setting in repair.sources]
     faulty = lost or repaired or [files.certificate, files.key]
     return list(filter(None, (origin_of(node, file.path) for file in faulty)))
+
+
+def _tasks_for_shared_files(cluster: Cluster, node: Node, repair: TlsRepair) -> tuple[str, ...]:
+    """Return the tasks before a mounted certificate is replaced. One that several pods mount must suit them all."""
+    tasks = repair.tasks[:-1]  # the last one would install the files on the node
+    nodes = tls_nodes(cluster)
+    origins = {name: origin_of(cluster.node(name), own.files.certificate.path) for name, own in nodes.items()}
+    sharers = [name for name, origin in origins.items() if origin == origins[node.name]]
+    if not tasks or len(sharers) == 1:
+        return tasks
+    return (f"If you issue a new certificate, make it valid for the routes to {join_names(sharers)}",)
 
 
 def _restore_in_objects(cluster: Cluster, title: str, origins: Sequence[ObjectKey], *preconditions: str) -> Remedy:
