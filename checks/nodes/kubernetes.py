@@ -35,6 +35,7 @@ from symphony_doctor.internal_api import (
     node_finding,
     node_of,
     one_sample,
+    origin_of,
     ran_out_of_memory,
     require,
     stateful_set_of,
@@ -60,14 +61,37 @@ def _logs(pod: Pod) -> AnyStep:
     return Inspect(("kubectl", "-n", pod.namespace, "logs", *last, "-c", pod.container, *name))
 
 
-def _is_corrected(node: Node, last_exit: ContainerExit | None) -> bool:
+def _is_corrected(cluster: Cluster, node: Node, last_exit: ContainerExit | None) -> bool:
     """Tell whether the files of a container were repaired after its last exit."""
     if last_exit is None or last_exit.at is None:
         return False
-    times = [written_at(node, file) for file in ("nats.config", "symphony.config")]
-    if isinstance(node.nats_config, Seen) and node.nats_config.value.tls_files is not None:
-        times.append(node.nats_config.value.tls_files.written_at)
-    return any(time is not None and time >= last_exit.at for time in times) or outdated_fatal_line(node) is not None
+    times = [_written_at(cluster, node, path) for path in _times_of_files(node)]
+    return any(time >= last_exit.at for time in times) or outdated_fatal_line(node) is not None
+
+
+def _times_of_files(node: Node) -> dict[str, float | None]:
+    """Return when the files that a server reads at its start were written, by path."""
+    times = {
+        node.nats_config.where: written_at(node, "nats.config"),
+        node.symphony_config.where: written_at(node, "symphony.config"),
+    }
+    if isinstance(node.nats_config, Seen) and (tls_files := node.nats_config.value.tls_files):
+        times[tls_files.certificate.path] = tls_files.written_at
+    return times
+
+
+def _written_at(cluster: Cluster, node: Node, path: str) -> float:
+    """Return when a file of a container was written; 0 if that is unknown.
+
+    A Secret has no such time, and a container that does not run cannot be asked. Another pod that mounts the file can.
+    """
+    own_time = _times_of_files(node)[path]
+    origin = origin_of(node, path)
+    if own_time is not None or origin is None:
+        return own_time or 0.0
+    times = [_times_of_files(peer).get(path) for peer in cluster.nodes if origin_of(peer, path) == origin]
+    # a pod that is newer than the file has the time of its own creation
+    return min(filter(None, times), default=0.0)
 
 
 @one_sample("a container that crashes repeatedly runs in between")
@@ -104,7 +128,9 @@ def pod_restarting(
         last = seen.value.last_exit
         recent = last is not None and last.at is not None and cluster.observed_at - last.at <= recent_seconds
         killed = ran_out_of_memory(cluster, pod, recent_seconds)
-        is_unstable = recent and pod.restarts >= most_restarts and not _is_corrected(node_of(cluster, node), last)
+        is_unstable = (
+            recent and pod.restarts >= most_restarts and not _is_corrected(cluster, node_of(cluster, node), last)
+        )
         if not pod.waiting and not killed and not is_unstable:
             continue
         exited = f"{last.reason or 'ended'}, exit status {last.status}" if last is not None else "no container ran"
@@ -125,7 +151,9 @@ def pod_restarting(
             # Docker does not start it again by itself
             title = f"{what} {pod.name} does not run: exited"
             remedy = Remedy(f"Start Symphony on {node} and check its log", (Start(node=node), _logs(pod)))
-        elif pod.namespace and pod.waiting == "CrashLoopBackOff" and _is_corrected(node_of(cluster, node), last):
+        elif (
+            pod.namespace and pod.waiting == "CrashLoopBackOff" and _is_corrected(cluster, node_of(cluster, node), last)
+        ):
             # the kubelet waits up to five minutes before its next attempt
             title = f"Pod {pod.name} does not run: {pod.waiting}"
             remedy = Remedy(f"Start Symphony on {node}: its files have changed since it ended", (Start(node=node),))

@@ -207,6 +207,19 @@ def test_a_shared_file_without_its_seed_is_the_cause_of_a_crash(is_out_of_memory
     assert dropped.remedies[0].title.startswith("Edit key symphony.config of Secret files: restore")
 
 
+@pytest.mark.parametrize(
+    ("written_ago", "advice"),
+    [((3, 4), "Start Symphony"), ((90, 90), "Find out why"), ((3, 90), "Find out why")],
+    ids=["after the exit", "before the exit", "one pod is new"],
+)
+def test_other_pods_show_whether_the_secret_of_a_crashing_pod_has_changed(written_ago, advice):
+    cluster = chart({**KILLED, "last_exit": ContainerExit("Error", 1, NOW - 60)})
+    for node, written_at in zip(cluster.nodes, (None, *(NOW - ago for ago in written_ago)), strict=True):
+        config = replace(node.nats_config.value, written_at=written_at)
+        cluster = changed(cluster, node.name, nats_config=replace(node.nats_config, value=config))
+    assert only("K8001", cluster).remedies[0].title.startswith(advice)
+
+
 def test_k8014_near_miss_the_name_is_outside_of_kubernetes():
     """Its host begins with the name of a pod, but has another domain."""
     assert silent("K8014", chart(domain="nats.example.com"))
