@@ -128,9 +128,8 @@ def pod_restarting(
         last = seen.value.last_exit
         recent = last is not None and last.at is not None and cluster.observed_at - last.at <= recent_seconds
         killed = ran_out_of_memory(cluster, pod, recent_seconds)
-        is_unstable = (
-            recent and pod.restarts >= most_restarts and not _is_corrected(cluster, node_of(cluster, node), last)
-        )
+        is_corrected = _is_corrected(cluster, node_of(cluster, node), last)
+        is_unstable = recent and pod.restarts >= most_restarts and not is_corrected
         if not pod.waiting and not killed and not is_unstable:
             continue
         exited = f"{last.reason or 'ended'}, exit status {last.status}" if last is not None else "no container ran"
@@ -151,9 +150,7 @@ def pod_restarting(
             # Docker does not start it again by itself
             title = f"{what} {pod.name} does not run: exited"
             remedy = Remedy(f"Start Symphony on {node} and check its log", (Start(node=node), _logs(pod)))
-        elif (
-            pod.namespace and pod.waiting == "CrashLoopBackOff" and _is_corrected(cluster, node_of(cluster, node), last)
-        ):
+        elif pod.namespace and pod.waiting == "CrashLoopBackOff" and is_corrected:
             # the kubelet waits up to five minutes before its next attempt
             title = f"Pod {pod.name} does not run: {pod.waiting}"
             remedy = Remedy(f"Start Symphony on {node}: its files have changed since it ended", (Start(node=node),))
