@@ -40,7 +40,10 @@ async def restart_with(one, name, stop, damage=lambda: None):
     [(NEWEST, "LARGE", "deleted"), (OLDEST, "TAGGED", "deleted"), (OLDEST, "TAGGED", "truncated")],
 )
 def test_dl011_fault_a_server_restarts_without_messages_of_a_block(tmp_path, version, stream, damage):
-    """The offered command restarts only that node. It is killed there, continues, and repairs the replica."""
+    """The offered command restarts only that node. It is killed there, continues, and leaves a complete replica.
+
+    NATS 2.10 can also refill the replica by itself at that restart.
+    """
 
     async def scenario():
         (block,) = (one.root / "node2").glob(f"storage/jetstream/*/streams/{stream}/msgs/1.blk")
@@ -57,7 +60,8 @@ def test_dl011_fault_a_server_restarts_without_messages_of_a_block(tmp_path, ver
             killed = await asyncio.to_thread(node2.sh, KILLED_AT_THE_START.format(command), check=False)
             assert killed.status == -signal.SIGKILL, killed
             done = await asyncio.to_thread(node2.doctor, command)
-            assert f"let it fetch {stream} from the other nodes" in done.out, done
+            report = await asyncio.to_thread(node2.doctor, f"run --json --select DL011,JS016 {ACCESS}")
+            assert roots(report) == [], done
             assert [one.lab.node(name).pid for name in ("node1", "node3")] == others
             await clients.until_acknowledged(one)
         repairing.expect_missed_acknowledgements(one)
