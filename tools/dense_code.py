@@ -12,29 +12,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
-SOURCES = ("symphony_doctor", "checks", "tests", "tools", "benchmarks")
-STRICT_PATHS = (
-    "checks/remedies/",
-    "checks/streams/data_loss_",
-    "checks/streams/replicas.py",
-    "checks/streams/subjects.py",
-    "symphony_doctor/assemble/aliases.py",
-    "symphony_doctor/backup/",
-    "symphony_doctor/changes/",
-    "symphony_doctor/jetstream/",
-    "symphony_doctor/join/",
-    "symphony_doctor/legacy/commands.py",
-    "symphony_doctor/legacy/joins.py",
-    "symphony_doctor/legacy/removals.py",
-    "symphony_doctor/legacy/unmarked_copies.py",
-    "symphony_doctor/operations/",
-    "symphony_doctor/repairs/",
-    "symphony_doctor/safety/",
-    "symphony_doctor/steps/",
-    "symphony_doctor/why/",
-    "symphony_doctor/workflows/",
-)
-"""The code to which the rules on names, comprehensions and conditional expressions apply too."""
+PRODUCT = ("symphony_doctor", "checks")
+"""The folders to which the rules on names, comprehensions and conditional expressions apply too."""
+SOURCES = (*PRODUCT, "tests", "tools", "benchmarks")
 
 _VAGUE_NAMES = frozenset({"at", "each", "it", "one"})
 _BOOLEAN_NAME = re.compile(r"_?(is|has|are|was|can)_\w+|bool|any|all|isinstance")
@@ -121,7 +101,7 @@ def report(path: Path) -> Iterator[str]:
     for file in files:
         name = file.resolve().relative_to(ROOT).as_posix()
         source = file.read_text(encoding="utf-8")
-        for line, rule in sorted(violations(source, is_strict=name.startswith(STRICT_PATHS))):
+        for line, rule in sorted(violations(source, is_strict=name.startswith(PRODUCT))):
             yield f"{name}:{line}: {rule}"
 
 
