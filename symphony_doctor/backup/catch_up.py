@@ -20,13 +20,13 @@ from msgspec import Struct
 
 from symphony_doctor.backup import live_messages
 from symphony_doctor.backup.message_catalog import MessageCatalog, Selection
+from symphony_doctor.formats.nats.api_responses import State, StreamInfo
 from symphony_doctor.formats.nats.archive_writing import TarWriter, write_entries
 from symphony_doctor.formats.nats.buckets import Bucket, chunks_of_object
 from symphony_doctor.formats.nats.stream_archive import Archive, ArchiveEntry, Span
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import RequestFailed
-from symphony_doctor.jetstream.responses import State, StreamInfo
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.polling import poll
 

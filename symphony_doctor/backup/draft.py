@@ -14,12 +14,12 @@ from msgspec import Struct
 from symphony_doctor.atomic_files import writing
 from symphony_doctor.backup.catch_up import CatchUp
 from symphony_doctor.backup.tar_repair import repair_tar, skipped_blocks
+from symphony_doctor.formats.nats.api_responses import State, StreamInfo
 from symphony_doctor.formats.nats.buckets import Bucket, has_keys
 from symphony_doctor.formats.nats.s2 import S2Error
 from symphony_doctor.formats.nats.stream_archive import TAR, Archive
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import RequestFailed
-from symphony_doctor.jetstream.responses import State, StreamInfo
 from symphony_doctor.jetstream.snapshots import Head
 from symphony_doctor.model.server_versions import NEW_ARCHIVES
 

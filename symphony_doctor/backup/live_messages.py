@@ -13,10 +13,10 @@ from typing import Final
 
 from msgspec import Struct
 
+from symphony_doctor.formats.nats.api_responses import Message, Replicated, State
 from symphony_doctor.formats.nats.stream_archive import ArchiveEntry
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.concurrency import AT_ONCE, for_each
-from symphony_doctor.jetstream.responses import Message, Replicated, State
 
 _IN_FLIGHT_BYTES: Final = 16 * 1024 * 1024
 """Bytes of the messages that are requested at once, if each has the largest size."""

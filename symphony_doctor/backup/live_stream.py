@@ -10,8 +10,8 @@ from msgspec import Struct
 
 from symphony_doctor.backup.restore.sources import positions
 from symphony_doctor.formats.backup_manifest import SavedConsumer
+from symphony_doctor.formats.nats.api_responses import ConsumerInfo, Page, StreamInfo
 from symphony_doctor.jetstream.client import JetStream
-from symphony_doctor.jetstream.responses import ConsumerInfo, Page, StreamInfo
 from symphony_doctor.model import timing
 from symphony_doctor.safety.ledger import is_durable
 

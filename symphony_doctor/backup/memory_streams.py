@@ -16,11 +16,11 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.backup.live_stream import LiveStream
+from symphony_doctor.formats.nats.api_responses import Sequences
 from symphony_doctor.formats.nats.stream_archive import Archive, ArchiveEntry
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import is_trial
 from symphony_doctor.jetstream.errors import RequestFailed, RequestUncertain, failing_as
-from symphony_doctor.jetstream.responses import Sequences
 from symphony_doctor.polling import poll
 
 _STAGING_PREFIX: Final = "_symphony_doctor.replay"

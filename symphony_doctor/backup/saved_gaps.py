@@ -12,9 +12,9 @@ from contextlib import suppress
 
 from symphony_doctor.backup.tar_repair import skipped_blocks
 from symphony_doctor.formats.backup_manifest import SavedStream
+from symphony_doctor.formats.nats.api_responses import State
 from symphony_doctor.formats.nats.buckets import Bucket, Chunks, chunks_of_object, has_keys
 from symphony_doctor.formats.nats.stream_archive import Archive
-from symphony_doctor.jetstream.responses import State
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.sources.backups import Backup
 

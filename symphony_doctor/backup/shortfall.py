@@ -10,10 +10,10 @@ from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
 from symphony_doctor.formats.backup_manifest import SavedStream
+from symphony_doctor.formats.nats.api_responses import State, StreamInfo
 from symphony_doctor.formats.nats.permissions import Subjects
 from symphony_doctor.formats.nats.stream_archive import Archive, ArchiveEntry
 from symphony_doctor.jetstream.errors import RequestFailed
-from symphony_doctor.jetstream.responses import State, StreamInfo
 from symphony_doctor.sources.backups import Backup
 
 _RECORD_OVERHEAD_BYTES: Final = 34

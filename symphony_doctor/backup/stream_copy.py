@@ -22,12 +22,12 @@ from symphony_doctor.backup.live_stream import LiveStream, read_stream
 from symphony_doctor.backup.memory_streams import state_entries
 from symphony_doctor.formats.backup_manifest import SavedFile, SavedStream
 from symphony_doctor.formats.nats import stream_archive
+from symphony_doctor.formats.nats.api_responses import ConsumerInfo, Sequences, StreamInfo
 from symphony_doctor.formats.nats.archive_writing import empty_tar
 from symphony_doctor.formats.nats.s2 import S2Error
 from symphony_doctor.formats.nats.stream_archive import END, ENTRIES, MAGIC, META, S2_HEAD, TAR, chunks_of
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import Code, RequestFailed, failing_as, ignoring
-from symphony_doctor.jetstream.responses import ConsumerInfo, Sequences, StreamInfo
 from symphony_doctor.jetstream.snapshots import Head, snapshot
 
 _BATCH_BYTES: Final = 2 * 1024 * 1024

@@ -18,12 +18,12 @@ from msgspec import Struct
 
 from symphony_doctor.changes.dialogue import Dialogue
 from symphony_doctor.changes.temporary_keys import TemporaryKeys
+from symphony_doctor.formats.nats.api_responses import StreamInfo
 from symphony_doctor.jetstream import evacuation, ledger, scaling
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.jetstream.leadership import META_SUBJECTS, renew_meta_leader
-from symphony_doctor.jetstream.responses import StreamInfo
 from symphony_doctor.model.action import Access
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import doctor_command

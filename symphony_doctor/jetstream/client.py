@@ -18,9 +18,17 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.formats.nats.api_responses import (
+    Config,
+    ConsumerInfo,
+    ErrorResponse,
+    Message,
+    Page,
+    Replicated,
+    StreamInfo,
+)
 from symphony_doctor.jetstream.connection import WINDOW, Connection
 from symphony_doctor.jetstream.errors import TEMPORARY, Code, RequestFailed, RequestUncertain, ignoring
-from symphony_doctor.jetstream.responses import Config, ConsumerInfo, Message, Page, Replicated, StreamInfo
 from symphony_doctor.model import timing
 from symphony_doctor.polling import poll
 from symphony_doctor.safety.ledger import settings_changed
@@ -38,16 +46,6 @@ STREAM_NAMES: Final = "$JS.API.STREAM.NAMES"
 _FROM_LEADERS: Final = ("$JS.API.STREAM.INFO.", "$JS.API.CONSUMER.INFO.")
 
 
-class _Error(Struct):
-    code: int = 0
-    err_code: int = 0
-    description: str = "unknown reason"
-
-
-class _Response(Struct):
-    error: _Error | None = None
-
-
 class _Stored(Struct):
     message: Message
 
@@ -62,9 +60,10 @@ def encode(body: object) -> bytes:
 def decode(raw: bytes, kind: type[T], subject: str = "") -> T:
     """Return a response as ``kind``. Raises ``RequestFailed`` with the server's reason if it is an error."""
     try:
-        if error := msgspec.json.decode(raw or b"{}", type=_Response).error:
+        if error := msgspec.json.decode(raw or b"{}", type=ErrorResponse).error:
             code = error.err_code or error.code
-            raise RequestFailed(f"{error.description} ({code})", code, subject)
+            description = error.description or "unknown reason"
+            raise RequestFailed(f"{description} ({code})", code, subject)
         return msgspec.json.decode(raw or b"{}", type=kind)
     except (msgspec.DecodeError, ValueError, RecursionError) as flaw:
         raise RequestUncertain(f"the response is not valid: {flaw}", None, subject) from None

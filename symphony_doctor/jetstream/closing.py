@@ -12,9 +12,9 @@ import json
 from collections.abc import Mapping
 from typing import Any, Final
 
+from symphony_doctor.formats.nats.api_responses import Config, StreamInfo
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import RequestFailed
-from symphony_doctor.jetstream.responses import Config, StreamInfo
 
 TRIAL: Final = "symphony-doctor-trial-"
 """The start of the name of a trial stream."""

@@ -12,9 +12,9 @@ from msgspec import Struct
 from nats.aio.client import Client
 from nats.aio.msg import Msg
 from nats.aio.subscription import Subscription
-from nats.protocol.command import hpub_cmd
 
 from symphony_doctor.jetstream.errors import Code, RequestFailed, RequestUncertain
+from symphony_doctor.sources.nats.client import publish_with_header_block, server_max_payload
 
 RESPONSE: Final = 5.0
 """Seconds to wait for one response. The meta leader collects a list for up to 4 s."""
@@ -96,7 +96,7 @@ class Connection(Struct, frozen=True):
     @property
     def server_payload(self) -> int:
         """Return the payload limit of the server alone."""
-        return int(self.nats._server_info["max_payload"])  # noqa: SLF001
+        return server_max_payload(self.nats)
 
     async def request(self, subject: str, payload: bytes, headers: bytes = b"", seconds: float = 0.0) -> bytes:
         """Send one request, and return the response. ``headers`` is a whole block, as a stream stores it."""
@@ -113,7 +113,7 @@ class Connection(Struct, frozen=True):
             if error.code is None and await self._renew():
                 # as after a lost response, a read is repeated, and a change is examined
                 raise RequestUncertain(error.reason, Code.NO_RESPONSE, subject) from None
-            if subject.lower() in getattr(self.nats, "denied", ()):
+            if subject.lower() in getattr(self.nats, "denied_subjects", ()):
                 raise RequestFailed("permissions violation for this user", None, subject) from None
             raise
         if reply.data.startswith(b"-ERR"):
@@ -131,9 +131,7 @@ class Connection(Struct, frozen=True):
                 raise nats.errors.MaxPayloadError
             if {*subject} & {*" \t\r\n"}:
                 raise RequestFailed("the subject is not valid", None, subject)
-            # nats-py takes a dict of text, which has no repeated names and no other bytes
-            await self.nats._send_command(hpub_cmd(subject, reply, headers, payload))  # noqa: SLF001
-            await self.nats._flush_pending()  # noqa: SLF001
+            await publish_with_header_block(self.nats, subject, reply, headers, payload)
 
     @asynccontextmanager
     async def inbox(self, context: str, suffix: str = "") -> AsyncIterator[Subscription]:

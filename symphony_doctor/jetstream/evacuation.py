@@ -17,11 +17,11 @@ from typing import Final
 
 from msgspec.structs import asdict, replace
 
+from symphony_doctor.formats.nats.api_responses import ConsumerInfo, StreamInfo
 from symphony_doctor.jetstream import scaling
 from symphony_doctor.jetstream.client import JetStream, until
 from symphony_doctor.jetstream.concurrency import first_election
 from symphony_doctor.jetstream.errors import Code, ignoring
-from symphony_doctor.jetstream.responses import ConsumerInfo, StreamInfo
 from symphony_doctor.model.action import RepairFailed, RepairRefused
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.scaling_mark import mark_of, unpinned, with_mark, without_mark

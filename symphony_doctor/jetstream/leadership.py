@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from symphony_doctor.formats.nats.api_responses import Jsz
 from symphony_doctor.jetstream.client import PATIENCE, JetStream, until
 from symphony_doctor.jetstream.errors import TEMPORARY, Code, ignoring
-from symphony_doctor.jetstream.responses import Jsz
 from symphony_doctor.model import timing
 from symphony_doctor.polling import now
 

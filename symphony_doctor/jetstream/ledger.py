@@ -24,12 +24,12 @@ from typing import Any, Final, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.formats.nats.api_responses import AccountDetail, StreamInfo
 from symphony_doctor.jetstream import scaling
 from symphony_doctor.jetstream.client import PATIENCE, STREAM_NAMES, JetStream
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import FAILURES, RequestFailed
 from symphony_doctor.jetstream.leadership import move_leader, step_down
-from symphony_doctor.jetstream.responses import AccountDetail, StreamInfo
 from symphony_doctor.model import timing
 from symphony_doctor.model.action import RepairFailed
 from symphony_doctor.model.scaling_mark import mark_of

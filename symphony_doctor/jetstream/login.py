@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 import ssl
 from collections.abc import AsyncIterator, Iterable, Mapping
 from typing import Any
@@ -13,8 +12,6 @@ import nats.errors
 from msgspec import Struct
 from msgspec.structs import replace
 from nats.aio.client import Client
-from nats.aio.transport import Transport
-from nats.protocol.parser import PERMISSIONS_ERR
 
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.connection import RESPONSE, server_reason
@@ -24,16 +21,11 @@ from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.names import format_address
 from symphony_doctor.sources.deadline import Deadline, describe_connection_error
 from symphony_doctor.sources.kubernetes.port_forward import forward_ports
+from symphony_doctor.sources.nats.client import DoctorClient, ignore_error
 from symphony_doctor.sources.nats.credentials import Credentials, sign_in
 from symphony_doctor.sources.nats.key_owners import connection_name, process_id
 from symphony_doctor.sources.nats.monitoring import Envelope, UserInfo
-from symphony_doctor.sources.nats.transport import DoctorTransport
 from symphony_doctor.sources.remote.container_host import ContainerHost
-
-logging.getLogger("nats").addHandler(logging.NullHandler())
-logging.getLogger("nats").propagate = False
-# nats-py starts TLS with a protocol that asyncio warns of at each end of a connection; it does no harm
-logging.getLogger("asyncio").addFilter(lambda record: "eof_received" not in record.getMessage())
 
 
 class Endpoint(Struct, frozen=True):
@@ -46,53 +38,6 @@ class Endpoint(Struct, frozen=True):
     """the pod whose port is forwarded for the connection"""
     environment: Mapping[str, str] = {}
     """that of kubectl"""
-
-
-class _Client(Client):
-    """The client of nats-py, which keeps what the server reports after the login.
-
-    It overrides private methods, so ``pyproject.toml`` limits the versions of nats-py.
-    """
-
-    reason: Exception | None = None
-    """the server's last ``-ERR``, which nats-py replaces when the socket closes"""
-
-    def __init__(self) -> None:
-        self._own_transport: Transport | None = None
-        super().__init__()
-        self.denied: set[str] = set()
-
-    @property
-    def _transport(self) -> Transport | None:
-        return self._own_transport
-
-    @_transport.setter
-    def _transport(self, new: Transport | None) -> None:
-        self._own_transport = None if new is None else DoctorTransport()
-
-    @property
-    def last_error(self) -> Exception | None:
-        return self.reason or self._err
-
-    def _process_info(self, info: dict[str, Any], *more: Any, **options: Any) -> Any:  # noqa: ANN401
-        # only a later INFO has the limits of the account and the user (client.go, generateClientInfoJSON)
-        if info.get("max_payload", -1) >= 0:
-            self._max_payload = info["max_payload"]
-        return super()._process_info(info, *more, **options)  # not a coroutine in older versions
-
-    async def _process_err(self, err_msg: str) -> None:
-        if PERMISSIONS_ERR in err_msg:
-            self.denied.update(err_msg.split('"')[1:2])
-        else:
-            self.reason = nats.errors.Error(err_msg)
-        await super()._process_err(err_msg)
-
-    async def _close(self, status: int, do_cbs: bool = True) -> None:  # noqa: FBT001, FBT002
-        # a request would wait for its timeout, which is minutes at the end of an upload
-        for response in self._resp_map.values():
-            if not response.done():
-                response.set_exception(nats.errors.ConnectionClosedError())
-        await super()._close(status, do_cbs)
 
 
 class LoginRejected(RepairRefused):
@@ -115,7 +60,7 @@ async def connect(
             if isinstance(reachable, Missing):
                 tried[reachable.why] = reachable.why
                 continue
-            client = _Client()
+            client = DoctorClient()
             stack.push_async_callback(_close, client)
             try:
                 async with asyncio.timeout(seconds):
@@ -124,8 +69,8 @@ async def connect(
                     if login.made is None and login.account is not None:
                         await _check_account(JetStream(client, seconds), login)
             except (TimeoutError, OSError, ssl.SSLError, nats.errors.Error, ValueError, RequestFailed) as error:
-                tried.setdefault(why := _words(client.reason or error), f"{endpoint.address}: {why}")
-                is_rejected = is_rejected or is_rejection(client.reason or error)
+                tried.setdefault(why := _words(client.server_error or error), f"{endpoint.address}: {why}")
+                is_rejected = is_rejected or is_rejection(client.server_error or error)
                 continue
             yield JetStream(client, max(seconds, RESPONSE))
             return
@@ -156,7 +101,7 @@ def _options(endpoint: Endpoint, login: Credentials, seconds: float, own_user: d
         "max_reconnect_attempts": 0,
         "connect_timeout": max(1, int(seconds)),
         "inbox_prefix": (login.inbox_prefix or "_INBOX").encode(),
-        "error_cb": _ignore,
+        "error_cb": ignore_error,
     }
     if endpoint.tls is not None:
         options["tls"] = endpoint.tls
@@ -187,7 +132,3 @@ def _words(error: BaseException) -> str:
         return "timed out"
     # the message of another error can quote the credentials
     return text if isinstance(error, nats.errors.Error | RequestFailed) else type(error).__name__
-
-
-async def _ignore(_error: Exception) -> None:
-    """Ignore a connection error. The request that awaits a response reports it."""

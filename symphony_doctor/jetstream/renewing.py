@@ -47,7 +47,7 @@ async def connect_renewing(
 
     async def reconnect(closed: Client) -> Client | None:
         # the server's reason gets lost if it closes a socket with unread data
-        reason = getattr(closed, "reason", None)
+        reason = getattr(closed, "server_error", None)
         if reason is not None and not is_rejection(reason):
             return None
         try:

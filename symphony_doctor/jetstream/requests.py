@@ -8,10 +8,10 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from symphony_doctor.formats.nats.api_responses import Config, ConsumerInfo, StreamInfo
 from symphony_doctor.jetstream import snapshots
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.leadership import move_leader
-from symphony_doctor.jetstream.responses import Config, ConsumerInfo, StreamInfo
 from symphony_doctor.model.action import RepairFailed, RepairRefused
 from symphony_doctor.safety.ledger import settings_changed
 

@@ -28,11 +28,11 @@ from typing import Final
 
 from msgspec.structs import asdict
 
+from symphony_doctor.formats.nats.api_responses import ConsumerInfo, StreamInfo
 from symphony_doctor.jetstream.client import JetStream, until
 from symphony_doctor.jetstream.concurrency import first_election
 from symphony_doctor.jetstream.errors import TEMPORARY, Code, RequestFailed, RequestUncertain, ignoring
 from symphony_doctor.jetstream.leadership import move_leader, step_down
-from symphony_doctor.jetstream.responses import ConsumerInfo, StreamInfo
 from symphony_doctor.model import timing
 from symphony_doctor.model.action import RepairFailed, RepairRefused
 from symphony_doctor.model.retention import is_lasting

@@ -8,9 +8,9 @@ from typing import Any, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.formats.nats.api_responses import ConsumerInfo, Group, Jsz, StreamInfo
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import RequestFailed
-from symphony_doctor.jetstream.responses import ConsumerInfo, Group, Jsz, StreamInfo
 from symphony_doctor.safety.ledger import ConsumerCopy, Position, StreamCopy, is_durable
 
 _ACCOUNTS_PER_PAGE: Final = 256

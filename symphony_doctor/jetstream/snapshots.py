@@ -17,11 +17,11 @@ from nats.aio.subscription import Subscription
 
 from symphony_doctor.atomic_files import write_all, writing
 from symphony_doctor.formats.logs.messages import STORE_REASONS, fatal_reason
+from symphony_doctor.formats.nats.api_responses import Config, StreamInfo
 from symphony_doctor.formats.nats.archive_start import unsized_start
 from symphony_doctor.jetstream.client import PATIENCE, JetStream, retry, until
 from symphony_doctor.jetstream.closing import for_restore, is_trial, restoring
 from symphony_doctor.jetstream.errors import NAME_TAKEN, NO_ROOM, TEMPORARY, Code, RequestFailed, failing_as, ignoring
-from symphony_doctor.jetstream.responses import Config, StreamInfo
 from symphony_doctor.jetstream.scaling import time_to_copy
 from symphony_doctor.polling import poll
 from symphony_doctor.sources.backups import reason_of

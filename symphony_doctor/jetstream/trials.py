@@ -13,12 +13,12 @@ from typing import BinaryIO, Final
 
 from msgspec.structs import replace
 
+from symphony_doctor.formats.nats.api_responses import Config, Page
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import TRIAL, for_restore
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.connection import RESPONSE
 from symphony_doctor.jetstream.errors import NAME_TAKEN, Code, RequestFailed, ignoring
-from symphony_doctor.jetstream.responses import Config, Page
 from symphony_doctor.jetstream.snapshots import Head, upload
 
 _OTHER_NAME: Final = "stream names do not match"

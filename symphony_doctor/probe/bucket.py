@@ -15,6 +15,7 @@ import msgspec
 from msgspec import Struct, field
 from msgspec.structs import replace
 
+from symphony_doctor.formats.nats.api_responses import AccountLimits, AccountUsage, ApiError, Time
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.jetstream.errors import Code
 from symphony_doctor.model.evidence import Missing, Reason
@@ -22,7 +23,6 @@ from symphony_doctor.model.probe import BUCKET_PREFIX, NOT_TRIED, ProbeBucket, P
 from symphony_doctor.polling import poll
 from symphony_doctor.probe.client import NO_RESPONDERS, Client, Message, StepError, timed
 from symphony_doctor.sources.deadline import Deadline
-from symphony_doctor.sources.nats.monitoring import Time
 
 DESCRIPTION: Final = "Temporary bucket of symphony-doctor probe"
 MAX_BYTES: Final = 8192
@@ -43,22 +43,6 @@ _NO_SPACE: Final = frozenset({Code.NO_MEMORY, Code.NO_STORAGE})
 _RETRY_PAUSE: Final = 0.2
 
 
-class _Error(Struct):
-    err_code: int = 0
-    description: str = ""
-
-
-class _Limits(Struct):
-    max_memory: int = -1
-    max_storage: int = -1
-    memory_max_stream_bytes: int = -1
-    storage_max_stream_bytes: int = -1
-
-
-class _Tier(Struct):
-    limits: _Limits = field(default_factory=_Limits)
-
-
 class _Config(Struct):
     description: str = ""
     metadata: dict[str, str] = {}
@@ -67,9 +51,9 @@ class _Config(Struct):
 class _Response(Struct):
     """The fields that the probe reads, of all JetStream responses."""
 
-    error: _Error | None = None
-    limits: _Limits = field(default_factory=_Limits)
-    tiers: dict[str, _Tier] = {}
+    error: ApiError | None = None
+    limits: AccountLimits = AccountLimits()
+    tiers: dict[str, AccountUsage] = {}
     streams: list[str] | int | None = None
     total: int = 0
     config: _Config = field(default_factory=_Config)
@@ -291,7 +275,7 @@ def _returned(what: str) -> Missing:
 
 def _decode(reply: Message) -> _Response:
     if reply.status == NO_RESPONDERS:
-        return _Response(_Error(0, "no responders"))
+        return _Response(ApiError(description="no responders"))
     try:
         return msgspec.json.decode(reply.data, type=_Response)
     except NOT_JSON:

@@ -7,6 +7,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from symphony_doctor.formats.nats.api_responses import AccountUsage
 from symphony_doctor.model import retention
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.identity import Token
@@ -15,7 +16,6 @@ from symphony_doctor.why.context import Note, RequestContext, failed, unchecked
 from symphony_doctor.why.existence import gaps_in_streams, unanswered_streams
 from symphony_doctor.why.full_account import filling_of_account, streams_in_tier
 from symphony_doctor.why.full_stream import ahead_of
-from symphony_doctor.why.responses import AccountUsage
 
 _FULL_SHARE: Final = 0.97
 _NEARLY_FULL_SHARE: Final = 0.9

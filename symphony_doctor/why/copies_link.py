@@ -54,7 +54,7 @@ def _compare_replicas(context: RequestContext, entry: BucketEntry, info: StreamI
     if differing_reads := [read for read in reads if read.sequence != leader_sequence]:
         yield _difference(context, entry, differing_reads, leader_sequence)
         return
-    followers = sorted(replica.name for replica in info.cluster.replicas or ())
+    followers = sorted(replica.name for replica in info.cluster.replicas)
     # a read from another stream came from a mirror; a reply without a message names no stream
     reached_servers = {read.server for read in reads if read.stream in {"", entry.stream}}
     unreached_followers = [server for server in followers if server not in reached_servers]

@@ -254,7 +254,7 @@ async def _direct_reads(
     A random replica responds to each. ``last`` is the leader's revision, whose size estimates that of a reply. After a
     failure, the earlier results are returned as incomplete.
     """
-    followers = {replica.name for replica in info.cluster.replicas or () if not replica.offline}
+    followers = {replica.name for replica in info.cluster.replicas if not replica.offline}
     unreached_servers = {info.cluster.leader, *followers}
     payload_bytes = last.size if last else 0
     max_reads = min(_READS_PER_REPLICA * len(unreached_servers), _MAX_BYTES // max(1, payload_bytes))

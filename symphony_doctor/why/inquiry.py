@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.repair_access import repair_access_of
 from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.formats.nats.api_responses import AccountUsage
 from symphony_doctor.formats.nats.jwt_change import claims_of, issued_at, trusted_jwts
 from symphony_doctor.formats.nats.permissions import Permissions
 from symphony_doctor.formats.nats.seeds import make_user, new_inbox
@@ -41,7 +42,6 @@ from symphony_doctor.why.responses import (
     CLIENT,
     ROUTE,
     AccountState,
-    AccountUsage,
     ByNode,
     ConsumerState,
     Event,
@@ -346,7 +346,7 @@ class Inquiry:
             self._timed_out[node.name] = response
         # ACCOUNTZ returns an error for an account that is merely not loaded
         if isinstance(response, Seen) and response.value.error and endpoint != "ACCOUNTZ":
-            return Missing.of(Reason.UNEXPECTED_RESPONSE, endpoint, str(response.value.error.get("description")))
+            return Missing.of(Reason.UNEXPECTED_RESPONSE, endpoint, response.value.error.description)
         return response
 
     async def _read_account(self, account_key: str) -> None:
@@ -452,10 +452,10 @@ class Inquiry:
             details = _stream_details(response, stream)
             self._live.stream_config = details.config or self._live.stream_config
             for consumer in details.consumer_detail:
-                is_leader = consumer.cluster.get("leader") == node_of(self._cluster, node).peer_name
+                is_leader = consumer.leader == node_of(self._cluster, node).peer_name
                 if is_leader or consumer.name not in consumers_by_name:
                     # a consumer without ``cluster`` is not replicated, so its only report has true counts
-                    is_follower = bool(consumer.cluster) and not is_leader
+                    is_follower = consumer.cluster is not None and not is_leader
                     consumers_by_name[consumer.name] = replace(consumer, is_of_follower=is_follower)
         failures = [response for response in responses.values() if isinstance(response, Missing)]
         return Seen(list(consumers_by_name.values()), "JSZ", lacking=failures[0] if failures else None)
@@ -511,7 +511,7 @@ async def _read_usage(client: Client) -> Evidence[AccountUsage]:
         usage = parsed(reply.data, AccountUsage)
     except StepError as error:
         return error.failure
-    if usage is not None and usage.error.get("err_code") == NOT_ENABLED_FOR_ACCOUNT:
+    if usage is not None and usage.error and usage.error.err_code == NOT_ENABLED_FOR_ACCOUNT:
         return Missing.of(Reason.ACCOUNT_LIMIT, ACCOUNT_INFO, "JetStream is not enabled")
     if usage is None or usage.error:
         return Missing.of(Reason.UNEXPECTED_RESPONSE, ACCOUNT_INFO, "no limits")

@@ -8,6 +8,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import Struct
 
+from symphony_doctor.formats.nats.api_responses import ApiError
 from symphony_doctor.model import retention
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing
@@ -18,7 +19,7 @@ from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.context import Note, RequestContext, failed, possible, unchecked
 from symphony_doctor.why.history import recent_changes
 from symphony_doctor.why.operations import NO_CONSUMER, NO_MESSAGE, NO_STREAM, is_read_api, library_reads
-from symphony_doctor.why.responses import LiveEvidence, Read, api_error_text, parsed
+from symphony_doctor.why.responses import LiveEvidence, Read, parsed
 
 DOMAIN_FIX: Final = "Check that a server has this jetstream.domain, or remove the domain from the client"
 
@@ -33,7 +34,7 @@ class _StoredMessage(Struct, frozen=True):
 class _Response(Struct, frozen=True):
     """The fields that are read of a response of the JetStream API. A payload is not among them."""
 
-    error: dict[str, Any] = {}
+    error: ApiError | None = None
     message: _StoredMessage | None = None
     state: dict[str, Any] = {}
     config: dict[str, Any] = {}
@@ -92,9 +93,8 @@ def _read_of(subject: str, reply: Message) -> Read:
         return Read(subject, f"a message of {plural(len(reply.data), 'byte')}")
     response = parsed(reply.data, _Response) or _Response()
     if error := response.error:
-        is_not_found = error.get("err_code") in _NOT_FOUND_CODES
-        text = api_error_text(error)
-        return Read(subject, text, is_refused=not is_not_found, is_not_found=is_not_found)
+        is_not_found = error.err_code in _NOT_FOUND_CODES
+        return Read(subject, error.text, is_refused=not is_not_found, is_not_found=is_not_found)
     if response.message is not None:
         return Read(subject, f"the message with sequence {response.message.seq}")
     if isinstance(response.state.get("messages"), int):

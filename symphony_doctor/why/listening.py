@@ -25,7 +25,7 @@ from symphony_doctor.why.inquiry import NO_USER, Inquiry
 from symphony_doctor.why.operations import Operation, possible_operations
 from symphony_doctor.why.pull_counts import Counters, counted_pulls, read_counters, unreceived
 from symphony_doctor.why.pull_watch import PULLS, StreamWatch, requests_about
-from symphony_doctor.why.responses import Event, Listened, LiveEvidence, Response, answered, api_error_text, parsed
+from symphony_doctor.why.responses import Event, Listened, LiveEvidence, Response, answered, parsed
 from symphony_doctor.why.settings.table import kinds_that_cause
 from symphony_doctor.why.stream_reader import headers_in
 from symphony_doctor.why.write_watch import INBOXES, WriteWatch, needed_subjects
@@ -98,7 +98,7 @@ class _Advisories:
                 Reason.NOT_READ, f"advisories after the first {_MAX_ADVISORIES:,}", "were not kept"
             )
             return
-        error_text = api_error_text(error) if error else ""
+        error_text = error.text if error else ""
         self.events.append(replace(event, error=error_text, response=""))
 
 

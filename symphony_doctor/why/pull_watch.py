@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 from msgspec import Struct
 
+from symphony_doctor.formats.nats import api_responses
+from symphony_doctor.formats.nats.api_responses import ApiError
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.probe.client import NO_RESPONDERS, Client, Message, StepError
 from symphony_doctor.why.operations import NO_CONSUMER, NO_STREAM
@@ -35,19 +36,12 @@ _SHORTEST_ACK_BYTES: Final = len("$JS.ACK...1.1.1.1700000000000000000.0")
 _NO_REPLY: Final = PullRefusal("reply", "they have no reply subject", "Let the client send each pull as a request")
 
 
-class _Message(Struct, frozen=True):
-    seq: int
-    subject: str = ""
-    hdrs: bytes = b""
-    data: bytes = b""
-
-
 class _Reply(Struct, frozen=True):
     """The fields that are read of CONSUMER.NAMES and STREAM.MSG.GET, and the error of any request."""
 
-    error: dict[str, Any] = {}
+    error: ApiError | None = None
     consumers: tuple[str, ...] | None = None
-    message: _Message | None = None
+    message: api_responses.Message | None = None
 
 
 def requests_about(stream: str) -> tuple[str, ...]:
@@ -125,7 +119,7 @@ class StreamWatch:
             self._listened.pulls_lacking = error.failure
             self._listened.has_own_errors = True
             return ()
-        response = parsed(reply, _Reply) or _Reply(error={"description": "an unexpected response"})
+        response = parsed(reply, _Reply) or _Reply(error=ApiError(description="an unexpected response"))
         if response.error:
             self._listened.pulls_lacking = _refused("CONSUMER.NAMES", response.error)
             self._listened.has_own_errors = True
@@ -238,11 +232,11 @@ class _ConsumerWatch:
         response = parsed(reply, _Reply) or _Reply()
         if error := response.error:
             self._listened.has_own_errors = True
-            return _refused("CONSUMER.INFO", error), error.get("err_code") not in _NOT_FOUND
+            return _refused("CONSUMER.INFO", error), error.err_code not in _NOT_FOUND
         state = parsed(reply, ConsumerState)
         is_clustered = self._listened.before.size > 1
         # a response does not prove a leader: a follower or the meta leader responds if the consumer has none
-        if state is None or (is_clustered and not state.cluster.get("leader")):
+        if state is None or (is_clustered and not state.leader):
             return no_leader, True
         return state, True
 
@@ -267,7 +261,7 @@ class _ConsumerWatch:
             watched.refusals = {}
             watched.refused = {}
             watched.was_full = False
-        has_delivered = earlier and earlier.delivered.get("consumer_seq") != state.delivered.get("consumer_seq")
+        has_delivered = earlier and earlier.deliveries != state.deliveries
         if has_delivered or not state.num_pending:
             # the max_bytes of the pulls so far are suspect only while messages wait and none is delivered
             self._byte_limits.clear()
@@ -343,8 +337,9 @@ class _ConsumerWatch:
         sequences_and_sizes = []
         single_filter = config.get("filter_subject") or ">"
         filters = config.get("filter_subjects") or [single_filter]
+        last_delivered = state.delivered.stream_seq if state.delivered else 0
         for pattern in filters:
-            body = {"seq": state.delivered.get("stream_seq", 0) + 1, "next_by_subj": pattern}
+            body = {"seq": last_delivered + 1, "next_by_subj": pattern}
             data = await _request(self._client, subject, msgspec.json.encode(body))
             reply = parsed(data, _Reply) or _Reply()
             if reply.message is None:
@@ -367,9 +362,9 @@ async def _request(client: Client, subject: str, body: bytes = b"") -> bytes:
     return reply.data
 
 
-def _refused(request: str, error: Mapping[str, Any]) -> Missing:
+def _refused(request: str, error: ApiError) -> Missing:
     """Turn an error of the JetStream API into the reason why pulls are not watched."""
-    if error.get("err_code") in _NOT_FOUND:
+    if error.err_code in _NOT_FOUND:
         # a subscription of the doctor would turn the clients' "no responders" into a timeout
         return Missing.of(Reason.NOT_READ, "listening to the pulls of a missing consumer", "would hide its error")
-    return Missing.of(Reason.UNEXPECTED_RESPONSE, request, str(error.get("description")))
+    return Missing.of(Reason.UNEXPECTED_RESPONSE, request, error.description)

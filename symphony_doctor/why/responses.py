@@ -8,6 +8,7 @@ from typing import Any, Final, TypeVar
 
 from msgspec import Struct, ValidationError, convert, json
 
+from symphony_doctor.formats.nats.api_responses import AccountUsage, ApiError, Group, Sequences, Time
 from symphony_doctor.formats.nats.jwt import Jwt
 from symphony_doctor.formats.nats.permissions import Permissions
 from symphony_doctor.formats.position import NOT_JSON
@@ -16,7 +17,6 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Evidence, Missing
 from symphony_doctor.model.probe import ProbeStep
 from symphony_doctor.sources.nats.connection import OWN_NAME
-from symphony_doctor.sources.nats.monitoring import Time
 from symphony_doctor.why.stored import BucketEntry, Contents
 
 T = TypeVar("T")
@@ -119,13 +119,16 @@ class Peer(Struct, frozen=True):
 
 
 class ConsumerState(Struct, frozen=True):
-    """A consumer with its configuration."""
+    """A consumer with its configuration, as far as it is known.
+
+    Unlike a ``ConsumerInfo``, it can lack its positions: `why` also builds it from a bundle, or from a name alone.
+    """
 
     name: str
     created: Time | None = None
     config: dict[str, Any] = {}
-    cluster: dict[str, Any] = {}
-    delivered: dict[str, Any] = {}
+    cluster: Group | None = None
+    delivered: Sequences | None = None
     num_pending: int = 0
     num_ack_pending: int = 0
     num_redelivered: int = 0
@@ -134,6 +137,16 @@ class ConsumerState(Struct, frozen=True):
     paused: bool = False
     is_of_follower: bool = False
     """the consumer's leader did not respond, so the counts are unknown"""
+
+    @property
+    def leader(self) -> str:
+        """Return the server that leads the consumer; empty if it has no leader, or is not replicated."""
+        return self.cluster.leader if self.cluster else ""
+
+    @property
+    def deliveries(self) -> int | None:
+        """Return how many deliveries the consumer has made, with redeliveries; ``None`` if that is unknown."""
+        return self.delivered.consumer_seq if self.delivered else None
 
     @property
     def filters(self) -> list[str]:
@@ -146,30 +159,6 @@ class ConsumerState(Struct, frozen=True):
     def has_given_up(self) -> bool:
         """Tell whether messages have reached max_deliver. They count as redelivered, but not as unacknowledged."""
         return self.num_redelivered > self.num_ack_pending
-
-
-class AccountLimits(Struct, frozen=True):
-    """The bytes, streams and consumers that an account may have; -1 without a limit."""
-
-    max_memory: int = -1
-    max_storage: int = -1
-    max_streams: int = -1
-    max_consumers: int = -1
-    max_ack_pending: int = -1
-    memory_max_stream_bytes: int = -1
-    storage_max_stream_bytes: int = -1
-    max_bytes_required: bool = False
-
-
-class AccountUsage(Struct, frozen=True):
-    """The bytes that an account stores with all replicas ($JS.API.INFO). ``tiers`` have the same form."""
-
-    limits: AccountLimits = AccountLimits()
-    memory: int = 0
-    storage: int = 0
-    consumers: int = 0
-    tiers: dict[str, AccountUsage] = {}
-    error: dict[str, Any] = {}
 
 
 class Event(Struct, frozen=True):
@@ -196,7 +185,7 @@ class Response(Struct, frozen=True):
     """The fields that are read of any response. ``data`` and the lists of details have the same form."""
 
     data: Response | None = None
-    error: dict[str, Any] = {}
+    error: ApiError | None = None
     name: str = ""
     total: int = 0
     hops: int = 0
@@ -404,8 +393,3 @@ def parsed(text: str | bytes, kind: type[T]) -> T | None:
     with suppress(*NOT_JSON):
         return json.decode(text, type=kind)
     return None
-
-
-def api_error_text(error: dict[str, Any]) -> str:
-    """Return the description of a JetStream API error, with its code."""
-    return f"{error.get('description')} ({error.get('err_code')})"

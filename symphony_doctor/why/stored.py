@@ -7,9 +7,9 @@ from enum import StrEnum
 
 from msgspec import Struct, field
 
+from symphony_doctor.formats.nats.api_responses import Group, Time
 from symphony_doctor.formats.nats.buckets import is_chunk_subject
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing
-from symphony_doctor.sources.nats.monitoring import Time
 from symphony_doctor.why.entry_names import has_wildcard
 
 
@@ -100,27 +100,13 @@ class InfoState(Struct, frozen=True):
     subjects: dict[str, int] = {}
 
 
-class InfoReplica(Struct, frozen=True):
-    """A follower as its leader reports it."""
-
-    name: str = ""
-    offline: bool = False
-
-
-class InfoCluster(Struct, frozen=True):
-    """The Raft group of a stream."""
-
-    leader: str = ""
-    replicas: tuple[InfoReplica, ...] | None = None
-
-
 class StreamInfo(Struct, frozen=True):
-    """A response to STREAM.INFO. ``ts`` is the time on the server's clock."""
+    """A response to STREAM.INFO, with typed settings and the counts of subjects. ``ts`` is the server's time."""
 
     config: InfoConfig
     state: InfoState
     ts: Time
-    cluster: InfoCluster = InfoCluster()
+    cluster: Group = Group()
 
 
 class DirectRead(Struct, frozen=True):

@@ -234,7 +234,7 @@ def _consumer_findings(context: RequestContext, consumers: list[ConsumerState]) 
     yield from pull_notes.refused_pulls(context, is_sure=is_sure)
     yield from pull_notes.unreceived_pulls(context)
     # CO002 also reports a replica on a node that is down, but a consumer with a leader works without that
-    all_have_leaders = bool(consumers) and all(consumer.cluster.get("leader") for consumer in consumers)
+    all_have_leaders = bool(consumers) and all(consumer.leader for consumer in consumers)
     may_only_lack_replica = all_have_leaders and any(node.is_down for node in context.cluster.nodes)
     yield from context.finding_notes("CO002", is_sure=is_sure and not may_only_lack_replica)
     yield from context.link_notes("consumer", is_sure=is_sure)
@@ -298,7 +298,7 @@ def _judge_backlog(context: RequestContext, consumer: ConsumerState) -> Iterator
     if consumer.num_pending and not (has_client or pull_notes.count_of_pulls(context, consumer.name)):
         yield possible(f"{name} has messages, but no client waits for them", "Start or reconnect its client")
     has_backlog = consumer.num_pending or consumer.num_ack_pending
-    has_never_delivered = "consumer_seq" in consumer.delivered and not consumer.delivered["consumer_seq"]
+    has_never_delivered = consumer.deliveries == 0
     if not has_backlog and (context.complaint.error or has_never_delivered):
         fix = "If messages are expected, check its filter and its deliver policy. A fetch without messages times out"
         yield possible(f"{name} reports no message to deliver", fix)

@@ -14,10 +14,10 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
+from symphony_doctor.formats.nats.api_responses import ApiError, Time
 from symphony_doctor.formats.nats.buckets import Bucket
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.probe.client import NO_RESPONDERS, Client, Message, StepError
-from symphony_doctor.sources.nats.monitoring import Time
 from symphony_doctor.why.operations import NO_MESSAGE, NO_STREAM
 from symphony_doctor.why.responder import TraceReport, is_whole_trace, responder_in
 from symphony_doctor.why.responses import parsed
@@ -39,11 +39,6 @@ _MARKER_REASONS: Final = {"MaxAge": Operation.EXPIRED, "Purge": Operation.REMOVE
 _OPERATIONS: Final = {"DEL": Operation.DELETED, "PURGE": Operation.PURGED}
 
 
-class _ApiError(Struct, frozen=True):
-    err_code: int = 0
-    description: str = ""
-
-
 class _StoredMessage(Struct, frozen=True):
     subject: str
     seq: int
@@ -53,7 +48,7 @@ class _StoredMessage(Struct, frozen=True):
 
 
 class _ApiResponse(Struct, frozen=True):
-    error: _ApiError | None = None
+    error: ApiError | None = None
     message: _StoredMessage | None = None
 
 

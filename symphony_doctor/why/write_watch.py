@@ -11,25 +11,17 @@ import asyncio
 import re
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 from msgspec import Struct
 
+from symphony_doctor.formats.nats.api_responses import AccountUsage, ApiError, Replicated
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.subjects import selects_all
 from symphony_doctor.probe.client import Client, Message, StepError
 from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.operations import ACCOUNT_INFO, written_subjects
-from symphony_doctor.why.responses import (
-    DUPLICATE,
-    STORED,
-    AccountUsage,
-    Event,
-    Listened,
-    Write,
-    api_error_text,
-    parsed,
-)
+from symphony_doctor.why.responses import DUPLICATE, STORED, Event, Listened, Write, parsed
 from symphony_doctor.why.stream_reader import headers_in
 
 _T = TypeVar("_T")
@@ -47,17 +39,12 @@ _OBEYED_HEADER: Final = r"(Nats-[\w-]{1,60}|KV-Operation)"
 _HAS_CONSUMERS: Final = Missing.of(Reason.NOT_READ, "responses", "are not watched while the account has consumers")
 
 
-class _StreamInfo(Struct, frozen=True):
-    config: dict[str, Any] = {}
-    cluster: dict[str, Any] = {}
-
-
 class _Acknowledgement(Struct, frozen=True):
     """The response of a stream to a write."""
 
     stream: str
     duplicate: bool = False
-    error: dict[str, Any] = {}
+    error: ApiError | None = None
 
 
 def needed_subjects(stream: str) -> tuple[str, ...]:
@@ -121,8 +108,8 @@ class WriteWatch:
         """Subscribe to those subjects that are safe now. Return false if the stream's leader does not respond."""
         if self._may_have_consumers:
             await self._subscribe_only([subject for subject in self._subscriptions if subject != INBOXES])
-        info = await self._ask(f"$JS.API.STREAM.INFO.{self._complaint.stream}", _StreamInfo)
-        if info is None or not info.config or (self._listened.before.size > 1 and not info.cluster.get("leader")):
+        info = await self._ask(f"$JS.API.STREAM.INFO.{self._complaint.stream}", Replicated)
+        if info is None or not info.config or (self._listened.before.size > 1 and not info.cluster.leader):
             self._listened.writes_lacking = Missing.of(Reason.REQUEST_TIMED_OUT, "the leader of the stream")
             self._listened.has_own_errors = True
             return False
@@ -140,7 +127,7 @@ class WriteWatch:
         await self._subscribe_only(subjects)
         return True
 
-    def _subjects(self, info: _StreamInfo) -> list[str]:
+    def _subjects(self, info: Replicated) -> list[str]:
         """Return the subjects of the client's writes that the stream takes; without a name, those of the stream."""
         taken = [str(subject) for subject in info.config.get("subjects") or ()]
         if taken and (self._complaint.subject or self._complaint.key):
@@ -177,8 +164,7 @@ class WriteWatch:
         elif acknowledgement := parsed(message.data, _Acknowledgement):
             error = acknowledgement.error
             outcome = DUPLICATE if acknowledgement.duplicate else STORED
-            refusal = api_error_text(error)[:200]
-            self._responses[message.subject] = refusal if error else outcome
+            self._responses[message.subject] = error.text[:200] if error else outcome
 
 
 def _obeyed_headers(block: bytes) -> dict[str, str]:

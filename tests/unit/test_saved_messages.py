@@ -14,6 +14,7 @@ from symphony_doctor.backup import obstacles
 from symphony_doctor.backup.shortfall import has_expired, require_messages
 from symphony_doctor.backup.stream_copy import write_file
 from symphony_doctor.formats.backup_manifest import Manifest, SavedConsumer, SavedStream
+from symphony_doctor.formats.nats.api_responses import State, StreamInfo
 from symphony_doctor.formats.nats.stream_archive import (
     END,
     ENTRIES,
@@ -25,7 +26,6 @@ from symphony_doctor.formats.nats.stream_archive import (
     chunks_of,
 )
 from symphony_doctor.jetstream.errors import RequestFailed
-from symphony_doctor.jetstream.responses import State, StreamInfo
 from symphony_doctor.safety.room import Room
 from symphony_doctor.sources.backups import Backup
 

@@ -14,12 +14,12 @@ from msgspec import Struct
 from symphony_doctor.backup.live_messages import list_subjects, requests_at_once
 from symphony_doctor.backup.restore.plan import account_names
 from symphony_doctor.formats.backup_manifest import BadBackupError, SavedStream
+from symphony_doctor.formats.nats.api_responses import Message
 from symphony_doctor.formats.nats.buckets import Bucket, ObjectInfo
 from symphony_doctor.formats.nats.s2 import S2Error
 from symphony_doctor.formats.nats.stream_archive import Archive
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.concurrency import for_each
-from symphony_doctor.jetstream.responses import Message
 from symphony_doctor.sources.backups import Backup
 
 MISSING: Final = ("deleted", "damaged")

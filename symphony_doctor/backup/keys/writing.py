@@ -20,12 +20,12 @@ from msgspec import Struct
 from symphony_doctor.atomic_files import write_all, writing
 from symphony_doctor.backup.keys.comparison import Comparison, Key, LiveBucket
 from symphony_doctor.changes.journal import StepRecord
+from symphony_doctor.formats.nats.api_responses import Config, Message, StreamInfo
 from symphony_doctor.formats.nats.buckets import MARK, edited
 from symphony_doctor.formats.nats.stream_archive import Archive
 from symphony_doctor.jetstream.client import PATIENCE, retry
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import TEMPORARY, Code, RequestFailed, RequestUncertain
-from symphony_doctor.jetstream.responses import Config, Message, StreamInfo
 from symphony_doctor.polling import poll
 
 ACTION: Final = "backup.restore-keys"

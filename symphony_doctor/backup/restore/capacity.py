@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.backup.restore.origins import Key
 from symphony_doctor.formats.backup_manifest import SavedStream
-from symphony_doctor.jetstream.responses import Config
+from symphony_doctor.formats.nats.api_responses import Config
 from symphony_doctor.jetstream.trials import trial_name
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.model.server_versions import TAR_COUNTS_AGAINST_LIMITS

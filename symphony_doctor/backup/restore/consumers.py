@@ -13,9 +13,9 @@ from typing import Any, Final
 
 from symphony_doctor.backup.restore.sources import wait_until_filled
 from symphony_doctor.formats.backup_manifest import SavedConsumer, SavedStream
+from symphony_doctor.formats.nats.api_responses import ConsumerInfo, Page
 from symphony_doctor.jetstream.client import JetStream, until
 from symphony_doctor.jetstream.errors import RequestFailed
-from symphony_doctor.jetstream.responses import ConsumerInfo, Page
 from symphony_doctor.polling import poll
 from symphony_doctor.safety.ledger import ConsumerCopy, Position
 

@@ -26,9 +26,9 @@ from symphony_doctor.backup.restore.sources import (
 from symphony_doctor.backup.restore.stream import SUBJECTS, Loaded
 from symphony_doctor.changes.temporary_keys import AccountClients, Login
 from symphony_doctor.formats.backup_manifest import SavedStream
+from symphony_doctor.formats.nats.api_responses import Config, StreamInfo
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import FAILURES, RequestFailed
-from symphony_doctor.jetstream.responses import Config, StreamInfo
 from symphony_doctor.model.action import Access
 from symphony_doctor.model.server_versions import SOURCE_MOVES_BACK, SOURCE_POSITIONS
 from symphony_doctor.safety.ledger import settings_changed

@@ -10,10 +10,10 @@ from symphony_doctor.backup.obstacles import obstacle
 from symphony_doctor.backup.restore.capacity import has_room_beside, load_obstacle
 from symphony_doctor.backup.restore.stream import LIMITS_OF_TIER, Loader
 from symphony_doctor.formats.backup_manifest import SavedStream
+from symphony_doctor.formats.nats.api_responses import Config
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import reopened
 from symphony_doctor.jetstream.errors import RequestFailed, ignoring
-from symphony_doctor.jetstream.responses import Config
 from symphony_doctor.jetstream.trials import trial_stream, try_archive, try_consumers, try_settings
 from symphony_doctor.safety.room import Room
 

@@ -26,9 +26,9 @@ from symphony_doctor.backup.stream_copy import manifest_entry_of
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.errors import DoctorError, JournalError
 from symphony_doctor.formats.backup_manifest import SavedStream
+from symphony_doctor.formats.nats.api_responses import Config, StreamInfo
 from symphony_doctor.jetstream.errors import RequestFailed, RequestUncertain
 from symphony_doctor.jetstream.ledger import read_full
-from symphony_doctor.jetstream.responses import Config, StreamInfo
 from symphony_doctor.model.mirroring import is_system_view
 from symphony_doctor.safety.room import Room
 from symphony_doctor.sources.backups import Backup, read_backup

@@ -17,10 +17,10 @@ from symphony_doctor.backup.save.run import usable_space
 from symphony_doctor.backup.stream_copy import save_stream, write_file
 from symphony_doctor.errors import DoctorError, NotDoneError
 from symphony_doctor.formats.backup_manifest import Manifest, SavedAccount, SavedStream
+from symphony_doctor.formats.nats.api_responses import StreamInfo
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import close_stream, for_replacement, is_replacing, reopened, restoring
 from symphony_doctor.jetstream.errors import RequestFailed
-from symphony_doctor.jetstream.responses import StreamInfo
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.sources.backups import reason_of
 

@@ -13,10 +13,10 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from symphony_doctor.formats.nats.api_responses import Config, StreamInfo
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import RequestFailed
-from symphony_doctor.jetstream.responses import Config, StreamInfo
 from symphony_doctor.model import timing
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.polling import poll

@@ -16,12 +16,12 @@ from symphony_doctor.backup.restore.plan import backup_id
 from symphony_doctor.backup.saved_gaps import gap_after_loading
 from symphony_doctor.backup.shortfall import require_messages
 from symphony_doctor.formats.backup_manifest import SavedFile, SavedStream
+from symphony_doctor.formats.nats.api_responses import Config, State, StreamInfo
 from symphony_doctor.formats.nats.s2 import S2Error
 from symphony_doctor.formats.nats.stream_archive import TAR, Archive
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import for_restore, reopened
 from symphony_doctor.jetstream.errors import NAME_TAKEN, NO_ROOM, Code, RequestFailed, ignoring
-from symphony_doctor.jetstream.responses import Config, State, StreamInfo
 from symphony_doctor.jetstream.scaling import scale
 from symphony_doctor.jetstream.snapshots import Head, upload
 from symphony_doctor.model.server_versions import NEW_ARCHIVES, RESTORE_ELECTION_GUARD

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
+from symphony_doctor.formats.nats.api_responses import StreamInfo
 from symphony_doctor.jetstream.connection import RESPONSE
-from symphony_doctor.jetstream.responses import StreamInfo
 from symphony_doctor.model.action import PROVISIONAL, Access, ActionIO, Refusal, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen

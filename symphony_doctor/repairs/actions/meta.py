@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from symphony_doctor.formats.nats.api_responses import Confirmation, Group, Jsz
 from symphony_doctor.jetstream import meta_peers
 from symphony_doctor.jetstream.client import until
-from symphony_doctor.jetstream.responses import Confirmation, Group, Jsz
 from symphony_doctor.model import timing
 from symphony_doctor.model.action import Access, Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster, Node

@@ -8,8 +8,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from symphony_doctor.formats.nats.api_responses import StreamInfo
 from symphony_doctor.jetstream import leadership, scaling
-from symphony_doctor.jetstream.responses import StreamInfo
 from symphony_doctor.model import timing
 from symphony_doctor.model.action import Access, Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster

@@ -11,6 +11,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.formats.nats.api_responses import Time
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.jetstream import StreamListing, StreamState
@@ -20,7 +21,6 @@ from symphony_doctor.sources.nats import jsz
 from symphony_doctor.sources.nats.connection import Connection, RefusedError
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.nats.finder import ServerFinder
-from symphony_doctor.sources.nats.monitoring import Time
 from symphony_doctor.sources.nats.own_users import STATZ, STREAM_LIST
 from symphony_doctor.sources.nats.session import Session
 from symphony_doctor.sources.observation import ServerAnswers

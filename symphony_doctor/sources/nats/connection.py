@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import math
 import ssl
 import time
@@ -15,9 +14,7 @@ import msgspec
 import nats
 import nats.errors
 from msgspec.structs import replace
-from nats.aio.client import Client
 from nats.aio.msg import Msg
-from nats.aio.transport import Transport
 
 from symphony_doctor.formats.nats.permissions import Permissions, Subjects
 from symphony_doctor.formats.position import NOT_JSON
@@ -26,12 +23,12 @@ from symphony_doctor.model.server import Greeting
 from symphony_doctor.model.server_versions import SYSTEM_RAFTZ
 from symphony_doctor.polling import now
 from symphony_doctor.sources.deadline import Deadline, connection_failure
+from symphony_doctor.sources.nats.client import DoctorClient, ignore_error
 from symphony_doctor.sources.nats.credentials import Credentials, nkey_seed, sign_in
 from symphony_doctor.sources.nats.info import Info, greeting_of
 from symphony_doctor.sources.nats.monitoring import Envelope, Identified, UserInfo
 from symphony_doctor.sources.nats.own_users import USER_INFO
 from symphony_doctor.sources.nats.refusals import early_refusal, stated_refusal
-from symphony_doctor.sources.nats.transport import DoctorTransport
 from symphony_doctor.sources.observation import Record
 from symphony_doctor.sources.tls_context import UNKNOWN_ISSUER
 
@@ -40,11 +37,6 @@ OWN_NAME = "symphony-doctor"
 
 A = TypeVar("A")
 V = TypeVar("V")
-
-logging.getLogger("nats").addHandler(logging.NullHandler())
-logging.getLogger("nats").propagate = False
-# nats-py starts TLS with a protocol that asyncio warns of at each end of a connection; it does no harm
-logging.getLogger("asyncio").addFilter(lambda record: "eof_received" not in record.getMessage())
 
 
 MAX_RECEIVED_BYTES = 256 * 1024 * 1024
@@ -63,79 +55,6 @@ _PING_SHARE = 0.2
 
 _BETWEEN_LOGINS = 0.05
 _next_login: dict[str | None, float] = {}
-
-
-class _Bounded(DoctorTransport):
-    """A transport that aborts after ``MAX_RECEIVED_BYTES`` received bytes, because nats-py buffers without a limit."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.left = MAX_RECEIVED_BYTES
-
-    async def read(self, buffer_size: int) -> bytes:
-        data = await super().read(buffer_size)
-        self.left -= len(data)
-        if self.left < 0:
-            self.abort()  # not every version of the client closes it then
-            raise ConnectionAbortedError(f"more than {MAX_RECEIVED_BYTES:,} bytes")
-        return data
-
-    def abort(self) -> None:
-        """Close the open sockets immediately, without flushing."""
-        for writer in (self._io_writer, self._bare_io_writer):
-            if writer is not None:
-                writer.transport.abort()
-
-
-class _Client(Client):
-    """The client of nats-py, extended with operations that its public API lacks.
-
-    Its private attributes are used in this module alone. ``pyproject.toml`` allows only versions of nats-py with
-    which ``tests/unit/sources/test_system_account.py`` has passed.
-    """
-
-    def __init__(self) -> None:
-        self._bounded: list[_Bounded] = []
-        self.denied = asyncio.Event()
-        """set once the user was not allowed to publish or to subscribe"""
-        super().__init__()
-
-    async def notice(self, error: Exception) -> None:
-        """Record a permissions violation. Most other errors reach the caller of the request."""
-        if "permissions violation" in str(error).lower():
-            self.denied.set()
-
-    @property
-    def _transport(self) -> Transport | None:
-        return self._bounded[-1] if self._bounded else None
-
-    @_transport.setter
-    def _transport(self, new: Transport | None) -> None:
-        # nats-py creates a transport per attempt or per client, depending on its version
-        if new is not None:
-            self._bounded.append(_Bounded())
-
-    def abort(self) -> None:
-        """Close all sockets immediately, and cancel the subscription tasks that an interrupted close has left."""
-        for each in self._bounded:
-            each.abort()
-        for subscription in self._subs.values():
-            task: asyncio.Task[None] | None = getattr(subscription, "_wait_for_msgs_task", None)
-            if task is not None:
-                task.cancel()
-
-    def reset_bound(self) -> None:
-        """Reset the limit of received bytes to ``MAX_RECEIVED_BYTES``."""
-        for each in self._bounded:
-            each.left = MAX_RECEIVED_BYTES
-
-    def forget_seed(self) -> None:
-        """Forget the nkey seed, which the client would keep as long as the connection lasts."""
-        self._nkeys_seed_str = None
-
-    def greeting(self, *, tls_first: bool) -> Greeting:
-        """Return the INFO of the server that this connection has reached."""
-        return greeting_of(msgspec.convert(self._server_info, Info), tls_first=tls_first)
 
 
 class RefusedError(Exception):
@@ -164,7 +83,7 @@ async def connect(
 
     Raises ``RefusedError``: denied, timed out or unreachable.
     """
-    client = _Client()
+    client = DoctorClient(is_for_diagnosis=True, max_received_bytes=MAX_RECEIVED_BYTES)
     try:
         yield await _open(client, address, credentials, greeting, deadline)
     finally:
@@ -179,7 +98,7 @@ async def connect(
 
 
 async def _open(
-    client: _Client, address: str, credentials: Credentials, greeting: Greeting, deadline: Deadline
+    client: DoctorClient, address: str, credentials: Credentials, greeting: Greeting, deadline: Deadline
 ) -> Connection:
     options: dict[str, Any] = {"servers": [f"{'tls' if greeting.tls_required else 'nats'}://{address}"]}
     if credentials.inbox_prefix:
@@ -201,11 +120,12 @@ async def _open(
                 allow_reconnect=False,
                 max_reconnect_attempts=0,
                 connect_timeout=max(1, int(deadline.remaining + 1)),
-                error_cb=client.notice,
+                error_cb=ignore_error,
             )
             client.forget_seed()
             deadline.note_progress()
-            return await _introduce(client, address, credentials, client.greeting(tls_first=greeting.tls_first))
+            actual_greeting = greeting_of(msgspec.convert(client.first_info, Info), tls_first=greeting.tls_first)
+            return await _introduce(client, address, credentials, actual_greeting)
     except TimeoutError:
         raise RefusedError(Missing.of(Reason.TIMED_OUT, address, "during the login")) from None
     except Exception as error:  # noqa: BLE001 - the client trusts INFO: any type of value in it can end in any error
@@ -215,12 +135,12 @@ async def _open(
         raise RefusedError(refusal) from None
 
 
-async def _introduce(client: _Client, address: str, credentials: Credentials, greeting: Greeting) -> Connection:
+async def _introduce(client: DoctorClient, address: str, credentials: Credentials, greeting: Greeting) -> Connection:
     known = Connection(client, address, greeting, credentials.account, credentials)
     if not known.permits(USER_INFO):
         return known
     asking = asyncio.ensure_future(client.request(USER_INFO, b"", timeout=_NO_TIMEOUT))
-    denied = asyncio.ensure_future(client.denied.wait())
+    denied = asyncio.ensure_future(client.was_denied.wait())
     try:
         await asyncio.wait({asking, denied}, return_when=asyncio.FIRST_COMPLETED)
         if not asking.done():
@@ -291,7 +211,7 @@ class Connection:
 
     def __init__(
         self,
-        client: _Client,
+        client: DoctorClient,
         address: str,
         greeting: Greeting,
         account: str | None,
@@ -315,7 +235,7 @@ class Connection:
 
     async def resume(self, deadline: Deadline) -> bool:
         """Tell whether another diagnosis can use the connection: a firewall may have dropped it without notice."""
-        self._client.reset_bound()
+        self._client.reset_received_bytes()
         try:
             async with asyncio.timeout(deadline.remaining * _PING_SHARE):
                 await self._client.flush()

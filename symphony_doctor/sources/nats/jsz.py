@@ -1,6 +1,11 @@
 """Decoding of JSZ responses, page by page, into values of the model.
 
 Only the fields in use are declared, and others are ignored. A wrong type raises an error that names the JSON path.
+
+Streams and consumers have narrower types here than in ``formats.nats.api_responses``, because a diagnosis decodes
+tens of thousands of them. The shared types would build a dict for each configuration; here that of a stream stays
+raw bytes until it is needed. These types also accept ``null`` and missing fields, so that a diagnosis can use a
+partial response.
 """
 
 import re
@@ -12,6 +17,7 @@ from sys import intern
 import msgspec
 from msgspec.structs import astuple, replace
 
+from symphony_doctor.formats.nats.api_responses import ApiError, Time, Whole
 from symphony_doctor.model import timing
 from symphony_doctor.model.jetstream import (
     ApiRequests,
@@ -26,7 +32,7 @@ from symphony_doctor.model.jetstream import (
     UpstreamState,
 )
 from symphony_doctor.model.retention import LASTING_THRESHOLD, outlasts_client
-from symphony_doctor.sources.nats.monitoring import Failure, Time, Whole, counted
+from symphony_doctor.sources.nats.monitoring import counted
 from symphony_doctor.sources.nats.session import StreamConfigs
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 
@@ -58,7 +64,7 @@ class _Upstream(msgspec.Struct):
     name: str = ""
     lag: int = 0
     active: Whole = 0
-    error: Failure | None = None
+    error: ApiError | None = None
 
 
 class _State(msgspec.Struct):
@@ -90,10 +96,6 @@ class _ListedStream(_StreamDetail):
     name: str = ""
 
 
-class _ApiError(msgspec.Struct):
-    err_code: Whole = 0
-
-
 class StreamList(msgspec.Struct):
     """One page of ``$JS.API.STREAM.LIST``. ``missing`` are the streams whose leader did not respond."""
 
@@ -101,7 +103,7 @@ class StreamList(msgspec.Struct):
     limit: Whole = 0
     streams: tuple[_ListedStream, ...] | None = ()
     missing: tuple[str, ...] | None = ()
-    error: _ApiError | None = None
+    error: ApiError | None = None
 
     def __post_init__(self) -> None:
         """Take the name of each stream from its configuration."""

@@ -5,10 +5,11 @@ Only the fields in use are declared, and others are ignored. A wrong type raises
 
 from collections.abc import Callable, Iterator
 from datetime import datetime
-from typing import Annotated, Any, Generic, TypeAlias, TypeVar
+from typing import Any, Generic, TypeVar
 
 import msgspec
 
+from symphony_doctor.formats.nats.api_responses import ApiError, Time, Whole
 from symphony_doctor.formats.nats.permissions import Permissions
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.certificate import Port
@@ -22,11 +23,6 @@ from symphony_doctor.model.server import Health, Listener, LostClient, RaftLog, 
 
 T = TypeVar("T")
 
-Time: TypeAlias = Annotated[datetime, msgspec.Meta(tz=True)]
-"""A timestamp with a time zone. Without one, it would be read as local time."""
-
-Whole: TypeAlias = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
-"""A signed 64-bit integer. JSON allows larger numbers, which a report could not encode."""
 
 _MAX_UINT64 = 2**64 - 1
 
@@ -46,19 +42,12 @@ class Identified(msgspec.Struct):
     id: str
 
 
-class Failure(msgspec.Struct):
-    """The ``error`` part of an envelope."""
-
-    code: Whole = 0
-    description: str = ""
-
-
 class Envelope(msgspec.Struct, Generic[T]):
     """``{"server": ..., "data": ...}`` or ``{"server": ..., "error": ...}`` (events.go)."""
 
     server: Identified
     data: T | None = None
-    error: Failure | None = None
+    error: ApiError | None = None
 
 
 class UserInfo(msgspec.Struct):

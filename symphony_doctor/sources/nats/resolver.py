@@ -13,6 +13,7 @@ from typing import TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from symphony_doctor.formats.nats.api_responses import Whole
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.identity import Token
@@ -48,7 +49,7 @@ class _Held(msgspec.Struct):
 
 class _AccountStatistics(msgspec.Struct):
     acc: str
-    conns: answers.Whole = 0
+    conns: Whole = 0
 
 
 class AccountStatz(msgspec.Struct):

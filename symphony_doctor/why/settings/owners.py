@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from msgspec.structs import asdict, replace
 
+from symphony_doctor.formats.nats.api_responses import AccountLimits, AccountUsage
 from symphony_doctor.formats.nats.jwt_change import claims_of
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Evidence, Seen
@@ -20,7 +21,7 @@ from symphony_doctor.why.context import RequestContext
 from symphony_doctor.why.listened import declaration_in
 from symphony_doctor.why.operations import Operation, api_subjects, written_subjects
 from symphony_doctor.why.paths import document_of, exported_subject, origins_of
-from symphony_doctor.why.responses import AccountLimits, AccountState, AccountUsage, Hop
+from symphony_doctor.why.responses import AccountState, Hop
 from symphony_doctor.why.settings.model import Kind, MappedSubject, Owner
 from symphony_doctor.why.sharing import imports_for, origin_stream
 from symphony_doctor.why.users import NO_LIMITS, TEMPLATE, rights_of, template_of

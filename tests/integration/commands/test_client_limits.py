@@ -5,10 +5,10 @@ import os
 
 import pytest
 
+from symphony_doctor.formats.nats.api_responses import Jsz
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import RequestFailed, RequestUncertain
 from symphony_doctor.jetstream.leadership import move_leader
-from symphony_doctor.jetstream.responses import Jsz
 from symphony_doctor.jetstream.scaling import settle
 from symphony_doctor.model.action import RepairRefused
 from tests.support.backups import PATIENCE, save_words

@@ -62,7 +62,7 @@ def for_every_request(monkeypatch, tmp_path):
     def run(scenario, loss, version="2.15.1"):
         for number in itertools.count():
             servers = FakeServers(version)
-            monkeypatch.setattr(login, "_Client", lambda servers=servers: servers)
+            monkeypatch.setattr(login, "DoctorClient", lambda servers=servers: servers)
 
             def begin(servers=servers, number=number):
                 servers.requests = []
@@ -201,7 +201,7 @@ upload_errors = pytest.mark.parametrize(
 def test_a_restore_repeats_no_upload_that_a_server_could_not_write(monkeypatch, tmp_path, reason, is_repeated):
     """The second upload would succeed. Without it, the former stream comes back."""
     servers = FakeServers()
-    monkeypatch.setattr(login, "_Client", lambda: servers)
+    monkeypatch.setattr(login, "DoctorClient", lambda: servers)
 
     async def scenario():
         backup = await backup_of(servers, tmp_path / "backup")

@@ -5,11 +5,11 @@ import json
 
 import pytest
 
+from symphony_doctor.formats.nats.api_responses import Page
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import Code, RequestFailed, RequestUncertain
 from symphony_doctor.jetstream.leadership import move_leader
 from symphony_doctor.jetstream.resolvers import look_up
-from symphony_doctor.jetstream.responses import Page
 from symphony_doctor.jetstream.snapshots import Head, upload
 from symphony_doctor.model.action import RepairFailed, RepairUncertain
 from symphony_doctor.repairs.action_requests import ActionRequests

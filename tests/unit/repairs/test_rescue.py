@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from symphony_doctor.jetstream.responses import Confirmation, Group, Jsz, Peer
+from symphony_doctor.formats.nats.api_responses import Confirmation, Group, Jsz, Peer
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.repairs.actions import meta
 from symphony_doctor.testing import healthy

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.jetstream.responses import State, StreamInfo
+from symphony_doctor.formats.nats.api_responses import State, StreamInfo
 from symphony_doctor.model.scaling_mark import Mark, pinned, with_mark
 from symphony_doctor.safety.ledger import (
     ConsumerCopy,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from symphony_doctor.sources.nats.transport import DoctorTransport
+from symphony_doctor.sources.nats.client import DoctorTransport
 
 CHUNK_BYTES = 1024
 

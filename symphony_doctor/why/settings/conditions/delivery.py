@@ -51,7 +51,7 @@ def _taken_messages(setting: Setting) -> int | None:
     """Return how many messages a consumer has selected, or a mirror has copied; ``None`` if that is unknown."""
     consumer = setting.owner.consumer
     if consumer is not None:
-        delivered = consumer.delivered.get("consumer_seq")
+        delivered = consumer.deliveries
         return None if consumer.is_of_follower or delivered is None else delivered + consumer.num_pending
     copy = retention.led_state(setting.context.stream)
     return copy.messages if copy and setting.owner.stream is not setting.context.stream else None

@@ -1,4 +1,4 @@
-"""The responses of servers, with the fields that are used.
+"""The responses of the JetStream API and of JSZ, with the fields that the doctor uses and the names of nats-server.
 
 A configuration stays the server's own JSON: an update resets omitted keys, and a newer server has more settings.
 """
@@ -6,9 +6,9 @@ A configuration stays the server's own JSON: an update resets omitted keys, and 
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Any, Generic, TypeVar
+from typing import Annotated, Any, Generic, TypeAlias, TypeVar
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from symphony_doctor.model import timing
 from symphony_doctor.safety.ledger import ConsumerCopy, Position, StreamCopy, is_durable, origin_key
@@ -16,6 +16,56 @@ from symphony_doctor.safety.ledger import ConsumerCopy, Position, StreamCopy, is
 T = TypeVar("T")
 
 Config = dict[str, Any]
+
+
+Time: TypeAlias = Annotated[datetime, Meta(tz=True)]
+"""A timestamp with a time zone. Without one, it would be read as local time."""
+
+Whole: TypeAlias = Annotated[int, Meta(ge=-(2**63), le=2**63 - 1)]
+"""A signed 64-bit integer. JSON allows larger numbers, which a report could not encode."""
+
+
+class ApiError(Struct, frozen=True):
+    """The ``error`` in a response. ``code`` is like an HTTP status; only the JetStream API adds an ``err_code``."""
+
+    code: Whole = 0
+    err_code: Whole = 0
+    description: str = ""
+
+    @property
+    def text(self) -> str:
+        """Return the description with the JetStream error code, such as ``stream not found (10059)``."""
+        return f"{self.description} ({self.err_code})"
+
+
+class ErrorResponse(Struct, frozen=True):
+    """Any response, of which only the error is decoded."""
+
+    error: ApiError | None = None
+
+
+class AccountLimits(Struct, frozen=True):
+    """The bytes, streams and consumers that an account may have; -1 without a limit."""
+
+    max_memory: int = -1
+    max_storage: int = -1
+    max_streams: int = -1
+    max_consumers: int = -1
+    max_ack_pending: int = -1
+    memory_max_stream_bytes: int = -1
+    storage_max_stream_bytes: int = -1
+    max_bytes_required: bool = False
+
+
+class AccountUsage(Struct, frozen=True):
+    """The bytes that an account stores with all replicas ($JS.API.INFO). ``tiers`` have the same form."""
+
+    limits: AccountLimits = AccountLimits()
+    memory: int = 0
+    storage: int = 0
+    consumers: int = 0
+    tiers: dict[str, AccountUsage] = {}
+    error: ApiError | None = None
 
 
 class Peer(Struct, frozen=True):
