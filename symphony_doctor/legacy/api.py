@@ -17,7 +17,7 @@ from symphony_doctor.model.action import Action, ActionIO, Refusal, Step
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command
-from symphony_doctor.model.finding import Finding, Gap
+from symphony_doctor.model.finding import Finding, Gap, Remedy
 
 T = TypeVar("T")
 
@@ -26,8 +26,11 @@ _LITERAL: Final = r"[\w@%+=:,./ -]"
 """A character that is literal in every shell, quoted or not."""
 
 _NEEDS_NO_SHELL: Final = rf"""#.*|(?:{_LITERAL}|'[^']*'|"[^"$`\\]*")*"""
+"""A comment, or a line of literal and quoted text: it means the same with a shell and without one."""
 _PLACEHOLDER: Final = r"(?<!\$)\{\w*\}|%[sd]"
+"""The place of a value in a string for ``str.format`` or for the ``%`` operator."""
 _HOLE: Final = "\0"
+"""The place of a value that an f-string inserts."""
 
 
 def _namespace(function: Callable[..., object]) -> Mapping[str, Any]:
@@ -35,11 +38,10 @@ def _namespace(function: Callable[..., object]) -> Mapping[str, Any]:
 
 
 def _may_be_version_1(function: Callable[..., object]) -> bool:
+    """Tell whether a function is from a plugin that declares version 1 of the API, or no version at all."""
     namespace = _namespace(function)
-    return not str(namespace.get("__name__")).startswith("symphony_doctor.") and declared_version(namespace) in {
-        1,
-        None,
-    }
+    is_built_in = str(namespace.get("__name__")).startswith("symphony_doctor.")
+    return not is_built_in and declared_version(namespace) in {1, None}
 
 
 def is_version_1(check: Check) -> bool:
@@ -48,96 +50,134 @@ def is_version_1(check: Check) -> bool:
 
 
 def results_of(check: Check, cluster: Cluster, thresholds: Mapping[str, float]) -> Iterator[Finding | Gap]:
-    """Run a check. A check for version 1 gets no nats.config at all if the client port is unknown, as it expects."""
+    """Run a check, and yield its findings and gaps.
+
+    In version 1 of the API, a nats.config always had a client port. So for a check of that version, the whole
+    nats.config of a node is missing if its client port is unknown. A check that declares no version gets the unchanged
+    cluster. If it then fails on the unknown port, it is skipped for missing evidence and does not count as crashed.
+    """
     if not _may_be_version_1(check.function):
         yield from check(cluster, **thresholds)
         return
-    adapted = _without_unknown_clients(cluster)
+    adapted_cluster = _without_unknown_clients(cluster)
     try:
-        yield from check(adapted if is_version_1(check) else cluster, **thresholds)
+        yield from check(adapted_cluster if is_version_1(check) else cluster, **thresholds)
     except AttributeError as error:
-        # for a module that declares no version, only this error shows that it relies on the port
-        unknown = [now for now, then in zip(adapted.nodes, cluster.nodes, strict=True) if now is not then]
-        if not unknown or error.obj is not None or error.name not in {"host", "port", "where"}:
+        node_pairs = zip(adapted_cluster.nodes, cluster.nodes, strict=True)
+        nodes_with_unknown_port = [adapted for adapted, original in node_pairs if adapted is not original]
+        has_read_port_of_none = error.obj is None and error.name in {"host", "port", "where"}
+        if not nodes_with_unknown_port or not has_read_port_of_none:
             raise
-        unknown[0].nats_config.get()
+        missing_config = nodes_with_unknown_port[0].nats_config
+        missing_config.get()  # raises EvidenceMissing, so the engine skips the check
 
 
 def _without_unknown_clients(cluster: Cluster) -> Cluster:
+    """Return the cluster in which the nats.config of each node with an unknown client port is missing evidence."""
     nodes = []
     for node in cluster.nodes:
         config = getattr(node.nats_config, "value", None)
-        is_unknown = config is not None and config.client is None
-        nodes.append(structs.replace(node, nats_config=config.unresolved) if config and is_unknown else node)
+        if config and config.client is None:
+            nodes.append(structs.replace(node, nats_config=config.unresolved))
+        else:
+            nodes.append(node)
     return structs.replace(cluster, nodes=tuple(nodes))
 
 
 def with_shell_lines(finding: Finding, check: Check) -> Finding:
     """Return a finding whose commands keep the meaning that strings had in version 1: lines for a shell."""
-    if not any(isinstance(each, str) for remedy in finding.remedies for each in remedy.commands):
+    if not any(map(_has_string_commands, finding.remedies)):
         return finding
-    remedies = (structs.replace(each, commands=_lines(each.commands, check.function)) for each in finding.remedies)
+    remedies = []
+    for remedy in finding.remedies:
+        commands = _convert_shell_lines(remedy.commands, check.function)
+        remedies.append(structs.replace(remedy, commands=commands))
     return structs.replace(finding, remedies=tuple(remedies))
 
 
-def _lines(commands: tuple[T | str, ...], author: Callable[..., object]) -> tuple[T | Command | str, ...]:
+def _has_string_commands(remedy: Remedy) -> bool:
+    return any(isinstance(command, str) for command in remedy.commands)
+
+
+def _convert_shell_lines(commands: tuple[T | str, ...], author: Callable[..., object]) -> tuple[T | Command | str, ...]:
+    """Treat the strings among some commands as lines for a shell, if the function ``author`` may be for version 1."""
     if not _may_be_version_1(author):
         return commands
     module = str(_namespace(author).get("__name__"))
-    return tuple(_line(each, module) if isinstance(each, str) else each for each in commands)
+    return tuple(_convert_shell_line(command, module) if isinstance(command, str) else command for command in commands)
 
 
-def _line(text: str, module: str) -> Command | str:
-    """Convert a string to a command. Trust shell syntax only if it is in the check's source.
+def _convert_shell_line(text: str, module: str) -> Command | str:
+    """Convert a line with shell syntax to a command. Return any other text unchanged, to be parsed later.
 
-    Other shell syntax may come from a name such as ``$(reboot)``, so the command is withheld.
+    Shell syntax is trusted only if it is in the source of the plugin ``module``. Other shell syntax may come from a
+    name such as ``$(reboot)``, so the command gets a reason why it is not shown.
     """
     if re.fullmatch(_NEEDS_NO_SHELL, text) or not text.isprintable():
         return text
-    if any(each.fullmatch(text) for each in _templates(module)):
+    if any(pattern.fullmatch(text) for pattern in _trusted_line_patterns(module)):
         return Command((text,), is_shell_line=True)
     return Command((text,), withheld="it contains shell syntax that is not in the source of the check")
 
 
 @cache
-def _templates(module: str) -> tuple[re.Pattern[str], ...]:
-    """Return a pattern for each string in a module and its package, in which inserted values are plain text."""
-    package = f"{module.partition('.')[0]}."
-    modules = [each for name, each in tuple(sys.modules.items()) if f"{name}.".startswith(package)]
+def _trusted_line_patterns(module_name: str) -> tuple[re.Pattern[str], ...]:
+    """Return patterns for the shell lines that the source of a plugin can produce.
+
+    Each string literal in the loaded modules of the plugin's package matches itself. A string with placeholders also
+    matches its results, as long as the inserted values are plain text without shell syntax.
+    """
+    package_prefix = module_name.partition(".")[0] + "."
+    literals: set[str] = set()
+    for name, module in tuple(sys.modules.items()):
+        if f"{name}.".startswith(package_prefix):
+            literals.update(_string_literals(module))
     patterns = []
-    for text in {text for each in modules for text in _strings(each)}:
-        parts = re.split(f"(?:{_PLACEHOLDER}|{_HOLE})+", text)
-        if text.isprintable():
-            patterns.append(re.escape(text))
-        # it must name the program: a sentence such as "{a}; {b}" would match any command
-        if len(parts) > 1 and parts[0].strip():
-            # the result of shlex.quote is plain text too, unless it is inside other quotation marks
-            quoted = "" if re.search(r"""['"`\\#]|\$\(""", text) else r"|(?<!\$)'[^'\\]*'"
-            patterns.append(f"(?:{_LITERAL}{quoted})*".join(map(re.escape, parts)))
+    for literal in literals:
+        if literal.isprintable():
+            patterns.append(re.escape(literal))
+        fixed_parts = re.split(f"(?:{_PLACEHOLDER}|{_HOLE})+", literal)
+        has_placeholders = len(fixed_parts) > 1
+        # a template must begin with the program: a sentence such as "{a}; {b}" would match any command
+        names_program = bool(fixed_parts[0].strip())
+        if has_placeholders and names_program:
+            patterns.append(_plain_value_pattern(literal).join(map(re.escape, fixed_parts)))
     return tuple(map(re.compile, patterns))
 
 
-def _strings(module: ModuleType) -> Iterator[str]:
-    """Yield the string literals of a module, with ``_HOLE`` for each value that an f-string inserts."""
+def _plain_value_pattern(template: str) -> str:
+    """Return a pattern for the values that are plain text when they are inserted into the template of a shell line."""
+    # the result of shlex.quote is plain text too, unless it is inside other quotation marks
+    may_cancel_quoting = re.search(r"""['"`\\#]|\$\(""", template)
+    or_quoted = "" if may_cancel_quoting else r"|(?<!\$)'[^'\\]*'"
+    return f"(?:{_LITERAL}{or_quoted})*"
+
+
+def _string_literals(module: ModuleType) -> Iterator[str]:
+    """Yield the string literals in the source of a module, with ``_HOLE`` for each value that an f-string inserts."""
     import ast  # noqa: PLC0415 - for shell syntax alone
 
     try:
-        nodes = list(ast.walk(ast.parse(inspect.getsource(module))))
+        syntax_tree = ast.parse(inspect.getsource(module))
     except (OSError, TypeError, SyntaxError):
-        return
-    joined = [each.values for each in nodes if isinstance(each, ast.JoinedStr)]
-    parts = {id(part) for each in joined for part in each}
-    for values in joined:
-        yield "".join(str(part.value) if isinstance(part, ast.Constant) else _HOLE for part in values)
-    for each in nodes:
-        if isinstance(each, ast.Constant) and isinstance(each.value, str) and id(each) not in parts:
-            yield each.value
+        return  # the module has no readable source
+    syntax_nodes = list(ast.walk(syntax_tree))
+    ids_of_f_string_parts: set[int] = set()
+    for node in syntax_nodes:
+        if isinstance(node, ast.JoinedStr):
+            ids_of_f_string_parts.update(map(id, node.values))
+            yield "".join(str(part.value) if isinstance(part, ast.Constant) else _HOLE for part in node.values)
+    for node in syntax_nodes:
+        if isinstance(node, ast.Constant) and isinstance(node.value, str) and id(node) not in ids_of_f_string_parts:
+            yield node.value
 
 
 def adapted_action(action: Action, failure: type[Exception]) -> Action:
-    """Adapt an action for version 1: pass it ``Hands`` if it expects them, and treat its strings as shell lines.
+    """Return an action of a plugin for version 1 of the API in the form of the current version; others unchanged.
 
-    The action raises ``failure`` for a file on another host, which version 1 could not access.
+    The strings in ``afterwards`` of its steps count as lines for a shell. If the action expects the synchronous file
+    access of version 1, it gets that. It then raises ``failure`` for a file on another host, which version 1 could not
+    access.
     """
     if not _may_be_version_1(action.apply):
         return action
@@ -146,17 +186,35 @@ def adapted_action(action: Action, failure: type[Exception]) -> Action:
     def plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
         steps = action.plan(parameters, cluster)
         if not isinstance(steps, tuple):
-            return steps
-        return tuple(structs.replace(each, afterwards=_lines(each.afterwards, action.plan)) for each in steps)
+            return steps  # a refusal
+        return tuple(
+            structs.replace(step, afterwards=_convert_shell_lines(step.afterwards, action.plan)) for step in steps
+        )
 
-    def with_sync_files(function: Callable[..., T]) -> Callable[..., T]:
-        return wraps(function)(lambda *given: function(*given[:-1], _SyncActionIO(given[-1], failure)))
-
-    namespace = _namespace(action.apply)
-    if "ActionIO" in namespace or not ("Hands" in namespace or declared_version(namespace) == 1):
+    if not _expects_sync_files(action):
         return structs.replace(action, plan=plan)
-    undo = with_sync_files(action.undo) if action.undo is not None else None
-    return structs.replace(action, plan=plan, apply=with_sync_files(action.apply), undo=undo)
+    apply = _with_sync_files(action.apply, failure)
+    undo = _with_sync_files(action.undo, failure) if action.undo is not None else None
+    return structs.replace(action, plan=plan, apply=apply, undo=undo)
+
+
+def _expects_sync_files(action: Action) -> bool:
+    """Tell by the module of an action whether it expects ``Hands``, the ``ActionIO`` of version 1."""
+    namespace = _namespace(action.apply)
+    if "ActionIO" in namespace:
+        return False
+    return "Hands" in namespace or declared_version(namespace) == 1
+
+
+def _with_sync_files(function: Callable[..., T], failure: type[Exception]) -> Callable[..., T]:
+    """Wrap the ``apply`` or ``undo`` of an action, so that its last argument has synchronous file access."""
+
+    @wraps(function)
+    def call(*arguments: Any) -> T:  # noqa: ANN401 - those of apply or of undo
+        *leading_arguments, action_io = arguments
+        return function(*leading_arguments, _SyncActionIO(action_io, failure))
+
+    return call
 
 
 class _SyncActionIO:
@@ -170,18 +228,18 @@ class _SyncActionIO:
         return getattr(self._action_io, name)
 
     def read(self, path: str) -> bytes | None:
-        return _result(self._action_io.read(self._local(path)))
+        return _run_without_waiting(self._action_io.read(self._require_local(path)))
 
     def replace(self, path: str, expected: bytes | None, content: bytes | None, *, keep: bool = True) -> None:
-        _result(self._action_io.replace(self._local(path), expected, content, keep=keep))
+        _run_without_waiting(self._action_io.replace(self._require_local(path), expected, content, keep=keep))
 
-    def _local(self, path: str) -> str:
+    def _require_local(self, path: str) -> str:
         if "://" in path:
             raise self._failure(f"{path} is not on this machine. An action for version 1 of the API cannot reach it")
         return path
 
 
-def _result(call: Coroutine[Any, Any, T]) -> T:
+def _run_without_waiting(call: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that never suspends, such as one for a local file, and return its result."""
     try:
         call.send(None)

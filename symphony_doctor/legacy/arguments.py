@@ -34,30 +34,34 @@ def declared_version(namespace: Mapping[str, Any]) -> object:
 class Version1Arguments(StructMeta):
     """Metaclass of the structs whose constructor also takes the arguments of version 1."""
 
-    def __call__(cls, *values: Any, **named: Any) -> Any:  # noqa: ANN401, N805 - a metaclass
-        """Create a value. Positional arguments have the order of the version that the caller's module declares."""
+    def __call__(cls, *values: Any, **keywords: Any) -> Any:  # noqa: ANN401, N805 - a metaclass
+        """Create a struct. Positional arguments have the order of the API version that the caller's module declares."""
         fields = cls.__struct_fields__
         inserted = _INSERTED.get(cls.__name__)
-        is_ambiguous = inserted is not None and not inserted.isdisjoint(fields[: len(values)])
-        if inserted and is_ambiguous and declared_version(sys._getframe(1).f_globals) == 1:  # noqa: SLF001 - the caller
-            order = [each for each in fields if each not in inserted][: len(values)]
-            return super().__call__(**dict(zip(order, values, strict=True)), **named)
-        return super().__call__(*values, **(_renamed(cls, named) if named else named))
+        order_matters = inserted is not None and not inserted.isdisjoint(fields[: len(values)])
+        if inserted and order_matters and declared_version(sys._getframe(1).f_globals) == 1:  # noqa: SLF001 - the caller
+            version_1_fields = [field for field in fields if field not in inserted]
+            values_by_field = dict(zip(version_1_fields[: len(values)], values, strict=True))
+            return super().__call__(**values_by_field, **keywords)
+        if keywords:
+            keywords = _with_current_names(cls, keywords)
+        return super().__call__(*values, **keywords)
 
     @property
     def __signature__(cls) -> inspect.Signature:  # noqa: N805 - a metaclass
         """Return the signature: the fields, followed by the keywords of version 1."""
-        own: inspect.Signature = vars(StructMeta)["__signature__"].__get__(cls)
-        earlier = (
-            own.parameters[field].replace(name=name, kind=inspect.Parameter.KEYWORD_ONLY)
+        current: inspect.Signature = vars(StructMeta)["__signature__"].__get__(cls)
+        version_1_keywords = (
+            current.parameters[field].replace(name=name, kind=inspect.Parameter.KEYWORD_ONLY)
             for name, field in _RENAMED.get(cls.__name__, {}).items()
         )
-        return own.replace(parameters=(*own.parameters.values(), *earlier))
+        return current.replace(parameters=(*current.parameters.values(), *version_1_keywords))
 
 
-def _renamed(kind: type, named: dict[str, Any]) -> dict[str, Any]:
-    names = _RENAMED.get(kind.__name__, {}) if isinstance(kind, Version1Arguments) else {}
-    return {names.get(name, name): value for name, value in named.items()}
+def _with_current_names(struct_class: type, keywords: dict[str, Any]) -> dict[str, Any]:
+    """Return keyword arguments in which the current field names replace those of version 1."""
+    new_names = _RENAMED.get(struct_class.__name__, {}) if isinstance(struct_class, Version1Arguments) else {}
+    return {new_names.get(name, name): value for name, value in keywords.items()}
 
 
 def replace(struct: S, /, **changes: object) -> S:
@@ -65,4 +69,4 @@ def replace(struct: S, /, **changes: object) -> S:
     if "why" in changes and "why" in _RENAMED.get(type(struct).__name__, {}):
         # clear the fields that would be added to the sentence in ``why``
         changes = {"reason": None, "part": "", **changes}
-    return structs.replace(struct, **_renamed(type(struct), changes))
+    return structs.replace(struct, **_with_current_names(type(struct), changes))

@@ -13,30 +13,42 @@ _SETTINGS_HAVE_THE_NAME: Final = 2
 
 
 def upgrade(document: Any, schema: int) -> Any:  # noqa: ANN401 - JSON
-    """Return a snapshot's JSON as the newest schema has it; what is not as expected is left for others to refuse."""
+    """Convert the JSON of a snapshot to the newest schema. Invalid parts stay for the decoder to refuse."""
     if schema <= _SETTINGS_HAVE_THE_NAME:
-        document = _with_own_names(document)
+        document = _without_names_and_paths(document)
     return _with_reasons(document) if schema <= _SENTENCES_FOR_REASONS else document
 
 
-def _with_own_names(value: Any) -> Any:  # noqa: ANN401
+def _without_names_and_paths(value: Any) -> Any:  # noqa: ANN401
+    """Remove from a JSON value, at any depth, what schemas after 2 do not store.
+
+    That is the path of each stream directory and account file, and the name of a stream in its own settings.
+    """
     if isinstance(value, list):
-        return [_with_own_names(each) for each in value]
+        return [_without_names_and_paths(item) for item in value]
     if not isinstance(value, dict):
         return value
-    if value.keys() >= {"account", "name", "path", "config"} or value.keys() == {"name", "path", "size", "token"}:
-        value = {key: each for key, each in value.items() if key != "path"}
-    if value.keys() >= {"name", "num_replicas", "settings"} and isinstance(value["settings"], list):
-        own = own_name(str(value["name"]))
-        settings = [_relative(each, own) for each in value["settings"]]
-        return value | {"settings": [each for each in settings if each != ["name", f'"{value["name"]}"']]}
-    return {key: _with_own_names(each) for key, each in value.items()}
+    is_stream_directory = value.keys() >= {"account", "name", "path", "config"}
+    is_account_file = value.keys() == {"name", "path", "size", "token"}
+    if is_stream_directory or is_account_file:
+        value = {key: item for key, item in value.items() if key != "path"}
+    is_stream_config = value.keys() >= {"name", "num_replicas", "settings"} and isinstance(value["settings"], list)
+    if is_stream_config:
+        return value | {"settings": _settings_without_name(value["settings"], str(value["name"]))}
+    return {key: _without_names_and_paths(item) for key, item in value.items()}
 
 
-def _relative(setting: Any, own: str) -> Any:  # noqa: ANN401
+def _settings_without_name(settings: list[Any], stream: str) -> list[Any]:
+    """Return the settings of a stream without the setting ``name``, and with ``OWN_NAME`` for its name in subjects."""
+    name_in_subjects = own_name(stream)
+    name_setting = ["name", f'"{stream}"']
+    return [_with_name_placeholder(setting, name_in_subjects) for setting in settings if setting != name_setting]
+
+
+def _with_name_placeholder(setting: Any, name: str) -> Any:  # noqa: ANN401
     match setting:
-        case [str(path), str(text)] if own and path.startswith("subjects."):
-            return [path, text.replace(own, OWN_NAME)]
+        case [str(path), str(text)] if name and path.startswith("subjects."):
+            return [path, text.replace(name, OWN_NAME)]
     return setting
 
 
@@ -96,26 +108,34 @@ _PART: Final = re.compile(r"(?P<part>[\w ]*\d[\d,]* of \d[\d,]* [\w ]+) were rea
 
 
 def _with_reasons(value: Any) -> Any:  # noqa: ANN401 - JSON
+    """Convert all missing evidence in a JSON value, at any depth, from a sentence to a reason."""
     if isinstance(value, list):
-        return [_with_reasons(each) for each in value]
+        return [_with_reasons(item) for item in value]
     if not isinstance(value, dict):
         return value
     if {"state", "why"} <= value.keys() <= {"state", "why", "where"} and isinstance(value["why"], str):
         return _with_reason(value["state"], value["why"], value.get("where", ""))
-    return {key: _with_reasons(each) for key, each in value.items()}
+    return {key: _with_reasons(item) for key, item in value.items()}
 
 
 def _with_reason(state: object, why: str, where: object) -> dict[str, object]:
-    """Return missing evidence with the reason that its sentence stands for, where that is known."""
-    part = _PART.fullmatch(why)
-    found: dict[str, object] = {"state": state, "detail": why, "where": where}
+    """Return the JSON of missing evidence for which an old bundle has only the sentence ``why``.
+
+    If the sentence matches a known reason with the same state, return that reason and the values in the sentence, such
+    as the address. Otherwise the whole sentence becomes the detail.
+    """
+    partial_read = _PART.fullmatch(why)  # as in "3 of 10 accounts were read: SENTENCE"
+    sentence = partial_read["rest"] if partial_read else why
     for pattern, reason in _REASONS:
-        match = pattern.fullmatch(part["rest"] if part else why)
-        if match is not None and state == reason.state:
-            groups = {name: text for name, text in match.groupdict().items() if text}
-            detail = "during the TLS handshake" if groups.pop("tls", "") else ""
-            found = {"state": state, "detail": detail, "where": where, "reason": reason.value} | groups
-            break
-    else:
-        return found
-    return found | {"part": part["part"]} if part else found
+        match = pattern.fullmatch(sentence)
+        if match is None or state != reason.state:
+            continue
+        values_in_sentence = {name: text for name, text in match.groupdict().items() if text}
+        was_in_handshake = values_in_sentence.pop("tls", "")
+        detail = "during the TLS handshake" if was_in_handshake else ""
+        missing: dict[str, object] = {"state": state, "detail": detail, "where": where, "reason": reason.value}
+        missing.update(values_in_sentence)
+        if partial_read:
+            missing["part"] = partial_read["part"]
+        return missing
+    return {"state": state, "detail": why, "where": where}

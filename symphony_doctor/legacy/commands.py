@@ -51,75 +51,108 @@ def with_procedure(remedy: Remedy) -> Remedy:
 
 
 def typed(commands: Iterable[AnyStep | Command | str]) -> tuple[AnyStep, ...]:
-    """Convert the commands of a remedy to typed steps. Steps that are already typed stay."""
+    """Convert the commands of a remedy to typed steps. Steps that are already typed stay.
+
+    A string is printed as it is. A ``Command`` is omitted if the step before it already does its work.
+    """
     converted: list[AnyStep] = []
     for command in commands:
         if isinstance(command, str):
             converted.append(Verbatim(command_of(command)))
         elif isinstance(command, Command):
-            steps = [*_steps(command)]
-            is_alternative = command.comment in _MANAGERS and steps == converted[-1:]
-            # the step includes the edit of names and addresses
-            is_included = isinstance(steps[0], Edit) and command.change is None and _follows_copy(converted, command)
-            converted += () if is_alternative or is_included else steps
+            steps = [*_steps_of(command)]
+            repeats_for_other_manager = command.comment in _MANAGERS and steps == converted[-1:]
+            is_manual_edit = isinstance(steps[0], Edit) and command.change is None
+            # CopyConfiguration includes the edit of names and addresses
+            is_part_of_copy = is_manual_edit and _follows_copy(converted, command)
+            if not repeats_for_other_manager and not is_part_of_copy:
+                converted += steps
         else:
             converted.append(command)
     return tuple(converted)
 
 
 def _follows_copy(steps: list[AnyStep], command: Command) -> bool:
+    """Tell whether the last step copies a configuration to the node of a command."""
     return bool(steps) and isinstance(steps[-1], CopyConfiguration) and steps[-1].node == command.node
 
 
-def _steps(command: Command) -> Iterator[AnyStep]:
-    is_plain = bool(without_sudo(command.arguments)) and not (
-        command.withheld or command.is_shell_line or command.in_background
-    )
-    steps = [*_meaning(command)] if is_plain else []
-    if not steps or (command.operation is not None and steps[0].operation is None):
+def _steps_of(command: Command) -> Iterator[AnyStep]:
+    """Yield the typed steps of one command, each with the node and the heading of the command.
+
+    The command stays verbatim if it is not recognized, or if the typed step would lose the effect on data
+    (``operation``) that the command declares.
+    """
+    is_special = bool(command.withheld) or command.is_shell_line or command.in_background
+    can_be_recognized = bool(without_sudo(command.arguments)) and not is_special
+    steps = [*_recognize(command)] if can_be_recognized else []
+    would_lose_operation = bool(steps) and command.operation is not None and steps[0].operation is None
+    if not steps or would_lose_operation:
         steps = [Verbatim(command)]
     elif command.then:
-        then = Command(command.then, command.node, account=command.account)
-        steps += (replace(step, is_joined=True) for step in _steps(then))
+        next_command = Command(command.then, command.node, account=command.account)
+        steps += (replace(step, is_joined=True) for step in _steps_of(next_command))
     heading = "" if command.comment in _MANAGERS else command.comment
     for position, step in enumerate(steps):
-        discards = None if position else command.discards
+        discards = command.discards if position == 0 else None
         yield replace(step, node=command.node, heading=heading, discards=discards, is_prepared=command.is_prepared)
 
 
-def _meaning(command: Command) -> Iterable[AnyStep]:
-    words = without_sudo(command.arguments)
+def _recognize(command: Command) -> Iterable[AnyStep]:
+    """Return the steps that mean the same as a command, by its program; none for an unusual ``nats`` command."""
+    arguments = without_sudo(command.arguments)
+    program = arguments[0]
     if command.configuration_of is not None:
         return (CopyConfiguration(command.configuration_of),)
-    if words[0] == EDITOR:
-        return (Edit(words[1:], command.change),)
-    if "nats" in {words[0], *command.pipe[:1]}:
-        return _nats(command)
-    if not command.pipe and command.input is None and (known := _known(words, command)):
-        return known
-    kind = Inspect if words[0] in _READS_FILES | _READS_HOST and not command.then else Run
-    is_service = words[0] in {"systemctl", "journalctl"}
-    arguments: tuple[Argument, ...] = tuple(Unit() if is_service and word == DEFAULT_UNIT else word for word in words)
-    is_inside = words[0] in _READS_FILES | _CHANGES_FILES
-    return (kind(arguments, words != command.arguments, is_inside, command.input, command.pipe),)
+    if program == EDITOR:
+        return (Edit(arguments[1:], command.change),)
+    runs_nats = program == "nats" or command.pipe[:1] == ("nats",)
+    if runs_nats:
+        return _recognize_nats(command)
+    has_redirection = bool(command.pipe) or command.input is not None
+    specific_steps = () if has_redirection else _recognize_specific(arguments, command)
+    return specific_steps or (_generic_step(arguments, command),)
 
 
-def _known(words: tuple[str, ...], command: Command) -> tuple[AnyStep, ...]:
-    match words:
+def _generic_step(arguments: tuple[str, ...], command: Command) -> Run:
+    """Return the step that just runs a command: ``Inspect`` if it only reads. ``arguments`` are without ``sudo``."""
+    program = arguments[0]
+    only_reads = program in _READS_FILES | _READS_HOST and not command.then
+    step_class = Inspect if only_reads else Run
+    step_arguments: tuple[Argument, ...] = arguments
+    if program in {"systemctl", "journalctl"}:
+        # the node's unit can have another name than the default
+        step_arguments = tuple(Unit() if argument == DEFAULT_UNIT else argument for argument in arguments)
+    has_sudo = arguments != command.arguments
+    uses_node_files = program in _READS_FILES | _CHANGES_FILES
+    return step_class(
+        step_arguments, as_root=has_sudo, is_inside=uses_node_files, input=command.input, pipe=command.pipe
+    )
+
+
+def _recognize_specific(arguments: tuple[str, ...], command: Command) -> tuple[AnyStep, ...]:
+    """Return the steps of a pause, a command of the doctor or a usual command on a node; none for other commands."""
+    match arguments:
         case ("sleep", seconds) if seconds.isdecimal():
             return (Pause(int(seconds)),)
         case ("symphony-doctor", "run", "--select", codes, "--wait", time) if time.removesuffix("m").isdecimal():
-            return (Wait(codes, int(time[:-1])),) if time.endswith("m") else (Doctor("run", words[2:]),)
+            if time.endswith("m"):
+                return (Wait(codes, minutes=int(time[:-1])),)
+            return (Doctor("run", arguments[2:]),)
         case ("symphony-doctor", "run" | "fix" | "join" as name, *rest) if "--offline" not in rest:
             return (Doctor(name, tuple(rest), command.account),)
         case _:
-            return _on_node(words, command) if command.node is not None else ()
+            return _recognize_on_node(arguments, command) if command.node is not None else ()
 
 
-def _on_node(words: tuple[str, ...], command: Command) -> tuple[AnyStep, ...]:
-    match words:
+def _recognize_on_node(arguments: tuple[str, ...], command: Command) -> tuple[AnyStep, ...]:
+    """Return the steps of a command that controls Symphony, reads its log, or creates, copies or moves files.
+
+    Return none for any other command. ``arguments`` are those of the command without ``sudo``.
+    """
+    match arguments:
         case ("systemctl", action, "symphony") | ("docker", "compose", action, *_, "symphony") if action != "logs":
-            start = Start(command.operation is Operation.REPLACE)
+            start = Start(is_replaced=command.operation is Operation.REPLACE)
             controls: dict[str, AnyStep] = {"start": start, "up": start, "stop": Stop(), "restart": Restart()}
             return (controls[action],) if action in controls else ()
         case (
@@ -140,29 +173,44 @@ def _on_node(words: tuple[str, ...], command: Command) -> tuple[AnyStep, ...]:
             return ()
 
 
-def _nats(command: Command) -> tuple[AnyStep, ...]:
-    is_fed = command.arguments[0] != "nats"
-    words = (command.pipe if is_fed else command.arguments)[1:]
-    if not words or words[0] in _NO_SERVER or "--" in words[:-2]:
+def _recognize_nats(command: Command) -> tuple[AnyStep, ...]:
+    """Return the ``Nats`` step of a command that runs ``nats``, directly or at the end of a pipe.
+
+    Return none if it contacts no server, or if ``--`` precedes more than one name: the step cannot express that.
+    """
+    reads_from_pipe = command.arguments[0] != "nats"
+    nats_command = command.pipe if reads_from_pipe else command.arguments
+    arguments = nats_command[1:]
+    contacts_server = bool(arguments) and arguments[0] not in _NO_SERVER
+    has_several_names = "--" in arguments[:-2]
+    if not contacts_server or has_several_names:
         return ()
-    server = None
-    if "--server" in words[:-1]:
-        option_index = words.index("--server")
-        server = words[option_index + 1]
-        words = words[:option_index] + words[option_index + 2 :]
-    has_name = words[-2:-1] == ("--",)
-    removes = (command.target or command.node) if command.operation is Operation.REMOVE else None
-    return (
-        Nats(
-            words[:-2] if has_name else words,
-            words[-1] if has_name else None,
-            changes=words[0] != "server" or removes is not None,
-            is_system=words[0] == "server" or any(word.startswith(_SYSTEM_SUBJECTS) for word in words),
-            account=command.account,
-            server=server,
-            feed=command.arguments if is_fed else (),
-            input=command.input,
-            pipe=() if is_fed else command.pipe,
-            removes=removes,
-        ),
+    server, arguments = _split_server_option(arguments)
+    is_server_command = arguments[0] == "server"
+    needs_system_account = is_server_command or any(argument.startswith(_SYSTEM_SUBJECTS) for argument in arguments)
+    name = None
+    if arguments[-2:-1] == ("--",):
+        name = arguments[-1]
+        arguments = arguments[:-2]
+    removed_peer = (command.target or command.node) if command.operation is Operation.REMOVE else None
+    step = Nats(
+        arguments,
+        name,
+        changes=not is_server_command or removed_peer is not None,
+        is_system=needs_system_account,
+        account=command.account,
+        server=server,
+        feed=command.arguments if reads_from_pipe else (),
+        input=command.input,
+        pipe=() if reads_from_pipe else command.pipe,
+        removes=removed_peer,
     )
+    return (step,)
+
+
+def _split_server_option(arguments: tuple[str, ...]) -> tuple[str | None, tuple[str, ...]]:
+    """Return the value of ``--server``, or ``None`` without that option, and the other arguments."""
+    if "--server" not in arguments[:-1]:
+        return None, arguments
+    option_index = arguments.index("--server")
+    return arguments[option_index + 1], arguments[:option_index] + arguments[option_index + 2 :]

@@ -17,28 +17,33 @@ from symphony_doctor.operations import files
 
 
 async def restore_primary(context: JoinContext) -> None:
-    """Restore the primary's streams, which such a join may have moved aside, or let a server delete."""
+    """Stop the primary and restore its streams, which a join of version 1 may have moved aside or let a server delete.
+
+    Do nothing unless that join has moved sealed streams aside, or has ended in the phase ``ALONE``.
+    """
     record = context.record
     primary = context.primary
-    sealed = [backup for backup in record.kept if backup.is_sealed]
-    if sealed or record.phase is Phase.ALONE:
-        await context.stop((primary,))
-        for backup in sealed:
-            await files.put_back(primary.shell, backup.path, backup.kept, is_new=False)
-            record.kept.remove(backup)
-        if record.saved:
-            await restore_missing(primary.shell, record.saved, primary.before.store)
-        context.complete(Phase.RECORDED)
+    sealed_backups = [backup for backup in record.kept if backup.is_sealed]
+    if not sealed_backups and record.phase is not Phase.ALONE:
+        return
+    await context.stop((primary,))
+    for backup in sealed_backups:
+        await files.put_back(primary.shell, backup.path, backup.kept, is_new=False)
+        record.kept.remove(backup)
+    if record.saved:
+        await restore_missing(primary.shell, record.saved, primary.before.store)
+    context.complete(Phase.RECORDED)
 
 
 async def remove_tags(context: JoinContext, system: JetStream) -> None:
-    """Restart the nodes that such a join has started with a tag that keeps streams away, without it."""
+    """Remove the server tag with which a join of version 1 has kept streams off some nodes, and restart these."""
     if context.record.version != 1 or context.record.inherits:
         return
     for node in context.others:
         path = node.shell.path(NATS)
         text = (await node.shell.read(path) or b"").decode()
-        if (cleaned := without_tag(text, path)) != text:
+        cleaned = without_tag(text, path)
+        if cleaned != text:
             await files.write(node.shell, path, cleaned.encode(), context.kept(path))
             await context.stop((node,), consent_of_join(returns=True, keeps_quorum=True))
             await context.start((node,))
@@ -46,7 +51,7 @@ async def remove_tags(context: JoinContext, system: JetStream) -> None:
 
 
 async def create_memory_streams(context: JoinContext, system: JetStream) -> None:
-    """Create the streams in memory again, which such a join did not register."""
+    """Create the streams in memory again, which a join of version 1 did not register."""
     record = context.record
     if record.version == 1 and not record.grows:
         memory = [stream for stream in record.streams if not stream.is_file]
@@ -59,9 +64,10 @@ async def _create_again(client: JetStream, streams: Iterable[StreamRecord]) -> N
 
 
 async def restore_sealed_streams(context: JoinContext) -> None:
-    """For an undo, restore the directories of sealed streams that such a join has moved aside on the primary.
+    """For an undo, restore the directories of sealed streams that a join of version 1 has moved aside on the primary.
 
-    Its own undo can have left them in the phase ``WITHDRAWN``. A directory that exists then is the current one.
+    An earlier undo of that release can have ended in the phase ``WITHDRAWN``. If a stream has a directory in that
+    phase, the directory is the current one, and the backup does not replace it.
     """
     shell = context.primary.shell
     record = context.record

@@ -14,16 +14,21 @@ _ACTION: Final = "node.remove"
 
 
 def continue_earlier_removal(record: PlanRecord, removal: Recorded, *, is_dry_run: bool) -> None:
-    """Copy the progress of such an unfinished removal into a record. Close its entry, except in a dry run."""
+    """Take over a removal of the same node that a release up to 0.5.0 has left unfinished in the journal.
+
+    Copy its progress into ``record``, and close its journal entry. A dry run takes it over only in memory.
+    """
     journal = record.journal
     parameters = {"node": removal.where, "identity": record.job.cluster}
     for entry in last_entry_by_step(journal.entries()).values():
-        if (entry.action, entry.phase, entry.parameters) != (_ACTION, journals.PLANNED, parameters):
+        is_unfinished_removal = entry.action == _ACTION and entry.phase == journals.PLANNED
+        if not is_unfinished_removal or entry.parameters != parameters:
             continue
         if is_dry_run:
             record.last[removal.action, removal.where] = entry
             continue
-        if name := entry.before.get("restarting"):
-            record.write(RestartNode(name, record, Consent()), STARTING)
+        restarting_node = entry.before.get("restarting")
+        if restarting_node:
+            record.write(RestartNode(restarting_node, record, Consent()), STARTING)
         record.write(removal, journals.PLANNED, entry.words, entry.before)
         StepRecord(journal, entry).write(journals.DONE, "continued in another plan")

@@ -12,15 +12,22 @@ from symphony_doctor.safety.node_store import awaits_copy, is_store_empty
 
 
 def unmarked_copy_warning(cluster: Cluster, journal: Path) -> str:
-    """Return the warning against the start of a node that waits for such a copy; empty without one."""
-    empty = [node for node in cluster.nodes if is_store_empty(node)]
-    if cluster.size - len(empty) < cluster.majority:
+    """Return a warning against the start of nodes that still wait for the copy of a store; empty if there are none.
+
+    A copy is marked by the file ``UNFINISHED_COPY`` on its node. Earlier releases wrote no such file, so only the
+    journal shows that their interrupted repair has left a node down with an empty store.
+    """
+    empty_nodes = [node for node in cluster.nodes if is_store_empty(node)]
+    if cluster.size - len(empty_nodes) < cluster.majority:
         return ""  # DL002 holds back an empty majority
     for work in current_work(cluster, journal):
-        unmarked = [node.name for node in empty if node.name in left_down(work, cluster) and not awaits_copy(node)]
-        if unmarked and any(finding_id.startswith(("DL002-", "DL008-")) for finding_id in work.findings):
+        unmarked_nodes = [
+            node.name for node in empty_nodes if node.name in left_down(work, cluster) and not awaits_copy(node)
+        ]
+        copies_store = any(finding_id.startswith(("DL002-", "DL008-")) for finding_id in work.findings)
+        if unmarked_nodes and copies_store:
             return (
-                f"{join_names(unmarked)} must not start without a store. Create the empty file {UNFINISHED_COPY} in "
-                "its store_dir, so that `fix` completes the copy"
+                f"{join_names(unmarked_nodes)} must not start without a store. "
+                f"Create the empty file {UNFINISHED_COPY} in its store_dir, so that `fix` completes the copy"
             )
     return ""
