@@ -55,13 +55,21 @@ class RefusedLogin(Struct, frozen=True):
 
 
 def user_signers(account: Token, operators: Iterable[Token]) -> frozenset[str]:
-    """Return the public keys that can sign users of an account and choose their permissions."""
+    """Return the public keys that can sign users of an account and choose their permissions.
+
+    A scoped signing key dictates the permissions. The account's own key counts unless an operator demands signing keys.
+    """
     keys = frozenset(account.signing_keys).difference(account.scoped_keys)
-    return keys if any(each.strict_signing for each in operators) else keys | {account.subject}
+    if any(operator.strict_signing for operator in operators):
+        return keys
+    return keys | {account.subject}
 
 
 def account_signers(operators: Iterable[Token]) -> frozenset[str]:
     """Return the public keys that can sign the JWTs of accounts."""
-    return frozenset(
-        key for each in operators for key in (*each.signing_keys, *(() if each.strict_signing else (each.subject,)))
-    )
+    keys: set[str] = set()
+    for operator in operators:
+        keys.update(operator.signing_keys)
+        if not operator.strict_signing:
+            keys.add(operator.subject)
+    return frozenset(keys)

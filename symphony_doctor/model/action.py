@@ -38,7 +38,7 @@ class Access(Struct, frozen=True):
     """The login that a step needs.
 
     The doctor uses the credentials that the user has supplied for the account, or else creates a temporary user.
-    If it can do neither, it declines the repair.
+    If it can do neither, it refuses the repair.
     """
 
     account: str
@@ -80,7 +80,7 @@ class Step(Struct, frozen=True):
     waits: bool = False
     """the change takes effect only with ``afterwards``; ``fix --restart`` restarts the nodes that these name"""
     operation: Operation | None = None
-    """its effect on the data of ``targets``; the doctor declines the step if that would lose data"""
+    """its effect on the data of ``targets``; the doctor refuses the step if that would lose data"""
     targets: tuple[str, ...] = ()
     """the names of the nodes, or the ids of the peers, that ``operation`` concerns"""
     parts: tuple[tuple[str, str], ...] = ()
@@ -89,7 +89,7 @@ class Step(Struct, frozen=True):
     @property
     def lines(self) -> tuple[str, ...]:
         """Return the title, and each part after its label."""
-        return (self.title, *(f"{label}: {words}" for label, words in self.parts))
+        return (self.title, *(f"{label}: {text}" for label, text in self.parts))
 
     @property
     def stops(self) -> tuple[str, ...]:
@@ -119,7 +119,7 @@ class Refusal(Struct, frozen=True):
     """
 
     reason: str
-    """a sentence for the user on why the repair is declined, followed by the next thing to do"""
+    """a sentence for the user on why the repair is refused, followed by the next thing to do"""
     causes: Causes = frozenset()
     """the findings that can report this reason; a report that has one of them names it instead"""
 
@@ -147,7 +147,7 @@ class NodeControl(Protocol):
         """Tell whether there is anything at a path."""
 
     async def write(self, path: str, content: bytes, kept: str) -> None:
-        """Replace a file atomically. The old one is kept as ``kept``."""
+        """Replace a file atomically. The old file stays as a backup at the path ``kept``."""
 
     async def execute(self, arguments: Sequence[str]) -> None:
         """Run a program in the node's directory."""
@@ -156,7 +156,7 @@ class NodeControl(Protocol):
         """Run a shell script with the input ``data``, and return its output. ``what`` names it in an error."""
 
     async def copy(self, path: str, kept: str) -> None:
-        """Copy a directory to ``kept``, unless that exists. Only a complete copy gets this name."""
+        """Copy a directory to the backup path ``kept``, unless that exists. Only a complete copy gets this name."""
 
     async def put_back(self, path: str, kept: str, *, is_new: bool) -> None:
         """Restore the backup ``kept`` to ``path``. With ``is_new``, ``path`` did not exist before the change."""
@@ -176,7 +176,7 @@ class ActionIO(Protocol):
 
     @property
     def mark(self) -> str:
-        """Return the id of the step, which is the suffix of its backup names."""
+        """Return the id of the step, which is the suffix of the names of its backups."""
 
     def node(self, name: str) -> NodeControl:
         """Return the files and the service of a node. Raises ``RepairRefused`` if they cannot be controlled."""

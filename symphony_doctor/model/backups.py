@@ -49,14 +49,17 @@ class Backups(Struct, frozen=True):
     """the newest copy of each stream, or the one before it was emptied, sorted by account and name"""
 
     def newest(self, system_accounts: frozenset[str]) -> BackupSummary | None:
-        """Return the newest complete backup, except those that are known to be of another cluster."""
-        for each in self.complete:
-            if not (system_accounts and each.system_account) or each.system_account in system_accounts:
-                return each
+        """Return the newest complete backup that can be of the cluster with these system accounts; else ``None``."""
+        for backup in self.complete:
+            is_comparable = bool(system_accounts and backup.system_account)
+            if not is_comparable or backup.system_account in system_accounts:
+                return backup
         return None
 
     def stream(self, account: str, name: str) -> StreamBackup | None:
-        """Return the copy of a stream to restore, by binary search."""
-        at = bisect_left(self.streams, (account, name), key=lambda each: (each.account, each.name))
-        found = self.streams[at] if at < len(self.streams) else None
-        return found if found is not None and (found.account, found.name) == (account, name) else None
+        """Return the backup from which to restore a stream; ``None`` if no backup has the stream."""
+        index = bisect_left(self.streams, (account, name), key=lambda stream: (stream.account, stream.name))
+        if index == len(self.streams):
+            return None
+        stream = self.streams[index]
+        return stream if (stream.account, stream.name) == (account, name) else None

@@ -23,7 +23,7 @@ from symphony_doctor.model.command import (
     explanation,
     harmless,
 )
-from symphony_doctor.model.words import join_names
+from symphony_doctor.model.words import capitalised, join_names
 
 
 class Block(Struct, frozen=True):
@@ -43,102 +43,153 @@ class _Part(Struct, frozen=True):
 
 
 def blocks_of(commands: Iterable[Command | str], *, in_order: bool) -> tuple[Block, ...]:
-    """Return the blocks of a remedy. See ``paste_lines`` for ``in_order``."""
-    every = [command_of(each) if isinstance(each, str) else each for each in commands]
-    parts = _for_several_hosts(_parts(every, in_order=in_order))
-    has_hosts = any(each.hosts and each.commands for each in parts)
-    return tuple(
-        Block(_text(part, parts[at - 1] if at else None, has_hosts=has_hosts), _chained(part.commands))
-        for at, part in enumerate(parts)
-    )
+    """Return the commands of a remedy in blocks that a person can paste whole, each below a sentence.
+
+    With ``in_order``, each command relies on those before it. So if a command cannot be shown, the other commands for
+    its node are omitted too.
+    """
+    parsed_commands = [command_of(command) if isinstance(command, str) else command for command in commands]
+    if in_order:
+        parsed_commands = list(_without_broken_sequences(parsed_commands))
+    parts = _merge_across_hosts(_split_into_parts(parsed_commands))
+    has_hosts = any(part.hosts and part.commands for part in parts)
+    blocks = []
+    previous_part = None
+    for part in parts:
+        sentence = _introduction(part, previous_part, has_hosts=has_hosts)
+        blocks.append(Block(sentence, _chain_commands(part.commands)))
+        previous_part = part
+    return tuple(blocks)
 
 
 def block_lines(blocks: Iterable[Block]) -> Iterator[str]:
     """Yield blocks as plain text, with the commands indented below their sentence."""
     for block in blocks:
-        yield from filter(None, (block.text,))
-        yield from (f"  {line}" if block.text else line for line in block.lines)
-
-
-def _parts(commands: list[Command], *, in_order: bool) -> list[_Part]:
-    parts: list[_Part] = []
-    heading = ""
-    login = None
-    for command in _possible(commands) if in_order else commands:
-        node = () if command.node is None else (command.node,)
-        hosts = () if command.is_here else node
-        headings = (command.comment,) if command.comment not in {"", heading} else ()
-        heading = command.comment
-        if command.needs_credentials and login != (hosts, command.account):
-            login = (hosts, command.account)
-            parts.append(_Part(hosts, headings, task=EXPORT_CREDENTIALS))
-            headings = ()
-        if not command.arguments:
-            parts += [_Part(node, headings)] if headings else []
-        elif task := explanation(command) or (edit_instruction(command) if command.arguments[0] == EDITOR else ""):
-            parts.append(_Part(node, headings, task=task))
-        elif parts and parts[-1].hosts == hosts and _continues(parts[-1].commands, command):
-            parts[-1] = _Part(hosts, (*parts[-1].headings, *headings), (*parts[-1].commands, command))
+        if block.text:
+            yield block.text
+            yield from (f"  {line}" for line in block.lines)
         else:
-            parts.append(_Part(hosts, headings, (command,)))
+            yield from block.lines
+
+
+def _split_into_parts(commands: list[Command]) -> list[_Part]:
+    """Split commands into tasks for a person, and into runs of commands that can be pasted together on one host.
+
+    A heading is stated once for consecutive commands that share it. The task to export credentials is added whenever
+    the host or the account that needs them changes.
+    """
+    parts: list[_Part] = []
+    previous_heading = ""
+    exported_login = None
+    for command in commands:
+        node_hosts = () if command.node is None else (command.node,)
+        shell_hosts = () if command.is_here else node_hosts  # where the command is pasted
+        has_new_heading = command.comment not in {"", previous_heading}
+        headings = (command.comment,) if has_new_heading else ()
+        previous_heading = command.comment
+
+        login = (shell_hosts, command.account)
+        if command.needs_credentials and login != exported_login:
+            exported_login = login
+            parts.append(_Part(shell_hosts, headings, task=EXPORT_CREDENTIALS))
+            headings = ()
+
+        if not command.arguments:  # only a heading
+            if headings:
+                parts.append(_Part(node_hosts, headings))
+        elif task := _manual_task(command):
+            parts.append(_Part(node_hosts, headings, task=task))
+        elif parts and parts[-1].hosts == shell_hosts and _can_follow(parts[-1].commands, command):
+            last_part = parts[-1]
+            parts[-1] = _Part(shell_hosts, (*last_part.headings, *headings), (*last_part.commands, command))
+        else:
+            parts.append(_Part(shell_hosts, headings, (command,)))
     return parts
 
 
-def _possible(commands: list[Command]) -> Iterator[Command]:
-    """Yield the commands, but for a node with an unprintable one only that: each relies on those before it."""
+def _manual_task(command: Command) -> str:
+    """Return the comment that replaces a manual edit, or a command that cannot be shown; empty for other commands."""
+    if why_not_shown := explanation(command):
+        return why_not_shown
+    return edit_instruction(command) if command.arguments[0] == EDITOR else ""
+
+
+def _without_broken_sequences(commands: list[Command]) -> Iterator[Command]:
+    """Yield the commands, but omit the printable ones of a node that also has unprintable ones.
+
+    Each command relies on those before it, so the rest of such a sequence must not be pasted.
+    """
     for _, group in groupby(commands, lambda command: command.node):
-        of_node = list(group)
-        yield from [*{explanation(each): each for each in of_node if explanation(each)}.values()] or of_node
+        node_commands = list(group)
+        unprintable_by_reason = {explanation(command): command for command in node_commands if explanation(command)}
+        yield from unprintable_by_reason.values() or node_commands
 
 
-def _continues(commands: tuple[Command, ...], command: Command) -> bool:
-    """Return whether a command can follow others in their block. A line of shell code can have its own operators."""
-    if not commands or any(each.is_shell_line or each.asks for each in (commands[-1], command)):
+def _can_follow(commands: tuple[Command, ...], command: Command) -> bool:
+    """Tell whether a command can follow some others in the same block."""
+    if not commands:
         return False
-    return command.only_reads or not commands[-1].only_reads
+    previous = commands[-1]
+    # a line of shell code can have its own operators, and a question takes the next line for its answer
+    if previous.is_shell_line or previous.asks or command.is_shell_line or command.asks:
+        return False
+    # a person must read the output of a command before the next change
+    return command.only_reads or not previous.only_reads
 
 
-def _for_several_hosts(parts: list[_Part]) -> list[_Part]:
+def _merge_across_hosts(parts: list[_Part]) -> list[_Part]:
     """Merge consecutive parts that differ in their hosts alone."""
     merged: list[_Part] = []
     for part in parts:
-        last = merged[-1] if merged else None
-        if last and last.hosts and part.hosts and not part.headings and _content(last) == _content(part):
-            merged[-1] = replace(last, hosts=tuple(dict.fromkeys((*last.hosts, *part.hosts))))
+        if merged and _repeats_on_other_hosts(part, merged[-1]):
+            hosts = dict.fromkeys((*merged[-1].hosts, *part.hosts))
+            merged[-1] = replace(merged[-1], hosts=tuple(hosts))
         else:
             merged.append(part)
     return merged
 
 
-def _content(part: _Part) -> tuple[str, ...]:
-    return part.task, *_chained(part.commands)
+def _repeats_on_other_hosts(part: _Part, previous: _Part) -> bool:
+    """Tell whether two parts for nodes have the same task and the same lines, without a heading between them."""
+    if not previous.hosts or not part.hosts or part.headings:
+        return False
+    return previous.task == part.task and _chain_commands(previous.commands) == _chain_commands(part.commands)
 
 
-def _chained(commands: tuple[Command, ...]) -> tuple[str, ...]:
-    """Join commands with ``&&``. Read-only ones come last and run even after a failure, which they may explain."""
+def _chain_commands(commands: tuple[Command, ...]) -> tuple[str, ...]:
+    """Return the lines of some commands, joined with ``&&`` so that they stop at the first failure.
+
+    Commands that only read come last. They are not joined, and so run even after a failure, which they may explain.
+    """
     lines = []
-    for at, command in enumerate(commands):
+    for index, command in enumerate(commands):
         line = command_line(command)
-        if command.in_background and at:
+        if command.in_background and index > 0:
             # without braces, the commands before it would go to the background too
             line = f"{{ {line}; }}"
-        goes_on = at + 1 < len(commands) and not commands[at + 1].only_reads
-        lines.append(f"{line} &&" if goes_on else line)
+        precedes_change = index + 1 < len(commands) and not commands[index + 1].only_reads
+        lines.append(f"{line} &&" if precedes_change else line)
     return tuple(lines)
 
 
-def _text(part: _Part, before: _Part | None, *, has_hosts: bool) -> str:
-    """Return the sentence above a block, such as "If that worked, on node2: HEADING. TASK"."""
-    lead = []
-    if before is not None:
-        lead.append("if that worked" if any(not each.only_reads for each in before.commands) else "then")
+def _introduction(part: _Part, previous: _Part | None, *, has_hosts: bool) -> str:
+    """Return the sentence above a block, such as "If that worked, on node2: HEADING. TASK".
+
+    ``has_hosts`` means that the remedy has commands for nodes, so that a local command must name its machine too.
+    """
+    circumstances = []
+    if previous is not None:
+        follows_change = any(not command.only_reads for command in previous.commands)
+        circumstances.append("if that worked" if follows_change else "then")
     if part.hosts:
-        lead.append(f"on {join_names(map(harmless, part.hosts))}")
+        circumstances.append(f"on {join_names(map(harmless, part.hosts))}")
     elif has_hosts and part.commands:
-        lead.append("on this machine")
-    if any(each.is_relative for each in part.commands):
-        lead.append("in the directory of Symphony")
-    opening = ", ".join(lead)
-    said = (*map(harmless, part.headings), *cautions(part.commands), part.task.removeprefix("# "))
-    sentences = ". ".join(filter(None, said))
-    return f"{opening[0].upper()}{opening[1:]}: {sentences}".rstrip() if opening else sentences
+        circumstances.append("on this machine")
+    if any(command.is_relative for command in part.commands):
+        circumstances.append("in the directory of Symphony")
+    sentences = (*map(harmless, part.headings), *cautions(part.commands), part.task.removeprefix("# "))
+    text = ". ".join(sentence for sentence in sentences if sentence)
+    if not circumstances:
+        return text
+    opening = capitalised(", ".join(circumstances))
+    return f"{opening}: {text}".rstrip()

@@ -88,7 +88,7 @@ class Check(Struct, frozen=True):
 
     def __post_init__(self) -> None:
         """Validate every field that the engine and the reports rely on."""
-        fault = _fault(self)
+        fault = _first_invalid_field(self)
         if fault is not None:
             raise ValueError(fault)
 
@@ -99,8 +99,9 @@ class Check(Struct, frozen=True):
 
 def is_of_family(code: str, family: str) -> bool:
     """Tell whether a check's code is ``family`` followed only by digits: ACME001 is not in the family AC."""
-    rest = code.removeprefix(family)
-    return code.startswith(family) and (not rest or (bool(family) and rest.isdigit()))
+    if code == family:
+        return True
+    return bool(family) and code.startswith(family) and code.removeprefix(family).isdigit()
 
 
 def fault_in_identity(code: str, name: str) -> str | None:
@@ -112,13 +113,25 @@ def fault_in_identity(code: str, name: str) -> str | None:
     return None
 
 
-def _fault(check: Check) -> str | None:
+def _first_invalid_field(check: Check) -> str | None:
     """Return the error message for the first invalid field of a check; ``None`` if all are valid."""
-    fault = fault_in_identity(check.code, check.name)
+    fault = fault_in_identity(check.code, check.name) or _first_wrong_type(check)
     if fault is not None:
         return fault
+    if check.traits.link not in LINKS:
+        return f"check {check.code}: link {check.traits.link!r}: expected one of {', '.join(LINKS)}"
+    for parameter in check.parameters:
+        if not _is_number(parameter.default):
+            return f"check {check.code}: threshold {parameter.name} needs a number as its default"
+    if not check.title or not check.explanation:
+        return f"check {check.code}: its function needs a docstring, which is the explanation of the check"
+    return None
+
+
+def _first_wrong_type(check: Check) -> str | None:
+    """Return the error message for the first field of a check that has a value of the wrong type; else ``None``."""
     flags = ("transient", "compares", "repairs_start", "must_last", "is_fallback", "protects_data")
-    typed: tuple[tuple[str, Iterable[object], type], ...] = (
+    expectations: tuple[tuple[str, Iterable[object], type], ...] = (
         ("severity", (check.severity,), Severity),
         ("needs", check.needs, Kind),
         ("explained_by", check.explained_by, Because),
@@ -128,17 +141,10 @@ def _fault(check: Check) -> str | None:
         ("affects_requests", (check.traits.affects_requests,), RequestEffect),
         ("from_damaged_files", (check.traits.from_damaged_files,), DamagedFiles),
     )
-    for what, values, expected in typed:
+    for field, values, expected_type in expectations:
         for value in values:
-            if not isinstance(value, expected):
-                return f"check {check.code}: {what}: {value!r}: expected a {expected.__name__}"
-    if check.traits.link not in LINKS:
-        return f"check {check.code}: link {check.traits.link!r}: expected one of {', '.join(LINKS)}"
-    for parameter in check.parameters:
-        if not _is_number(parameter.default):
-            return f"check {check.code}: threshold {parameter.name} needs a number as its default"
-    if not check.title or not check.explanation:
-        return f"check {check.code}: its function needs a docstring, which is the explanation of the check"
+            if not isinstance(value, expected_type):
+                return f"check {check.code}: {field}: {value!r}: expected a {expected_type.__name__}"
     return None
 
 

@@ -53,13 +53,18 @@ class Endpoint(Struct, frozen=True):
     @property
     def url(self) -> str:
         """Return the URL."""
-        scheme = next(name for name, each in SCHEMES.items() if each[:2] == (self.protocol, self.tls))
+        scheme = next(
+            name
+            for name, (protocol, has_tls, _port) in SCHEMES.items()
+            if (protocol, has_tls) == (self.protocol, self.tls)
+        )
         return f"{scheme}://{self.authority}{self.path}"
 
     @property
     def origin(self) -> str:
         """Return the Origin header of a browser that shows a page from this host and port."""
-        return f"{'https' if self.tls else 'http'}://{self.authority}"
+        scheme = "https" if self.tls else "http"
+        return f"{scheme}://{self.authority}"
 
     @property
     def usual_websocket(self) -> Endpoint:
@@ -137,7 +142,7 @@ class ClientPath(Struct, frozen=True):
 
     @property
     def is_public(self) -> bool:
-        """Tell whether it leads through a load balancer."""
+        """Tell whether the address leads through a load balancer, and not directly to a node."""
         return self.source not in {PathSource.NODE, PathSource.ADVERTISED}
 
     @property

@@ -243,28 +243,40 @@ class Node(Struct, frozen=True, metaclass=Version1Arguments):
 
     def configured(self, *keys: str) -> Evidence[NatsConfig]:
         """Return nats.config, or ``Missing`` if one of the settings, such as ``jetstream.max_mem``, is unknown."""
-        found = self.nats_config
-        return (found.value.lacking(*keys) or found) if isinstance(found, Seen) else found
+        config = self.nats_config
+        if not isinstance(config, Seen):
+            return config
+        return config.value.lacking(*keys) or config
 
     @property
     def host_directory(self) -> str | None:
-        """Return the path of the node's directory on its own host."""
-        if self.directory is None or "://" not in self.directory:
-            return self.directory and self.directory.rpartition(BUNDLE_MARK)[2]
+        """Return the path of the node's directory on its own host; ``None`` if its files were not read."""
+        if self.directory is None:
+            return None
+        if "://" not in self.directory:
+            _bundle, _, path = self.directory.rpartition(BUNDLE_MARK)
+            return path
         scheme, _, place = self.directory.partition("://")
-        # a pod is named by its namespace and its name
-        return f"/{place.split('/', 2 if scheme.endswith('k8s') else 1)[-1]}"
+        # the path follows the host, or the namespace and the name of a pod
+        parts_before_path = 2 if scheme.endswith("k8s") else 1
+        *_, path = place.split("/", parts_before_path)
+        return f"/{path}"
 
     @property
     def working_directory(self) -> str | None:
-        """Return the base directory of relative paths in nats.config; ``None`` if it is unknown."""
-        block = self.nats_config.value.jetstream if isinstance(self.nats_config, Seen) else None
-        relative = posixpath.normpath(block.store_dir.value) if block and block.store_dir else ""
-        store = self.store.value.path if isinstance(self.store, Seen) else ""
-        if store.startswith("/") and store.endswith(end := f"/{relative}/jetstream"):
-            return store.removesuffix(end)
-        working = self.instance.value.working_directory if isinstance(self.instance, Seen) else ""
-        return working if working not in {"", "/"} else None
+        """Return the base directory of relative paths in nats.config; ``None`` if it is unknown.
+
+        It follows from the full path of the store if ``store_dir`` is relative. Otherwise it is the working
+        directory of the node's unit or process, unless that is the root directory.
+        """
+        jetstream = self.nats_config.value.jetstream if isinstance(self.nats_config, Seen) else None
+        store_dir = posixpath.normpath(jetstream.store_dir.value) if jetstream and jetstream.store_dir else ""
+        store_path = self.store.value.path if isinstance(self.store, Seen) else ""
+        relative_part = f"/{store_dir}/jetstream"
+        if store_path.startswith("/") and store_path.endswith(relative_part):
+            return store_path.removesuffix(relative_part)
+        instance_directory = self.instance.value.working_directory if isinstance(self.instance, Seen) else ""
+        return instance_directory if instance_directory not in {"", "/"} else None
 
     @property
     def peer_name(self) -> str:
@@ -272,14 +284,19 @@ class Node(Struct, frozen=True, metaclass=Version1Arguments):
         return self.server_name.value if isinstance(self.server_name, Seen) else self.name
 
     def shares_machine_with(self, other: Node) -> bool:
-        """Return whether both nodes run on the doctor's machine: two servers of one host cannot share a port."""
-        if any("://" in (node.directory or "://") for node in (self, other)):
-            return False
+        """Tell whether both nodes run on the doctor's machine.
+
+        Their directories must be local. Their client ports must differ, because two servers of one host cannot share
+        a port.
+        """
+        for node in (self, other):
+            if not node.directory or "://" in node.directory:
+                return False
         if isinstance(self.nats_config, Missing) or isinstance(other.nats_config, Missing):
             return False
-        mine = self.nats_config.value.client
-        theirs = other.nats_config.value.client
-        return mine is not None and theirs is not None and mine.port != theirs.port
+        client = self.nats_config.value.client
+        other_client = other.nats_config.value.client
+        return client is not None and other_client is not None and client.port != other_client.port
 
     @property
     def is_up(self) -> bool:
@@ -352,24 +369,29 @@ class Cluster(Struct, frozen=True, metaclass=Version1Arguments):
     """the doctor's own logins that servers refused, other than for invalid credentials that it was given"""
 
     def node(self, name: str) -> Node | None:
-        """Return the node of that name."""
+        """Return the node of that name; ``None`` if there is none."""
         return next((node for node in self.nodes if node.name == name), None)
 
     def stream(self, account: str, name: str) -> Stream | None:
-        """Return the stream of that name in an account, by binary search."""
-        at = bisect_left(self.streams, (account, name), key=lambda each: (each.account, each.name))
-        found = self.streams[at] if at < len(self.streams) else None
-        return found if found is not None and (found.account, found.name) == (account, name) else None
+        """Return the stream of that name in the account with that public key; ``None`` if there is none."""
+        index = bisect_left(self.streams, (account, name), key=lambda stream: (stream.account, stream.name))
+        if index == len(self.streams):
+            return None
+        stream = self.streams[index]
+        return stream if (stream.account, stream.name) == (account, name) else None
 
     def account(self, key: str) -> Account | None:
-        """Return the account with that public key, by binary search."""
-        at = bisect_left(self.accounts, key, key=lambda each: each.key)
-        return self.accounts[at] if at < len(self.accounts) and self.accounts[at].key == key else None
+        """Return the account with that public key; ``None`` if there is none."""
+        index = bisect_left(self.accounts, key, key=lambda account: account.key)
+        if index == len(self.accounts):
+            return None
+        account = self.accounts[index]
+        return account if account.key == key else None
 
     @property
     def newest_backup(self) -> BackupSummary | None:
         """Return the newest complete backup of this cluster; ``None`` if none is known."""
-        accounts = frozenset(each.system_account.value for each in self.nodes if isinstance(each.system_account, Seen))
+        accounts = frozenset(node.system_account.value for node in self.nodes if isinstance(node.system_account, Seen))
         return self.backups.value.newest(accounts) if isinstance(self.backups, Seen) else None
 
     @property

@@ -38,13 +38,13 @@ IN_BACKGROUND: Final = " >/dev/null & sleep 3"
 NO_BREAK: Final = "\U0010ffff"
 """A space at which no line may end. It is not a character, so no text contains it."""
 
-_LONGEST: Final = 4096
+_MAX_ARGUMENT_CHARACTERS: Final = 4096
 """The maximum length of an argument, which is that of the longest path."""
 
-_LONGEST_SHOWN: Final = 80
+_MAX_SHOWN_CHARACTERS: Final = 80
 """The maximum length at which an unusable argument is shown."""
 
-_LONGEST_COMMENT: Final = 1000
+_MAX_COMMENT_CHARACTERS: Final = 1000
 """The maximum length of a text that a person must read whole, such as a heading, a path or a new value."""
 
 _PLAIN: Final = re.compile(r'[\w ,./:-]*|"[\w ,./:-]*"')
@@ -118,7 +118,7 @@ class Command(Struct, frozen=True, tag=True):
     """its effect on the data of ``target``, or else of ``node``; see ``safety.prediction``"""
     target: str | None = None
     is_prepared: bool = False
-    """earlier steps of the remedy keep the data, so a forecast from the present state does not apply"""
+    """earlier steps of the remedy keep the data, so a prediction from the present state does not apply"""
     change: SettingChange | None = None
     """the change to make in the file that the command opens"""
     configuration_of: str | None = None
@@ -148,43 +148,63 @@ class Command(Struct, frozen=True, tag=True):
 
 
 def cautions(commands: Sequence[Command]) -> Iterator[str]:
-    """Yield the sentences that a person must read before pasting some commands."""
-    if versions := [each.nats_version for each in commands if each.nats_version]:
-        yield f"Needs nats {max(versions, key=lambda each: [*map(int, re.findall('[0-9]+', each))])} or later"
-    asking = next((command for command in commands if command.asks), None)
-    if asking is not None and asking.arguments[:1] != ("nats",) and not asking.pipe:
-        yield "Paste the command alone, because it shows its plan and asks"
-    elif asking is not None:
+    """Yield what a person must know before pasting some commands: the version of ``nats``, and that one will ask."""
+    needed_versions = [command.nats_version for command in commands if command.nats_version]
+    if needed_versions:
+        yield f"Needs nats {max(needed_versions, key=_version_numbers)} or later"
+    asking_command = next((command for command in commands if command.asks), None)
+    if asking_command is None:
+        return
+    runs_nats = asking_command.arguments[:1] == ("nats",) or bool(asking_command.pipe)
+    if runs_nats:
         yield "Paste the nats command alone, and answer its question with yes"
+    else:
+        yield "Paste the command alone, because it shows its plan and asks"
+
+
+def _version_numbers(version: str) -> list[int]:
+    return [int(digits) for digits in re.findall("[0-9]+", version)]
 
 
 def path_argument(path: str) -> str:
     """Return a path in a form that no program mistakes for an option, an editor's command or a remote file."""
-    first = path.partition("/")[0]
-    is_plain = path.startswith("/") or ((first[:1].isalnum() or first[:1] in {".", "_"}) and ":" not in first)
-    return path if is_plain else f"./{path}"
+    first_part, _, _ = path.partition("/")
+    begins_like_file = first_part[:1].isalnum() or first_part[:1] in {".", "_"}
+    looks_remote = ":" in first_part
+    is_unambiguous = path.startswith("/") or (begins_like_file and not looks_remote)
+    return path if is_unambiguous else f"./{path}"
 
 
 def command_of(text: str) -> Command:
-    """Parse a string into a command. Shell syntax is never interpreted: such a command is withheld."""
+    """Parse a string into a command; a string that begins with ``#`` becomes a heading.
+
+    Shell syntax is never interpreted. A string with such syntax, or with an open quotation mark, becomes a command that
+    is not shown, and has the reason in ``withheld``.
+    """
     if text.startswith("#"):
         return Command((), comment=text.lstrip("# "))
     if not text.isprintable():
-        return Command((text,))
+        return Command((text,))  # it is replaced by an explanation when it is printed
     try:
-        lexer = shlex.shlex(text)
-        lexer.whitespace_split = True
-        lexer.commenters = ""
-        if any(map(_SYNTAX.fullmatch, lexer)):
+        if _has_shell_syntax(text):
             return Command((text,), withheld="it contains shell syntax")
         return Command(tuple(shlex.split(text)))
     except ValueError:
         return Command((text,), withheld="a quotation mark is missing")
 
 
+def _has_shell_syntax(text: str) -> bool:
+    """Tell whether a line has an unquoted operator or redirection. Raises ``ValueError`` for an open quotation mark."""
+    lexer = shlex.shlex(text)
+    lexer.whitespace_split = True
+    lexer.commenters = ""
+    return any(map(_SYNTAX.fullmatch, lexer))
+
+
 def shell_line(*arguments: str) -> str:
     """Return one command as a line to paste, or the comment that explains why it cannot be."""
-    return next(iter(paste_lines((Command(arguments),), in_order=True)))
+    lines = paste_lines((Command(arguments),), in_order=True)
+    return next(iter(lines))
 
 
 def doctor_line(command: str, *arguments: str) -> str:
@@ -206,12 +226,17 @@ def repair_advice() -> str:
 
 
 def with_own_program(examples: str) -> str:
-    """Return lines of examples with the words that start the doctor, if its plain name does not."""
+    """Replace the doctor's name in indented example lines by the command that starts it in the user's shell."""
     current = launcher()
     if current.as_now == (PROGRAM,):
         return examples
-    starts = {PROGRAM: current.with_sudo_option, f"sudo {PROGRAM}": current.as_root}
-    return re.sub(f"(?m)^( +)((?:sudo )?{PROGRAM})(?= )", lambda found: found[1] + _join(starts[found[2]]), examples)
+    replacements = {PROGRAM: current.with_sudo_option, f"sudo {PROGRAM}": current.as_root}
+
+    def replace_program(match: re.Match[str]) -> str:
+        indent, program = match.groups()
+        return indent + _quote_all(replacements[program])
+
+    return re.sub(f"(?m)^( +)((?:sudo )?{PROGRAM})(?= )", replace_program, examples)
 
 
 def with_unbroken_commands(text: str) -> str:
@@ -220,18 +245,21 @@ def with_unbroken_commands(text: str) -> str:
         return text
     current = launcher()
     starts = {(PROGRAM,), current.as_now, current.as_root, current.with_sudo_option}
-    programs = "|".join(re.escape(_join(words)) for words in starts)
-    return re.sub(f"`(?:{programs}) [^`]+`", lambda found: found[0].replace(" ", NO_BREAK), text)
+    programs = "|".join(re.escape(_quote_all(start)) for start in starts)
+    return re.sub(f"`(?:{programs}) [^`]+`", lambda match: match[0].replace(" ", NO_BREAK), text)
 
 
 def find_program(text: str) -> int | None:
-    """Return where a text first names the doctor before arguments, also if its file has another name."""
+    """Return the index at which a command of the doctor first begins in a text; ``None`` if there is none.
+
+    The doctor's file can have another name, which counts too.
+    """
     current = launcher()
     starts = {current.as_now, current.as_root, current.with_sudo_option}
-    launchers = "|".join(re.escape(_join(words)) for words in starts)
+    launchers = "|".join(re.escape(_quote_all(start)) for start in starts)
     # another name can be an ordinary word, so it counts only where a command can begin
-    found = re.search(rf"symphony[-_]doctor[)\"']* |(?:^|(?<=: )|(?<=&& ))(?:{launchers}) ", text)
-    return found.start() if found else None
+    match = re.search(rf"symphony[-_]doctor[)\"']* |(?:^|(?<=: )|(?<=&& ))(?:{launchers}) ", text)
+    return match.start() if match else None
 
 
 def with_doctor_commands(text: str) -> str:
@@ -239,12 +267,14 @@ def with_doctor_commands(text: str) -> str:
 
     The text must contain nothing from a cluster.
     """
-    return re.sub(rf"`{PROGRAM}\s+([^`]+)`", lambda found: doctor_command(found[1]), text)
+    return re.sub(rf"`{PROGRAM}\s+([^`]+)`", lambda match: doctor_command(match[1]), text)
 
 
 def confirmation(name: str) -> str:
     """Return the ``--yes-destructive`` option that confirms the loss of ``name``, ready to paste."""
-    return shell_line(*((f"--yes-destructive={name}",) if name.startswith("-") else ("--yes-destructive", name)))
+    if name.startswith("-"):
+        return shell_line(f"--yes-destructive={name}")  # alone, the name would be an option
+    return shell_line("--yes-destructive", name)
 
 
 def paste_lines(commands: Iterable[Command | str], *, in_order: bool) -> tuple[str, ...]:
@@ -254,58 +284,78 @@ def paste_lines(commands: Iterable[Command | str], *, in_order: bool) -> tuple[s
     cannot be pasted safely is replaced by a comment that explains it. With ``in_order`` the other commands for that
     node are omitted too, because each relies on those before it.
     """
-    blocks = lines_by_node(commands, in_order=in_order)
-    if len({lines for _, lines in blocks}) <= 1:
-        return blocks[0][1] if blocks else ()
-    return tuple(
-        line
-        for node, lines in blocks
-        for line in (f"# on {harmless(node, _LONGEST_SHOWN) if node is not None else 'any machine'}", *lines)
-    )
+    groups = lines_by_node(commands, in_order=in_order)
+    if not groups:
+        return ()
+    distinct_lines = {lines for _node, lines in groups}
+    if len(distinct_lines) == 1:
+        return distinct_lines.pop()  # all nodes need the same commands
+    all_lines: list[str] = []
+    for node, lines in groups:
+        place = "any machine" if node is None else harmless(node, _MAX_SHOWN_CHARACTERS)
+        all_lines += (f"# on {place}", *lines)
+    return tuple(all_lines)
 
 
 def lines_by_node(
     commands: Iterable[Command | str], *, in_order: bool
 ) -> tuple[tuple[str | None, tuple[str, ...]], ...]:
     """Return the lines of ``paste_lines`` in groups, each with its node; ``None`` is any machine."""
-    every = [command_of(each) if isinstance(each, str) else each for each in commands]
-    return tuple(
-        (node, _block(tuple(group), in_order=in_order)) for node, group in groupby(every, lambda command: command.node)
-    )
+    parsed_commands = [command_of(command) if isinstance(command, str) else command for command in commands]
+    groups = groupby(parsed_commands, lambda command: command.node)
+    return tuple((node, _lines_of_node(tuple(group), in_order=in_order)) for node, group in groups)
 
 
-def _block(commands: tuple[Command, ...], *, in_order: bool) -> tuple[str, ...]:
-    explained = tuple(dict.fromkeys(filter(None, map(explanation, commands))))
-    if explained and in_order:
-        return explained
-    return tuple(_lines(commands))
+def _lines_of_node(commands: tuple[Command, ...], *, in_order: bool) -> tuple[str, ...]:
+    """Return the lines of some commands. With ``in_order``, return only the reasons if one cannot be shown."""
+    reasons = filter(None, map(explanation, commands))
+    distinct_reasons = tuple(dict.fromkeys(reasons))
+    if distinct_reasons and in_order:
+        return distinct_reasons
+    return tuple(_render_lines(commands))
 
 
-def _lines(commands: Sequence[Command]) -> Iterator[str]:
-    yield from (f"# {each}" for each in cautions(commands))
-    heading = ""
+def _render_lines(commands: Sequence[Command]) -> Iterator[str]:
+    """Yield one line for each command, among comments with the cautions, the headings and a hint on credentials."""
+    yield from (f"# {caution}" for caution in cautions(commands))
+    previous_heading = ""
     has_credentials_hint = False
     for command in commands:
-        if command.comment and command.comment != heading:
+        if command.comment and command.comment != previous_heading:
             yield f"# {harmless(command.comment)}"
-        heading = command.comment
-        if not has_credentials_hint and command.needs_credentials:
+        previous_heading = command.comment
+        if command.needs_credentials and not has_credentials_hint:
             has_credentials_hint = True
             yield EXPORT_CREDENTIALS
-        if command.arguments:
-            yield explanation(command) or (edit_instruction if command.arguments[0] == EDITOR else command_line)(
-                command
-            )
+        if not command.arguments:
+            continue  # it is only a heading
+        if why_not_shown := explanation(command):
+            yield why_not_shown
+        elif command.arguments[0] == EDITOR:
+            yield edit_instruction(command)
+        else:
+            yield command_line(command)
 
 
 def edit_instruction(command: Command) -> str:
     """Return the comment for a manual edit: ``# Edit FILE line N: change KEY from OLD to NEW``."""
-    files = " and ".join(harmless(each) for each in command.arguments[1:])
+    files = " and ".join(harmless(file) for file in command.arguments[1:])
+    instruction = f"# Edit {files}"
     change = command.change
     if change is None:
-        return f"# Edit {files}"
-    key, value, old = (harmless(each) for each in (change.key, change.value, change.old))
-    words = {
+        return instruction
+    if change.line:
+        instruction += f" line {change.line}"
+    description = _describe_change(change)
+    return f"{instruction}: {description}" if description else instruction
+
+
+def _describe_change(change: SettingChange) -> str:
+    """Return the change of a setting as an instruction for a person; empty if it has no known operation."""
+    key = harmless(change.key)
+    value = harmless(change.value)
+    old = harmless(change.old)
+    descriptions = {
         "set": f"change {key} from {old} to {value}" if change.old else f"set {key} to {value}",
         "copy": f"set {key} to the value of {value}",
         "add": f"add {value} to {key}",
@@ -313,24 +363,29 @@ def edit_instruction(command: Command) -> str:
         "replace": f"replace {old} with {value} in {key}",
         "log-in": f"set the user and password in {key} to those of {value}",
         "unset": f"remove {key}",
-    }.get(change.operation, "")
-    return f"# Edit {files}{f' line {change.line}' if change.line else ''}{f': {words}' if words else ''}"
+    }
+    return descriptions.get(change.operation, "")
 
 
 def explanation(command: Command) -> str:
     """Return a comment that explains why a command is not shown; empty if it can be pasted."""
     if command.withheld:
-        return f"# No command for {harmless(command.arguments[-1], _LONGEST_SHOWN)}: {command.withheld}"
+        return f"# No command for {harmless(command.arguments[-1], _MAX_SHOWN_CHARACTERS)}: {command.withheld}"
     for text in (*command.arguments, command.input or "", *command.pipe, *command.then):
-        if not text.isprintable() or len(text) > _LONGEST:
+        if not text.isprintable() or len(text) > _MAX_ARGUMENT_CHARACTERS:
             why = "it is too long" if text.isprintable() else "it contains characters that cannot be pasted safely"
-            return f"# No command for {harmless(text, _LONGEST_SHOWN)}: {why}"
+            return f"# No command for {harmless(text, _MAX_SHOWN_CHARACTERS)}: {why}"
     return ""
 
 
-def harmless(text: str, most: int = _LONGEST_COMMENT) -> str:
-    """Escape a text for a shell comment. By default, interactive zsh runs pasted comments as commands."""
-    shown = "".join(each if each.isprintable() else each.encode("unicode_escape").decode() for each in text)
+def harmless(text: str, most: int = _MAX_COMMENT_CHARACTERS) -> str:
+    """Escape a text for a shell comment, and cut it after ``most`` characters.
+
+    By default, interactive zsh runs pasted comments as commands. CI systems obey ``##[command]`` in any output.
+    """
+    shown = "".join(
+        character if character.isprintable() else character.encode("unicode_escape").decode() for character in text
+    )
     shown = shown.replace("##", "# #")
     if len(shown) > most:
         shown = f"{shown[:most]}…"
@@ -338,42 +393,50 @@ def harmless(text: str, most: int = _LONGEST_COMMENT) -> str:
 
 
 def command_line(command: Command) -> str:
-    """Return a command as one line for sh, bash, zsh, fish and csh."""
+    """Return a command, with its input and its pipe, as one line for sh, bash, zsh, fish and csh."""
     if command.is_shell_line:
         return command.arguments[0]
-    # a command for another machine keeps the doctor's plain name
-    typed = for_this_shell if command.node is None or command.is_here else without_missing_sudo
-    line = _join(typed(command.arguments))
-    if command.input not in {None, "/dev/null"} and command.node is not None and needs_sudo_on_nodes():
-        # the shell would open the file with the user's rights
-        line = f"{_join(('sudo', 'cat', path_argument(command.input or '')))} | {line}"
-    elif command.input is not None:
-        line += f" < {_join((command.input,))}"
+    # only a command for this machine gets the user's way to start the doctor; others keep its plain name
+    runs_here = command.node is None or command.is_here
+    adapt_to_shell = for_this_shell if runs_here else without_missing_sudo
+    line = _quote_all(adapt_to_shell(command.arguments))
+    if command.input is not None:
+        reads_node_file = command.node is not None and command.input != "/dev/null"
+        if reads_node_file and needs_sudo_on_nodes():
+            # with a redirection, the shell would open the file with the user's rights
+            read_as_root = _quote_all(("sudo", "cat", path_argument(command.input)))
+            line = f"{read_as_root} | {line}"
+        else:
+            line += f" < {_quote(command.input)}"
     if command.in_background:
         return line + IN_BACKGROUND
     if command.pipe:
-        line += f" | {_join(typed(command.pipe))}"
+        line += f" | {_quote_all(adapt_to_shell(command.pipe))}"
     if command.checks_pipe:
-        line = _join(("bash", "-o", "pipefail", "-c", line))
-    return f"{line} && {_join(typed(command.then))}" if command.then else line
+        line = _quote_all(("bash", "-o", "pipefail", "-c", line))
+    if command.then:
+        line += f" && {_quote_all(adapt_to_shell(command.then))}"
+    return line
 
 
-def _join(arguments: tuple[str, ...]) -> str:
+def _quote_all(arguments: tuple[str, ...]) -> str:
     return " ".join(map(_quote, arguments))
 
 
 def _quote(argument: str) -> str:
-    """Quote one argument for a shell. No other code does that.
-
-    zsh replaces a word that begins with an equals sign by the path of a program. CI systems obey ``##[command]`` in any
-    output.
-    """
+    """Quote one argument so that sh, bash, zsh, fish and csh all pass it on unchanged. No other code does that."""
     quoted = ""
-    for part in filter(None, _SPECIAL_IN_QUOTES.split(argument)):
-        quoted += f"\\{part}" if part in {"\\", "!"} else shlex.quote(part)
+    for part in _SPECIAL_IN_QUOTES.split(argument):
+        if part in {"\\", "!"}:
+            quoted += f"\\{part}"  # special even within single quotes, in fish or in csh
+        elif part:
+            quoted += shlex.quote(part)
     if quoted.startswith("="):
+        # zsh replaces a word that begins with an equals sign by the path of a program
         quoted = f"'='{quoted[1:]}"
-    return quoted.replace("##", "#''#") or "''"
+    # CI systems obey ##[command] in any output
+    quoted = quoted.replace("##", "#''#")
+    return quoted or "''"
 
 
 def for_login_shell(arguments: Sequence[str]) -> tuple[str, ...]:

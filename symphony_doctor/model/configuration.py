@@ -69,21 +69,27 @@ class SymphonyConfig(Struct, frozen=True):
         return bool(self.tokens or self.seeds)
 
     def setting(self, key: str) -> Setting | None:
-        """Return the setting with a key such as ``rbac.admin_group``. Case is ignored, and the last one wins."""
-        return next((each for each in reversed(self.settings) if each.key.lower() == key), None)
+        """Return the last setting with a key such as ``rbac.admin_group``; ``None`` if it is not set.
+
+        Pass the key in lower case. The case in the file is ignored.
+        """
+        return next((setting for setting in reversed(self.settings) if setting.key.lower() == key), None)
 
     def value(self, key: str, kind: type[T]) -> Located[T] | None:
         """Return the value of a setting; ``None`` if it is not set, is masked, or has another type."""
-        found = self.setting(key)
-        return found.read_as(kind) if found else None
+        setting = self.setting(key)
+        return setting.read_as(kind) if setting else None
 
     @property
     def oidc(self) -> Oidc:
         """Return the settings of the OpenID Connect provider."""
-        clients = [each for key in ("oidc.clientid", "oidc.apiclientid") if (each := self.value(key, str))]
+        candidates = (self.value("oidc.clientid", str), self.value("oidc.apiclientid", str))
+        client_ids = [client_id for client_id in candidates if client_id]
+        # the first that is not empty counts, else the first that is set
+        preferred_client_id = max(client_ids, key=lambda client_id: bool(client_id.value), default=None)
         return Oidc(
             issuer=self.value("oidc.issuer", str),
-            client_id=max(clients, key=lambda each: bool(each.value), default=None),
+            client_id=preferred_client_id,
             ui_client_id=self.value("oidc.uiclientid", str),
             tls_skip_verify=self.value("oidc.tls_skip_verify", bool),
             enabled=self.value("oidc.enabled", bool),
@@ -109,10 +115,13 @@ class UnknownSetting(Struct, frozen=True):
 
     def concerns(self, path: tuple[str, ...]) -> bool:
         """Tell whether this makes the setting at ``path``, or one below it, unknown."""
-        shared = min(len(self.path), len(path))
-        if self.path[:shared] != path[:shared]:
+        shared_depth = min(len(self.path), len(path))
+        if self.path[:shared_depth] != path[:shared_depth]:
             return False
-        return len(path) <= len(self.path) or path[len(self.path)] not in self.known
+        if len(path) <= len(self.path):
+            return True  # the unknown setting itself, or a block that contains it
+        key_in_block = path[len(self.path)]
+        return key_in_block not in self.known
 
 
 class Listen(Struct, frozen=True):
@@ -251,19 +260,18 @@ class NatsConfig(Struct, frozen=True):
         The sentence is the same for every setting of a file, so that a report has it once.
         """
         paths = [tuple(key.split(".")) for key in keys]
-        if not any(each.concerns(path) for each in self.unknown for path in paths):
-            return None
-        return self.unresolved
+        for setting in self.unknown:
+            if any(map(setting.concerns, paths)):
+                return self.unresolved
+        return None
 
     @property
     def unresolved(self) -> Missing:
         """Return the reason that names every unknown setting of the file."""
-        text = sorted(
-            {
-                f"{each.source} cannot be read"
-                if each.is_block
-                else f"{each.source} ({'.'.join(each.path)}) is unknown"
-                for each in self.unknown
-            }
-        )
-        return Missing.of(Reason.INCOMPLETE_CONFIG, self.path, ", ".join(text))
+        clauses = set()
+        for setting in self.unknown:
+            if setting.is_block:
+                clauses.add(f"{setting.source} cannot be read")
+            else:
+                clauses.add(f"{setting.source} ({'.'.join(setting.path)}) is unknown")
+        return Missing.of(Reason.INCOMPLETE_CONFIG, self.path, ", ".join(sorted(clauses)))

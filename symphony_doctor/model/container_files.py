@@ -31,23 +31,25 @@ def keeps_name(pod: Pod) -> bool:
 
 
 def loses_data(node: Node) -> bool:
-    """Tell whether a restart may delete the data of a node, as in a pod, which gets a new container.
+    """Tell whether a restart may delete the data of a node, because its pod then gets a new container.
 
     The store is safe only if it is known to be on a persistent volume, or not to exist.
     """
     if not isinstance(node.pod, Seen) or not node.pod.value.namespace:
-        return False
+        return False  # not in Kubernetes
     pod = node.pod.value
     if isinstance(node.store, Seen):
-        return not _is_kept(pod, node.store.value.real_path or node.store.value.path)
+        return not _is_on_persistent_volume(pod, node.store.value.real_path or node.store.value.path)
     if node.store.is_absence:
         return False
-    # a container that has ended has lost its own files already, so only the volumes of its pod are left to lose
-    volatile = [mount.path for mount in pod.mounts if not mount.is_persistent and mount.path != "/tmp"]  # noqa: S108
-    return not pod.waiting or bool(volatile)
+    # The place of the store is unknown. A container that has ended has lost its own files already, so only the volumes
+    # of its pod are left to lose.
+    container_runs = not pod.waiting
+    has_volatile_volume = any(not mount.is_persistent and mount.path != "/tmp" for mount in pod.mounts)  # noqa: S108
+    return container_runs or has_volatile_volume
 
 
-def _is_kept(pod: Pod, path: str) -> bool:
+def _is_on_persistent_volume(pod: Pod, path: str) -> bool:
     mount = pod.mount(path)
     return mount is not None and mount.is_persistent
 
@@ -63,7 +65,8 @@ class ObjectKey(Struct, frozen=True):
     @property
     def owner(self) -> str:
         """Return the object, as in ``Secret symphony``."""
-        return f"{'Secret' if self.kind == 'secret' else 'ConfigMap'} {self.name}"
+        kind = "Secret" if self.kind == "secret" else "ConfigMap"
+        return f"{kind} {self.name}"
 
 
 def object_key(pod: Pod, path: str) -> ObjectKey | None:
@@ -76,11 +79,16 @@ def object_key(pod: Pod, path: str) -> ObjectKey | None:
 
 
 def origin_of(node: Node | None, file: str) -> ObjectKey | None:
-    """Return ``object_key`` for a file of a node: a configuration file by its name, or any other by its path."""
+    """Return the key of the ConfigMap or Secret that provides a file of a node; ``None`` if none does.
+
+    ``file`` is the name of a configuration file, or the path of any other file.
+    """
     if node is None or not isinstance(node.pod, Seen) or not is_in_container(node):
         return None
-    read_at = {"nats.config": node.nats_config.where, "symphony.config": node.symphony_config.where}.get(file, "")
-    path = read_at if read_at.endswith(f"/{file}") else posixpath.join(node.host_directory or "", file)
+    config_paths = {"nats.config": node.nats_config.where, "symphony.config": node.symphony_config.where}
+    path = config_paths.get(file, "")
+    if not path.endswith(f"/{file}"):
+        path = posixpath.join(node.host_directory or "", file)
     return object_key(node.pod.value, path)
 
 
@@ -89,7 +97,8 @@ def describe_keys(origins: Iterable[ObjectKey]) -> str:
     parts = []
     for owner, keys in by_key((origin.owner, origin.key) for origin in origins).items():
         unique_keys = list(dict.fromkeys(keys))
-        parts.append(f"{'keys' if unique_keys[1:] else 'key'} {join_names(unique_keys)} of {owner}")
+        noun = "keys" if len(unique_keys) > 1 else "key"
+        parts.append(f"{noun} {join_names(unique_keys)} of {owner}")
     return join_names(parts)
 
 
@@ -102,7 +111,7 @@ def object_with_config(node: Node) -> str:
 def why_unchangeable(pod: Pod, path: str) -> str:
     """Return why a change of a file is impossible or would not last; empty if it would last."""
     if not pod.namespace:
-        return ""
+        return ""  # a container of Docker
     if origin := object_key(pod, path):
         return f"{path} in pod {pod.name} is the {describe_keys([origin])}, which the doctor does not change"
     mount = pod.mount(path)

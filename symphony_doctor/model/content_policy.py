@@ -48,5 +48,8 @@ class ContentPolicy(Struct, frozen=True):
 
     def directive(self, *scopes: PolicyScope) -> PolicyDirective | None:
         """Return the first of these directives that is set, else ``default-src``; ``None`` if nothing restricts."""
-        ordered = (each for scope in (*scopes, PolicyScope.DEFAULT) for each in self.directives if each.scope is scope)
-        return next(ordered, None)
+        for scope in (*scopes, PolicyScope.DEFAULT):
+            for directive in self.directives:
+                if directive.scope is scope:
+                    return directive
+        return None

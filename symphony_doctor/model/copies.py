@@ -1,11 +1,11 @@
-"""The copies of a stream to keep, and the cost of discarding some. A pure function of the ``Cluster``."""
+"""Which replicas of a stream to keep, and the cost of discarding some. A pure function of the ``Cluster``."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from functools import cached_property
 from itertools import combinations, permutations
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
@@ -18,19 +18,20 @@ from symphony_doctor.model.forgotten_purges import may_have_forgotten_purge
 from symphony_doctor.model.jetstream import Stream, StreamState
 from symphony_doctor.model.lookup import by_key, reported_consumers
 
-_SWEPT: Final = 2 * timing.INTEREST_SWEEP
+_MAX_ACK_CLEANUP_SECONDS: Final = 2 * timing.INTEREST_SWEEP
 """Seconds after its start within which a server removes acknowledged messages."""
 
-_SETTLING: Final = timing.ELECTION_ROUND
+_MAX_SETTLING_SECONDS: Final = timing.ELECTION_ROUND
 """Seconds after its start in which a server can be unhealthy without a finding."""
 
 
 class Vote(Struct, frozen=True):
-    """The choice of the copies to keep, for a stream whose copies have diverged permanently.
+    """The choice of the replicas to keep, for a stream whose replicas have diverged permanently.
 
-    ``kept`` are the copies that have all messages of the ``odd`` ones. With ``is_contested`` no copy is known to have
-    them all, and ``kept`` are only the most likely choice: a person decides. With ``has_purged``, the further
-    messages of the odd copies are probably purged ones, which a server has brought back.
+    ``kept`` are the replicas to keep, and ``odd`` the diverged ones. ``leader`` is the node that leads the stream.
+    Usually the kept replicas have all messages of the diverged ones. With ``is_contested`` no replica is known to
+    have them all, and ``kept`` are only the most likely choice: a person decides. With ``has_purged``, the further
+    messages of the diverged replicas are probably purged ones, which a server has brought back.
     """
 
     stream: Stream
@@ -42,14 +43,15 @@ class Vote(Struct, frozen=True):
 
     @property
     def is_leader_kept(self) -> bool:
-        """Tell whether the leader's copy is kept, so that a rebuilt replica gets its messages from a kept copy."""
-        return any(each.node == self.leader for each in self.kept)
+        """Tell whether the leader's replica is kept, so that a rebuilt replica gets the right messages from it."""
+        return any(replica.node == self.leader for replica in self.kept)
 
 
 class Conflict(Struct, frozen=True):
-    """A copy on ``node`` that would be discarded, although it has messages that its replacement lacks.
+    """A replica on ``node`` that would be discarded, although it has messages that its replacement lacks.
 
-    ``kept`` is ``None`` if no copy remains. In that case ``discarded`` is ``None`` if its numbers are unknown.
+    ``kept`` is the replacement; ``None`` if no replica remains. In that case ``discarded`` is ``None`` if its
+    numbers are unknown.
     """
 
     stream: Stream
@@ -59,10 +61,10 @@ class Conflict(Struct, frozen=True):
 
 
 class Cost(Struct, frozen=True):
-    """The messages that are lost if some copies are discarded.
+    """The messages that are lost if some replicas are discarded.
 
-    ``unknown`` are the streams whose copies cannot be compared. With ``is_choice``, the remaining copies also have, or
-    may have, messages that the discarded ones lack.
+    ``unknown`` are the streams whose replicas cannot be compared. With ``is_choice``, the remaining replicas also
+    have, or may have, messages that the discarded ones lack.
     """
 
     conflicts: tuple[Conflict, ...] = ()
@@ -71,19 +73,30 @@ class Cost(Struct, frozen=True):
 
     @property
     def is_free(self) -> bool:
-        """Tell whether the copies that stay are known to have all messages."""
+        """Tell whether the replicas that stay are known to have all messages."""
         return not self.conflicts and not self.unknown
 
 
+class _ReplacementEffect(NamedTuple):
+    """What happens if a node discards its replica of one stream, and gets another replica in its place."""
+
+    conflict: Conflict | None = None
+    """set if messages can be lost"""
+    may_gain: bool = False
+    """the discarded replica is, or may be, the worse one: it lacks messages, or has outdated ones"""
+    is_known: bool = True
+    """the two replicas can be compared"""
+
+
 class Copies:
-    """The copies of all streams of a cluster. Each value is computed on first use."""
+    """The replicas of all streams of a cluster, compared with each other. Each value is computed on first use."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._samples = CopySamples(cluster)
 
     def of(self, stream: Stream) -> dict[str, Copy]:
-        """Return the known copies of a stream by node, from the servers or else from the disks."""
+        """Return the known replicas of a stream by node, from the servers or else from the disks."""
         return self._samples.of(stream)
 
     def reported(self, stream: Stream) -> Iterator[tuple[str, StreamState]]:
@@ -92,196 +105,296 @@ class Copies:
 
     @cached_property
     def votes(self) -> tuple[Vote, ...]:
-        """The replicated streams whose copies differ and will not become the same."""
-        return tuple(each for each in map(self._vote, self._unequal) if each is not None)
+        """The choice of replicas for each stream whose replicas differ and will not become the same."""
+        choices = map(self._choose_replicas, self._unequal_streams)
+        return tuple(choice for choice in choices if choice is not None)
 
     @cached_property
     def doubtful(self) -> tuple[Stream, ...]:
-        """The streams whose copies look different in the only sample. A second one decides whether they are."""
+        """The streams whose replicas seem to differ in the only sample; none with two samples, which decide that."""
         if self._samples.earlier is not None:
             return ()
-        decided = {(each.stream.account, each.stream.name) for each in self.votes if not self._lacks_witness(each)}
+        final_choices = [choice for choice in self.votes if not self._awaits_another_replica(choice)]
+        decided_streams = {(choice.stream.account, choice.stream.name) for choice in final_choices}
         return tuple(
-            each for each in self._unequal if (each.account, each.name) not in decided and self._is_doubtful(each)
+            stream
+            for stream in self._unequal_streams
+            if (stream.account, stream.name) not in decided_streams and self._seems_to_differ(stream)
         )
 
     @cached_property
-    def _unequal(self) -> tuple[Stream, ...]:
+    def _unequal_streams(self) -> tuple[Stream, ...]:
         return tuple(filter(self._samples.may_differ, self._cluster.streams))
 
     def cost(self, discards: Iterable[Discard]) -> Cost:
-        """Return the messages that are lost if all these copies are discarded."""
-        by_stream = by_key((key, discard) for discard in discards for key in discard.streams)
+        """Return the messages that are lost if all these replicas are discarded, and copied again from others."""
         conflicts: list[Conflict] = []
-        unknown: list[Stream] = []
-        gaining: set[str] = set()
-        for key, every in by_stream.items():
-            stream = self._cluster.stream(*key)
+        incomparable_streams: list[Stream] = []
+        gaining_nodes: set[str] = set()
+        for (account, name), stream_discards in _discards_by_stream(discards).items():
+            stream = self._cluster.stream(account, name)
             if stream is None:
-                continue
+                continue  # the cluster does not have it
             comparison = self._samples.comparison(stream)
             is_known = True
-            for discarded, kept in self._replacements(stream, every):
-                own = comparison.copies.get(discarded)
-                other = comparison.copies.get(kept or "")
-                if own is not None and own.is_empty:
-                    gaining.update(() if other is None or other.is_empty else (discarded,))
-                elif kept is None:
-                    conflicts.append(Conflict(stream, discarded, own, None))
-                    gaining.add(discarded)
-                elif own is None or other is None:
-                    is_known = False
-                else:
-                    if comparison.may_have_own(own, other):
-                        conflicts.append(Conflict(stream, discarded, own, other))
-                    is_stale = comparison.removals.is_consumed and self._may_be_consumed(stream, own, other)
-                    is_stale |= self._may_have_purged(own, comparison)
-                    gaining.update((discarded,) if is_stale or comparison.has_own(other, own) else ())
-                    is_known &= not comparison.is_undecided(own, other)
-            unknown += () if is_known else (stream,)
-        return Cost(tuple(conflicts), tuple(unknown), all(each.node in gaining for each in conflicts))
+            for node, source_node in self._replacements(stream, stream_discards):
+                effect = self._effect_of_replacement(stream, comparison, node, source_node)
+                if effect.conflict is not None:
+                    conflicts.append(effect.conflict)
+                if effect.may_gain:
+                    gaining_nodes.add(node)
+                is_known = is_known and effect.is_known
+            if not is_known:
+                incomparable_streams.append(stream)
+        # it is a choice, and not a plain loss, if each node that loses messages may have the worse replica
+        is_choice = all(conflict.node in gaining_nodes for conflict in conflicts)
+        return Cost(tuple(conflicts), tuple(incomparable_streams), is_choice)
+
+    def _effect_of_replacement(
+        self, stream: Stream, comparison: Comparison, node: str, source_node: str | None
+    ) -> _ReplacementEffect:
+        """Return what happens if ``node`` discards its replica for that of ``source_node``; ``None`` if none stays."""
+        discarded = comparison.copies.get(node)
+        replacement = comparison.copies.get(source_node or "")
+        if discarded is not None and discarded.is_empty:
+            return _ReplacementEffect(may_gain=replacement is not None and not replacement.is_empty)
+        if source_node is None:
+            return _ReplacementEffect(Conflict(stream, node, discarded, kept=None), may_gain=True)
+        if discarded is None or replacement is None:
+            return _ReplacementEffect(is_known=False)
+        may_lose_messages = comparison.may_have_extra_messages(discarded, replacement)
+        conflict = Conflict(stream, node, discarded, replacement) if may_lose_messages else None
+        has_acknowledged_messages = comparison.removals.is_consumed and self._has_only_acknowledged_extras(
+            stream, discarded, replacement
+        )
+        is_outdated = has_acknowledged_messages or self._may_have_purged_messages(discarded, comparison)
+        lacks_messages = comparison.has_extra_messages(replacement, discarded)
+        needs_second_sample = comparison.needs_second_sample(discarded, replacement)
+        return _ReplacementEffect(conflict, may_gain=is_outdated or lacks_messages, is_known=not needs_second_sample)
 
     def _replacements(self, stream: Stream, discards: list[Discard]) -> Iterator[tuple[str, str | None]]:
-        """Yield pairs of a node that discards its copy and a node whose copy can replace it (``None`` if none can)."""
-        holders = self._holders(stream)
+        """Yield each node that discards its replica, paired with each node whose replica may then replace it.
+
+        The second node is ``None`` if no replica remains.
+        """
+        replica_nodes = self._replica_nodes(stream)
         leader = self._samples.leader(stream)
-        leaving = {each.node for each in discards}
-        for each in discards:
-            if each.node is None:
-                # the server keeps the leader, and is free to choose the other replicas
-                shrinks = each.replicas < min(stream.config.num_replicas, len(holders))
-                yield from ((name, leader) for name in holders if shrinks and name != leader)
-            elif each.source is not None:
-                yield each.node, each.source
-            elif leader and leader not in leaving:
-                yield each.node, leader
+        discarding_nodes = {discard.node for discard in discards}
+        for discard in discards:
+            if discard.node is None:
+                # the stream is scaled: the server keeps the leader, and is free to choose the other replicas
+                is_scaled_down = discard.replicas < min(stream.config.num_replicas, len(replica_nodes))
+                if is_scaled_down:
+                    yield from ((node, leader) for node in replica_nodes if node != leader)
+            elif discard.source is not None:
+                yield discard.node, discard.source
+            elif leader and leader not in discarding_nodes:
+                yield discard.node, leader
             else:
-                # any of the others can be elected
-                staying: list[str | None] = [name for name in holders if name not in leaving]
-                yield from ((each.node, name) for name in staying or [None])
+                # the present leader does not stay, and any of the remaining nodes can be elected
+                remaining_nodes = [node for node in replica_nodes if node not in discarding_nodes]
+                yield from ((discard.node, node) for node in remaining_nodes)
+                if not remaining_nodes:
+                    yield discard.node, None
 
-    def _holders(self, stream: Stream) -> list[str]:
-        replicas = stream.state.replicas if stream.state is not None else ()
-        named = {self._samples.node_names.get(each.name, "") for each in replicas} | {self._samples.leader(stream)}
-        return sorted((named | stream.listed_by | stream.directories) - {""})
+    def _replica_nodes(self, stream: Stream) -> list[str]:
+        """Return the nodes that have a replica of a stream, according to its Raft group, their server or their disk."""
+        peers = stream.state.replicas if stream.state is not None else ()
+        group_nodes = {self._samples.node_names.get(peer.name, "") for peer in peers}
+        group_nodes.add(self._samples.leader(stream))
+        return sorted((group_nodes | stream.listed_by | stream.directories) - {""})
 
-    def _is_doubtful(self, stream: Stream) -> bool:
+    def _seems_to_differ(self, stream: Stream) -> bool:
+        """Tell whether the replicas of a stream differ enough in one sample to be worth a second sample.
+
+        They do if one is behind its leader for more than a moment, or if one seems to lack messages of another.
+        """
         comparison = self._samples.comparison(stream)
         leader = comparison.copies.get(self._samples.leader(stream))
         if leader is None:
             return False
-        followers = [copy for copy, _ in self._samples.followers(stream, comparison.copies)]
-        current = [each for each in followers if each.is_current]
-        reported = [each for each in comparison.copies.values() if each.messages is not None]
-        # a server that has just started can be healthy in the second sample, which must then compare its copies too
-        settling = [each for each in reported if comparison.now - self._started_at(each) < _SETTLING]
-        return any(comparison.is_behind_for_long(leader, each) for each in (*current, *settling)) or any(
-            (other is leader or other.node in self._samples.healthy) and comparison.seems_to_lack(one, other)
-            for one, other in permutations((leader, *followers), 2)
-        )
+        followers = [replica for replica, _peer in self._samples.followers(stream, comparison.copies)]
+        current_followers = [replica for replica in followers if replica.is_current]
+        # a server that has just started can be healthy in the second sample, which must then compare its replicas too
+        just_started = [
+            replica
+            for replica in _reported_by_servers(comparison)
+            if comparison.now - self._started_at(replica) < _MAX_SETTLING_SECONDS
+        ]
+        if any(comparison.is_behind_for_long(leader, replica) for replica in (*current_followers, *just_started)):
+            return True
+        for replica, reference in permutations((leader, *followers), 2):
+            is_reliable = reference is leader or reference.node in self._samples.healthy
+            if is_reliable and comparison.seems_to_lack(replica, reference):
+                return True
+        return False
 
-    def _lacks_witness(self, vote: Vote) -> bool:
-        """Tell whether a contested vote lacks a replica that may be only a moment behind, and could decide it."""
-        voted = {each.node for each in (*vote.kept, *vote.odd)}
-        followers = self._samples.followers(vote.stream, self.of(vote.stream))
-        return vote.is_contested and any(copy.node not in voted for copy, _ in followers)
+    def _awaits_another_replica(self, choice: Vote) -> bool:
+        """Tell whether a contested choice omits a follower that may be only a moment behind, and could decide it."""
+        compared_nodes = {replica.node for replica in (*choice.kept, *choice.odd)}
+        followers = self._samples.followers(choice.stream, self.of(choice.stream))
+        return choice.is_contested and any(replica.node not in compared_nodes for replica, _peer in followers)
 
-    def _vote(self, stream: Stream) -> Vote | None:
+    def _choose_replicas(self, stream: Stream) -> Vote | None:
+        """Divide the replicas of a stream into those to keep and the diverged ones; ``None`` if none has diverged.
+
+        A replica does not count if it differs only by acknowledged messages that its server is about to remove. A
+        replica that may have brought purged messages back is never kept.
+        """
         comparison = self._samples.comparison(stream)
         leader = self._samples.leader(stream)
-        voters = self._voters(stream, comparison)
+        comparable = self._comparable_replicas(stream, comparison)
         # all pairs: a leader that responds late can seem to agree with two replicas that differ
-        if not any(comparison.differs(one, other) for one, other in combinations(voters, 2)):
+        if not any(comparison.differs(first, second) for first, second in combinations(comparable, 2)):
             return None
-        voters = [each for each in voters if not self._has_leftovers(each, voters, comparison)]
-        candidates = [each for each in voters if not self._may_have_purged(each, comparison)]
-        kept = self._kept(stream, comparison, candidates) if candidates else []
-        odd = tuple(each for each in voters if each not in kept)
-        if not odd or not kept:
+        replicas = [replica for replica in comparable if not self._awaits_ack_cleanup(replica, comparable, comparison)]
+        candidates = [replica for replica in replicas if not self._may_have_purged_messages(replica, comparison)]
+        best = self._best_group(stream, comparison, candidates) if candidates else []
+        diverged = tuple(replica for replica in replicas if replica not in best)
+        if not diverged or not best:
             return None
-        is_contested = any(comparison.may_have_own(each, kept[0]) for each in odd)
-        has_purged = not any(each in candidates for each in odd)
-        return Vote(stream, tuple(kept), odd, leader, is_contested, has_purged)
+        is_contested = any(comparison.may_have_extra_messages(replica, best[0]) for replica in diverged)
+        has_purged = all(replica not in candidates for replica in diverged)
+        return Vote(stream, tuple(best), diverged, leader, is_contested, has_purged)
 
-    def _may_have_purged(self, copy: Copy, comparison: Comparison) -> bool:
-        """Tell whether a copy can begin earlier than others because a server has forgotten a purge."""
-        reported = [each for each in comparison.copies.values() if each.messages is not None]
-        later = [each for each in reported if each.first > copy.first and comparison.differs(copy, each)]
+    def _may_have_purged_messages(self, replica: Copy, comparison: Comparison) -> bool:
+        """Tell whether a replica can begin earlier than others because a server has forgotten a purge in a crash."""
+        reported = _reported_by_servers(comparison)
+        beginning_later = [
+            other for other in reported if other.first > replica.first and comparison.differs(replica, other)
+        ]
         # such a purge leaves no gap, and takes no message that a consumer still waits for
-        shorter = [each for each in later if each.gaps <= copy.gaps and not each.shortfall]
-        if not copy.messages or not shorter:
+        shorter = [other for other in beginning_later if other.gaps <= replica.gaps and not other.shortfall]
+        if not replica.messages or not shorter:
             return False
-        longer = [each for each in reported if each is copy or not comparison.differs(copy, each)]
+        longer = [other for other in reported if other is replica or not comparison.differs(replica, other)]
         return may_have_forgotten_purge(self._cluster, longer, shorter)
 
-    def _voters(self, stream: Stream, comparison: Comparison) -> list[Copy]:
-        """Return the leader's copy, and those that the servers of its replicas report, unless they catch up."""
+    def _comparable_replicas(self, stream: Stream, comparison: Comparison) -> list[Copy]:
+        """Return the leader's replica and those of its followers that are not catching up; none without a leader.
+
+        A follower counts if it is current, or if it has messages that did not come from the leader.
+        """
         leader = comparison.copies.get(self._samples.leader(stream))
         if leader is None or stream.state is None:
             return []
-        replicas = {self._samples.node_names.get(each.name) for each in stream.state.replicas}
-        followers = (each for each in comparison.copies.values() if each.node in replicas and each.messages is not None)
-        return [leader, *(each for each in followers if each.is_current or self._has_left(each, leader, comparison))]
+        follower_nodes = {self._samples.node_names.get(peer.name) for peer in stream.state.replicas}
+        replicas = [leader]
+        for replica in _reported_by_servers(comparison):
+            if replica.node not in follower_nodes:
+                continue
+            if replica.is_current or self._has_foreign_messages(replica, leader, comparison):
+                replicas.append(replica)
+        return replicas
 
-    def _has_left(self, copy: Copy, leader: Copy, comparison: Comparison) -> bool:
-        """Tell whether a replica has messages that did not come from its leader."""
-        relation = comparison.relation(leader, copy) if copy.last > leader.last else Relation.SAME
-        return relation is Relation.DIVERGED or (relation is Relation.LACKING and copy.node in self._samples.healthy)
+    def _has_foreign_messages(self, replica: Copy, leader: Copy, comparison: Comparison) -> bool:
+        """Tell whether a replica ends with messages that did not come from its leader."""
+        if replica.last <= leader.last:
+            return False
+        relation = comparison.relation(leader, replica)
+        is_healthy = replica.node in self._samples.healthy
+        return relation is Relation.DIVERGED or (relation is Relation.LACKING and is_healthy)
 
-    def _kept(self, stream: Stream, comparison: Comparison, voters: list[Copy]) -> list[Copy]:
-        """Return the largest group of copies that agree, if possible of those that lack nothing."""
-        whole = [each for each in voters if not any(comparison.has_own(other, each) for other in voters)]
+    def _best_group(self, stream: Stream, comparison: Comparison, replicas: list[Copy]) -> list[Copy]:
+        """Return the replicas to keep: the largest group that agrees, if possible of those that lack no message.
+
+        If acknowledgements remove messages, a replica with more messages can be the outdated one. So all replicas
+        compete then, and those that have removed the most win if the largest group has only acknowledged messages in
+        addition.
+        """
+        complete = _replicas_lacking_nothing(comparison, replicas)
         if not comparison.removals.is_consumed:
-            return max((comparison.side(each, voters) for each in whole or voters), key=len)
-        # if acknowledgements remove messages, the larger copy can be the outdated one
-        kept = max((comparison.side(each, voters) for each in (*whole, *voters)), key=len)
-        shortest = max(voters, key=lambda each: each.removed)
-        is_outdated = any(self._may_be_consumed(stream, each, shortest) for each in kept)
-        return comparison.side(shortest, voters) if is_outdated else kept
+            groups = [comparison.agreeing_group(replica, replicas) for replica in complete or replicas]
+            return max(groups, key=len)
+        # the complete replicas come first, so that their group wins a tie
+        groups = [comparison.agreeing_group(replica, replicas) for replica in (*complete, *replicas)]
+        largest_group = max(groups, key=len)
+        shortest = max(replicas, key=lambda replica: replica.removed)
+        is_outdated = any(self._has_only_acknowledged_extras(stream, replica, shortest) for replica in largest_group)
+        return comparison.agreeing_group(shortest, replicas) if is_outdated else largest_group
 
-    def _may_be_consumed(self, stream: Stream, fuller: Copy, other: Copy) -> bool:
-        """Tell whether ``fuller`` differs only by old messages that were acknowledged.
+    def _has_only_acknowledged_extras(self, stream: Stream, fuller: Copy, other: Copy) -> bool:
+        """Tell whether ``fuller`` has more than ``other`` only by old messages that all consumers have acknowledged.
 
         That is not a proof: a consumer also moves past messages that its server has lost.
         """
-        if not fuller.messages or other.first <= fuller.first or other.gaps > fuller.gaps:
+        differs_only_at_start = other.first > fuller.first and other.gaps <= fuller.gaps
+        if not fuller.messages or not differs_only_at_start:
             return False
-        floor = self._ack_floors.get((stream.account, stream.name))
-        if floor is None and stream.state is not None and (stream.account, stream.name) in self._origins:
-            # servers do not report the consumer of a mirror or a source
-            floor = stream.state.first_sequence - 1
-        return floor is not None and other.first - 1 <= floor
+        stream_key = (stream.account, stream.name)
+        ack_floor = self._ack_floors.get(stream_key)
+        if ack_floor is None and stream.state is not None and stream_key in self._origins:
+            # servers do not report the consumer of a mirror or a source, so take what the stream has removed
+            ack_floor = stream.state.first_sequence - 1
+        last_extra_sequence = other.first - 1
+        return ack_floor is not None and last_extra_sequence <= ack_floor
 
     @cached_property
     def _ack_floors(self) -> Mapping[tuple[str, str], int]:
         """The sequence up to which all consumers have acknowledged, by account and name of their stream."""
         consumers = reported_consumers(*self._cluster.nodes)
-        floors = by_key(((each.account, each.stream), each.acknowledged) for each in consumers)
-        return {key: min(each) for key, each in floors.items()}
+        floors_by_stream = by_key(
+            ((consumer.account, consumer.stream), consumer.acknowledged) for consumer in consumers
+        )
+        return {stream_key: min(floors) for stream_key, floors in floors_by_stream.items()}
 
     @cached_property
     def _origins(self) -> frozenset[tuple[str, str]]:
         """The streams that a mirror or a source of their account reads."""
-        states = (each.state for each in self._cluster.streams if each.state is not None)
-        return frozenset((state.account, each.name) for state in states for each in state.upstreams)
+        origins: set[tuple[str, str]] = set()
+        for stream in self._cluster.streams:
+            if stream.state is not None:
+                for upstream in stream.state.upstreams:
+                    origins.add((stream.state.account, upstream.name))
+        return frozenset(origins)
 
-    def _has_leftovers(self, copy: Copy, voters: Iterable[Copy], comparison: Comparison) -> bool:
-        """Tell whether a copy has more messages because they were acknowledged while its server was down."""
-        if not comparison.removals.is_consumed or comparison.now - self._started_at(copy) > _SWEPT:
+    def _awaits_ack_cleanup(self, replica: Copy, replicas: Iterable[Copy], comparison: Comparison) -> bool:
+        """Tell whether a replica has more messages only because they were acknowledged while its server was down.
+
+        In a work queue or an interest stream, the server removes such messages within minutes after its start.
+        """
+        if not comparison.removals.is_consumed:
             return False
-        others = [each for each in voters if each is not copy]
-        shorter = [each for each in others if each.removed > copy.removed and comparison.differs(copy, each)]
-        if not shorter or any(is_other_history(each, copy) for each in others):
+        if comparison.now - self._started_at(replica) > _MAX_ACK_CLEANUP_SECONDS:
+            return False  # it would have removed them by now
+        others = [other for other in replicas if other is not replica]
+        shorter = [other for other in others if other.removed > replica.removed and comparison.differs(replica, other)]
+        if not shorter or any(is_other_history(other, replica) for other in others):
             return False
-        alike = [each for each in others if not comparison.differs(copy, each)]
-        if not alike:
+        agreeing = [other for other in others if not comparison.differs(replica, other)]
+        if not agreeing:
             return True
-        # in a rolling restart, each server that was down keeps such messages, and so confirms the others
-        first_start = min(map(self._started_at, (copy, *alike)))
-        has_kept_running = any(0 < self._started_at(each) < first_start and not each.shortfall for each in shorter)
-        return has_kept_running and comparison.now - first_start <= _SWEPT
+        # Others agree with it. That can still be harmless: in a rolling restart, each server that was down keeps the
+        # same messages. Then all of them have started recently, and a shorter replica was running all the time.
+        first_start = min(map(self._started_at, (replica, *agreeing)))
+        has_kept_running = any(0 < self._started_at(other) < first_start and not other.shortfall for other in shorter)
+        return has_kept_running and comparison.now - first_start <= _MAX_ACK_CLEANUP_SECONDS
 
-    def _started_at(self, copy: Copy) -> float:
-        """Return the time at which the server of a copy has started; 0 if it is unknown."""
-        server = server_with(self._cluster, copy)
+    def _started_at(self, replica: Copy) -> float:
+        """Return the time at which the server of a replica has started; 0 if it is unknown."""
+        server = server_with(self._cluster, replica)
         return server.started_at if server is not None else 0.0
+
+
+def _reported_by_servers(comparison: Comparison) -> list[Copy]:
+    """Return the replicas that servers report. Of those that were read from a disk, only the last message is known."""
+    return [replica for replica in comparison.copies.values() if replica.messages is not None]
+
+
+def _replicas_lacking_nothing(comparison: Comparison, replicas: list[Copy]) -> list[Copy]:
+    """Return those replicas that have all messages of the others."""
+    complete = []
+    for replica in replicas:
+        lacks_messages = any(comparison.has_extra_messages(other, replica) for other in replicas)
+        if not lacks_messages:
+            complete.append(replica)
+    return complete
+
+
+def _discards_by_stream(discards: Iterable[Discard]) -> dict[tuple[str, str], list[Discard]]:
+    """Return the discards that concern each stream, by its account and name."""
+    by_stream: dict[tuple[str, str], list[Discard]] = {}
+    for discard in discards:
+        for stream_key in discard.streams:
+            by_stream.setdefault(stream_key, []).append(discard)
+    return by_stream

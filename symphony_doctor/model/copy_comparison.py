@@ -1,14 +1,15 @@
-"""The relation between two copies of a stream, by their numbers in one sample or in two.
+"""The relation between two replicas of a stream, by their numbers in one sample or in two.
 
-A copy is described by its first and last sequence, its number of messages and the time of its last message. Its gaps
-are the sequences in that range without a message, which the server reports as ``num_deleted``. A damaged copy is as
-likely to lead as any other, so the leader has only one vote.
+A replica is described by its first and last sequence, its number of messages and the time of its last message. Its
+gaps are the sequences in that range without a message, which the server reports as ``num_deleted``. A damaged
+replica is as likely to lead as any other, so the leader's replica counts no more than the others.
 
 While clients write, the numbers differ because the servers respond at different moments. But all replicas apply the
-same log, and the number of removed messages only grows with it. So a copy has lost messages if it has removed more than
-another copy without being further in the log.
+same log, and the number of removed messages only grows with it. So a replica has lost messages if it has removed
+more than another one without being further in the log.
 
-Callers differ in how they treat ``Relation.UNKNOWN``. A finding needs a proof, and a change counts a doubt as a risk.
+Callers differ in how they treat ``Relation.UNKNOWN``. A finding needs a proof, and a change counts a doubt as a
+risk.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import re
 from collections.abc import Iterable, Mapping
 from enum import Enum, auto
 from math import inf
+from operator import attrgetter
 from typing import Final
 
 from msgspec import Struct
@@ -27,16 +29,16 @@ from symphony_doctor.model.timing import CLOCK_TOLERANCE, REPLICATION
 
 
 class Relation(Enum):
-    """How a copy relates to the messages of another one. It has a direction: a copy that is ahead misses nothing."""
+    """How a replica relates to the messages of another one. It has a direction: one that is ahead misses nothing."""
 
     SAME = auto()
-    """it has the messages of the other copy, except those that arrived since the earlier sample"""
+    """it has the messages of the other replica, except those that arrived since the earlier sample"""
     BEHIND = auto()
     """it has not reached the sequence of the earlier sample, but may catch up"""
     LACKING = auto()
     """it misses messages, and does not receive them"""
     DIVERGED = auto()
-    """each copy ends with a message that the other one never had"""
+    """each replica ends with a message that the other one never had"""
     UNKNOWN = auto()
     """it seems to miss messages, but a delay or their expiry can explain that"""
 
@@ -46,10 +48,12 @@ LASTING: Final = frozenset((Relation.LACKING, Relation.DIVERGED))
 
 
 class Copy(Struct, frozen=True, gc=False):
-    """The messages of a stream on one node; ``first_at`` and ``last_at`` are in Unix seconds.
+    """The messages in the replica of a stream on one node.
 
-    ``messages`` is ``None`` if only the last message was read, from the disk. With ``is_current`` the server is
-    healthy, and it leads the stream or the leader reports it as current. ``shortfall`` is that of ``StreamState``.
+    ``first`` and ``last`` are the sequences of its first and last message, and ``first_at`` and ``last_at`` their
+    times in Unix seconds. ``messages`` is their number; ``None`` if only the last message was read, from the disk.
+    With ``is_current`` the server is healthy, and it leads the stream or the leader reports it as current.
+    ``shortfall`` is the number of unacknowledged messages that the replica is proven to lack.
     """
 
     node: str
@@ -69,16 +73,22 @@ class Copy(Struct, frozen=True, gc=False):
     @property
     def gaps(self) -> int:
         """Return the number of sequences between the first and the last one that have no message."""
-        return max(0, self.removed - max(self.first, 1) + 1) if self.messages else 0
+        if not self.messages:
+            return 0
+        removed_before_first = max(self.first, 1) - 1
+        return max(0, self.removed - removed_before_first)
 
     @property
     def is_empty(self) -> bool:
-        """Tell whether the copy is known to have no message."""
+        """Tell whether the replica is known to have no message."""
         return self.messages == 0 or self.last == 0
 
     @property
     def state(self) -> tuple[int | None, int, int]:
-        """Return the messages and the first and last sequence. Servers report any first sequence for an empty copy."""
+        """Return the number of messages, and the first and last sequence, for a comparison.
+
+        The first sequence of an empty replica is 0, because servers report any value for it.
+        """
         return self.messages, self.first if self.messages else 0, self.last
 
     @property
@@ -86,8 +96,9 @@ class Copy(Struct, frozen=True, gc=False):
         """Return the message count and last sequence as text, such as ``5 messages up to 7 (2 deleted)``."""
         if self.messages is None:
             return f"messages up to {self.last}"
-        counted = f"{self.messages} message{'' if self.messages == 1 else 's'} up to {self.last}"
-        return f"{counted} ({self.gaps} deleted)" if self.gaps else counted
+        noun = "message" if self.messages == 1 else "messages"
+        text = f"{self.messages} {noun} up to {self.last}"
+        return f"{text} ({self.gaps} deleted)" if self.gaps else text
 
 
 def without_numbers(text: str) -> str:
@@ -96,7 +107,7 @@ def without_numbers(text: str) -> str:
 
 
 def copy_of(node: str, state: StreamState, *, is_current: bool = False) -> Copy:
-    """Return the copy that a server reports."""
+    """Return the numbers of a replica from the state of the stream that the server of ``node`` reports."""
     return Copy(
         node=node,
         last=state.last_sequence,
@@ -115,24 +126,31 @@ class Removals(Struct, frozen=True):
     max_age: float = 0.0
     """seconds; infinite if messages do not expire"""
     has_ttl: bool = True
+    """single messages can have their own time to live"""
     is_consumed: bool = True
     """acknowledgements remove messages. Each replica does so when its consumers have received them"""
     overwrites: bool = True
+    """a new message can remove older ones, through a limit or a rollup"""
     denies_delete: bool = False
     history: int = 0
     """the values of each key, in a bucket in which a message replaces only those with the same key"""
 
     @classmethod
     def of(cls, config: StreamConfig) -> Removals:
-        """Read them from a configuration."""
-        has_ttl, rolls_up, denies_delete = (
-            retention.setting(config, key) == "true" for key in ("allow_msg_ttl", "allow_rollup_hdrs", "deny_delete")
+        """Return the ways in which a stream with this configuration removes messages."""
+        denies_delete = retention.setting(config, "deny_delete") == "true"
+        allows_rollup = retention.setting(config, "allow_rollup_hdrs") == "true"
+        max_messages, max_bytes, max_per_subject = (retention.number(config, key) for key in retention.SIZE_LIMITS)
+        evicts_by_size = bool(max_bytes) and not retention.refuses_when_full(config)
+        replaces_only_same_key = denies_delete and not evicts_by_size
+        return cls(
+            max_age=retention.max_age(config),
+            has_ttl=retention.setting(config, "allow_msg_ttl") == "true",
+            is_consumed=retention.removes_acknowledged(config),
+            overwrites=bool(allows_rollup or max_messages or max_bytes or max_per_subject),
+            denies_delete=denies_delete,
+            history=max_per_subject if replaces_only_same_key else 0,
         )
-        messages, size, per_subject = (retention.number(config, key) for key in retention.SIZE_LIMITS)
-        overwrites = bool(rolls_up or messages or size or per_subject)
-        history = per_subject if denies_delete and (not size or retention.refuses_when_full(config)) else 0
-        is_consumed = retention.removes_acknowledged(config)
-        return cls(retention.max_age(config), has_ttl, is_consumed, overwrites, denies_delete, history)
 
     @property
     def has_max_age(self) -> bool:
@@ -140,18 +158,18 @@ class Removals(Struct, frozen=True):
         return self.max_age < inf
 
     @property
-    def is_ordered(self) -> bool:
-        """Tell whether only the Raft log makes gaps."""
+    def has_only_logged_gaps(self) -> bool:
+        """Tell whether gaps come only from the Raft log, which all replicas apply in the same order."""
         return not self.has_ttl and not self.is_consumed
 
     @property
-    def is_logged(self) -> bool:
+    def has_only_logged_removals(self) -> bool:
         """Tell whether only the Raft log removes messages, not expiry or acknowledgements."""
-        return self.is_ordered and not self.has_max_age
+        return self.has_only_logged_gaps and not self.has_max_age
 
 
 class Comparison(Struct, frozen=True):
-    """The copies of one stream by node. With two samples, ``before`` has them as they were ``seconds`` earlier.
+    """The replicas of one stream by node. With two samples, ``before`` has them as they were ``seconds`` earlier.
 
     ``now`` is the time of the sample by the fastest clock of a server. With ``is_quiet``, the only sample was taken
     long after the last message. ``outstanding`` is the most messages that one consumer has yet to acknowledge.
@@ -167,215 +185,274 @@ class Comparison(Struct, frozen=True):
     has_mixed_versions: bool = False
     """the servers may then keep acknowledged messages, except for one that has just started"""
 
-    def relation(self, one: Copy, other: Copy) -> Relation:
-        """Return how ``one`` relates to the messages of ``other``."""
-        is_final = self.is_at_rest(one, other) and not self._is_expiring(one, other)
-        if is_other_history(one, other) or (is_final and _end_differently(one, other)):
+    def relation(self, replica: Copy, other: Copy) -> Relation:
+        """Return whether ``replica`` has the messages of ``other``, is behind, lacks some for good, or has diverged.
+
+        The servers respond at different moments, so while clients write, a difference in the numbers proves little.
+        If it can be a loss as well as a delay or an expiry, the result is ``UNKNOWN``.
+        """
+        is_at_rest = self.is_at_rest(replica, other)
+        numbers_are_final = is_at_rest and not self._is_expiring(replica, other)
+        if is_other_history(replica, other) or (numbers_are_final and _end_differently(replica, other)):
             return Relation.DIVERGED
-        if self._is_in_motion(one, other):
-            lacks = self._has_lost(one, other)
-            may_lack = self._may_have_lost(one, other)
+        if self._follow_busy_log(replica, other):
+            is_loss_proven = self._has_lost_while_busy(replica, other)
+            is_loss_possible = self._may_have_lost_while_busy(replica, other)
         else:
-            may_lack = self._is_short(one, other)
-            is_unexplained = is_final or one.last < other.last or self._has_more_gaps(one, other)
-            lacks = may_lack and is_unexplained and self.is_at_rest(one, other)
-        if lacks:
+            is_loss_possible = self._lacks_by_numbers(replica, other)
+            is_not_expiry = numbers_are_final or replica.last < other.last or self._has_more_gaps(replica, other)
+            is_loss_proven = is_loss_possible and is_not_expiry and is_at_rest
+        if is_loss_proven:
             return Relation.LACKING
-        if self.before and self.lag(one, other):
+        if self.before and self.lag(replica, other):
             return Relation.BEHIND
-        return Relation.UNKNOWN if may_lack else Relation.SAME
+        return Relation.UNKNOWN if is_loss_possible else Relation.SAME
 
-    def lag(self, one: Copy, other: Copy) -> int:
-        """Return the sequences by which ``one`` is behind. Those that arrived since an earlier sample do not count."""
-        due = other.last if self.before is None else max((each.last for each in self.before.values()), default=0)
-        return max(0, min(due, other.last) - one.last)
+    def lag(self, replica: Copy, other: Copy) -> int:
+        """Return by how many sequences ``replica`` is behind ``other``, without those since the earlier sample."""
+        due_sequence = other.last
+        if self.before is not None:
+            highest_before = max((earlier.last for earlier in self.before.values()), default=0)
+            due_sequence = min(highest_before, other.last)
+        return max(0, due_sequence - replica.last)
 
-    def differs(self, one: Copy, other: Copy) -> bool:
-        """Tell whether two copies differ by more than the delay between the servers' responses explains."""
-        return self.relation(one, other) in LASTING or self.relation(other, one) in LASTING
+    def differs(self, replica: Copy, other: Copy) -> bool:
+        """Tell whether two replicas differ by more than the delay between the servers' responses explains."""
+        return self.relation(replica, other) in LASTING or self.relation(other, replica) in LASTING
 
-    def side(self, one: Copy, copies: Iterable[Copy]) -> list[Copy]:
-        """Return the copies that agree with ``one``, without those that lack messages of another of them.
+    def agreeing_group(self, replica: Copy, copies: Iterable[Copy]) -> list[Copy]:
+        """Return the replicas that agree with ``replica``, without those that lack messages of another of them.
 
-        While clients write, a server that responds late can seem to agree with a whole copy and with a short one.
+        While clients write, a server that responds late can seem to agree with a whole replica and with a short one.
         """
-        alike = [each for each in copies if not self.differs(one, each)]
-        return [
-            each
-            for each in alike
-            if each is one or not any(self.has_own(other, each) and self.differs(other, each) for other in alike)
-        ]
+        agreeing = [other for other in copies if not self.differs(replica, other)]
+        return [other for other in agreeing if other is replica or not self._lacks_messages_of_any(other, agreeing)]
 
-    def has_own(self, one: Copy, other: Copy) -> bool:
-        """Tell whether ``one`` has messages that ``other`` lacks. Doubt counts, unless both follow a busy log."""
-        relation = Relation.SAME if one.is_empty or one is other else self.relation(other, one)
-        return relation in LASTING or (relation is not Relation.SAME and not self._is_in_motion(one, other))
+    def _lacks_messages_of_any(self, replica: Copy, others: Iterable[Copy]) -> bool:
+        return any(self.has_extra_messages(other, replica) and self.differs(other, replica) for other in others)
 
-    def may_have_own(self, one: Copy, other: Copy) -> bool:
-        """Tell whether ``one`` may have messages that ``other`` lacks. Doubt counts, unless a copy confirms ``other``.
-
-        The servers report the number of gaps, not their positions, so ``one`` may have messages there. If only
-        ``other`` has later messages, it may have received them outside the cluster, under sequences that ``one`` used
-        too.
-        """
-        if self.has_own(one, other):
+    def has_extra_messages(self, replica: Copy, other: Copy) -> bool:
+        """Tell whether ``replica`` has messages that ``other`` lacks. Doubt counts, unless both follow a busy log."""
+        if replica.is_empty or replica is other:
+            return False
+        relation = self.relation(other, replica)
+        if relation in LASTING:
             return True
-        if one.is_empty or not self.differs(one, other):
+        return relation is not Relation.SAME and not self._follow_busy_log(replica, other)
+
+    def may_have_extra_messages(self, replica: Copy, other: Copy) -> bool:
+        """Tell whether ``replica`` may have messages that ``other`` lacks, also where the numbers cannot show it.
+
+        The numbers can hide such messages in two cases. Both count, unless a third replica agrees with ``other``.
+        """
+        if self.has_extra_messages(replica, other):
+            return True
+        if replica.is_empty or not self.differs(replica, other):
             return False
-        has_gaps = other.gaps > 0 and one.removed > other.removed
-        went_on = other.last > one.last and one.is_current and other.is_current and self.is_at_rest(one, other)
-        if not has_gaps and not went_on:
+        # servers report the number of gaps, not their positions, so ``replica`` may have messages in those of ``other``
+        may_fill_gaps = other.gaps > 0 and replica.removed > other.removed
+        # ``other`` may have received its later messages outside the cluster, under sequences that ``replica`` used too
+        are_both_current = replica.is_current and other.is_current
+        may_have_run_alone = other.last > replica.last and are_both_current and self.is_at_rest(replica, other)
+        if not may_fill_gaps and not may_have_run_alone:
             return False
-        return not any(
-            each is not other and each.is_current and not self.differs(each, other) for each in self.copies.values()
-        )
+        current_peers = [peer for peer in self.copies.values() if peer is not other and peer.is_current]
+        is_confirmed = any(not self.differs(peer, other) for peer in current_peers)
+        return not is_confirmed
 
-    def is_undecided(self, one: Copy, other: Copy) -> bool:
-        """Tell whether ``other`` has removed more than ``one``, and only a second sample can show why."""
-        return not self.before and self._is_in_motion(one, other) and self.has_removed_more(other, one)
+    def needs_second_sample(self, replica: Copy, other: Copy) -> bool:
+        """Tell whether ``other`` has removed more than ``replica``, and only a second sample can show why."""
+        return not self.before and self._follow_busy_log(replica, other) and self.has_removed_more(other, replica)
 
-    def is_behind_for_long(self, one: Copy, other: Copy) -> bool:
-        """Tell whether two copies differ, and no message of the last moment explains it."""
-        behind = min(one, other, key=lambda each: each.last)
-        return one.state != other.state and behind.last_at < max(one.last_at, other.last_at, self.now) - CLOCK_TOLERANCE
+    def is_behind_for_long(self, replica: Copy, other: Copy) -> bool:
+        """Tell whether two replicas differ, and no message of the last moment explains it."""
+        trailing = min(replica, other, key=attrgetter("last"))
+        latest_time = max(replica.last_at, other.last_at, self.now)
+        return replica.state != other.state and trailing.last_at < latest_time - CLOCK_TOLERANCE
 
-    def seems_to_lack(self, one: Copy, other: Copy) -> bool:
-        """Tell whether ``one`` has removed messages that ``other`` keeps. A second sample decides."""
+    def seems_to_lack(self, replica: Copy, other: Copy) -> bool:
+        """Tell whether ``replica`` seems to have removed messages that ``other`` keeps. A second sample must decide."""
         if self.removals.has_ttl:
-            return False
+            return False  # any message can have expired
+        has_removed_more = replica.removed > other.removed
+        messages = replica.messages or 0
+        other_messages = other.messages or 0
         if self.removals.is_consumed:
-            # also if its server responded last, and so has received more
-            has_too_few = one.removed > other.removed and (one.messages or 0) < min(
-                self.outstanding, other.messages or 0
-            )
-            return has_too_few or self._falls_short(one, other) or self.has_removed_more(one, other)
-        if self.removals.has_max_age and one.first != other.first:
-            return self._has_more_gaps(one, other)
-        # each later message may have replaced an earlier one
-        went_on = one.last > other.last and (one.messages or 0) >= (other.messages or 0)
-        return one.removed > other.removed and not (went_on and self.removals.overwrites)
+            # it has fewer messages than a consumer waits for; that counts also if its server responded last
+            has_too_few = has_removed_more and messages < min(self.outstanding, other_messages)
+            return has_too_few or self._lacks_unacknowledged(replica, other) or self.has_removed_more(replica, other)
+        if self.removals.has_max_age and replica.first != other.first:
+            # the oldest messages expire by the clock of each server, so only the gaps can be compared
+            return self._has_more_gaps(replica, other)
+        # if it is ahead, each later message may have replaced an earlier one
+        is_ahead = replica.last > other.last and messages >= other_messages
+        may_have_replaced = is_ahead and self.removals.overwrites
+        return has_removed_more and not may_have_replaced
 
     def earlier(self, copy: Copy) -> Copy | None:
-        """Return a copy as it was in the earlier sample, if that has it."""
+        """Return a replica as it was in the earlier sample; ``None`` if there is no such sample, or it lacks it."""
         return self.before.get(copy.node) if self.before else None
 
     def is_at_rest(self, *copies: Copy) -> bool:
-        """Tell whether some copies are known neither to receive nor to remove messages."""
+        """Tell whether some replicas are known neither to receive nor to remove messages."""
         if not self.before:
-            return self.is_quiet and self.removals.is_logged
-        return all(
-            (then := self.earlier(each)) is not None and (then.messages, then.last) == (each.messages, each.last)
-            for each in copies
-        )
+            return self.is_quiet and self.removals.has_only_logged_removals
+        for replica in copies:
+            earlier = self.earlier(replica)
+            if earlier is None or (earlier.messages, earlier.last) != (replica.messages, replica.last):
+                return False
+        return True
 
-    def _is_in_motion(self, one: Copy, other: Copy) -> bool:
-        """Tell whether two copies follow the same Raft log and may still receive messages."""
-        is_one_log = one.is_current and other.is_current and not is_other_history(one, other)
-        return is_one_log and not self.is_at_rest(one, other)
+    def _follow_busy_log(self, replica: Copy, other: Copy) -> bool:
+        """Tell whether two replicas follow the same Raft log and may still receive messages."""
+        follow_same_log = replica.is_current and other.is_current and not is_other_history(replica, other)
+        return follow_same_log and not self.is_at_rest(replica, other)
 
-    def _is_short(self, one: Copy, other: Copy) -> bool:
-        """Tell whether ``one`` would lack messages of ``other`` if both had been read at the same instant."""
-        if one.last < other.last or _end_differently(one, other):
+    def _lacks_by_numbers(self, replica: Copy, other: Copy) -> bool:
+        """Tell whether ``replica`` would lack messages of ``other`` if both had been read at the same instant."""
+        if replica.last < other.last or _end_differently(replica, other):
             return True
-        if one.is_empty or other.is_empty or one.messages is None or other.messages is None:
-            return one.is_empty and not other.is_empty
-        if other.messages < self.outstanding <= one.messages:
-            return False  # its gaps are acknowledged messages, and the other copy has lost some that are not
-        # each later message can have replaced an earlier one
-        replaced = one.last - other.last if self.removals.overwrites or not self.removals.is_logged else 0
-        begins_later = not replaced and 0 < other.first < one.first
-        return begins_later or max(one.removed - other.removed, one.gaps - other.gaps) > replaced
+        if replica.is_empty or other.is_empty:
+            return not other.is_empty
+        if replica.messages is None or other.messages is None:
+            return False  # only the last message is known, and ``replica`` has reached it
+        if other.messages < self.outstanding <= replica.messages:
+            return False  # its gaps are acknowledged messages, and ``other`` has lost some that are not
+        # if ``replica`` is ahead, each later message can have replaced an earlier one
+        can_replace = self.removals.overwrites or not self.removals.has_only_logged_removals
+        explained_removals = replica.last - other.last if can_replace else 0
+        lacks_first_messages = not explained_removals and 0 < other.first < replica.first
+        extra_removals = max(replica.removed - other.removed, replica.gaps - other.gaps)
+        return lacks_first_messages or extra_removals > explained_removals
 
-    def _may_have_lost(self, one: Copy, other: Copy) -> bool:
-        """Tell whether the two numbers that only grow leave a doubt, while clients write."""
-        mine = self.earlier(one) or one
-        theirs = self.earlier(other) or other
-        has_gap = self.removals.is_ordered and self.has_removed_more(one, other)
-        return has_gap or one.last < theirs.last or mine.removed > other.removed
+    def _may_have_lost_while_busy(self, replica: Copy, other: Copy) -> bool:
+        """Tell whether ``replica`` can lack messages of ``other``, while clients write.
 
-    def _has_lost(self, one: Copy, other: Copy) -> bool:
-        """Tell whether ``one`` lacks messages that ``other`` keeps, while clients write."""
-        # a deletion may not have reached a replica yet, but no later message can overtake it
-        if self.removals.is_ordered and one.last < other.last and self.has_removed_more(one, other):
+        The last sequence and the number of removed messages only grow, so they can be compared across two samples.
+        """
+        replica_before = self.earlier(replica) or replica
+        other_before = self.earlier(other) or other
+        has_extra_gap = self.removals.has_only_logged_gaps and self.has_removed_more(replica, other)
+        return has_extra_gap or replica.last < other_before.last or replica_before.removed > other.removed
+
+    def _has_lost_while_busy(self, replica: Copy, other: Copy) -> bool:
+        """Tell whether ``replica`` is proven to lack messages that ``other`` keeps, while clients write."""
+        # ``other`` is further in the log, so it has applied every deletion that ``replica`` can have applied
+        if self.removals.has_only_logged_gaps and replica.last < other.last and self.has_removed_more(replica, other):
             return True
-        mine = self.earlier(one)
-        theirs = self.earlier(other)
-        if mine is None or theirs is None:
-            return False
-        if self.seconds >= REPLICATION and mine.last == one.last < theirs.last:
+        replica_before = self.earlier(replica)
+        other_before = self.earlier(other)
+        if replica_before is None or other_before is None:
+            return False  # any other proof needs two samples
+        is_stuck_behind = replica_before.last == replica.last < other_before.last
+        if is_stuck_behind and self.seconds >= REPLICATION:
             return True  # it counts as current, but stores nothing
-        return not self.removals.has_ttl and self._keeps_lacking(one, other, mine, theirs)
+        if self.removals.has_ttl:
+            return False  # any message can have expired
+        return self._lacks_in_both_samples(replica, other, replica_before, other_before)
 
-    def _keeps_lacking(self, one: Copy, other: Copy, mine: Copy, theirs: Copy) -> bool:
-        """Tell whether ``one`` has removed too many messages in both samples. It was ``mine``, ``other`` ``theirs``."""
-        has_lasted = self.seconds >= REPLICATION
-        if has_lasted and (one.gaps, other.gaps) == (mine.gaps, theirs.gaps) and self._has_more_gaps(one, other):
-            return True
-        if has_lasted and self._falls_short(one, other) and self._falls_short(mine, theirs):
-            return True
-        if one.removed <= other.removed:
+    def _lacks_in_both_samples(self, replica: Copy, other: Copy, replica_before: Copy, other_before: Copy) -> bool:
+        """Tell whether ``replica`` lacks messages of ``other`` in both samples, so that no delay explains it.
+
+        The signs are further gaps, missing unacknowledged messages, missing values of a bucket, and further removals.
+        """
+        had_time_to_replicate = self.seconds >= REPLICATION
+        if had_time_to_replicate:
+            are_gaps_unchanged = (replica.gaps, other.gaps) == (replica_before.gaps, other_before.gaps)
+            if are_gaps_unchanged and self._has_more_gaps(replica, other):
+                return True
+            if self._lacks_unacknowledged(replica, other) and self._lacks_unacknowledged(replica_before, other_before):
+                return True
+        if replica.removed <= other.removed:
             return False
         # a purge lets the numbers fall, and reaches the replicas one after the other
-        is_growing = (one.messages or 0) >= (mine.messages or 0) and (other.messages or 0) >= (theirs.messages or 0)
-        if is_growing and self._has_fewer_values(one, other) and self._has_fewer_values(mine, theirs):
+        may_be_purged = _has_shrunk(replica, replica_before) or _has_shrunk(other, other_before)
+        lacks_values = self._has_fewer_values(replica, other) and self._has_fewer_values(replica_before, other_before)
+        if lacks_values and not may_be_purged:
             return True
-        is_constant = one.removed - other.removed == mine.removed - theirs.removed
-        # in a bucket each removal comes with a message, and a busy bucket removes more messages than the copy lacks
-        if self.removals.denies_delete and self.has_removed_more(one, other) and self.has_removed_more(mine, theirs):
-            return not self.removals.is_consumed and is_constant
-        may_be_leftovers = self.has_mixed_versions and self.outstanding > 0
-        # the replica of a consumer can lag for long, but not by the same number
-        is_no_lag = (
-            (is_constant and not may_be_leftovers) or not self.removals.is_consumed or self._lacked_outstanding(mine)
+        return self._keeps_extra_removals(replica, other, replica_before, other_before)
+
+    def _keeps_extra_removals(self, replica: Copy, other: Copy, replica_before: Copy, other_before: Copy) -> bool:
+        """Tell whether ``replica`` has removed more messages than ``other`` because it lost them, and not by a lag."""
+        is_constant = replica.removed - other.removed == replica_before.removed - other_before.removed
+        # In a bucket (it denies deletes), each removal comes with a new message. A busy bucket removes more messages
+        # between two samples than the replica lacks, so each sample is compared by itself.
+        is_in_each_sample = self.has_removed_more(replica, other) and self.has_removed_more(
+            replica_before, other_before
         )
-        return has_lasted and self.has_removed_more(mine, other) and is_no_lag
+        if self.removals.denies_delete and is_in_each_sample:
+            return is_constant and not self.removals.is_consumed
+        # elsewhere, ``other`` must have had the time to make the same removals, and still not have made them
+        if self.seconds < REPLICATION or not self.has_removed_more(replica_before, other):
+            return False
+        if not self.removals.is_consumed:
+            return True
+        # Acknowledgements can reach ``other`` late for long, but the difference then does not stay the same. Servers
+        # of different versions can keep acknowledged messages, though.
+        may_keep_acknowledged = self.has_mixed_versions and self.outstanding > 0
+        return (is_constant and not may_keep_acknowledged) or self._had_removed_unacknowledged(replica_before)
 
-    def _falls_short(self, one: Copy, other: Copy) -> bool:
-        """Tell whether only ``one`` lacks unacknowledged messages, and their expiry does not explain that."""
-        return bool(one.shortfall) and not other.shortfall and not self._is_expiring(one, other)
+    def _lacks_unacknowledged(self, replica: Copy, other: Copy) -> bool:
+        """Tell whether only ``replica`` lacks unacknowledged messages, and their expiry does not explain that."""
+        return bool(replica.shortfall) and not other.shortfall and not self._is_expiring(replica, other)
 
-    def _lacked_outstanding(self, earlier: Copy) -> bool:
-        """Tell whether a copy had removed more messages in the earlier sample than can be acknowledged by now."""
-        last = max(copy.last for copy in self.copies.values())
-        return earlier.removed > last - self.outstanding
+    def _had_removed_unacknowledged(self, earlier: Copy) -> bool:
+        """Tell whether a replica had removed more messages in the earlier sample than can be acknowledged by now."""
+        last_sequence = max(replica.last for replica in self.copies.values())
+        return earlier.removed > last_sequence - self.outstanding
 
-    def _has_fewer_values(self, one: Copy, other: Copy) -> bool:
-        """Tell whether a bucket's copy has fewer messages than the distance in the log explains.
+    def _has_fewer_values(self, replica: Copy, other: Copy) -> bool:
+        """Tell whether the replica of a bucket has fewer messages than its distance to ``other`` in the log explains.
 
         A message adds at most one value. It removes at most the history of its key.
         """
-        ahead = one.last - other.last
-        explained = ahead * (self.removals.history - 1) if ahead > 0 else -ahead
-        is_bucket = self.removals.history > 0 and self.removals.is_logged
-        return is_bucket and (other.messages or 0) - (one.messages or 0) > explained
-
-    def _has_more_gaps(self, one: Copy, other: Copy) -> bool:
-        """Tell whether ``one`` has gaps that ``other`` lacks, in a stream whose messages expire in their order."""
-        if not self.removals.has_max_age or self.removals.overwrites or not self.removals.is_ordered or other.is_empty:
+        is_bucket = self.removals.history > 0 and self.removals.has_only_logged_removals
+        if not is_bucket:
             return False
-        return one.gaps - other.gaps > max(0, other.first - one.first)
+        sequences_ahead = replica.last - other.last
+        max_net_removals = self.removals.history - 1
+        explained_values = sequences_ahead * max_net_removals if sequences_ahead > 0 else -sequences_ahead
+        missing_values = (other.messages or 0) - (replica.messages or 0)
+        return missing_values > explained_values
 
-    def _is_expiring(self, one: Copy, other: Copy) -> bool:
-        """Tell whether a copy begins with a message that has expired by the clock of another server."""
-        oldest = min(one, other, key=lambda each: each.first)
+    def _has_more_gaps(self, replica: Copy, other: Copy) -> bool:
+        """Tell whether ``replica`` has gaps that ``other`` lacks, in a stream whose messages expire in their order."""
+        expires_in_order = (
+            self.removals.has_max_age and self.removals.has_only_logged_gaps and not self.removals.overwrites
+        )
+        if not expires_in_order or other.is_empty:
+            return False
+        # gaps can be among the first sequences, which have already expired in ``other``
+        expired_only_in_other = max(0, other.first - replica.first)
+        return replica.gaps - other.gaps > expired_only_in_other
+
+    def _is_expiring(self, replica: Copy, other: Copy) -> bool:
+        """Tell whether one of two replicas begins with a message that has expired by the clock of another server."""
+        oldest = min(replica, other, key=attrgetter("first"))
         is_due = oldest.first_at + self.removals.max_age < self.now + REPLICATION
-        return self.removals.has_max_age and one.first != other.first and is_due
+        return self.removals.has_max_age and replica.first != other.first and is_due
 
-    def has_removed_more(self, one: Copy, other: Copy) -> bool:
-        """Tell whether ``one`` has removed more messages than ``other``, though it has not received more."""
+    def has_removed_more(self, replica: Copy, other: Copy) -> bool:
+        """Tell whether ``replica`` has removed more messages than ``other``, though it has not received more."""
         # each server lets the oldest messages expire by its own clock
-        is_comparable = not self.removals.has_max_age or one.first == other.first
-        return is_comparable and one.last <= other.last and one.removed > other.removed
+        is_comparable = not self.removals.has_max_age or replica.first == other.first
+        return is_comparable and replica.last <= other.last and replica.removed > other.removed
 
 
-def is_other_history(one: Copy, other: Copy) -> bool:
-    """Tell whether one of two copies has the higher sequence, but the other has the newer message."""
-    shorter, longer = (one, other) if one.last < other.last else (other, one)
+def _has_shrunk(replica: Copy, before: Copy) -> bool:
+    return (replica.messages or 0) < (before.messages or 0)
+
+
+def is_other_history(replica: Copy, other: Copy) -> bool:
+    """Tell whether one of two replicas has the higher sequence, but the other has the newer message."""
+    shorter, longer = (replica, other) if replica.last < other.last else (other, replica)
     return longer.last > shorter.last and 0 < longer.last_at < shorter.last_at - CLOCK_TOLERANCE
 
 
-def _end_differently(one: Copy, other: Copy) -> bool:
-    """Tell whether two copies have different messages under the same last sequence."""
+def _end_differently(replica: Copy, other: Copy) -> bool:
+    """Tell whether two replicas have different messages under the same last sequence, by the times of these."""
+    if replica.last != other.last:
+        return False
     # a server that has removed the last message can report any time for it
-    is_plain = one.last == other.last and all(each.messages and each.last_at and not each.gaps for each in (one, other))
-    return is_plain and abs(one.last_at - other.last_at) > CLOCK_TOLERANCE
+    are_times_reliable = all(side.messages and side.last_at and not side.gaps for side in (replica, other))
+    return are_times_reliable and abs(replica.last_at - other.last_at) > CLOCK_TOLERANCE

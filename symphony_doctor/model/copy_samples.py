@@ -1,4 +1,4 @@
-"""The copies of each stream in a sample of a cluster and in the earlier one, ready for their ``Comparison``."""
+"""The replicas of each stream in a sample of a cluster and in the earlier one, ready for their ``Comparison``."""
 
 from __future__ import annotations
 
@@ -17,21 +17,26 @@ from symphony_doctor.model.lookup import is_healthy, reported_consumers, reporte
 from symphony_doctor.model.retention import led_state, removes_acknowledged
 from symphony_doctor.model.server import Server
 
-_QUIET: Final = 2 * timing.LOST_QUORUM
-"""Seconds without a message after which all copies of a stream are the same."""
+_QUIET_SECONDS: Final = 2 * timing.LOST_QUORUM
+"""Seconds without a message after which all replicas of a stream are the same."""
 
-_UNKNOWN_CLOCK: Final = 40.0
+_UNKNOWN_CLOCK_LAG_SECONDS: Final = 40.0
 """Assumed lag in seconds of a server's clock that was not read."""
 
 
 def server_with(cluster: Cluster, copy: Copy) -> Server | None:
-    """Return the server that has a copy; ``None`` if it was not read."""
+    """Return the server that has a replica; ``None`` if it was not read."""
     node = cluster.node(copy.node)
     return node.server.value if node is not None and isinstance(node.server, Seen) else None
 
 
 class CopySamples:
-    """The copies by node name. ``node_names`` has these by server name, and ``server_names`` the reverse."""
+    """The replicas of all streams of a cluster, by the names of their nodes.
+
+    ``node_names`` maps the name of a server to that of its node, and ``server_names`` is the reverse. ``healthy``
+    are the nodes whose server passes its health check. ``earlier`` has the same for the earlier sample, if there is
+    one.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -43,56 +48,65 @@ class CopySamples:
         self._versions = {node.version.value for node in nodes if isinstance(node.version, Seen)}
 
     def comparison(self, stream: Stream) -> Comparison:
-        """Return the comparison of a stream's copies."""
-        copies = self.of(stream)
+        """Return the replicas of a stream with all that their comparison needs, from one sample or from two."""
+        replicas = self.of(stream)
         removals = Removals.of(stream.config)
         outstanding = self._outstanding.get((stream.account, stream.name), 0) if removals.is_consumed else 0
-        state = stream.state
         if self.earlier is None:
-            started = (state.created_at, state.led_since) if state else ()
-            changed_at = max((0.0, *started, *(each.last_at for each in copies.values())))
-            is_quiet = 0 < changed_at < self.quiet_since
-            return Comparison(copies, None, removals, self._now, is_quiet=is_quiet, outstanding=outstanding)
-        before = {name: copy_of(name, each) for name, each in self.earlier.reported(stream.account, stream.name)}
-        seconds = self._cluster.observed_at - self._cluster.earlier.get().observed_at
-        current = {each.node: replace(each, is_current=True) for each in self._keeping_up(stream, copies, before)}
+            is_quiet = self._is_quiet(stream, replicas)
+            return Comparison(replicas, removals=removals, now=self._now, is_quiet=is_quiet, outstanding=outstanding)
+        earlier_states = self.earlier.reported(stream.account, stream.name)
+        replicas_before = {node: copy_of(node, state) for node, state in earlier_states}
+        # two samples show that a follower keeps up, even if its leader does not report it as current
+        keeping_up = self._followers_keeping_up(stream, replicas, replicas_before)
+        current_replicas = {replica.node: replace(replica, is_current=True) for replica in keeping_up}
         return Comparison(
-            copies | current,
-            before,
-            removals,
-            self._now,
-            seconds,
+            copies=replicas | current_replicas,
+            before=replicas_before,
+            removals=removals,
+            now=self._now,
+            seconds=self._cluster.observed_at - self._cluster.earlier.get().observed_at,
             outstanding=outstanding,
             has_mixed_versions=len(self._versions) > 1,
         )
 
+    def _is_quiet(self, stream: Stream, replicas: Mapping[str, Copy]) -> bool:
+        """Tell whether the creation of a stream, its last election and its last message are known to be long ago."""
+        change_times = [0.0]
+        if stream.state:
+            change_times += (stream.state.created_at, stream.state.led_since)
+        change_times += (replica.last_at for replica in replicas.values())
+        return 0 < max(change_times) < self.quiet_since
+
     @cached_property
     def _outstanding(self) -> Mapping[tuple[str, str], int]:
         """The most messages that one consumer has yet to acknowledge, by account and name of its stream."""
-        most: dict[tuple[str, str], int] = {}
+        most_by_stream: dict[tuple[str, str], int] = {}
         for consumer in reported_consumers(*self._cluster.nodes):
             key = (consumer.account, consumer.stream)
-            most[key] = max(most.get(key, 0), consumer.waiting + consumer.unacknowledged)
-        return most
+            most_by_stream[key] = max(most_by_stream.get(key, 0), consumer.waiting + consumer.unacknowledged)
+        return most_by_stream
 
     def of(self, stream: Stream) -> dict[str, Copy]:
-        """Return the known copies of a stream, from the servers or else from the disks."""
-        found = dict(self.stored.get((stream.account, stream.name), {}))
+        """Return the known replicas of a stream by node: as their servers report them, or else from the disks."""
+        replicas = dict(self.stored.get((stream.account, stream.name), {}))
         leader = self.leader(stream)
         states = dict(self.reported(stream.account, stream.name))
-        current: set[str | None] = set()
+        current_followers: set[str | None] = set()
         if leader and stream.state is not None:
             states[leader] = stream.state
-            current = {self.node_names.get(each.name) for each in stream.state.replicas if each.current}
-        for name, state in states.items():
-            found[name] = copy_of(name, state, is_current=name == leader or (name in current and name in self.healthy))
-        return found
+            current_followers = {self.node_names.get(peer.name) for peer in stream.state.replicas if peer.current}
+        for node, state in states.items():
+            is_current = node == leader or (node in current_followers and node in self.healthy)
+            replicas[node] = copy_of(node, state, is_current=is_current)
+        return replicas
 
     def reported(self, account: str, stream: str) -> Iterator[tuple[str, StreamState]]:
         """Yield each node whose server reports a stream, with the state there."""
-        for name, by_account in self._states.items():
-            if (state := by_account.get(account, {}).get(stream)) is not None:
-                yield name, state
+        for node, states_by_account in self._states.items():
+            state = states_by_account.get(account, {}).get(stream)
+            if state is not None:
+                yield node, state
 
     def by_server(self, account: str, stream: str) -> dict[str, StreamState]:
         """Return the reported states of a stream by server name."""
@@ -100,73 +114,88 @@ class CopySamples:
 
     def leader(self, stream: Stream) -> str:
         """Return the node that leads a stream; empty if no leader reported it."""
-        return self.node_names.get(state.leader, "") if (state := led_state(stream)) else ""
+        state = led_state(stream)
+        return self.node_names.get(state.leader, "") if state else ""
 
     def may_differ(self, stream: Stream) -> bool:
-        """Tell whether any copy differs from the leader's. This cheap test excludes nearly all streams."""
+        """Tell whether any replica has other numbers than the leader's. This cheap test excludes nearly all streams."""
         leader = stream.state
         if leader is None or not stream.by_leader or not leader.replicas:
             return False
-        return any(
-            (state.messages, state.last_sequence) != (leader.messages, leader.last_sequence)
-            or (state.messages and state.first_sequence != leader.first_sequence)
-            or state.shortfall
-            or abs(state.last_at - leader.last_at) > timing.CLOCK_TOLERANCE
-            for _, state in self.reported(stream.account, stream.name)
-        )
+        for _node, state in self.reported(stream.account, stream.name):
+            has_other_count = (state.messages, state.last_sequence) != (leader.messages, leader.last_sequence)
+            # servers report any first sequence for an empty replica
+            has_other_start = state.messages and state.first_sequence != leader.first_sequence
+            has_other_last_message = abs(state.last_at - leader.last_at) > timing.CLOCK_TOLERANCE
+            if has_other_count or has_other_start or has_other_last_message or state.shortfall:
+                return True
+        return False
 
     def followers(self, stream: Stream, copies: Mapping[str, Copy]) -> Iterator[tuple[Copy, Replica]]:
-        """Yield the copies that servers report of the replicas which the leader can reach."""
-        for replica in stream.state.replicas if stream.state is not None else ():
-            copy = copies.get(self.node_names.get(replica.name, ""))
-            is_reached = not replica.offline and (replica.current or 0 < replica.active < timing.REPLICATION)
-            if copy is not None and copy.messages is not None and is_reached:
-                yield copy, replica
+        """Yield each follower that the leader can reach, as its own server reports it and as the leader does."""
+        peers = stream.state.replicas if stream.state is not None else ()
+        for peer in peers:
+            replica = copies.get(self.node_names.get(peer.name, ""))
+            is_reached = not peer.offline and (peer.current or 0 < peer.active < timing.REPLICATION)
+            if replica is not None and replica.messages is not None and is_reached:
+                yield replica, peer
 
-    def _keeping_up(self, stream: Stream, copies: Mapping[str, Copy], before: Mapping[str, Copy]) -> Iterator[Copy]:
-        """Yield the replicas that have stored every message of the earlier sample, but do not count as current.
+    def _followers_keeping_up(
+        self, stream: Stream, replicas: Mapping[str, Copy], before: Mapping[str, Copy]
+    ) -> Iterator[Copy]:
+        """Yield the followers that can count as current, because they have stored every message of the earlier sample.
 
-        Under load, a leader reports a replica as current only at times. A server can be unhealthy because of another
-        stream. Its copy then counts only against itself: it may have missed deletions.
+        Under load, a leader reports a follower as current only at times. A server can also be unhealthy because of
+        another stream. Its replica may then have missed deletions, so it counts only if it seems to lack messages
+        itself.
         """
-        leader = copies.get(self.leader(stream))
-        highest = max((each.last for each in before.values()), default=0)
-        for copy, replica in self.followers(stream, copies):
-            then = before.get(copy.node)
-            if leader is None or then is None or copy.last < highest or not (replica.current or copy.last > then.last):
+        leader = replicas.get(self.leader(stream))
+        if leader is None:
+            return
+        highest_sequence_before = max((replica.last for replica in before.values()), default=0)
+        for replica, peer in self.followers(stream, replicas):
+            earlier = before.get(replica.node)
+            has_caught_up = replica.last >= highest_sequence_before
+            is_following = earlier is not None and (peer.current or replica.last > earlier.last)
+            if not has_caught_up or not is_following:
                 continue
-            if copy.node in self.healthy or (copy.removed > leader.removed and not removes_acknowledged(stream.config)):
-                yield copy
+            seems_to_lack = replica.removed > leader.removed and not removes_acknowledged(stream.config)
+            if replica.node in self.healthy or seems_to_lack:
+                yield replica
 
     @cached_property
     def stored(self) -> Mapping[tuple[str, str], Mapping[str, Copy]]:
-        """The copies whose last message was read from a disk, by account and name of their stream."""
-        found: dict[tuple[str, str], dict[str, Copy]] = {}
+        """The replicas whose last message was read from a disk, by account and name of their stream, and by node."""
+        by_stream: dict[tuple[str, str], dict[str, Copy]] = {}
         for node in self._cluster.nodes:
-            for each in node.store.value.positions if isinstance(node.store, Seen) else ():
-                copy = Copy(node.name, each.last_sequence, each.written_at)
-                found.setdefault((each.account, each.stream), {})[node.name] = copy
-        return found
+            positions = node.store.value.positions if isinstance(node.store, Seen) else ()
+            for position in positions:
+                by_node = by_stream.setdefault((position.account, position.stream), {})
+                by_node[node.name] = Copy(node.name, last=position.last_sequence, last_at=position.written_at)
+        return by_stream
 
     @cached_property
     def _states(self) -> Mapping[str, Mapping[str, Mapping[str, StreamState]]]:
         """The states by node, account and stream. A tuple key would double the memory of each state."""
-        found: dict[str, dict[str, dict[str, StreamState]]] = {}
+        by_node: dict[str, dict[str, dict[str, StreamState]]] = {}
         for node in self._cluster.nodes:
-            by_account = found[node.name] = {}
-            for each in reported_streams(node):
-                by_account.setdefault(each.account, {})[each.config.name] = each
-        return found
+            by_account = by_node[node.name] = {}
+            for state in reported_streams(node):
+                by_account.setdefault(state.account, {})[state.config.name] = state
+        return by_node
 
     @cached_property
     def quiet_since(self) -> float:
         """The time before which a message has reached every replica, by the slowest clock of a server."""
-        return self._cluster.observed_at + min((0.0, *self._clock_offsets(-_UNKNOWN_CLOCK))) - _QUIET
+        slowest_offset = min((0.0, *self._clock_offsets(if_unknown=-_UNKNOWN_CLOCK_LAG_SECONDS)))
+        return self._cluster.observed_at + slowest_offset - _QUIET_SECONDS
 
     @cached_property
     def _now(self) -> float:
-        return self._cluster.observed_at + max(self._clock_offsets(0.0), default=0.0)
+        """The time of the sample by the fastest clock of a server."""
+        return self._cluster.observed_at + max(self._clock_offsets(if_unknown=0.0), default=0.0)
 
-    def _clock_offsets(self, unknown: float) -> Iterator[float]:
+    def _clock_offsets(self, *, if_unknown: float) -> Iterator[float]:
+        """Yield for each server that reports streams the seconds by which its clock is ahead of the doctor's."""
         servers = (node.server for node in self._cluster.nodes if isinstance(node.jetstream, Seen))
-        return (each.value.clock_offset if isinstance(each, Seen) else unknown for each in servers)
+        return (server.value.clock_offset if isinstance(server, Seen) else if_unknown for server in servers)

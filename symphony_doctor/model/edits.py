@@ -19,26 +19,34 @@ IDENTITY: Final = frozenset({"operator", "system_account", "resolver_preload"})
 
 
 def action_of_edits(edits: Sequence[Edit]) -> tuple[str, tuple[tuple[str, str], ...]] | None:
-    """Return the action and its parameters for some edits of one file; ``None`` unless all are exact."""
-    changes = [(each.node or "", each.change) for each in edits if each.change and each.change.operation]
-    # a comma in a name would make it a list of other nodes
-    if not changes or len(changes) < len(edits) or any("," in node for node, _ in changes):
+    """Return the name and the parameters of the action that makes some edits of one file on several nodes.
+
+    Return ``None`` if the doctor cannot make them all: each edit must state its exact change.
+    """
+    node_changes = [(edit.node or "", edit.change) for edit in edits if edit.change and edit.change.operation]
+    if not node_changes or len(node_changes) < len(edits):
         return None
-    first = changes[0][1]
+    changes_by_node = dict(node_changes)
+    if any("," in node for node in changes_by_node):
+        return None  # in the parameter "nodes", such a name would be a list of other nodes
+    _, first_change = node_changes[0]
+    value_parameter = "from" if first_change.operation == "copy" else "value"
     parameters = {
         "file": edits[0].files[0],
-        "key": first.key,
-        "nodes": ",".join(dict(changes)),
-        "operation": first.operation,
-        "from" if first.operation == "copy" else "value": first.value.strip('"'),
+        "key": first_change.key,
+        "nodes": ",".join(changes_by_node),
+        "operation": first_change.operation,
+        value_parameter: first_change.value.strip('"'),
     }
-    if first.old or any(change != first for _, change in changes):
-        parameters["changes"] = json.dumps(msgspec.to_builtins(changes))
-    return COPY_IDENTITY if first.key in IDENTITY else SET, tuple(parameters.items())
+    # the parameters above cannot express an old value, or changes that differ between the nodes
+    if first_change.old or any(change != first_change for _, change in node_changes):
+        parameters["changes"] = json.dumps(msgspec.to_builtins(node_changes))
+    action = COPY_IDENTITY if first_change.key in IDENTITY else SET
+    return action, tuple(parameters.items())
 
 
 def changes_of(parameters: Mapping[str, str]) -> list[tuple[str, SettingChange]]:
-    """Return the changes in the parameters of the action, each after its node."""
+    """Return the pairs of a node and its change from the parameters that ``action_of_edits`` has made."""
     if "changes" in parameters:
         return msgspec.convert(json.loads(parameters["changes"]), type=list[tuple[str, SettingChange]])
     value = parameters.get("from") or parameters.get("value", "")

@@ -35,6 +35,8 @@ MEMBERSHIP: Final = (SERVER_NAME, CLUSTER_NAME, ROUTE_TLS, OPERATOR, SYSTEM_ACCO
 _COMPUTED: Final = frozenset({MAX_FILE, MAX_MEMORY, SERVER_NAME, CLUSTER_NAME})
 _SIZES: Final = frozenset({MAX_FILE, MAX_MEMORY, "max_payload", "max_pending"})
 
+_POSITIVE_NUMBER_OR_SECONDS: Final = r"[1-9][0-9]{0,18}|[0-9.]{0,9}[1-9][0-9.]{0,9}s"
+
 
 class Origin(Enum):
     """The source of a running value. Each value completes the sentence "It comes from"."""
@@ -90,34 +92,49 @@ class EffectiveSetting(Struct, frozen=True):
         """Return the running and the written value for a message. Sizes are rounded if they still differ then."""
         written = self.written.value if self.written else "no value"
         if self.key == ROUTES and self.written is not None:
-            return _first_difference(self.value, written), _first_difference(written, self.value)
+            return _describe_routes(self.value, written), _describe_routes(written, self.value)
         if self.key not in _SIZES:
             return self.value or "(none)", written or "(none)"
-        running, in_file = (size_words(int(size)) if size.isdecimal() else size for size in (self.value, written))
-        return (self.value, written) if self.differs and running == in_file else (running, in_file)
+        running_size, written_size = (
+            size_words(int(size)) if size.isdecimal() else size for size in (self.value, written)
+        )
+        if self.differs and running_size == written_size:
+            return self.value, written  # rounding would hide the difference
+        return running_size, written_size
 
 
-def _first_difference(routes: str, other_routes: str) -> str:
-    """Return the first address that only one list of routes has; the whole list if the other has all of them."""
-    own = [address for address in routes.split(", ") if address not in other_routes.split(", ")]
-    has_replaced_routes = not set(other_routes.split(", ")) <= set(routes.split(", "))
-    if not own or not has_replaced_routes:
+def _describe_routes(routes: str, other_routes: str) -> str:
+    """Describe a list of routes in contrast to another list. Both have addresses that are separated by commas.
+
+    If each list has addresses that the other lacks, name only the first of these, and count the rest. Otherwise return
+    the whole list.
+    """
+    addresses = routes.split(", ")
+    other_addresses = other_routes.split(", ")
+    only_here = [address for address in addresses if address not in other_addresses]
+    only_there = [address for address in other_addresses if address not in addresses]
+    if not only_here or not only_there:
         return routes or "(none)"
-    return f"{own[0]} and {len(own) - 1} more" if own[1:] else own[0]
+    first, *rest = only_here
+    return f"{first} and {len(rest)} more" if rest else first
 
 
 def effective_settings(node: Node) -> dict[str, EffectiveSetting]:
-    """Return by key the settings that the server of a node reports. Every client sees the names in its greeting."""
-    written = dict(written_values(node.nats_config.value)) if isinstance(node.nats_config, Seen) else {}
+    """Return by key the settings that the server of a node reports, each with its origin and its value in nats.config.
+
+    Without access to the server's state, only the names of the server and the cluster are known, from its greeting.
+    """
+    written_by_key = dict(written_values(node.nats_config.value)) if isinstance(node.nats_config, Seen) else {}
     settings = {}
     for key, value in _running_values(node):
         option = option_for(node, key)
         if option is not None and option.value != value:
-            option = None
+            option = None  # the running value does not come from this option
         if key == "port" and option is None:
-            continue  # VARZ has the advertised port, if there is one
-        origin = Origin.COMMAND_LINE if option else _origin(node, key, value, written.get(key))
-        settings[key] = EffectiveSetting(key, value, origin, written.get(key), option)
+            continue  # VARZ has the advertised port, if there is one, so it cannot be compared with the file
+        written = written_by_key.get(key)
+        origin = Origin.COMMAND_LINE if option else _origin(node, key, value, written)
+        settings[key] = EffectiveSetting(key, value, origin, written, option)
     return settings
 
 
@@ -133,20 +150,25 @@ def pending_settings(node: Node) -> list[EffectiveSetting]:
 
 
 def file_state(node: Node) -> FileState:
-    """Compare nats.config with the configuration that the server has loaded."""
+    """Tell whether the server of a node runs with the present content of its nats.config, by digest and by time."""
     if not isinstance(node.nats_config, Seen) or not isinstance(node.server, Seen):
         return FileState.UNKNOWN
     config = node.nats_config.value
     server = node.server.value
-    if config.digest and config.digest == server.config_digest:
+    has_both_digests = bool(config.digest and server.config_digest)
+    if has_both_digests and config.digest == server.config_digest:
         return FileState.LOADED
-    if (config.written_at or 0.0) <= server.config_loaded_at:
+    is_older_than_load = (config.written_at or 0.0) <= server.config_loaded_at
+    if is_older_than_load:
         return FileState.UNKNOWN
-    return FileState.CHANGED if config.digest and server.config_digest else FileState.NEWER
+    return FileState.CHANGED if has_both_digests else FileState.NEWER
 
 
 def _origin(node: Node, key: str, value: str, written: Located[str] | None) -> Origin:
-    """Return the origin of a value that no visible option sets."""
+    """Return where the running ``value`` of a setting comes from, given that no visible option sets it.
+
+    ``written`` is the value in nats.config; ``None`` if the file does not set it.
+    """
     config = node.configured(key)
     if not isinstance(config, Seen):
         return Origin.UNKNOWN
@@ -161,8 +183,10 @@ def _origin(node: Node, key: str, value: str, written: Located[str] | None) -> O
         return Origin.COMPUTED if key in _COMPUTED else Origin.VERSION_DEFAULT
     if state in {FileState.CHANGED, FileState.NEWER}:
         return Origin.FORMER_FILE
-    # a reload can accept a file without applying all of it
-    return Origin.START if state is FileState.LOADED and not was_reloaded(node) else Origin.UNKNOWN
+    # If the server has started with this very file, something has overridden the value at the start. A reload proves
+    # nothing, because it can accept a file without applying all of it.
+    has_started_with_file = state is FileState.LOADED and not was_reloaded(node)
+    return Origin.START if has_started_with_file else Origin.UNKNOWN
 
 
 def was_reloaded(node: Node) -> bool:
@@ -173,6 +197,7 @@ def was_reloaded(node: Node) -> bool:
 
 
 def _running_values(node: Node) -> Iterator[tuple[str, str]]:
+    """Yield the key and the value of each setting that a server reports in VARZ or its greeting, and in JSZ."""
     if isinstance(node.server, Seen):
         yield from _server_values(node.server.value)
     elif isinstance(node.greeting, Seen):
@@ -185,6 +210,7 @@ def _running_values(node: Node) -> Iterator[tuple[str, str]]:
 
 
 def _server_values(server: Server) -> Iterator[tuple[str, str]]:
+    """Yield the settings that a server reports in VARZ, each as its key in nats.config and its value as text."""
     yield SERVER_NAME, server.server_name
     yield CLUSTER_NAME, server.cluster_name
     yield OPERATOR, ", ".join(sorted(server.operator_keys))
@@ -205,40 +231,52 @@ def _server_values(server: Server) -> Iterator[tuple[str, str]]:
 
 
 def written_values(config: NatsConfig) -> Iterator[tuple[str, Located[str]]]:
-    """Yield the settings of a nats.config in the spelling of the running values. A later one replaces an earlier."""
+    """Yield the settings of a nats.config that can be compared with a running server, spelled as it reports them.
+
+    A key can come twice; the later value counts. Values that the server replaces with its default are omitted.
+    """
     for setting in config.settings:
         # the server replaces 0, and most negative numbers, with its default
-        if re.fullmatch(r"[1-9][0-9]{0,18}|[0-9.]{0,9}[1-9][0-9.]{0,9}s", setting.shown):
+        if re.fullmatch(_POSITIVE_NUMBER_OR_SECONDS, setting.shown):
             yield setting.key, Located(setting.shown, setting.where)
     cluster = config.cluster
-    ports = {"port": config.client, "cluster.port": cluster and cluster.listen, "websocket.port": config.websocket}
-    for key, listen in ports.items():
+    route_listen = cluster.listen if cluster else None
+    listeners = {"port": config.client, "cluster.port": route_listen, "websocket.port": config.websocket}
+    for key, listen in listeners.items():
         if listen and listen.port > 0:
             yield key, Located(str(listen.port), listen.where)
-    if block := config.jetstream:
-        for key, size in ((MAX_FILE, block.max_file), (MAX_MEMORY, block.max_memory)):
+    if jetstream := config.jetstream:
+        for key, size in ((MAX_FILE, jetstream.max_file), (MAX_MEMORY, jetstream.max_memory)):
             if size is not None and size >= 0:
-                yield key, Located(str(size), block.where)
+                yield key, Located(str(size), jetstream.where)
     if cluster is not None and config.lacking(ROUTES) is None:
-        yield ROUTES, Located(", ".join(sorted({route.address for route in cluster.routes})), cluster.where)
+        addresses = sorted({route.address for route in cluster.routes})
+        yield ROUTES, Located(", ".join(addresses), cluster.where)
     yield from _written_membership(config)
 
 
 def _written_membership(config: NatsConfig) -> Iterator[tuple[str, Located[str]]]:
+    """Yield the settings of a nats.config that tie a server to its cluster, as far as they are set and known.
+
+    These are the names of the server and the cluster, TLS on the routes, the operators and the system account.
+    """
     if config.server_name is not None:
         yield SERVER_NAME, config.server_name
     if config.cluster is not None:
         if config.cluster.name is not None:
             yield CLUSTER_NAME, config.cluster.name
-        if config.lacking(ROUTE_TLS, "tls") is None:
+        is_tls_known = config.lacking(ROUTE_TLS, "tls") is None
+        if is_tls_known:
             yield ROUTE_TLS, Located(_describe_tls(is_on=config.cluster.has_tls), config.cluster.where)
-    operators = [operator.value.subject for operator in config.operators if isinstance(operator.value, Token)]
-    if operators and len(operators) == len(config.operators):
-        yield OPERATOR, Located(", ".join(sorted(operators)), config.operators[0].where)
-    account = configured_system_account(config)
-    if account is not None:
-        where = config.system_account.where if config.system_account is not None else config.operators[0].where
-        yield SYSTEM_ACCOUNT, Located(account, where)
+    operator_keys = [operator.value.subject for operator in config.operators if isinstance(operator.value, Token)]
+    are_all_jwts_valid = len(operator_keys) == len(config.operators)
+    if operator_keys and are_all_jwts_valid:
+        yield OPERATOR, Located(", ".join(sorted(operator_keys)), config.operators[0].where)
+    system_account = configured_system_account(config)
+    if system_account is not None:
+        # without the setting, the account comes from the operator JWT
+        source = config.system_account or config.operators[0]
+        yield SYSTEM_ACCOUNT, Located(system_account, source.where)
 
 
 def _describe_tls(*, is_on: bool) -> str:

@@ -6,10 +6,10 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.lookup import items_of
 
-_ROUNDING = 2.0
+_ROUNDING_SECONDS = 2.0
 """Seconds by which a start can appear too early: the boot time and the times of files are whole seconds."""
 
-_UNMEASURED_SKEW = 60.0
+_MAX_UNMEASURED_SKEW_SECONDS = 60.0
 """Seconds by which a clock may be ahead of the doctor's if no server has reported it."""
 
 
@@ -22,8 +22,11 @@ def written_at(node: Node, file: str) -> float | None:
 def clock_offset(node: Node) -> float:
     """Return the seconds by which the clock of a node is ahead of the doctor's; 0 if unknown."""
     for response in (node.server, node.ping):
+        if not isinstance(response, Seen):
+            continue
         # a slow response is not a wrong clock
-        if isinstance(response, Seen) and abs(response.value.clock_offset) > response.value.round_trip + _ROUNDING:
+        measurement_error = response.value.round_trip + _ROUNDING_SECONDS
+        if abs(response.value.clock_offset) > measurement_error:
             return response.value.clock_offset
     return 0.0
 
@@ -45,11 +48,11 @@ def started_at(node: Node) -> float | None:
 
     Return ``None`` for a copy of a directory: its times are those of the copying.
     """
-    process = node.instance.value.started_at if isinstance(node.instance, Seen) else None
-    if process is None and not isinstance(node.pod, Seen):
-        return None
+    process_started_at = node.instance.value.started_at if isinstance(node.instance, Seen) else None
+    if process_started_at is None and not isinstance(node.pod, Seen):
+        return None  # neither a process nor a container uses these files
     # the setup wizard writes the files, and then starts the server in the same process
-    return max(process or 0.0, last_start(node)) or None
+    return max(process_started_at or 0.0, last_start(node)) or None
 
 
 def is_written_since_start(cluster: Cluster, node: Node, file: str) -> bool | None:
@@ -59,6 +62,6 @@ def is_written_since_start(cluster: Cluster, node: Node, file: str) -> bool | No
     if written is None or started is None:
         return None
     # a time in the future comes from another clock, such as that of a file server
-    if written > cluster.observed_at + clock_offset(node) + _UNMEASURED_SKEW:
+    if written > cluster.observed_at + clock_offset(node) + _MAX_UNMEASURED_SKEW_SECONDS:
         return None
-    return written > started + _ROUNDING
+    return written > started + _ROUNDING_SECONDS

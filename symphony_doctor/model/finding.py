@@ -126,7 +126,7 @@ class Remedy(Struct, frozen=True):
     fix_host: CommandHost | None = None
     """the machine for ``fix_arguments``, if it is not that of the doctor"""
     restarts_by_hand: tuple[str, ...] = ()
-    """the nodes that it stops or restarts only in its words, one at a time. The gate judges these too"""
+    """the nodes that it stops or restarts only in its text, one at a time. The gate judges these too"""
     is_alternative: bool = False
     """it applies instead of the first remedy under a condition that only a person knows, so screens show both"""
     condition: str = ""
@@ -151,19 +151,21 @@ class Remedy(Struct, frozen=True):
     @property
     def parts(self) -> tuple[tuple[str, str], ...]:
         """Return the texts around the action, each with its label."""
-        return (
-            *(("If", condition) for condition in (self.condition,) if condition),
-            *(("After", ", ".join(codes)) for codes in (self.after,) if codes),
-            *(("First", precondition) for precondition in self.preconditions),
-            *(("Then", follow_up) for follow_up in self.follow_ups),
-            *(("Cost", cost) for cost in self.costs),
-            *(("Note", note) for note in self.notes),
-        )
+        parts = []
+        if self.condition:
+            parts.append(("If", self.condition))
+        if self.after:
+            parts.append(("After", ", ".join(self.after)))
+        parts += (("First", precondition) for precondition in self.preconditions)
+        parts += (("Then", follow_up) for follow_up in self.follow_ups)
+        parts += (("Cost", cost) for cost in self.costs)
+        parts += (("Note", note) for note in self.notes)
+        return tuple(parts)
 
     @property
     def text(self) -> str:
         """Return the action with its parts, for a format that has only one text for a remedy."""
-        return ". ".join((self.title, *(f"{label}: {words}" for label, words in self.parts)))
+        return ". ".join((self.title, *(f"{label}: {text}" for label, text in self.parts)))
 
     @property
     def fix_command(self) -> str:
@@ -173,24 +175,25 @@ class Remedy(Struct, frozen=True):
     @property
     def lines(self) -> tuple[str, ...]:
         """Return the commands as single lines, for programs."""
-        return paste_lines(self._printed, in_order=self.risk is not Risk.SAFE)
+        return paste_lines(self._rendered_commands, in_order=self.risk is not Risk.SAFE)
 
     @property
     def steps(self) -> tuple[tuple[str | None, tuple[str, ...]], ...]:
         """Return the command lines in groups, each with its node."""
-        return lines_by_node(self._printed, in_order=self.risk is not Risk.SAFE)
+        return lines_by_node(self._rendered_commands, in_order=self.risk is not Risk.SAFE)
 
     @property
     def blocks(self) -> tuple[Block, ...]:
         """Return the commands in blocks that a person can paste whole."""
-        return blocks_of(self._printed, in_order=self.risk is not Risk.SAFE)
+        return blocks_of(self._rendered_commands, in_order=self.risk is not Risk.SAFE)
 
     @property
-    def _printed(self) -> tuple[Command | str, ...]:
-        printed = tuple(each for each in self.commands if isinstance(each, Command | str))
-        if len(printed) < len(self.commands):
+    def _rendered_commands(self) -> tuple[Command | str, ...]:
+        """Return ``commands`` once the engine has rendered all steps. Raises ``TypeError`` before that."""
+        commands = tuple(command for command in self.commands if isinstance(command, Command | str))
+        if len(commands) < len(self.commands):
             raise TypeError("the steps are not rendered yet: run the check with symphony_doctor.testing.judge")
-        return printed
+        return commands
 
 
 def with_precondition(remedy: Remedy, *preconditions: str) -> Remedy:
@@ -199,7 +202,10 @@ def with_precondition(remedy: Remedy, *preconditions: str) -> Remedy:
 
 
 def advised(advice: str) -> Remedy:
-    """Return a remedy without steps for advice in prose. Its first sentence is the action."""
+    """Return a remedy without steps for advice in prose.
+
+    The first sentence is the action. Sentences that begin with "Do not" are preconditions, and the others are notes.
+    """
     title, *rest = statements(advice)
     warnings = tuple(line for line in rest if line.startswith("Do not "))
     return Remedy(title, (), preconditions=warnings, notes=tuple(line for line in rest if line not in warnings))
@@ -212,8 +218,8 @@ def with_blocker(remedy: Remedy, blocker: Blocker) -> Remedy:
 
 def withheld(remedy: Remedy, blocker: Blocker, refused_action: str | None = None) -> Remedy:
     """Return a remedy without its steps, which neither `fix` nor a person may take yet."""
-    words = Remedy(remedy.title, (), condition=remedy.condition, refused_action=refused_action)
-    return with_blocker(words, blocker)
+    remedy_without_steps = Remedy(remedy.title, (), condition=remedy.condition, refused_action=refused_action)
+    return with_blocker(remedy_without_steps, blocker)
 
 
 class Finding(Struct, frozen=True):

@@ -16,22 +16,24 @@ from symphony_doctor.model.server_versions import FORGETS_PURGES
 
 
 def may_have_forgotten_purge(cluster: Cluster, longer: Sequence[Copy], shorter: Sequence[Copy]) -> bool:
-    """Tell whether a forgotten purge can explain that the ``longer`` copies begin earlier than the ``shorter`` ones.
+    """Tell whether a forgotten purge can explain that the ``longer`` replicas begin earlier than the ``shorter`` ones.
 
-    That is not a proof: the shorter copies can have lost their first messages. But both faults show and spread when
-    a server starts, so a server that has run for longer is the better witness.
+    Old servers can bring purged messages back when they start after a crash. That is not a proof: the shorter replicas
+    can have lost their first messages instead. But both faults show and spread when a server starts, so the replica of
+    a server that has run for longer is more likely to be right.
     """
-    servers = [server_with(cluster, each) for each in longer]
-    if not any(each is not None and each.version in FORGETS_PURGES for each in servers):
+    longer_servers = [server_with(cluster, replica) for replica in longer]
+    has_affected_version = any(server is not None and server.version in FORGETS_PURGES for server in longer_servers)
+    if not has_affected_version:
         return False
-    first_written_at = min(each.first_at for each in longer)
-    longer_since = min(each.started_at if each is not None else 0.0 for each in servers)
-    if longer_since <= first_written_at:
-        # a server that has run since then has not rebuilt its index
+    first_message_at = min(replica.first_at for replica in longer)
+    longer_running_since = min(server.started_at if server is not None else 0.0 for server in longer_servers)
+    if longer_running_since <= first_message_at:
+        # a server that has run since the first message has not rebuilt its index
         return False
-    witnesses = filter(None, (server_with(cluster, each) for each in shorter))
-    shorter_since = min((each.started_at for each in witnesses), default=math.inf)
+    shorter_servers = [server_with(cluster, replica) for replica in shorter]
+    shorter_running_since = min((server.started_at for server in shorter_servers if server), default=math.inf)
     if len(shorter) > len(longer):
-        return shorter_since < longer_since
+        return shorter_running_since < longer_running_since
     # one damaged disk explains a minority as well, unless its server has run through the whole life of these messages
-    return shorter_since < first_written_at
+    return shorter_running_since < first_message_at

@@ -37,8 +37,11 @@ class StreamConfig(Struct, frozen=True, gc=False):
     @property
     def shown(self) -> dict[str, str]:
         """Return the whole configuration as JSON values by the path of their key."""
-        own = own_name(self.name)
-        return {"name": f'"{self.name}"', **{path: value.replace(OWN_NAME, own) for path, value in self.settings}}
+        name_in_subjects = own_name(self.name)
+        return {
+            "name": f'"{self.name}"',
+            **{path: value.replace(OWN_NAME, name_in_subjects) for path, value in self.settings},
+        }
 
     @property
     def is_file(self) -> bool:
@@ -74,7 +77,7 @@ def unlisted_accounts(directories: Evidence[tuple[StreamDirectory, ...]]) -> fro
     """Return the accounts whose stream directories were not all listed. Any of their streams may be on the node."""
     if isinstance(directories, Missing) or directories.lacking is None:
         return frozenset()
-    return frozenset(each.account for each in directories.value if not each.name)
+    return frozenset(directory.account for directory in directories.value if not directory.name)
 
 
 class Disk(Struct, frozen=True):
@@ -347,12 +350,12 @@ class Delivery(Struct, frozen=True, gc=False):
 
 
 class Consumer(Struct, frozen=True, gc=False):
-    """A consumer as its leader reports it (JSZ). Times in Unix seconds; ``active_at`` is its creation or last message.
+    """A consumer as its leader reports it (JSZ).
 
-    ``waiting`` is the number of messages that are not delivered yet. ``unacknowledged`` is the number of messages that
-    are delivered but not acknowledged, and ``limit`` is the setting ``max_ack_pending`` (0 for no limit).
-    ``has_client`` is true if a client
-    waits for messages, ``has_conditions`` if the consumer has a priority policy, which can withhold them.
+    ``active_at`` is the time of its creation or of its last message, in Unix seconds. ``waiting`` is the number of
+    messages that are not delivered yet. ``unacknowledged`` is the number of messages that are delivered but not
+    acknowledged, and ``limit`` is the setting ``max_ack_pending`` (0 for no limit). ``has_client`` is true if a
+    client waits for messages, ``has_conditions`` if the consumer has a priority policy, which can hold them back.
     ``acknowledged`` is the stream sequence of the ack floor. ``repeated`` is the least number of redeliveries since
     then. ``unheard`` contains the servers whose replicas do not respond to the leader, by name or else by peer id.
     ``leader`` is empty if the server that reports the consumer knows none.

@@ -45,10 +45,10 @@ class Judging(Struct, frozen=True):
     @property
     def parameters(self) -> dict[str, dict[str, float]]:
         """Return the thresholds by code and name."""
-        found: dict[str, dict[str, float]] = {}
-        for each in self.thresholds:
-            found.setdefault(each.code, {})[each.name] = each.value
-        return found
+        values_by_code: dict[str, dict[str, float]] = {}
+        for threshold in self.thresholds:
+            values_by_code.setdefault(threshold.code, {})[threshold.name] = threshold.value
+        return values_by_code
 
 
 DEFAULT_JUDGING = Judging()

@@ -8,6 +8,7 @@ from symphony_doctor.model.access import account_signers, user_signers
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.identity import Token
+from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.words import first_few
 
 
@@ -18,23 +19,28 @@ def operator_keys(cluster: Cluster) -> frozenset[str]:
 
 def keys_trusted_by(nodes: Iterable[Node]) -> frozenset[str]:
     """Return the keys of the operators of these nodes, with their signing keys."""
-    operators = [node.operator.value for node in nodes if isinstance(node.operator, Seen)]
-    signing = frozenset(key for each in operators for token in each.tokens for key in token.signing_keys)
-    return signing | {key for each in operators for key in each.keys}
+    keys: set[str] = set()
+    for node in nodes:
+        if isinstance(node.operator, Seen):
+            keys.update(node.operator.value.keys)
+            for token in node.operator.value.tokens:
+                keys.update(token.signing_keys)
+    return frozenset(keys)
 
 
 def trusted_signers(cluster: Cluster) -> frozenset[str]:
-    """Return the keys that every running server accepts as the signer of an account; of all nodes if none runs.
+    """Return the keys that every running server accepts as the signer of an account. If none runs, all nodes count.
 
     A resolver stores a JWT of any other key too, and its server then rejects the account.
     """
-    known = [(node, node.operator.value) for node in cluster.nodes if isinstance(node.operator, Seen)]
-    operators = [each for node, each in known if node.is_up] or [each for _, each in known]
-    signers = [
-        account_signers(each.tokens) | frozenset(each.keys).difference(token.subject for token in each.tokens)
-        for each in operators
-    ]
-    return frozenset.intersection(*signers) if signers else frozenset()
+    known_nodes = [node for node in cluster.nodes if isinstance(node.operator, Seen)]
+    running_nodes = [node for node in known_nodes if node.is_up]
+    signers_per_node = []
+    for node in running_nodes or known_nodes:
+        operator = node.operator.get()
+        keys_without_jwt = frozenset(operator.keys).difference(token.subject for token in operator.tokens)
+        signers_per_node.append(account_signers(operator.tokens) | keys_without_jwt)
+    return frozenset.intersection(*signers_per_node) if signers_per_node else frozenset()
 
 
 def system_account(cluster: Cluster) -> str | None:
@@ -43,19 +49,22 @@ def system_account(cluster: Cluster) -> str | None:
 
 
 def newest_token(account: str, cluster: Cluster) -> Token | None:
-    """Return the newest JWT of an account, of those in the resolvers and in resolver_preload."""
-    found = cluster.account(account)
-    preloaded = (entry for node in cluster.nodes if isinstance(node.preload, Seen) for entry in node.preload.value)
-    tokens = [
-        *([found.token] if found is not None else []),
-        *(each.token for each in preloaded if each.account == account),
-    ]
-    return max((each for each in tokens if isinstance(each, Token)), key=lambda each: each.issued_at or 0, default=None)
+    """Return the newest JWT of an account in the resolvers and in resolver_preload; ``None`` if there is none."""
+    resolved_account = cluster.account(account)
+    tokens = [resolved_account.token] if resolved_account is not None else []
+    for node in cluster.nodes:
+        preloaded = [entry.token for entry in items_of(node.preload) if entry.account == account]
+        tokens += (token for token in preloaded if isinstance(token, Token))
+    return max(tokens, key=lambda token: token.issued_at or 0, default=None)
 
 
 def operators_of(cluster: Cluster) -> list[Token]:
     """Return the JWTs of the operators that the nodes trust."""
-    return [each for node in cluster.nodes if isinstance(node.operator, Seen) for each in node.operator.value.tokens]
+    tokens: list[Token] = []
+    for node in cluster.nodes:
+        if isinstance(node.operator, Seen):
+            tokens += node.operator.value.tokens
+    return tokens
 
 
 def seeds_needed(account: str, cluster: Cluster) -> frozenset[str]:
@@ -63,13 +72,18 @@ def seeds_needed(account: str, cluster: Cluster) -> frozenset[str]:
     token = newest_token(account, cluster)
     if token is None:
         return frozenset()
-    return user_signers(token, operators_of(cluster)) | (operator_keys(cluster) if token.key_salt else frozenset())
+    keys = user_signers(token, operators_of(cluster))
+    has_derived_key = bool(token.key_salt)
+    return keys | operator_keys(cluster) if has_derived_key else keys
 
 
 def has_seed(keys: frozenset[str], cluster: Cluster) -> bool:
     """Tell whether a symphony.config that was read has the seed of one of these keys."""
-    configs = [node.symphony_config.value for node in cluster.nodes if isinstance(node.symphony_config, Seen)]
-    return any(seed.public_key in keys for config in configs for seed in config.seeds)
+    for node in cluster.nodes:
+        seeds = node.symphony_config.value.seeds if isinstance(node.symphony_config, Seen) else ()
+        if any(seed.public_key in keys for seed in seeds):
+            return True
+    return False
 
 
 def has_system_key(cluster: Cluster, *, or_operator: bool) -> bool:
@@ -78,15 +92,25 @@ def has_system_key(cluster: Cluster, *, or_operator: bool) -> bool:
     With ``or_operator``, an operator seed counts too. Using it requires a change of the account's JWT.
     """
     keys = seeds_needed(system_account(cluster) or "", cluster)
-    return has_seed(keys | (trusted_signers(cluster) if or_operator else frozenset()), cluster)
+    if or_operator:
+        keys |= trusted_signers(cluster)
+    return has_seed(keys, cluster)
 
 
 def push_cost(accounts: Iterable[str], cluster: Cluster) -> list[str]:
-    """Return the lines of a plan that pushes the JWTs of these accounts; none if no client notices that.
+    """Return the warning for a plan that pushes the JWTs of these accounts; no lines unless one exports a service.
 
-    A server rebuilds the exports without the return paths (accounts.go, updateAccountClaimsWithRefresh).
+    On a push, a server rebuilds the exports without the return paths of open requests (accounts.go,
+    updateAccountClaimsWithRefresh).
     """
-    found = filter(None, map(cluster.account, {*accounts}))
-    names = sorted(each.name or each.key for each in found if "service" in (each.token.exports or ()))
-    cost = "Each push of a JWT drops the open replies of services that it exports."
-    return [cost, f"Accounts that export services: {first_few(names, 5)}"] if names else []
+    exporter_names = []
+    for key in set(accounts):
+        account = cluster.account(key)
+        if account is not None and "service" in (account.token.exports or ()):
+            exporter_names.append(account.name or account.key)
+    if not exporter_names:
+        return []
+    return [
+        "Each push of a JWT drops the open replies of services that it exports.",
+        f"Accounts that export services: {first_few(sorted(exporter_names), 5)}",
+    ]

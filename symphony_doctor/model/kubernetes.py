@@ -239,6 +239,6 @@ class Pod(Struct, frozen=True):
         return f"{self.name}-chown"
 
     def mount(self, path: str) -> PodMount | None:
-        """Return the mount that contains a path; ``None`` for the container's own file system."""
-        inside = [each for each in self.mounts if PurePosixPath(path).is_relative_to(each.path)]
-        return max(inside, key=lambda each: len(each.path), default=None)
+        """Return the innermost mount that contains a path; ``None`` for the container's own file system."""
+        enclosing_mounts = [mount for mount in self.mounts if PurePosixPath(path).is_relative_to(mount.path)]
+        return max(enclosing_mounts, key=lambda mount: len(mount.path), default=None)

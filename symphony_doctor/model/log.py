@@ -14,31 +14,37 @@ from symphony_doctor.model.log_history import History
 
 
 class LogKind(StrEnum):
-    """The kind of an event in a log. ``LogEvent.about`` names its object.
+    """The kind of an event in a log. It determines the meaning of ``LogEvent.about`` and ``LogEvent.peer``.
 
-    quorum: JetStream waits for its quorum. account: an account has no JetStream (err_code 10039), by its key
-    or name. bucket: a key-value bucket was not created, by its name. route: a route is refused or not made,
-    by the reason; a second word after ``TLS`` states why a certificate was refused.
-    route-lost: the connections of a route to ``peer`` broke; those that break together count once.
-    stream-deleted: the server deleted a stream that the meta group did not know, by account and name;
-    its ``peer`` is ``NEW_META_GROUP`` where the server had just begun a new meta group, or had run without one.
-    meta-leader: the meta group has a new leader; only frequent changes are a problem.
-    reload: the server refused to reload its configuration, by the reason; only the last one since its start.
-    files: the server cannot open another file or connection.
-    requests: the server dropped requests to the JetStream API, because too many were waiting.
-    origin: the server refused a browser, because the address of its page is not allowed for WebSockets.
-    stalled: the server needed more than 2 seconds to process the data from one connection, or single ``requests``.
-    client-tls: the TLS handshake with a client failed, by ``untrusted`` (the client does not trust the certificate),
-    ``time`` (the client finds it expired), ``no certificate``, ``no TLS``, ``old version``, or ``client`` and a word
-    for a refused client certificate; ``peer`` is the client's host.
-    client-denied: a client may not do something, such as ``publish to orders.new``; ``peer`` is the name that it gives
-    itself, else its user.
-    resolver: the server cannot store or read the JWT of an account, by its key; ``peer`` is the directory, empty where
-    the resolver is full.
-    store: the server cannot read or write its store, by a ``FatalReason``; ``peer`` is ``QUOTA`` if one is exceeded.
-    unsupported: the server is too old for a stream, by account and name.
-    other: any other problem, by its name in the table of messages; ``peer`` is the value that the
-    table takes from the line.
+    - quorum: JetStream waits for its quorum.
+    - account: an account has no JetStream (err_code 10039). ``about`` is its key or name.
+    - bucket: a key-value bucket was not created. ``about`` is its name.
+    - route: a route is refused or not made. ``about`` is the reason; a second word after ``TLS`` states why a
+      certificate was refused.
+    - route-lost: the connections of a route to ``peer`` broke. Those that break together count once.
+    - stream-deleted: the server deleted a stream that the meta group did not know. ``about`` is its account and
+    name.
+      ``peer`` is ``NEW_META_GROUP`` if the server had just begun a new meta group, or had run without one.
+    - meta-leader: the meta group has a new leader. Only frequent changes are a problem.
+    - reload: the server refused to reload its configuration. ``about`` is the reason. Only the last refusal since
+    the
+      start is kept.
+    - files: the server cannot open another file or connection.
+    - requests: the server dropped requests to the JetStream API, because too many were waiting.
+    - origin: the server refused a browser, because the address of its page is not allowed for WebSockets.
+    - stalled: the server needed more than 2 seconds to process the data from one connection, or single ``requests``.
+    - client-tls: the TLS handshake with a client failed. ``about`` is ``untrusted`` (the client does not trust the
+      certificate), ``time`` (the client finds it expired), ``no certificate``, ``no TLS``, ``old version``, or
+      ``client`` and a word for a refused client certificate. ``peer`` is the client's host.
+    - client-denied: a client may not do something. ``about`` is such as ``publish to orders.new``. ``peer`` is the
+      name that the client gives itself, else its user.
+    - resolver: the server cannot store or read the JWT of an account. ``about`` is its key. ``peer`` is the
+      directory; empty if the resolver is full.
+    - store: the server cannot read or write its store. ``about`` is a ``FatalReason``. ``peer`` is ``QUOTA`` if a
+      quota is exceeded.
+    - unsupported: the server is too old for a stream. ``about`` is its account and name.
+    - other: any other known problem. ``about`` is its name in the table of messages, and ``peer`` is the value that
+      the table takes from the line.
     """
 
     QUORUM = "quorum"
@@ -101,8 +107,8 @@ class FatalReason(StrEnum):
 
 def failed_path(text: str) -> str:
     """Return the path on which an operation failed, as a line has it; empty if the line names none."""
-    found = re.search(r"\b(?:open|write|mkdir|rename|create|remove|lstat|stat) ([^\s:]{0,255}/.{1,4095}?): ", text)
-    return found[1] if found else ""
+    match = re.search(r"\b(?:open|write|mkdir|rename|create|remove|lstat|stat) ([^\s:]{0,255}/.{1,4095}?): ", text)
+    return match[1] if match else ""
 
 
 class FatalLine(Struct, frozen=True):
@@ -122,8 +128,8 @@ class FatalLine(Struct, frozen=True):
     @property
     def port(self) -> int | None:
         """The port that the line names, if any."""
-        found = re.search(r':(\d{1,5})[:," ]', self.text)
-        return int(found[1]) if found else None
+        match = re.search(r':(\d{1,5})[:," ]', self.text)
+        return int(match[1]) if match else None
 
     @property
     def path(self) -> str:
@@ -280,8 +286,8 @@ class Log(Struct, frozen=True):
 
     def since(self, at: float) -> Log:
         """Return the digest without the events that last occurred before ``at``, in Unix seconds."""
-        return replace(
-            self,
-            events=tuple(each for each in self.events if each.last_at is None or each.last_at >= at),
-            repeated=self.repeated and tuple(each for each in self.repeated if max(each.times, default=at) >= at),
-        )
+        events = tuple(event for event in self.events if event.last_at is None or event.last_at >= at)
+        if self.repeated is None:
+            return replace(self, events=events)
+        repeated = tuple(line for line in self.repeated if max(line.times, default=at) >= at)
+        return replace(self, events=events, repeated=repeated)

@@ -27,7 +27,8 @@ def node_of(cluster: Cluster, name: str) -> Node:
 
 def account_name(cluster: Cluster, key: str) -> str:
     """Return the name of an account; empty if it is unknown."""
-    return account.name if (account := cluster.account(key)) else ""
+    account = cluster.account(key)
+    return account.name if account else ""
 
 
 def is_healthy(node: Node) -> bool:
@@ -42,7 +43,8 @@ def meta_view(node: Node) -> MetaView | None:
 
 def meta_leader(node: Node) -> str:
     """Return the meta leader that the server of a node reports; empty if it reports none."""
-    return view.leader if (view := meta_view(node)) else ""
+    view = meta_view(node)
+    return view.leader if view else ""
 
 
 def is_last_peer(node: Node) -> bool:
@@ -53,7 +55,12 @@ def is_last_peer(node: Node) -> bool:
 
 def leader_views(cluster: Cluster) -> list[MetaView]:
     """Return the meta group as reported by each server that claims to lead it."""
-    return [view for node in cluster.nodes if (view := meta_view(node)) and view.leader == node.peer_name]
+    views = []
+    for node in cluster.nodes:
+        view = meta_view(node)
+        if view and view.leader == node.peer_name:
+            views.append(view)
+    return views
 
 
 def reported_streams(node: Node) -> tuple[StreamState, ...]:
@@ -64,36 +71,45 @@ def reported_streams(node: Node) -> tuple[StreamState, ...]:
 def reported_consumers(*nodes: Node) -> list[Consumer]:
     """Return the consumers that the servers of some nodes report, each once.
 
-    During an election, several report the same one. A leader's report counts, else that with the lowest ack floor.
+    During an election, several report the same one. A report with a leader wins, then that with the lowest ack floor.
     """
-    by_name: dict[tuple[str, str, str], Consumer] = {}
+    best_reports: dict[tuple[str, str, str], Consumer] = {}
     for node in nodes:
-        for consumer in node.jetstream.value.consumers if isinstance(node.jetstream, Seen) else ():
+        if not isinstance(node.jetstream, Seen):
+            continue
+        for consumer in node.jetstream.value.consumers:
             key = (consumer.account, consumer.stream, consumer.name)
-            known = by_name.setdefault(key, consumer)
-            if (not consumer.leader, consumer.acknowledged) < (not known.leader, known.acknowledged):
-                by_name[key] = consumer
-    return list(by_name.values())
+            best = best_reports.get(key)
+            if best is None or _rank_of_report(consumer) < _rank_of_report(best):
+                best_reports[key] = consumer
+    return list(best_reports.values())
 
 
-def routes_between(one: Node, other: Node) -> list[Route]:
+def _rank_of_report(consumer: Consumer) -> tuple[bool, int]:
+    """Return a sort key under which a report with a leader comes first, and then the lower ack floor."""
+    return not consumer.leader, consumer.acknowledged
+
+
+def routes_between(node: Node, other: Node) -> list[Route]:
     """Return the routes to another node that a node's server reports."""
     name = other.server_name.value if isinstance(other.server_name, Seen) else None
-    return [route for route in items_of(one.routes) if route.remote_name == name]
+    return [route for route in items_of(node.routes) if route.remote_name == name]
 
 
 def route_addresses(cluster: Cluster, name: str) -> list[str]:
     """Return the addresses of the configured routes that can lead only to this node."""
-    routes = (route for node in cluster.nodes for route in items_of(node.configured_routes))
-    return [route.address for route in routes if route.targets == (name,)]
+    addresses: list[str] = []
+    for node in cluster.nodes:
+        addresses += (route.address for route in items_of(node.configured_routes) if route.targets == (name,))
+    return addresses
 
 
 def by_key(pairs: Iterable[tuple[K, T]]) -> dict[K, list[T]]:
     """Return the values of each key, in the order given."""
-    found: dict[K, list[T]] = {}
+    values_by_key: dict[K, list[T]] = {}
     for key, value in pairs:
-        found.setdefault(key, []).append(value)
-    return found
+        values_by_key.setdefault(key, []).append(value)
+    return values_by_key
 
 
 def hangs(node: Node) -> bool:
@@ -124,7 +140,10 @@ def runs_without_server(node: Node) -> bool:
 
 def logged_errors(node: Node) -> list[RepeatedLine]:
     """Return the warnings and errors of a server since its start that have no ``LogKind``, the latest last."""
-    lines = [line for log in items_of(node.log) for line in (*(log.repeated or ()), *log.last_errors)]
+    lines: list[RepeatedLine] = []
+    for log in items_of(node.log):
+        lines += log.repeated or ()
+        lines += log.last_errors
     return sorted(lines, key=lambda line: max(line.times, default=0.0))
 
 
@@ -134,15 +153,20 @@ def streams_with_rebuilt_index(logs: Evidence[tuple[Log, ...]]) -> frozenset[str
     The server continues with the messages that the blocks have. That is harmless after a crash. If a block was deleted
     or truncated, the replica keeps a gap.
     """
-    events = (event for log in items_of(logs) for event in log.events if event.kind is LogKind.OTHER)
-    return frozenset(event.peer for event in events if event.about == INDEX_REBUILT and event.peer)
+    names = set()
+    for log in items_of(logs):
+        for event in log.events:
+            is_rebuild = event.kind is LogKind.OTHER and event.about == INDEX_REBUILT
+            if is_rebuild and event.peer:
+                names.add(event.peer)  # for this event, it is the name of the stream
+    return frozenset(names)
 
 
 def consumer_count_words(cluster: Cluster, stream: Stream) -> str:
     """Return the number of a stream's consumers, with "at least" if a server may have further ones."""
-    count = f"{stream.state.consumers if stream.state else 0:,}"
+    count = stream.state.consumers if stream.state else 0
     reports = [node.jetstream for node in cluster.nodes if node.name in stream.listed_by]
-    listing = [report for report in reports if isinstance(report, Seen) and not report.value.consumers_lacking]
+    full_reports = [report for report in reports if isinstance(report, Seen) and not report.value.consumers_lacking]
     # each server counts only the consumers that it has a replica of
-    is_complete = stream.config.num_replicas <= max(1, len(listing))
-    return count if is_complete else f"at least {count}"
+    is_complete = stream.config.num_replicas <= max(1, len(full_reports))
+    return f"{count:,}" if is_complete else f"at least {count:,}"

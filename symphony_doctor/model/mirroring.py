@@ -25,10 +25,10 @@ from symphony_doctor.model.retention import (
     setting,
 )
 
-_LONGEST_STOP: Final = 3600.0
+_MAX_STOP_SECONDS: Final = 3600.0
 """Seconds for which a node is expected to be down at most."""
 
-_SAMPLING: Final = 60.0
+_MAX_RESPONSE_GAP_SECONDS: Final = 60.0
 """Seconds by which the responses of two servers can be apart."""
 
 
@@ -55,78 +55,92 @@ class Origins:
 
     def of(self, mirror: Stream) -> tuple[Stream, ...]:
         """Return the streams that can be the origin of a mirror: several accounts can export one of that name."""
-        name = mirror.config.mirror or ""
-        api = setting(mirror.config, "mirror.external.api")
-        if not api:
-            return tuple(filter(None, [self._cluster.stream(mirror.account, name)]))
-        if api.startswith("$JS."):
-            return ()  # the prefix of a JetStream domain
-        originals, mirrors = self._by_name.get(name, ([], []))
-        return tuple(each for each in originals or mirrors if each.account != mirror.account)
+        origin_name = mirror.config.mirror or ""
+        api_prefix = setting(mirror.config, "mirror.external.api")
+        if not api_prefix:
+            origin = self._cluster.stream(mirror.account, origin_name)
+            return (origin,) if origin is not None else ()
+        if api_prefix.startswith("$JS."):
+            return ()  # the origin is in another JetStream domain
+        # The origin is in another account. A mirror of that name counts only if there is no original stream.
+        originals, mirrors = self._streams_by_name.get(origin_name, ([], []))
+        return tuple(stream for stream in originals or mirrors if stream.account != mirror.account)
 
     def refill(self, mirror: Stream) -> Refill:
         """Return how much of a mirror its origin could restore if the mirror restarted empty."""
         if is_system_view(mirror.config.mirror or "", mirror.config.storage):
             return Refill.WHOLE
-        found = {_refill(mirror, origin, self._cluster.observed_at) for origin in self.of(mirror)}
-        if found or mirror.state is None:
-            return found.pop() if len(found) == 1 else Refill.UNKNOWN
+        results = {_refill_from(mirror, origin, self._cluster.observed_at) for origin in self.of(mirror)}
+        if len(results) == 1:
+            return results.pop()
+        if results or mirror.state is None:
+            return Refill.UNKNOWN  # the possible origins disagree, or no server reports the mirror
+        # no origin was found
         if not mirror.state.messages:
             return Refill.WHOLE
-        is_deleted = self._knows_all_streams and not setting(mirror.config, "mirror.external.api")
-        return Refill.PARTIAL if is_deleted else Refill.UNKNOWN
+        is_origin_deleted = self._knows_all_streams and not setting(mirror.config, "mirror.external.api")
+        return Refill.PARTIAL if is_origin_deleted else Refill.UNKNOWN
 
     @cached_property
     def _knows_all_streams(self) -> bool:
-        return all(isinstance(each.jetstream, Seen) and each.jetstream.lacking is None for each in self._cluster.nodes)
+        return all(isinstance(node.jetstream, Seen) and node.jetstream.lacking is None for node in self._cluster.nodes)
 
     @cached_property
-    def _by_name(self) -> dict[str, tuple[list[Stream], list[Stream]]]:
-        found: dict[str, tuple[list[Stream], list[Stream]]] = {}
-        for each in self._cluster.streams:
-            found.setdefault(each.name, ([], []))[each.config.mirror is not None].append(each)
-        return found
+    def _streams_by_name(self) -> dict[str, tuple[list[Stream], list[Stream]]]:
+        """The streams of all accounts by name, in two lists: the originals, and the mirrors."""
+        by_name: dict[str, tuple[list[Stream], list[Stream]]] = {}
+        for stream in self._cluster.streams:
+            originals, mirrors = by_name.setdefault(stream.name, ([], []))
+            if stream.config.mirror is None:
+                originals.append(stream)
+            else:
+                mirrors.append(stream)
+        return by_name
 
 
-def _refill(mirror: Stream, origin: Stream, now: float) -> Refill:
+def _refill_from(mirror: Stream, origin: Stream, now: float) -> Refill:
+    """Return how much of a mirror one origin could restore."""
     if mirror.state is None or origin.state is None:
         return Refill.UNKNOWN
-    is_partial = _drops_sooner(origin.state, mirror.config, now) or _has_more(mirror.state, origin.state, now)
-    return Refill.PARTIAL if is_partial else Refill.WHOLE
+    if _drops_sooner(origin.state, mirror.config, now) or _origin_lacks_messages(mirror.state, origin.state, now):
+        return Refill.PARTIAL
+    return Refill.WHOLE
 
 
 def _drops_sooner(origin: StreamState, mirror: StreamConfig, now: float) -> bool:
-    """Tell whether the origin is near a limit that the mirror does not have."""
+    """Tell whether the origin may soon drop messages that its mirror keeps.
+
+    It does so if it removes acknowledged messages, or if it is near a limit that is lower than that of the mirror. Near
+    means half full, or old enough to expire while a node is stopped.
+    """
     config = origin.config
     if removes_acknowledged(config):
         return True
-    is_refusing = refuses_when_full(config)
+    drops_when_full = not refuses_when_full(config)
+    oldest_message_at = origin.first_at if origin.messages else now
     is_near = {
-        "max_msgs": not is_refusing and 2 * origin.messages >= limit(config, "max_msgs"),
-        "max_bytes": not is_refusing and 2 * origin.stored_bytes >= limit(config, "max_bytes"),
-        "max_age": now + _LONGEST_STOP - (origin.first_at if origin.messages else now) >= max_age(config),
-        "max_msgs_per_subject": True,
+        "max_msgs": drops_when_full and 2 * origin.messages >= limit(config, "max_msgs"),
+        "max_bytes": drops_when_full and 2 * origin.stored_bytes >= limit(config, "max_bytes"),
+        "max_age": now + _MAX_STOP_SECONDS - oldest_message_at >= max_age(config),
+        "max_msgs_per_subject": True,  # the state has no numbers for single subjects
     }
     return any(is_near[key] and limit(config, key) < limit(mirror, key) for key in LIMITS)
 
 
-def _has_more(mirror: StreamState, origin: StreamState, now: float) -> bool:
-    """Tell whether the origin lacks messages of the mirror. The two were not read at the same instant."""
-    expires = mirror.first_at + max_age(mirror.config) < now + _SAMPLING
-    if not mirror.messages or expires:
-        return False
-    # an origin that was restored from a backup is younger than its own messages, too
-    born = min(origin.created_at, origin.first_at or origin.created_at)
-    if 0 < mirror.first_at < born - timing.CLOCK_TOLERANCE:
+def _origin_lacks_messages(mirror: StreamState, origin: StreamState, now: float) -> bool:
+    """Tell whether the origin lacks messages that its mirror has. The two were not read at the same instant."""
+    is_mirror_expiring = mirror.first_at + max_age(mirror.config) < now + _MAX_RESPONSE_GAP_SECONDS
+    if not mirror.messages or is_mirror_expiring:
+        return False  # the mirror has nothing to lose, or is about to drop its oldest message too
+    # the first message counts too: an origin that was restored from a backup is younger than its own messages
+    origin_began_at = min(origin.created_at, origin.first_at or origin.created_at)
+    if 0 < mirror.first_at < origin_began_at - timing.CLOCK_TOLERANCE:
         return True  # the origin was deleted and created again
-    ahead = mirror.last_sequence - origin.last_sequence
-    # an origin with limits has already replaced messages that a mirror which is behind still has
-    is_comparable = ahead >= 0 or not any(number(origin.config, key) for key in LIMITS)
-    return (is_comparable and mirror.first_sequence < origin.first_sequence) or (
-        mirror.messages - max(0, ahead) > origin.messages and (is_comparable or not _is_sized(origin.config))
-    )
-
-
-def _is_sized(config: StreamConfig) -> bool:
-    """Tell whether one large message can replace several small ones."""
-    return limit(config, "max_bytes") < float("inf")
+    sequences_ahead = mirror.last_sequence - origin.last_sequence
+    begins_earlier = mirror.first_sequence < origin.first_sequence
+    has_more_messages = mirror.messages - max(0, sequences_ahead) > origin.messages
+    if sequences_ahead < 0 and any(number(origin.config, key) for key in LIMITS):
+        # An origin with limits has already replaced messages that a mirror which is behind still has. So only the
+        # counts can be compared, and not even these if one large message can replace several small ones.
+        return has_more_messages and not number(origin.config, "max_bytes")
+    return begins_earlier or has_more_messages

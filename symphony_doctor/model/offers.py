@@ -1,7 +1,8 @@
 """How commands of the doctor are written for the shell that started it.
 
-Code names the doctor ``PROGRAM``. A line for a person begins with the words that start it in that person's shell. They
-are put in where a command becomes text, so no output is searched, and no name from a cluster is rewritten.
+Code names the doctor ``PROGRAM``. A line for a person begins with the launcher, which starts the doctor in that
+person's shell. The launcher is put in where a command becomes text, so no output is searched, and no name from a
+cluster is rewritten.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ _GROUPS: Final = frozenset(("backup", "bundle", "checks", "fix", "lab"))
 
 
 class Launcher(Struct, frozen=True):
-    """The words that start the doctor in the user's shell."""
+    """The beginning of a command line that starts the doctor in the user's shell, such as ``sudo symphony-doctor``."""
 
     as_now: tuple[str, ...] = (PROGRAM,)
     """with the rights of this process"""
@@ -91,38 +92,44 @@ def for_another_machine() -> Iterator[None]:
 
 
 def launcher() -> Launcher:
-    """Return the words that start the doctor in the user's shell."""
+    """Return the beginning of a command line that starts the doctor in the user's shell."""
     return _Current.launcher
 
 
-def for_this_shell(words: tuple[str, ...]) -> tuple[str, ...]:
-    """Return a command as the user must type it. It gets the launcher, and the user's directories of checks."""
+def for_this_shell(command: tuple[str, ...]) -> tuple[str, ...]:
+    """Return a command as the user must type it in the shell that started the doctor.
+
+    In a command of the doctor, the launcher replaces the plain name, and the user's directories of checks are added.
+    Any other command only loses a ``sudo`` that is not installed.
+    """
     current = _Current.launcher
-    carried = _Current.carried
-    if carried.reads_bundles and not {"--bundle", "checks"} & set(words):
-        return words
-    match words:
+    runs_here = "--bundle" in command or "checks" in command
+    if _Current.carried.reads_bundles and not runs_here:
+        return command  # it is for the cluster of the bundles, which another shell reaches
+    match command:
         case ("sudo", program, _, *_) if program == PROGRAM:
-            return (*current.as_root, *_with_own_checks(words[2:]))
+            return (*current.as_root, *_with_own_checks(command[2:]))
         case (program, _, *_) if program == PROGRAM:
-            return (*(current.with_sudo_option if "--sudo" in words else current.as_now), *_with_own_checks(words[1:]))
-    return without_missing_sudo(words)
+            start = current.with_sudo_option if "--sudo" in command else current.as_now
+            return (*start, *_with_own_checks(command[1:]))
+    return without_missing_sudo(command)
 
 
 def _with_own_checks(arguments: tuple[str, ...]) -> tuple[str, ...]:
     """Add ``--checks-dir`` to a diagnosis, a repair or an undo, which would otherwise miss the user's own checks."""
     loads_checks = arguments[0] in {"run", "fix"} and arguments[:2] != ("fix", "log")
-    has_option = any(word.startswith("--checks-dir") for word in arguments)
+    has_option = any(argument.startswith("--checks-dir") for argument in arguments)
     if loads_checks and not has_option:
         return (*arguments, *_Current.carried.checks)
     return arguments
 
 
-def without_missing_sudo(words: tuple[str, ...]) -> tuple[str, ...]:
+def without_missing_sudo(command: tuple[str, ...]) -> tuple[str, ...]:
     """Return a command without ``sudo`` if the user is root on all nodes, and has no sudo."""
     carried = _Current.carried
     is_root_everywhere = _Current.launcher.lacks_sudo and not carried.reads_bundles and "--sudo" not in carried.cluster
-    return words[1:] if is_root_everywhere and words[:1] == ("sudo",) and words[1:] else words
+    has_sudo = len(command) > 1 and command[0] == "sudo"
+    return command[1:] if is_root_everywhere and has_sudo else command
 
 
 def needs_sudo_on_nodes() -> bool:
@@ -135,7 +142,9 @@ def ssh_options(given: Sequence[str]) -> tuple[str, ...]:
     """Return the options that add the other hosts to a command that has the options ``given``."""
     if "--ssh" in given:
         return ()
-    return ("--ssh", "--sudo") if _Current.launcher.is_under_sudo and "--sudo" not in given else ("--ssh",)
+    # under sudo, root may have no login on the other hosts
+    needs_sudo_option = _Current.launcher.is_under_sudo and "--sudo" not in given
+    return ("--ssh", "--sudo") if needs_sudo_option else ("--ssh",)
 
 
 def node_options(usual: str = "--ssh or --node") -> str:
@@ -143,23 +152,34 @@ def node_options(usual: str = "--ssh or --node") -> str:
     return "--node ssh://HOST/DIR" if "--ssh" in _Current.carried.cluster else usual
 
 
-def with_carried_options(words: Sequence[str]) -> tuple[str, ...]:
-    """Return the arguments of a command, followed by the options that lead it to the cluster of this call."""
+def with_carried_options(arguments: Sequence[str]) -> tuple[str, ...]:
+    """Return the arguments of a command of the doctor, followed by those options of the running call that it takes.
+
+    So an offered command works on the same cluster, with the same journal and the same service commands.
+    """
     carried = _Current.carried
-    has_subcommand = words[0] in _GROUPS and len(words) > 1 and not words[1].startswith("-")
-    name = " ".join(words[:2]) if has_subcommand else words[0]
+    command = _command_name(arguments)
     options: list[str] = []
-    if name in _OF_CLUSTER:
-        options += [word for word in carried.cluster if (name, word) != ("credentials", "--no-seeds")]
-    elif name in {"join", "backup restore-node"} and "--sudo" in carried.cluster:
-        # their arguments name the nodes
-        options.append("--sudo")
-    elif name in {"backup inspect", "backup verify"}:
+    if command in _OF_CLUSTER:
+        options += carried.cluster
+        if command == "credentials":
+            options = [option for option in options if option != "--no-seeds"]  # it signs with the seeds
+    elif command in {"join", "backup restore-node"} and "--sudo" in carried.cluster:
+        options.append("--sudo")  # their own arguments name the nodes
+    elif command in {"backup inspect", "backup verify"}:
         options += carried.backup
-    if "--ssh" in words:
+    if "--ssh" in arguments:
+        # it moves from the arguments to the options, so that it is not given twice
         options += ssh_options(options)
-    if name in _WITH_JOURNAL:
+    if command in _WITH_JOURNAL:
         options += carried.journal
-    if name in {"fix", "fix undo", "restart"}:
+    if command in {"fix", "fix undo", "restart"}:
         options += carried.services
-    return (*(word for word in words if word != "--ssh"), *options)
+    other_arguments = [argument for argument in arguments if argument != "--ssh"]
+    return (*other_arguments, *options)
+
+
+def _command_name(arguments: Sequence[str]) -> str:
+    """Return the command that some arguments of the doctor begin with, such as ``run`` or ``fix undo``."""
+    has_subcommand = arguments[0] in _GROUPS and len(arguments) > 1 and not arguments[1].startswith("-")
+    return " ".join(arguments[:2]) if has_subcommand else arguments[0]

@@ -27,17 +27,19 @@ class Oidc(Struct, frozen=True):
 
     @property
     def issuer_url(self) -> str | None:
-        """Return the issuer as a URL, with ``https://`` unless it has a scheme; ``None`` without a valid issuer."""
-        if self.issuer is None or (self.enabled is not None and not self.enabled.value):
+        """Return the issuer as a URL, with ``https://`` unless it has a scheme; ``None`` if it is off or invalid."""
+        is_disabled = self.enabled is not None and not self.enabled.value
+        if self.issuer is None or is_disabled:
             return None
         written = self.issuer.value
         url = written if "://" in written else f"https://{written}"
         try:
             parts = urlsplit(url)
-            is_valid = parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0
+            is_web_address = parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0
         except ValueError:
             return None
-        return url if is_valid and url.isprintable() and " " not in url else None
+        has_plain_characters = url.isprintable() and " " not in url
+        return url if is_web_address and has_plain_characters else None
 
     @property
     def origin(self) -> str | None:
@@ -45,4 +47,5 @@ class Oidc(Struct, frozen=True):
         if self.issuer_url is None:
             return None
         parts = urlsplit(self.issuer_url)
-        return f"{parts.scheme}://{parts.netloc.rpartition('@')[2].lower()}"
+        _credentials, _, host_and_port = parts.netloc.rpartition("@")
+        return f"{parts.scheme}://{host_and_port.lower()}"

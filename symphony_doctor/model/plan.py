@@ -13,7 +13,7 @@ from symphony_doctor.model.command import Operation
 from symphony_doctor.model.finding import Causes
 
 UNNUMBERED: Final = "STEP"
-"""The mark in the name of a backup while its step has no id. Steps are compared, so their text cannot contain it."""
+"""Stands for the step id in the name of a backup. Planned steps are compared, so they cannot contain the id."""
 
 
 class Permit(StrEnum):
@@ -27,7 +27,7 @@ class Permit(StrEnum):
     @classmethod
     def options(cls, permits: Collection[Permit]) -> tuple[str, ...]:
         """Return the options of some permits, always in the same order."""
-        return tuple(each.value for each in cls if each in permits)
+        return tuple(permit.value for permit in cls if permit in permits)
 
 
 class PlannedRestart(Struct, frozen=True):

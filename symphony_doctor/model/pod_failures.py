@@ -27,10 +27,11 @@ def pods_of(cluster: Cluster) -> Iterator[tuple[Node, Pod]]:
 
 def ran_out_of_memory(cluster: Cluster, pod: Pod, recent_seconds: float = _RECENT_SECONDS) -> bool:
     """Tell whether the container of a pod was killed for its memory, and has not run for long since."""
-    last = pod.last_exit
-    if last is None or not last.out_of_memory:
+    last_exit = pod.last_exit
+    if last_exit is None or not last_exit.out_of_memory:
         return False
-    return bool(pod.waiting) or (last.at is not None and cluster.observed_at - last.at <= recent_seconds)
+    is_recent = last_exit.at is not None and cluster.observed_at - last_exit.at <= recent_seconds
+    return bool(pod.waiting) or is_recent
 
 
 def fails_to_run(cluster: Cluster, node: Node, pod: Pod) -> bool:
@@ -55,8 +56,9 @@ def pod_failing_in_rollout(cluster: Cluster) -> str:
     if stateful_set is None or stateful_set.rollout is None or not stateful_set.rollout.changed_fields:
         return ""
     for node, pod in pods_of(cluster):
+        has_new_template = not pod.is_outdated
         was_killed = not node.is_up and ran_out_of_memory(cluster, pod)
-        if not pod.is_outdated and (was_killed or fails_to_run(cluster, node, pod)):
+        if has_new_template and (was_killed or fails_to_run(cluster, node, pod)):
             return pod.name
     return ""
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from typing import NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -10,17 +11,17 @@ from msgspec.structs import replace
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.jetstream import MetaPeer, MetaView
+from symphony_doctor.model.jetstream import MetaPeer, MetaView, Replica
 from symphony_doctor.model.lookup import leader_views, meta_view
 from symphony_doctor.model.raft import name_of_peer, peer_id
 
 
 class Quorum(Struct, frozen=True):
-    """The quorum of a meta group with ``size`` peers. ``members`` are the nodes that are peers.
+    """The quorum of a meta group with ``size`` peers. ``members`` are the names of the nodes that are peers.
 
-    ``removed`` are the stale peers: a removed node counts until it is also removed as a peer. In a cluster
-    with gateways, the peers that are not nodes are ``remote`` instead. ``remote_up`` of those are active. That
-    ``is_confirmed`` only if a node leads the group: a follower notices a crash minutes late.
+    ``removed`` are the stale peers: a removed node counts until it is also removed as a peer. In a cluster with
+    gateways, the peers that are not nodes are ``remote`` instead, and ``remote_up`` are the active ones among them.
+    ``is_confirmed`` is true if the leader has reported which are active: a follower notices a crash minutes late.
     """
 
     size: int
@@ -32,7 +33,9 @@ class Quorum(Struct, frozen=True):
 
     def votes(self, nodes: Iterable[str], *, proven: bool = False) -> int:
         """Return how many peers are up if these nodes are. With ``proven``, only confirmed remote peers count."""
-        return len(self.members.intersection(nodes)) + (len(self.remote_up) if self.is_confirmed or not proven else 0)
+        counts_remote_peers = self.is_confirmed or not proven
+        remote_votes = len(self.remote_up) if counts_remote_peers else 0
+        return len(self.members.intersection(nodes)) + remote_votes
 
     @property
     def needed(self) -> int:
@@ -40,55 +43,102 @@ class Quorum(Struct, frozen=True):
         return self.size // 2 + 1
 
 
+class _MetaReport(NamedTuple):
+    """The meta group as the server of ``node`` reports it."""
+
+    node: Node
+    view: MetaView
+
+
 def quorum_of(cluster: Cluster) -> Quorum:
-    """Return the meta group's quorum from the servers, else from the disks, else from the number of nodes."""
-    every = frozenset(node.name for node in cluster.nodes)
-    views = [(node, view) for node in cluster.nodes if (view := meta_view(node))]
-    if views:
-        node, view = max(views, key=lambda each: (bool(each[1].leader), each[1].size, len(each[1].replicas)))
-        quorum = _counted(cluster, node, view, every)
-        if quorum.size <= len(quorum.members) or not has_gateways(cluster):
-            return quorum
-        leading = next((each for teller, each in views if each.leader == teller.peer_name), None)
-        return _with_remote(cluster, quorum, leading or view, is_leader=leading is not None)
-    stored = [
-        node.store.value.meta.value
-        for node in cluster.nodes
-        if isinstance(node.store, Seen) and isinstance(node.store.value.meta, Seen)
-    ]
-    size = max(stored, key=lambda each: each.index).size if stored else 0
-    return Quorum(size or cluster.size, every)
+    """Return the quorum of the meta group from the servers, else from the disks, else from the number of nodes.
+
+    The peers of the meta group are not always the nodes: it can have removed nodes, and servers behind gateways.
+    """
+    reports = list(_meta_reports(cluster))
+    if not reports:
+        return Quorum(_stored_size(cluster) or cluster.size, _node_names(cluster))
+    best_report = max(reports, key=_reliability)
+    quorum = _quorum_from_report(cluster, best_report)
+    has_further_peers = quorum.size > len(quorum.members)
+    if not has_further_peers or not has_gateways(cluster):
+        return quorum
+    for report in reports:
+        if report.view.leader == report.node.peer_name:
+            return _with_remote_peers(cluster, quorum, report.view, is_leader=True)
+    return _with_remote_peers(cluster, quorum, best_report.view, is_leader=False)
+
+
+def _meta_reports(cluster: Cluster) -> Iterator[_MetaReport]:
+    for node in cluster.nodes:
+        if view := meta_view(node):
+            yield _MetaReport(node, view)
+
+
+def _reliability(report: _MetaReport) -> tuple[bool, int, int]:
+    """Return a sort key that prefers a report with a leader, then a larger group, then more listed peers."""
+    return bool(report.view.leader), report.view.size, len(report.view.replicas)
+
+
+def _stored_size(cluster: Cluster) -> int:
+    """Return the size of the meta group in the newest state on any disk; 0 if none was read."""
+    stores = [node.store.value for node in cluster.nodes if isinstance(node.store, Seen)]
+    states = [store.meta.value for store in stores if isinstance(store.meta, Seen)]
+    return max(states, key=lambda state: state.index).size if states else 0
+
+
+def _node_names(cluster: Cluster) -> frozenset[str]:
+    return frozenset(node.name for node in cluster.nodes)
+
+
+def _node_names_by_peer_id(cluster: Cluster) -> dict[str, str]:
+    return {peer_id(node.peer_name): node.name for node in cluster.nodes}
 
 
 def has_gateways(cluster: Cluster) -> bool:
     """Tell whether a node has gateways to other clusters, whose servers then join the same meta group."""
-    configs = (node.nats_config.value for node in cluster.nodes if isinstance(node.nats_config, Seen))
-    return any(isinstance(node.server, Seen) and node.server.value.gateways for node in cluster.nodes) or any(
-        each.path[:2] == ("gateway", "gateways") for config in configs for each in config.settings
-    )
+    for node in cluster.nodes:
+        if isinstance(node.server, Seen) and node.server.value.gateways:
+            return True
+        settings = node.nats_config.value.settings if isinstance(node.nats_config, Seen) else ()
+        if any(setting.path[:2] == ("gateway", "gateways") for setting in settings):
+            return True
+    return False
 
 
-def _with_remote(cluster: Cluster, quorum: Quorum, view: MetaView, *, is_leader: bool) -> Quorum:
-    """Return the quorum of a cluster with gateways, whose further peers are not removed nodes."""
-    remote = quorum.removed
-    active = _active(view, is_leader=is_leader)
-    if not view.replicas:
+def _with_remote_peers(cluster: Cluster, quorum: Quorum, view: MetaView, *, is_leader: bool) -> Quorum:
+    """Return the quorum of a cluster with gateways: its further peers are servers of other clusters, not removed nodes.
+
+    ``view`` shows which of them are active. With ``is_leader``, it comes from the leader of the meta group.
+    """
+    if view.replicas:
+        remote_peers = quorum.removed
+        active_ids = _active_peer_ids(view, is_leader=is_leader)
+    else:
         # older followers list the peers only in RAFTZ, without their state: a leader shows that enough are up
-        groups = (node.meta_group.value for node in cluster.nodes if isinstance(node.meta_group, Seen))
-        peers = {peer.peer_id: peer.name or peer.peer_id for group in groups for peer in group.peers}
-        remote = tuple(_removed(cluster, peers, {_peer(node): node.name for node in cluster.nodes}))
-        active = frozenset(peers if view.leader else ())
-    up = tuple(each for each in remote if each.peer_id in active)
-    return replace(quorum, removed=(), remote=remote, remote_up=up, is_confirmed=is_leader)
+        labels_by_id = _peers_in_raftz(cluster)
+        remote_peers = tuple(_peers_without_node(cluster, labels_by_id))
+        active_ids = frozenset(labels_by_id) if view.leader else frozenset()
+    active_peers = tuple(peer for peer in remote_peers if peer.peer_id in active_ids)
+    return replace(quorum, removed=(), remote=remote_peers, remote_up=active_peers, is_confirmed=is_leader)
 
 
-def _active(view: MetaView, *, is_leader: bool) -> frozenset[str]:
+def _peers_in_raftz(cluster: Cluster) -> dict[str, str]:
+    """Return by id the name of each peer that any server lists in RAFTZ; its id if the name is unknown."""
+    labels_by_id = {}
+    for node in cluster.nodes:
+        if isinstance(node.meta_group, Seen):
+            for peer in node.meta_group.value.peers:
+                labels_by_id[peer.peer_id] = peer.name or peer.peer_id
+    return labels_by_id
+
+
+def _active_peer_ids(view: MetaView, *, is_leader: bool) -> frozenset[str]:
     """Return the ids of the active peers of a meta group. Only the leader reports their last response."""
-    return frozenset(
-        each.peer or peer_id(each.name)
-        for each in view.replicas
-        if each.has_name and not each.offline and (not is_leader or 0 < each.active <= timing.LOST_QUORUM)
-    )
+    peers = [peer for peer in view.replicas if peer.has_name and not peer.offline]
+    if is_leader:
+        peers = [peer for peer in peers if 0 < peer.active <= timing.LOST_QUORUM]
+    return frozenset(map(_id_of, peers))
 
 
 def absent_members(cluster: Cluster) -> frozenset[str]:
@@ -96,12 +146,14 @@ def absent_members(cluster: Cluster) -> frozenset[str]:
 
     The leader cannot reach them, their JetStream is off, or they run under another node's name until a restart.
     """
-    off = {each.name for each in cluster.nodes if isinstance(each.jetstream, Seen) and not each.jetstream.value.enabled}
-    off |= misnamed_nodes(cluster)
+    absent = set(misnamed_nodes(cluster))
+    for node in cluster.nodes:
+        if isinstance(node.jetstream, Seen) and not node.jetstream.value.enabled:
+            absent.add(node.name)
     for view in leader_views(cluster):
-        offline = {each.peer or peer_id(each.name) for each in view.replicas if each.offline}
-        off |= {each.name for each in cluster.nodes if each.is_up and _peer(each) in offline}
-    return frozenset(off)
+        offline_ids = {_id_of(peer) for peer in view.replicas if peer.offline}
+        absent.update(node.name for node in cluster.nodes if node.is_up and peer_id(node.peer_name) in offline_ids)
+    return frozenset(absent)
 
 
 def misnamed_nodes(cluster: Cluster) -> frozenset[str]:
@@ -111,41 +163,51 @@ def misnamed_nodes(cluster: Cluster) -> frozenset[str]:
 
 def _is_misnamed(cluster: Cluster, node: Node) -> bool:
     """Tell whether a server still runs under another node's name, although its nats.config was corrected."""
-    written = node.nats_config.value.server_name if isinstance(node.nats_config, Seen) else None
-    return (
-        node.is_up
-        and written is not None
-        and written.value != node.peer_name
-        and any(each.peer_name == node.peer_name for each in cluster.nodes if each is not node)
-    )
+    written_name = node.nats_config.value.server_name if isinstance(node.nats_config, Seen) else None
+    runs_under_former_name = node.is_up and written_name is not None and written_name.value != node.peer_name
+    if not runs_under_former_name:
+        return False
+    return any(other.peer_name == node.peer_name for other in cluster.nodes if other is not node)
 
 
-def _counted(cluster: Cluster, teller: Node, view: MetaView, every: frozenset[str]) -> Quorum:
-    peers = {replica.peer or peer_id(replica.name): replica.label for replica in view.replicas}
+def _quorum_from_report(cluster: Cluster, report: _MetaReport) -> Quorum:
+    """Match the peers that one server reports to the nodes. Peers that match no node count as removed.
+
+    If the peers cannot be matched with certainty, every node counts as a member, and no peer as removed.
+    """
+    view = report.view
+    labels_by_id = {_id_of(peer): peer.label for peer in view.replicas}
     if view.leader:
-        peers[peer_id(view.leader)] = view.leader
-    at_home = {_peer(node): node.name for node in cluster.nodes}
-    if len(peers) == view.size - 1:
+        labels_by_id[peer_id(view.leader)] = view.leader
+    if len(labels_by_id) == view.size - 1:
         # a follower omits itself from the list (jetstream_cluster.go, clusterInfo)
-        peers.setdefault(_peer(teller), teller.name)
-    if len(peers) < view.size:
-        return Quorum(view.size, every)
+        labels_by_id.setdefault(peer_id(report.node.peer_name), report.node.name)
+    lists_all_peers = len(labels_by_id) >= view.size
     # a node whose server name is unknown may be any of the peers
-    is_certain = all(isinstance(node.server_name, Seen) for node in cluster.nodes)
-    return Quorum(
-        size=view.size,
-        members=frozenset(at_home[peer] for peer in peers if peer in at_home) if is_certain else every,
-        removed=tuple(_removed(cluster, peers, at_home)) if is_certain else (),
-    )
+    knows_all_names = all(isinstance(node.server_name, Seen) for node in cluster.nodes)
+    if not lists_all_peers or not knows_all_names:
+        return Quorum(view.size, members=_node_names(cluster))
+    node_names = _node_names_by_peer_id(cluster)
+    members = frozenset(node_names[peer] for peer in labels_by_id if peer in node_names)
+    return Quorum(view.size, members, removed=tuple(_peers_without_node(cluster, labels_by_id)))
 
 
-def _removed(cluster: Cluster, peers: Mapping[str, str], at_home: Mapping[str, str]) -> Iterator[MetaPeer]:
-    """Yield the peers that are not nodes, with their names if known or guessable from the nodes' names."""
-    names = [node.server_name.value for node in cluster.nodes if isinstance(node.server_name, Seen)]
-    for peer, label in sorted(peers.items(), key=lambda each: each[1]):
-        if peer not in at_home:
-            yield MetaPeer(peer, label if label != peer else name_of_peer(peer, names) or label)
+def _peers_without_node(cluster: Cluster, labels_by_id: Mapping[str, str]) -> Iterator[MetaPeer]:
+    """Yield the peers that are not nodes, sorted by their labels. A label is a server name, or else the peer id.
+
+    An unknown name is guessed from the names of the nodes, if possible.
+    """
+    node_names = _node_names_by_peer_id(cluster)
+    server_names = [node.server_name.value for node in cluster.nodes if isinstance(node.server_name, Seen)]
+    for peer in sorted(labels_by_id, key=labels_by_id.__getitem__):
+        if peer in node_names:
+            continue
+        label = labels_by_id[peer]
+        if label == peer:
+            label = name_of_peer(peer, server_names) or label
+        yield MetaPeer(peer, label)
 
 
-def _peer(node: Node) -> str:
-    return peer_id(node.peer_name)
+def _id_of(peer: Replica) -> str:
+    """Return the id of a peer: as it was reported, or else derived from its name."""
+    return peer.peer or peer_id(peer.name)

@@ -22,12 +22,16 @@ def peer_id(server_name: str) -> str:
 def name_of_peer(peer: str, names: Iterable[str]) -> str | None:
     """Guess the server name of a peer id by varying the numbers in ``names``, such as ``node4`` from ``node1``.
 
-    A server does not know the name of a peer that it has had no contact with since its start.
+    A server does not know the name of a peer that it has had no contact with since its start. Return ``None`` if no
+    guess has this id.
     """
     for name in dict.fromkeys(names):
-        for match in _NUMBER.finditer(name):
+        for digits in _NUMBER.finditer(name):
+            prefix = name[: digits.start()]
+            suffix = name[digits.end() :]
+            width = len(digits[0])
             for number in range(_MAX_NUMBERS):
-                found = f"{name[: match.start()]}{number:0{len(match[0])}}{name[match.end() :]}"
-                if peer_id(found) == peer:
-                    return found
+                candidate = f"{prefix}{number:0{width}}{suffix}"
+                if peer_id(candidate) == peer:
+                    return candidate
     return None

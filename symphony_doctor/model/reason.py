@@ -242,8 +242,8 @@ class Reason(StrEnum):
 def sentence(reason: Reason, where: str, detail: str = "", name: str = "") -> str:
     """Return the sentence for a reason. Without ``where`` it has no subject, as in "refuses connections"."""
     options = node_options("--ssh, --node")
-    found = reason.pattern.format(where=where, detail=detail, name=name, options=options).lstrip(" :")
-    return f"{found} ({detail})" if detail and "{detail}" not in reason.pattern else found
+    text = reason.pattern.format(where=where, detail=detail, name=name, options=options).lstrip(" :")
+    return f"{text} ({detail})" if detail and "{detail}" not in reason.pattern else text
 
 
 SLOW_READS = frozenset({Reason.READ_TIMED_OUT, Reason.TIMED_OUT, Reason.PARTLY_READ})

@@ -1,8 +1,8 @@
-"""Whether the replicas of a stream are in sync, from the copy that each server reports.
+"""Whether the replicas of a stream are in sync, from the state that each server reports.
 
 A leader reports a replica as current once it follows the Raft log, while it may still fetch the messages. Servers are
-not queried at the same instant, so the copies of a busy stream always differ. A second sample decides: a replica is in
-sync if it has reached the highest sequence of the first sample.
+not queried at the same instant, so the replicas of a busy stream always differ. A second sample decides: a replica is
+in sync if it has reached the highest sequence of the first sample.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Replica, Stream, StreamState
 
 _States = Mapping[str, StreamState]
-"""The copies of one stream, by the name of their server."""
+"""The states of one stream, by the name of the server that reports them."""
 
 
 class Shortfall(Struct, frozen=True):
-    """The copy of a stream on ``server``, which lacks ``messages`` that another copy has."""
+    """The replica of a stream on ``server``, which lacks a number of ``messages`` that another replica has."""
 
     server: str
     messages: int
@@ -52,81 +52,127 @@ class ReplicaSync:
         self._samples = CopySamples(cluster)
 
     def group(self, stream: Stream, stopping: Collection[str]) -> Group | None:
-        """Return the replicas of a stream before some servers stop; ``None`` if no leader reports them."""
+        """Return the replicas of a stream, and which of them are in sync; ``None`` if no leader reports the stream.
+
+        A replica is in sync if it follows the leader and lacks no message. ``stopping`` are the servers that are
+        about to stop: the others must have the messages of these.
+        """
         if stream.state is None or not stream.by_leader:
             return None
         if stream.config.num_replicas == 1 and not stream.state.replicas:
-            alone = frozenset((stream.state.leader,))
-            return Group(1, alone, alone)
+            only_server = frozenset((stream.state.leader,))
+            return Group(size=1, members=only_server, in_sync=only_server)
         states = self._samples.by_server(stream.account, stream.name)
         earlier = self._samples.earlier
-        # a server that has just started calls itself the leader, without followers
-        leaders = (stream.state, *(each for name, each in states.items() if each.leader == name))
-        leader = next((each for each in leaders if each.replicas), stream.state)
-        followers = {each.name: each for each in leader.replicas}
-        members = frozenset((leader.leader, *followers))
-        copies = {name: each for name, each in states.items() if name in members}
-        before = earlier.by_server(stream.account, stream.name) if earlier is not None else None
-        lacking = self._lacking(stream, members, copies, stopping)
-        following = {name for name, each in followers.items() if _follows(each, copies.get(name), before)}
-        following.add(leader.leader)
+        states_before = earlier.by_server(stream.account, stream.name) if earlier is not None else None
+        leader_state = _leader_state_with_followers(stream.state, states)
+        followers = {peer.name: peer for peer in leader_state.replicas}
+        members = frozenset((leader_state.leader, *followers))
+        member_states = {server: state for server, state in states.items() if server in members}
+
+        missing_counts = self._missing_messages(stream, members, member_states, stopping)
+        following = {name for name, peer in followers.items() if _follows(peer, member_states.get(name), states_before)}
+        following.add(leader_state.leader)
+        # with one sample, a follower that lacks messages may only have been read a moment earlier
+        doubtful = following & missing_counts.keys() if states_before is None else set()
+        # a leader that has just started lists no followers, but the stream still needs a quorum of its replicas
+        stops_lone_leader = not followers and not members.isdisjoint(stopping)
         return Group(
-            size=len(members) if followers or members.isdisjoint(stopping) else stream.config.num_replicas,
+            size=stream.config.num_replicas if stops_lone_leader else len(members),
             members=members,
-            in_sync=frozenset(following - lacking.keys()),
-            doubtful=frozenset(following & lacking.keys() if before is None else ()),
-            behind=tuple(Shortfall(name, count) for name, count in sorted(lacking.items())),
-            unseen=frozenset(followers.keys() - copies.keys() - self._complete),
+            in_sync=frozenset(following - missing_counts.keys()),
+            doubtful=frozenset(doubtful),
+            behind=tuple(Shortfall(server, count) for server, count in sorted(missing_counts.items())),
+            unseen=frozenset(followers.keys() - member_states.keys() - self._fully_listed_servers),
         )
 
-    def _lacking(
+    def _missing_messages(
         self, stream: Stream, members: frozenset[str], states: _States, stopping: Collection[str]
     ) -> dict[str, int]:
-        """Return the number of messages that each copy lacks. Servers that could not be queried are omitted."""
-        empty = {name: Copy(name, 0, 0.0, 0) for name in (members & self._complete) - states.keys()}
-        if not empty and len({(each.messages, each.last_sequence) for each in states.values()}) <= 1:
+        """Return by server how many messages its replica lacks, at its end or in gaps.
+
+        Servers that lack none, or that could not be queried, are omitted.
+        """
+        # a member that has listed all its streams, but not this one, has none of its messages
+        servers_without_stream = (members & self._fully_listed_servers) - states.keys()
+        distinct_numbers = {(state.messages, state.last_sequence) for state in states.values()}
+        if not servers_without_stream and len(distinct_numbers) <= 1:
             return {}  # nearly always
         comparison = self._samples.comparison(stream)
-        servers = self._samples.server_names
-        nodes = (name for name, _ in self._samples.reported(stream.account, stream.name))
-        copies = {servers[name]: comparison.copies[name] for name in nodes if servers[name] in members}
-        newest = max((copies | empty).values(), key=lambda each: each.last)
-        behind = {name: lag for name, each in (copies | empty).items() if (lag := comparison.lag(each, newest))}
-        return _with_gaps(comparison, copies, stopping) | behind
+        reported_replicas = {}
+        for node, _state in self._samples.reported(stream.account, stream.name):
+            server = self._samples.server_names[node]
+            if server in members:
+                reported_replicas[server] = comparison.copies[node]
+        empty_replicas = {server: Copy(server, last=0, last_at=0.0, messages=0) for server in servers_without_stream}
+        replicas = reported_replicas | empty_replicas
+        newest = max(replicas.values(), key=lambda replica: replica.last)
+        missing_counts = _messages_only_on_stopping(comparison, reported_replicas, stopping)
+        for server, replica in replicas.items():
+            if lag := comparison.lag(replica, newest):
+                missing_counts[server] = lag
+        return missing_counts
 
     @cached_property
-    def _complete(self) -> frozenset[str]:
+    def _fully_listed_servers(self) -> frozenset[str]:
         """The servers that listed all their streams, so that an unlisted stream has no messages there."""
         nodes = self._cluster.nodes
         return frozenset(
-            each.peer_name for each in nodes if isinstance(each.jetstream, Seen) and each.jetstream.lacking is None
+            node.peer_name for node in nodes if isinstance(node.jetstream, Seen) and node.jetstream.lacking is None
         )
 
 
-def _follows(replica: Replica, own: StreamState | None, before: _States | None) -> bool:
-    """Tell whether a replica follows its leader. Under load, a leader reports it as current only at times."""
-    if replica.offline or replica.current or before is None:
-        return replica.current and not replica.offline
-    was_current = any(
-        each.current
-        for name, state in before.items()
-        if state.leader == name
-        for each in state.replicas
-        if each.name == replica.name
-    )
-    earlier = before.get(replica.name)
-    return was_current or (own is not None and earlier is not None and own.last_sequence > earlier.last_sequence)
+def _leader_state_with_followers(leader_state: StreamState, states: _States) -> StreamState:
+    """Return the state from a leader that lists followers; ``leader_state`` if there is none.
+
+    A server that has just started calls itself the leader, without followers.
+    """
+    if leader_state.replicas:
+        return leader_state
+    for server, state in states.items():
+        if state.leader == server and state.replicas:
+            return state
+    return leader_state
 
 
-def _with_gaps(comparison: Comparison, copies: Mapping[str, Copy], stopping: Collection[str]) -> dict[str, int]:
-    """Return the shortfall of each remaining copy, if a stopping copy has more messages than all of them."""
-    counts = {name: each.messages or 0 for name, each in copies.items()}
-    fullest = max((name for name in copies if name in stopping), key=counts.__getitem__, default=None)
-    if fullest is None or comparison.removals.is_consumed:
+def _follows(peer: Replica, state: StreamState | None, states_before: _States | None) -> bool:
+    """Tell whether a replica follows its leader. ``peer`` is the leader's report, and ``state`` that of its own server.
+
+    Under load, a leader reports a replica as current only at times. So it also counts if it was current in the earlier
+    sample, or has received messages since.
+    """
+    if peer.offline:
+        return False
+    if peer.current:
+        return True
+    if states_before is None:
+        return False
+    leader_states = [earlier for server, earlier in states_before.items() if earlier.leader == server]
+    for leader_state in leader_states:
+        if any(follower.name == peer.name and follower.current for follower in leader_state.replicas):
+            return True
+    state_before = states_before.get(peer.name)
+    return state is not None and state_before is not None and state.last_sequence > state_before.last_sequence
+
+
+def _messages_only_on_stopping(
+    comparison: Comparison, replicas: Mapping[str, Copy], stopping: Collection[str]
+) -> dict[str, int]:
+    """Return by server how many messages each remaining replica lacks, if all lack some that a stopping replica has.
+
+    Return nothing if any remaining replica has these messages, or if acknowledgements can have removed them.
+    """
+    counts = {server: replica.messages or 0 for server, replica in replicas.items()}
+    stopping_servers = [server for server in replicas if server in stopping]
+    if not stopping_servers or comparison.removals.is_consumed:
         return {}
-    short = {name: counts[fullest] - count for name, count in counts.items() if name not in stopping}
-    # a doubt counts, unless a second sample shows that clients write
-    is_busy = comparison.before is not None and not comparison.is_at_rest(*copies.values())
-    risks = {Relation.LACKING} if is_busy else set(Relation) - {Relation.SAME}
-    is_short = all(short[name] > 0 and comparison.relation(copies[name], copies[fullest]) in risks for name in short)
-    return short if is_short else {}
+    fullest = max(stopping_servers, key=counts.__getitem__)
+    # a doubt counts as a lack, unless a second sample shows that clients write
+    is_busy = comparison.before is not None and not comparison.is_at_rest(*replicas.values())
+    risky_relations = {Relation.LACKING} if is_busy else set(Relation) - {Relation.SAME}
+    missing_counts = {server: counts[fullest] - count for server, count in counts.items() if server not in stopping}
+    for server, missing in missing_counts.items():
+        lacks_messages = missing > 0 and comparison.relation(replicas[server], replicas[fullest]) in risky_relations
+        if not lacks_messages:
+            return {}
+    return missing_counts

@@ -80,36 +80,39 @@ class ReportedFinding(Struct, frozen=True):
     @property
     def join_arguments(self) -> tuple[str, ...]:
         """Return the arguments of the `join` that the first remedy consists of; none for another remedy."""
-        match [step for remedy in self.finding.remedies[:1] for step in remedy.procedure]:
+        remedies = self.finding.remedies
+        steps = remedies[0].procedure if remedies else ()
+        match steps:
             case [Doctor(command="join", arguments=arguments)]:
                 return arguments
         return ()
 
     def with_remedies(self, remedies: Iterable[Remedy]) -> ReportedFinding:
         """Return the same finding with other remedies."""
-        others = tuple(remedies)
-        return (
-            self if others == self.finding.remedies else replace(self, finding=replace(self.finding, remedies=others))
-        )
+        new_remedies = tuple(remedies)
+        if new_remedies == self.finding.remedies:
+            return self
+        return replace(self, finding=replace(self.finding, remedies=new_remedies))
 
 
 def root_id(item: ReportedFinding, by_id: dict[str, ReportedFinding]) -> str:
     """Return the ID of the root cause of a finding, which can be the finding itself."""
-    seen: list[str] = []
-    at = item
-    while at.cause is not None and at.cause in by_id:
-        if at.id in seen:
+    visited_ids: list[str] = []
+    current = item
+    while current.cause is not None and current.cause in by_id:
+        if current.id in visited_ids:
             # causes in a circle explain nothing: the first by name stands for all of them
-            return min(seen[seen.index(at.id) :])
-        seen.append(at.id)
-        at = by_id[at.cause]
-    return at.id
+            circle = visited_ids[visited_ids.index(current.id) :]
+            return min(circle)
+        visited_ids.append(current.id)
+        current = by_id[current.cause]
+    return current.id
 
 
 def findings_by_root(findings: Sequence[ReportedFinding]) -> dict[str, list[ReportedFinding]]:
     """Return each root cause together with all that it explains, by the ID of the root cause."""
-    by_id = {found.id: found for found in findings}
-    return by_key((root_id(found, by_id), found) for found in findings)
+    by_id = {finding.id: finding for finding in findings}
+    return by_key((root_id(finding, by_id), finding) for finding in findings)
 
 
 class NodeCoverage(Struct, frozen=True):
@@ -271,25 +274,28 @@ class Report(Struct, frozen=True):
     is_interactive: bool = False
     """the reader is at a terminal, where `fix` asks before each change"""
 
-    def command_for(self, found: ReportedFinding, remedy: Remedy) -> tuple[str, ...]:
-        """Return the command that a person is offered for a remedy; empty if the doctor cannot apply it."""
-        is_choice = any(each.is_choice for each in found.finding.remedies if each.fix_arguments)
-        # the one command runs all checks, and the user has asked for some
-        is_separate = is_choice or self.is_narrowed or found.severity <= Severity.INFO
-        if remedy.fix_arguments and self.repair_arguments and not is_separate:
+    def command_for(self, finding: ReportedFinding, remedy: Remedy) -> tuple[str, ...]:
+        """Return the command that a person is offered for a remedy; empty if the doctor cannot apply it.
+
+        That is the one command for all repairs, unless the finding needs a command of its own.
+        """
+        is_choice = any(other.is_choice for other in finding.finding.remedies if other.fix_arguments)
+        # the command for all repairs runs all checks, but with --select or --ignore the user has asked for some
+        needs_own_command = is_choice or self.is_narrowed or finding.severity <= Severity.INFO
+        if remedy.fix_arguments and self.repair_arguments and not needs_own_command:
             return self.repair_arguments
         return remedy.fix_arguments
 
     def with_one_repair(self) -> Report:
-        """Return the report in which each remedy has the command of ``command_for``."""
+        """Return the report in which the remedies offer the one command for all repairs, wherever that applies."""
         if not self.repair_arguments:
             return self
         findings = []
-        for found in self.findings:
-            remedies = found.finding.remedies
-            findings.append(
-                found.with_remedies(with_fix_arguments(remedy, self.command_for(found, remedy)) for remedy in remedies)
-            )
+        for reported in self.findings:
+            remedies = [
+                with_fix_arguments(remedy, self.command_for(reported, remedy)) for remedy in reported.finding.remedies
+            ]
+            findings.append(reported.with_remedies(remedies))
         return replace(self, findings=tuple(findings))
 
     @property
@@ -300,7 +306,7 @@ class Report(Struct, frozen=True):
     @property
     def roots(self) -> tuple[ReportedFinding, ...]:
         """Return the findings that no other finding explains."""
-        return tuple(found for found in self.findings if found.cause is None)
+        return tuple(finding for finding in self.findings if finding.cause is None)
 
     @property
     def is_unproven(self) -> bool:
@@ -313,35 +319,43 @@ class Report(Struct, frozen=True):
     @property
     def awaits_evidence(self) -> bool:
         """Tell whether checks lack evidence that a change should wait for. It does not wait for a slow log."""
-        nothing = bool(self.results) and (
-            all(each.status is Status.SKIPPED and not (each.is_version_1 and each.passed_on) for each in self.results)
-            or (bool(self.nodes) and not any(node.sources for node in self.nodes))
-        )
-        return nothing or bool(self.unseen or self.differences) or any(map(_lacks_more_than_log, self.results))
+        are_all_skipped = all(map(_proves_nothing, self.results))
+        has_no_source = bool(self.nodes) and not any(node.sources for node in self.nodes)
+        if self.results and (are_all_skipped or has_no_source):
+            return True
+        return bool(self.unseen or self.differences) or any(map(_lacks_more_than_log, self.results))
 
     @property
     def is_partial(self) -> bool:
         """Tell whether only the name or the greeting of a node is known, so that there may be more nodes and faults."""
+        if not self.nodes:
+            return True
         if self.overview.probe is not None:
-            # a probe needs no more than a login, and what it lacks makes it unproven
-            return not self.nodes
-        sources = [set(node.sources) for node in self.nodes]
-        # an ordinary account adds to the files of one node; alone it sees too little
-        enough = {"files", "nats", "account"} if any("files" in each for each in sources) else {"files", "nats"}
-        return not sources or any(each.isdisjoint(enough) for each in sources)
+            return False  # a probe needs no more than a login, and what it lacks makes it unproven
+        sufficient_sources = {"files", "nats"}
+        if any("files" in node.sources for node in self.nodes):
+            # an ordinary account adds to the files of one node; alone it sees too little
+            sufficient_sources.add("account")
+        return any(sufficient_sources.isdisjoint(node.sources) for node in self.nodes)
 
     @property
     def is_healthy(self) -> bool:
         """Tell whether nothing above info was found and no requested evidence is missing."""
-        return all(found.severity <= Severity.INFO for found in self.findings) and not self.is_unproven
+        return all(finding.severity <= Severity.INFO for finding in self.findings) and not self.is_unproven
 
     def count(self, severity: Severity) -> int:
         """Return the number of findings of that severity, explained ones included."""
-        return sum(found.severity is severity for found in self.findings)
+        return sum(finding.severity is severity for finding in self.findings)
 
     def results_of(self, status: Status) -> tuple[CheckResult, ...]:
         """Return the results with that status."""
         return tuple(result for result in self.results if result.status is status)
+
+
+def _proves_nothing(result: CheckResult) -> bool:
+    """Tell whether a check was skipped. For a check of version 1 of the API, a pass on some nodes is enough."""
+    has_passed_in_part = result.is_version_1 and bool(result.passed_on)
+    return result.status is Status.SKIPPED and not has_passed_in_part
 
 
 def _lacks_more_than_log(result: CheckResult) -> bool:
@@ -354,5 +368,6 @@ def with_fix_arguments(remedy: Remedy, arguments: tuple[str, ...]) -> Remedy:
     """Replace the doctor's command of a remedy, also where it stands for the steps by hand."""
     if arguments == remedy.fix_arguments:
         return remedy
-    has_steps = remedy.commands != (Command(remedy.fix_arguments),)
-    return replace(remedy, fix_arguments=arguments, commands=remedy.commands if has_steps else (Command(arguments),))
+    is_only_command = remedy.commands == (Command(remedy.fix_arguments),)
+    commands = (Command(arguments),) if is_only_command else remedy.commands
+    return replace(remedy, fix_arguments=arguments, commands=commands)

@@ -50,9 +50,11 @@ class RestorePoint(Struct, frozen=True):
         return self.path.endswith(COMPARED_SUFFIX)
 
 
-def witness_of(point: str) -> str:
-    """Return the name of the empty file that the live directory of each kept stream has until the comparison.
+def witness_of(restore_point: str) -> str:
+    """Return the name of the empty marker file for a restore point with this path.
 
-    A server can delete a stream and create it again at once. This file shows that, even in an encrypted store.
+    The live directory of each stream in the restore point has this file until the two are compared. A server can
+    delete a stream and create it again at once. The absence of the file shows that, even in an encrypted store.
     """
-    return f".{point.rpartition('/')[2].removesuffix(COMPARED_SUFFIX)}"
+    _, _, name = restore_point.rpartition("/")
+    return f".{name.removesuffix(COMPARED_SUFFIX)}"

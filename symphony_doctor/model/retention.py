@@ -69,7 +69,7 @@ def consumer_replicas(consumer: Consumer, stream: StreamConfig) -> int:
 
 
 def is_lasting(config: Mapping[str, Any]) -> bool:
-    """Tell whether the consumer with a configuration from the JetStream API ``outlasts_client``."""
+    """Tell whether a consumer's position must outlast its client, by its configuration from the JetStream API."""
     return outlasts_client(
         config.get("durable_name", ""), config.get("ack_policy", "none"), config.get("inactive_threshold", 0)
     )
@@ -89,7 +89,8 @@ def reached_limit(state: StreamState) -> str | None:
     """Return ``max_msgs`` or ``max_bytes`` if a stream has no room for another message of its usual size."""
     if state.messages >= limit(state.config, "max_msgs"):
         return "max_msgs"
-    usual = state.stored_bytes / max(1, state.messages)
-    # sizes vary, and a large message replaces several small ones
-    room = max(usual, 0.0 if refuses_when_full(state.config) else 0.1 * state.stored_bytes)
-    return "max_bytes" if state.stored_bytes + room > limit(state.config, "max_bytes") else None
+    needed_bytes = state.stored_bytes / max(1, state.messages)
+    if not refuses_when_full(state.config):
+        # sizes vary, and a large message replaces several small ones
+        needed_bytes = max(needed_bytes, 0.1 * state.stored_bytes)
+    return "max_bytes" if state.stored_bytes + needed_bytes > limit(state.config, "max_bytes") else None

@@ -1,4 +1,4 @@
-"""The mark that a stream has in its metadata while the doctor scales it."""
+"""The entry that a stream has in its metadata while the doctor scales it."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ _VALUE: Final = re.compile(r"replicas=([1-5]) held=([01]) upstreams=([0-9]{1,6})
 
 
 class Mark(Struct, frozen=True):
-    """The target of a scaling in progress.
+    """The target of a scaling in progress, as the doctor has noted it in the metadata of the stream.
 
-    ``is_held``: the stream has limits retention in place of interest retention. ``upstreams`` is the number of origins
-    that it followed before.
+    With ``is_held``, the stream has limits retention in place of interest retention until the scaling ends.
+    ``upstreams`` is the number of origins that it followed before.
     """
 
     replicas: int
@@ -35,32 +35,35 @@ class Mark(Struct, frozen=True):
 
 
 def mark_of(config: Mapping[str, Any]) -> Mark | None:
-    """Return the mark in a stream's configuration."""
+    """Return the scaling in progress by a stream's configuration from the JetStream API; ``None`` without one."""
     return _parse(str((config.get("metadata") or {}).get(MARK, "")))
 
 
 def mark_in(config: StreamConfig) -> Mark | None:
-    """Return the mark of a stream in a snapshot."""
+    """Return the scaling that the doctor has begun on a stream and not finished; ``None`` without one."""
     return next((_parse(value.strip('"')) for path, value in config.settings if path == _PATH), None)
 
 
 def _parse(text: str) -> Mark | None:
-    found = _VALUE.fullmatch(text)
-    return Mark(int(found[1]), found[2] == "1", int(found[3])) if found else None
+    match = _VALUE.fullmatch(text)
+    if match is None:
+        return None
+    replicas, held_flag, upstreams = match.groups()
+    return Mark(int(replicas), is_held=held_flag == "1", upstreams=int(upstreams))
 
 
 def with_mark(config: Mapping[str, Any], mark: Mark) -> dict[str, Any]:
     """Return the configuration that a stream has while it is scaled."""
-    held = {"retention": "limits"} if mark.is_held else {}
-    return {**config, **held, "metadata": {**(config.get("metadata") or {}), MARK: mark.text}}
+    retention = {"retention": "limits"} if mark.is_held else {}
+    return {**config, **retention, "metadata": {**(config.get("metadata") or {}), MARK: mark.text}}
 
 
 def without_mark(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a stream's configuration as it was before the mark was set."""
+    """Return a stream's configuration without the metadata key of a scaling, and with its original retention."""
     mark = mark_of(config)
-    held = {"retention": "interest"} if mark is not None and mark.is_held else {}
+    retention = {"retention": "interest"} if mark is not None and mark.is_held else {}
     metadata = {key: value for key, value in (config.get("metadata") or {}).items() if key != MARK}
-    return {**config, **held, "metadata": metadata}
+    return {**config, **retention, "metadata": metadata}
 
 
 def pinned(config: Mapping[str, Any]) -> dict[str, Any]:
@@ -69,6 +72,9 @@ def pinned(config: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def unpinned(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a consumer's configuration as it was before it was pinned."""
+    """Return a consumer's configuration as it was before the doctor limited it to one replica; any other unchanged."""
     metadata = dict(config.get("metadata") or {})
-    return {**config, "num_replicas": 0, "metadata": metadata} if metadata.pop(MARK, None) else dict(config)
+    was_limited = metadata.pop(MARK, None)
+    if not was_limited:
+        return dict(config)
+    return {**config, "num_replicas": 0, "metadata": metadata}

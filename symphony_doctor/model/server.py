@@ -139,7 +139,7 @@ class Server(Struct, frozen=True):
 
     def listener(self, port: Port) -> Listener | None:
         """Return the listener of that port; ``None`` if the server has none."""
-        return next((each for each in self.listeners if each.port is port), None)
+        return next((listener for listener in self.listeners if listener.port is port), None)
 
 
 class Ping(Struct, frozen=True):

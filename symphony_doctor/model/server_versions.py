@@ -47,6 +47,7 @@ class Versions(Struct, frozen=True, kw_only=True):
 
 
 def _has_change(release: tuple[int, ...], first_releases: tuple[str, ...]) -> bool:
+    """Tell whether a release has a change, given the first release with that change in each series."""
     *backports, latest = map(release_numbers, first_releases)
     return release >= latest or any(release[:2] == backport[:2] and release >= backport for backport in backports)
 

@@ -17,8 +17,10 @@ _DOCUMENTED_PORTS: Final = ({4222, 4333, 4444}, {9222, 9333, 9444}, {8080, 8282,
 def documented_port(usual: int, taken: Iterable[int]) -> int | None:
     """Return the one port of the specification, of the same kind as ``usual``, that the peers have left free."""
     for ports in _DOCUMENTED_PORTS:
-        if usual in ports and len(free := ports.difference(taken)) == 1:
-            return free.pop()
+        if usual in ports:
+            free_ports = ports.difference(taken)
+            if len(free_ports) == 1:
+                return free_ports.pop()
     return None
 
 
@@ -27,15 +29,15 @@ def machine_of(node: Node) -> str:
     return (node.directory or "").removesuffix(node.host_directory or "")
 
 
-def are_units_of_one_host(one: Node, other: Node) -> bool:
+def are_units_of_one_host(first: Node, second: Node) -> bool:
     """Tell whether two systemd units of one host start these nodes, whatever names the routes give to that host."""
     units = set()
-    for node in (one, other):
+    for node in (first, second):
         instance = node.instance
         if not isinstance(instance, Seen) or instance.value.start is None or instance.value.has_own_network:
             return False
         units.add(instance.value.unit)
-    return len(units) > 1 and machine_of(one) == machine_of(other)
+    return len(units) > 1 and machine_of(first) == machine_of(second)
 
 
 def store_sharers(node: Node, nodes: Iterable[Node]) -> list[Node]:
@@ -49,36 +51,41 @@ def store_sharers(node: Node, nodes: Iterable[Node]) -> list[Node]:
     return sharers
 
 
-def have_same_store_path(one: Node, other: Node) -> bool:
+def have_same_store_path(node: Node, other: Node) -> bool:
     """Tell whether the files of two nodes lead to one store where they were read. They can be copies from two hosts."""
-    if not isinstance(one.store, Seen) or not isinstance(other.store, Seen) or machine_of(one) != machine_of(other):
+    if not isinstance(node.store, Seen) or not isinstance(other.store, Seen) or machine_of(node) != machine_of(other):
         return False
-    return len({store.real_path or store.path for store in (one.store.value, other.store.value)}) == 1
+    return len({store.real_path or store.path for store in (node.store.value, other.store.value)}) == 1
 
 
-def _are_on_one_host(one: Node, other: Node) -> bool:
-    return one.shares_machine_with(other) or are_units_of_one_host(one, other)
+def _are_on_one_host(node: Node, other: Node) -> bool:
+    return node.shares_machine_with(other) or are_units_of_one_host(node, other)
 
 
-def _share_network_store(one: Node, other: Node) -> bool:
+def _share_network_store(node: Node, other: Node) -> bool:
     """Tell whether two stores are one directory of a file server. It has one inode, but can have several names."""
-    own, theirs = (node.store.value.disk if isinstance(node.store, Seen) else None for node in (one, other))
-    if own is None or theirs is None:
+    disk = node.store.value.disk if isinstance(node.store, Seen) else None
+    other_disk = other.store.value.disk if isinstance(other.store, Seen) else None
+    if disk is None or other_disk is None:
         return False
-    return bool((own.inode and own.inode == theirs.inode) or (own.share and own.share == theirs.share))
+    has_same_inode = bool(disk.inode) and disk.inode == other_disk.inode
+    has_same_share = bool(disk.share) and disk.share == other_disk.share
+    return has_same_inode or has_same_share
 
 
 def taken_ports(node: Node, nodes: Iterable[Node]) -> set[int]:
     """Return the ports in a node's nats.config that the older file of another node on its host has too."""
-    taken: set[int] = set()
+    ports: set[int] = set()
+    config = node.nats_config
     for other in nodes:
-        own = node.nats_config
-        theirs = other.nats_config
-        if not isinstance(own, Seen) or not isinstance(theirs, Seen) or not are_units_of_one_host(node, other):
+        other_config = other.nats_config
+        if not isinstance(config, Seen) or not isinstance(other_config, Seen):
             continue
-        if (theirs.value.written_at or 0.0) < (own.value.written_at or 0.0):
-            taken.update(port for _, port in _sockets(own.value) & _sockets(theirs.value))
-    return taken
+        other_is_older = (other_config.value.written_at or 0.0) < (config.value.written_at or 0.0)
+        if other_is_older and are_units_of_one_host(node, other):
+            shared_sockets = _sockets(config.value) & _sockets(other_config.value)
+            ports.update(port for _host, port in shared_sockets)
+    return ports
 
 
 def _sockets(config: NatsConfig) -> set[tuple[str | None, int]]:

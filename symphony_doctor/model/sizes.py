@@ -6,8 +6,10 @@ UNITS = (("TB", 2**40), ("GB", 2**30), ("MB", 2**20), ("KB", 2**10))
 
 
 def size_words(size: int, *, is_short: bool = False) -> str:
-    """Return ``256 MB``: bytes in the unit of 1024 that leaves the shortest number."""
+    """Format a number of bytes in the largest unit that fits, such as ``256 MB``. The units are powers of 1024."""
     for unit, factor in UNITS:
         if abs(size) >= factor:
             return f"{size / factor:.4g} {unit}"
-    return f"{size} B" if is_short else f"{size} byte{'' if size == 1 else 's'}"
+    if is_short:
+        return f"{size} B"
+    return f"{size} byte" if size == 1 else f"{size} bytes"

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from itertools import takewhile
 
 from symphony_doctor.model.cluster import Cluster, ConfiguredRoute, Node
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.file_times import last_start
 from symphony_doctor.model.kubernetes import StatefulSet
-from symphony_doctor.model.lookup import items_of
+from symphony_doctor.model.lookup import items_of, route_addresses
 
 
 def stateful_set_of(cluster: Cluster) -> StatefulSet | None:
@@ -18,11 +17,12 @@ def stateful_set_of(cluster: Cluster) -> StatefulSet | None:
 
 
 def shared_stateful_set(nodes: Iterable[Node]) -> StatefulSet | None:
-    """Return ``stateful_set_of`` for some nodes."""
+    """Return the StatefulSet to which all pods of some nodes are known to belong; ``None`` without one."""
     pods = [node.pod.value for node in nodes if isinstance(node.pod, Seen)]
-    found = [pod.stateful_set.value for pod in pods if isinstance(pod.stateful_set, Seen)]
-    names = {(stateful_set.namespace, stateful_set.name) for stateful_set in found}
-    return found[0] if len(names) == 1 and len(found) == len(pods) else None
+    stateful_sets = [pod.stateful_set.value for pod in pods if isinstance(pod.stateful_set, Seen)]
+    names = {(stateful_set.namespace, stateful_set.name) for stateful_set in stateful_sets}
+    is_shared_by_all = len(names) == 1 and len(stateful_sets) == len(pods)
+    return stateful_sets[0] if is_shared_by_all else None
 
 
 def pod_name_of(cluster: Cluster, node: Node) -> str:
@@ -31,15 +31,17 @@ def pod_name_of(cluster: Cluster, node: Node) -> str:
     If the pod does not exist, the name comes from the server or from the host in a route to it.
     """
     if isinstance(node.pod, Seen):
-        return node.pod.value.name if node.pod.value.namespace else ""
+        is_in_kubernetes = bool(node.pod.value.namespace)
+        return node.pod.value.name if is_in_kubernetes else ""
     stateful_set = stateful_set_of(cluster)
     if stateful_set is None:
         return ""
-    hosts = [node.name]
-    for other in cluster.nodes:
-        hosts += (route.address for route in items_of(other.configured_routes) if route.targets == (node.name,))
-    labels = (host.partition(":")[0].partition(".")[0] for host in hosts)
-    return next((label for label in labels if stateful_set.ordinal_of(label) is not None), "")
+    for address in (node.name, *route_addresses(cluster, node.name)):
+        host, _, _port = address.partition(":")
+        first_label, _, _domain = host.partition(".")
+        if stateful_set.ordinal_of(first_label) is not None:
+            return first_label
+    return ""
 
 
 def namespace_of(cluster: Cluster, name: str | None) -> str:
@@ -52,9 +54,17 @@ def namespace_of(cluster: Cluster, name: str | None) -> str:
         return ""
     if isinstance(node.pod, Seen):
         return node.pod.value.namespace
-    places = [node.directory] if node.directory else [other.directory for other in cluster.nodes if other.directory]
-    namespaces = {place.split("/")[2] if place.startswith("k8s://") else "" for place in places}
+    source_nodes = [node] if node.directory else cluster.nodes
+    namespaces = {_namespace_in(source.directory) for source in source_nodes if source.directory}
     return namespaces.pop() if len(namespaces) == 1 else ""
+
+
+def _namespace_in(directory: str) -> str:
+    """Return the namespace in a place such as ``k8s://NAMESPACE/POD/PATH``; empty for any other place."""
+    if not directory.startswith("k8s://"):
+        return ""
+    namespace, _, _ = directory.removeprefix("k8s://").partition("/")
+    return namespace
 
 
 def blocks_stateful_set(node: Node) -> bool:
@@ -66,16 +76,22 @@ def blocks_stateful_set(node: Node) -> bool:
 
 
 def pod_awaited_before(cluster: Cluster, name: str) -> str:
-    """Return the pod that must be ready before a StatefulSet creates the pod of a node again; empty without one."""
+    """Return the pod that must be ready before a StatefulSet creates the pod of a node again; empty without one.
+
+    A StatefulSet that starts its pods in order waits for the first earlier pod that is missing or not ready.
+    """
     node = cluster.node(name)
     stateful_set = stateful_set_of(cluster)
     if node is None or stateful_set is None or not stateful_set.starts_in_order:
         return ""
+    wanted_pods = stateful_set.wanted_pods
+    pod_of_node = pod_name_of(cluster, node)
+    if pod_of_node not in wanted_pods:
+        return ""
     pods = [other.pod.value for other in cluster.nodes if isinstance(other.pod, Seen)]
-    unready = {pod.name for pod in pods if pod.is_ready is False}
-    own = pod_name_of(cluster, node)
-    earlier = takewhile(lambda pod: pod != own, stateful_set.wanted_pods) if own in stateful_set.wanted_pods else ()
-    return next((pod for pod in earlier if pod in unready or pod not in stateful_set.pods), "")
+    unready_pods = {pod.name for pod in pods if pod.is_ready is False}
+    earlier_pods = wanted_pods[: wanted_pods.index(pod_of_node)]
+    return next((pod for pod in earlier_pods if pod in unready_pods or pod not in stateful_set.pods), "")
 
 
 def _labels_of(route: ConfiguredRoute) -> list[str]:
@@ -91,20 +107,24 @@ def uses_service(stateful_set: StatefulSet, route: ConfiguredRoute) -> bool:
 def misnamed_routes(stateful_set: StatefulSet, node: Node) -> Iterator[tuple[ConfiguredRoute, str]]:
     """Yield the routes of a node that name a pod under a wrong Service or namespace, each with those wrong labels.
 
-    A route does not count if it resolves, or if another one has the right name of its pod.
+    The DNS name of a pod is ``POD.SERVICE.NAMESPACE.svc...``, and can end after the Service. A route does not count if
+    it resolves, or if another route has the right name of its pod.
     """
     right_labels = [stateful_set.service_name, stateful_set.namespace]
-    to_pods = []
+    routes_to_pods = []
+    correctly_named_pods = set()
     for route in items_of(node.configured_routes):
         pod, *domain = _labels_of(route)
         if domain and stateful_set.ordinal_of(pod) is not None:
-            to_pods.append((route, pod, domain))
-    reached = {pod for _, pod, domain in to_pods if domain[:2] == right_labels[: len(domain)]}
-    for route, pod, domain in to_pods:
+            routes_to_pods.append((route, pod, domain))
+            if domain[:2] == right_labels[: len(domain)]:
+                correctly_named_pods.add(pod)
+    for route, pod, domain in routes_to_pods:
+        service_and_namespace = domain[:2]
         is_unresolved = isinstance(route.probe, Missing) and route.probe.reason is Reason.UNRESOLVED
         is_in_cluster_domain = domain[2:3] in ([], ["svc"])
-        if is_unresolved and is_in_cluster_domain and pod not in reached:
-            yield route, ".".join(domain[:2])
+        if is_unresolved and is_in_cluster_domain and pod not in correctly_named_pods:
+            yield route, ".".join(service_and_namespace)
 
 
 def why_no_route_resolves(cluster: Cluster, node: Node) -> str:
@@ -137,8 +157,10 @@ def has_never_had_quorum(node: Node) -> bool:
     Such a server has got no replica from a leader, and no client from a Service.
     """
     pod = node.pod.value if isinstance(node.pod, Seen) else None
-    started_at = last_start(node)
     if pod is None or pod.ready_probe is None or pod.unready_since is None or not isinstance(node.log, Seen):
         return False
-    has_logged_leader = any(log.truncated or (log.quorum_at or 0.0) >= started_at for log in node.log.value)
-    return pod.unready_since <= started_at + 1 and not has_logged_leader
+    started_at = last_start(node)
+    was_never_ready = pod.unready_since <= started_at + 1
+    # a truncated log may have lost the line about the quorum
+    may_have_had_quorum = any(log.truncated or (log.quorum_at or 0.0) >= started_at for log in node.log.value)
+    return was_never_ready and not may_have_had_quorum

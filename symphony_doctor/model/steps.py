@@ -13,16 +13,16 @@ from symphony_doctor.model.command import Command, Discard, Operation, SettingCh
 
 
 class Aside(Struct, frozen=True, tag=True):
-    """A path that no earlier repair has used: ``BASE.before-MARK``, followed by ``below``.
+    """A backup path that no earlier repair has used: ``BASE.before-SUFFIX``, followed by ``below``.
 
-    The mark is the time of the report in a printed remedy, and the number of the step in ``fix``.
+    The suffix is the time of the report in a printed remedy, and the id of the step in ``fix``.
     """
 
     base: str
     below: str = ""
 
     def marked(self, mark: str) -> str:
-        """Return the path with a mark."""
+        """Return the path with ``mark`` as its suffix."""
         return f"{self.base}.before-{mark}{self.below}"
 
 
@@ -57,11 +57,11 @@ class RemedyStep(Struct, frozen=True, kw_only=True, tag=True):
     heading: str = ""
     """printed above the step; consecutive steps with the same heading share it"""
     discards: Discard | None = None
-    """the copies of streams that the step gives up"""
+    """the replicas of streams that the step gives up"""
     is_joined: bool = False
     """print it behind the previous step, on the same line"""
     is_prepared: bool = False
-    """earlier steps of the remedy keep the data, so a forecast from the present state does not apply"""
+    """earlier steps of the remedy keep the data, so a prediction from the present state does not apply"""
 
     @property
     def operation(self) -> Operation | None:
@@ -381,5 +381,8 @@ _Placed = TypeVar("_Placed", bound=AnyStep | Command)
 
 
 def on_each(nodes: Iterable[str], *commands: _Placed) -> tuple[_Placed, ...]:
-    """Return some steps for each of some nodes, in the order of the nodes."""
-    return tuple(replace(command, node=node) for node in nodes for command in commands)
+    """Repeat some steps for each of some nodes: all steps on the first node, then all on the next."""
+    placed_commands: list[_Placed] = []
+    for node in nodes:
+        placed_commands += (replace(command, node=node) for command in commands)
+    return tuple(placed_commands)

@@ -54,11 +54,12 @@ class Affected(Struct, frozen=True):
 
 
 class StoredCopy(Struct, frozen=True, gc=False):
-    """The result for one copy. ``size`` is the bytes of its blocks, and ``compared`` the number of other copies.
+    """The result of verifying one replica on the disk of a node.
 
-    ``unchecked`` is the bytes that were only compared, without their checksums.
-    ``affected`` are the messages that are damaged, missing, or different from those of the other copies. With
-    ``is_contested`` the copy can have messages that the others lack. ``unverified`` is why it was not verified in full.
+    ``size`` is the bytes of its blocks, of which ``unchecked`` were only compared, without their checksums.
+    ``compared`` is the number of other replicas that it was compared with. ``affected`` are the messages that are
+    damaged, missing, or different from those of the other replicas. With ``is_contested`` the replica can have
+    messages that the others lack. ``unverified`` is why it was not verified in full.
     """
 
     account: str
@@ -78,12 +79,12 @@ class StoredCopy(Struct, frozen=True, gc=False):
 
     @property
     def is_faulty(self) -> bool:
-        """Tell whether the copy is damaged, or differs from the others."""
+        """Tell whether the replica is damaged, or differs from the others."""
         return bool(self.damage or self.affected.count)
 
 
 class StoredCopies(Struct, frozen=True):
-    """The verified copies of a node.
+    """The verified replicas of a node.
 
     Unless ``is_requested``, these are only small ones: Symphony's buckets, and streams whose index a server has
     rebuilt. ``names`` are the streams that were asked for; none for all.

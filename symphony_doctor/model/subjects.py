@@ -13,44 +13,50 @@ _ONE_TOKEN = re.compile(r"\$\d+|\{\{\s*(?:wildcard|partition)\s*\([^)]*\)\s*\}\}
 """The functions of a subject transform whose result is one token."""
 
 
-def overlap(one: str, other: str) -> bool:
+def overlap(pattern: str, other: str) -> bool:
     """Tell whether some subject matches both patterns."""
-    mine = one.split(".")
-    theirs = other.split(".")
-    for left, right in zip(mine, theirs, strict=False):
-        if ">" in (left, right):
+    parts = pattern.split(".")
+    other_parts = other.split(".")
+    for part, other_part in zip(parts, other_parts, strict=False):
+        if ">" in (part, other_part):
             return True
-        if left != right and "*" not in (left, right):
+        if part != other_part and "*" not in (part, other_part):
             return False
-    return len(mine) == len(theirs)
+    return len(parts) == len(other_parts)
 
 
 def any_overlap(patterns: Iterable[str], others: Iterable[str]) -> bool:
     """Tell whether some subject matches a pattern of each of two lists."""
-    return any(overlap(one, other) for one, other in product(patterns, others))
+    return any(overlap(pattern, other) for pattern, other in product(patterns, others))
 
 
 def covers(pattern: str, other: str) -> bool:
     """Tell whether ``pattern`` matches every subject that ``other`` matches."""
-    mine = pattern.split(".")
-    theirs = other.split(".")
-    for left, right in zip(mine, theirs, strict=False):
-        if left == ">":
+    parts = pattern.split(".")
+    other_parts = other.split(".")
+    for part, other_part in zip(parts, other_parts, strict=False):
+        if part == ">":
             return True
-        if right == ">" or left not in {"*", right}:
+        if other_part == ">" or part not in {"*", other_part}:
             return False
-    return len(mine) == len(theirs)
+    return len(parts) == len(other_parts)
 
 
 def selects_all(filters: Sequence[str], subjects: Sequence[str] | None) -> bool:
-    """Tell whether some filters are known to select all of some subjects. No filter selects everything."""
-    return not filters or all(any(covers(one, each) for one in filters) for each in subjects or (">",))
+    """Tell whether some filters are known to select all of some subjects. Without subjects, any subject can occur."""
+    if not filters:
+        return True  # no filter selects everything
+    for subject in subjects or (">",):
+        is_selected = any(covers(pattern, subject) for pattern in filters)
+        if not is_selected:
+            return False
+    return True
 
 
 def texts(config: StreamConfig, pattern: str) -> tuple[str, ...]:
-    """Return the texts among the settings whose whole path matches a regular expression."""
-    shown = config.shown
-    return tuple(_text(shown[path]) for path in filter(re.compile(pattern).fullmatch, shown))
+    """Return the values of those settings of a stream whose whole path matches a regular expression."""
+    path_pattern = re.compile(pattern)
+    return tuple(_text(value) for path, value in config.shown.items() if path_pattern.fullmatch(path))
 
 
 def own_subjects(config: StreamConfig) -> tuple[str, ...]:
@@ -63,18 +69,24 @@ def stored_subjects(config: StreamConfig) -> tuple[str, ...] | None:
     subjects = own_subjects(config)
     if config.mirror is not None or config.sources or not subjects:
         return None
-    targets = texts(config, r"subject_transform\.dest")
-    if not targets:
+    transform_destinations = texts(config, r"subject_transform\.dest")
+    if not transform_destinations:
         return subjects
-    selected = texts(config, r"subject_transform\.src")
-    return (*(each for each in subjects if not selects_all(selected, (each,))), *map(_transformed, targets))
+    transform_sources = texts(config, r"subject_transform\.src")
+    untransformed = [subject for subject in subjects if not selects_all(transform_sources, (subject,))]
+    return (*untransformed, *map(_pattern_of_destination, transform_destinations))
 
 
-def _transformed(destination: str) -> str:
-    """Return a pattern for the results of a subject transform."""
-    tokens = _ONE_TOKEN.sub("\0", destination).split(".")
-    at = next((at for at, each in enumerate(tokens) if "{{" in each), None)
-    return ".".join("*" if "\0" in each else each for each in (tokens if at is None else (*tokens[:at], ">")))
+def _pattern_of_destination(destination: str) -> str:
+    """Return a subject pattern that matches all results of a subject transform with this destination."""
+    pattern_tokens = []
+    for token in _ONE_TOKEN.sub("\0", destination).split("."):
+        if "{{" in token:
+            pattern_tokens.append(">")  # any other function can return several tokens
+            break
+        has_one_token_function = "\0" in token
+        pattern_tokens.append("*" if has_one_token_function else token)
+    return ".".join(pattern_tokens)
 
 
 def _text(value: str) -> str:

@@ -68,7 +68,7 @@ class Absence(Struct, frozen=True):
 
     @property
     def at(self) -> float:
-        """Return its begin."""
+        """Return the time at which the absence began."""
         return self.cause.at
 
     @property
@@ -105,33 +105,33 @@ class Episode(Struct, frozen=True):
 
     @property
     def first(self) -> Event:
-        """Return what came first."""
+        """Return the first event."""
         return self.events[0]
 
     @property
     def at(self) -> float:
-        """Return its begin."""
+        """Return the time of the first event."""
         return self.first.at
 
     @property
     def is_open(self) -> bool:
         """Tell whether its end is not in the logs."""
-        return any(each.is_open for each in self.absences)
+        return any(absence.is_open for absence in self.absences)
 
     @property
     def is_incident(self) -> bool:
         """Tell whether it has an outage, or a node ended unexpectedly."""
-        return bool(self.outages) or any(each.kind in UNPLANNED for each in self.events)
+        return bool(self.outages) or any(event.kind in UNPLANNED for event in self.events)
 
     @property
     def is_rolling_restart(self) -> bool:
         """Tell whether several nodes were stopped and started without an outage."""
-        is_planned = all(each.cause.kind is EventKind.STOPPED and not each.is_open for each in self.absences)
-        return is_planned and not self.outages and len({each.node for each in self.absences}) > 1
+        is_planned = all(absence.cause.kind is EventKind.STOPPED and not absence.is_open for absence in self.absences)
+        return is_planned and not self.outages and len({absence.node for absence in self.absences}) > 1
 
     def seconds_of(self, scope: Scope) -> float:
         """Return the length of its outages of one scope."""
-        return sum(each.until - each.at for each in self.outages if each.scope is scope)
+        return sum(outage.until - outage.at for outage in self.outages if outage.scope is scope)
 
 
 class Lane(Struct, frozen=True):
@@ -160,6 +160,6 @@ class Timeline(Struct, frozen=True):
     def gaps(self, lane: Lane) -> tuple[tuple[float, float], ...]:
         """Return the parts of the period that the logs of a node do not cover."""
         first, last = lane.covered or (self.until, self.until)
-        every = ((self.since, first), *lane.suppressed, (last, self.until))
-        parts = ((max(begin, self.since), min(end, self.until)) for begin, end in every)
-        return tuple((begin, end) for begin, end in parts if end - begin >= 1)
+        uncovered = ((self.since, first), *lane.suppressed, (last, self.until))
+        within_period = ((max(begin, self.since), min(end, self.until)) for begin, end in uncovered)
+        return tuple((begin, end) for begin, end in within_period if end - begin >= 1)

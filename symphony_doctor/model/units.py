@@ -32,19 +32,20 @@ def outside_process(node: Node | None) -> int | None:
 
 
 def unit_of(node: Node | None, nodes: Iterable[Node], beside: Collection[Node] = ()) -> str:
-    """Return the unit of a node. If none was found, return the one that most of the other ``nodes`` have.
+    """Return the systemd unit of a node. If none was found, guess the one that most of the other ``nodes`` have.
 
-    The nodes ``beside`` it are on its host, so that their units control other servers.
+    The nodes ``beside`` it are on its host, so their units control other servers and are never the guess.
     """
-    if node is not None and (own := found_unit(node)):
-        return own
-    units = Counter(_as_for(node, other) for other in nodes if found_unit(other))
-    taken = set(map(found_unit, beside))
-    return next((unit for unit, _ in units.most_common() if unit not in taken), DEFAULT_UNIT)
+    known_unit = found_unit(node) if node is not None else ""
+    if known_unit:
+        return known_unit
+    guesses = Counter(_unit_by_analogy(node, other) for other in nodes if found_unit(other))
+    neighbour_units = set(map(found_unit, beside))
+    return next((unit for unit, _count in guesses.most_common() if unit not in neighbour_units), DEFAULT_UNIT)
 
 
-def _as_for(node: Node | None, other: Node) -> str:
-    """Return the unit of another node. If its instance is named after that node, name it after this one."""
+def _unit_by_analogy(node: Node | None, other: Node) -> str:
+    """Return the unit that ``node`` has if it is set up like ``other``: ``symphony@node2`` for ``symphony@node1``."""
     unit = found_unit(other)
     template, _, instance = unit.partition("@")
     return f"{template}@{node.peer_name}" if node is not None and instance == other.peer_name else unit

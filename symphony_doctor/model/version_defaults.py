@@ -64,6 +64,7 @@ def has_consumer_limit(cluster: Cluster, stream: Stream) -> bool:
 
 
 def _streams_with_many_consumers(cluster: Cluster) -> Iterator[str]:
+    """Describe each stream that has no limit of consumers, and already has as many as the default limit allows."""
     for stream in cluster.streams:
         if stream.state and stream.state.consumers >= CONSUMERS_PER_STREAM and not has_consumer_limit(cluster, stream):
             account = stream.account_name or stream.account
@@ -100,9 +101,12 @@ VERSION_DEFAULTS: Final = (
 def upgrade_risks(cluster: Cluster) -> Iterator[UpgradeRisk]:
     """Yield the defaults of newer series that streams or accounts exceed now."""
     for default in VERSION_DEFAULTS:
-        nodes = tuple(node.name for node in cluster.nodes if _would_get(node, default))
-        if nodes and (affected := tuple(dict.fromkeys(default.exceeded_by(cluster)))):
-            yield UpgradeRisk(default, nodes, affected)
+        older_nodes = tuple(node.name for node in cluster.nodes if _would_get(node, default))
+        if not older_nodes:
+            continue
+        affected = tuple(dict.fromkeys(default.exceeded_by(cluster)))
+        if affected:
+            yield UpgradeRisk(default, older_nodes, affected)
 
 
 def _would_get(node: Node, default: VersionDefault) -> bool:

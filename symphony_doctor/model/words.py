@@ -12,8 +12,8 @@ _SENTENCE_END = re.compile(r"\.\s+")
 
 def join_names(names: Iterable[str]) -> str:
     """Join names as a sentence does: ``a, b and c``."""
-    every = list(names)
-    return " and ".join(filter(None, [", ".join(every[:-1]), *every[-1:]]))
+    all_names = list(names)
+    return " and ".join(filter(None, [", ".join(all_names[:-1]), *all_names[-1:]]))
 
 
 def statements(prose: str) -> tuple[str, ...]:
@@ -37,17 +37,18 @@ def plural(count: int, word: str) -> str:
 
 
 def first_few(names: Iterable[str], most: int) -> str:
-    """Join names with commas; of more than ``most``, give the number of the others."""
-    every = list(names)
-    return ", ".join(every[:most]) + (f" and {len(every) - most} more" if len(every) > most else "")
+    """Join the first ``most`` names with commas, and count the others: ``a, b and 3 more``."""
+    all_names = list(names)
+    return ", ".join(all_names[:most]) + (f" and {len(all_names) - most} more" if len(all_names) > most else "")
 
 
 def cut_middle(text: str, most: int = 24) -> str:
     """Shorten a name that is longer than ``most``. Both ends stay, because people compare keys by them."""
     if len(text) <= most:
         return text
-    tail = min(4, (most - 1) // 2)
-    return f"{text[: min(6, most - 1 - tail)]}…{text[len(text) - tail :]}"
+    tail_length = min(4, (most - 1) // 2)
+    head_length = min(6, most - 1 - tail_length)
+    return f"{text[:head_length]}…{text[len(text) - tail_length :]}"
 
 
 def wrap(text: str, width: int, first: str = "", indent: str = "") -> list[str]:
