@@ -1,1 +1,1 @@
-"""The guard at every exit: secrets are masked, and what was read is searched for."""
+"""The protection of all output: secrets are masked, and each output is searched for those that the run has read."""

@@ -17,9 +17,9 @@ from symphony_doctor.formats.secrets.find import SecretKind, is_run, runs
 
 
 class Leak(Struct, frozen=True, order=True):
-    """A secret that stands in a document: `offset` in bytes from 0, `line` from 1; never the secret itself.
+    """The place of a secret in a document: ``offset`` in bytes from 0, ``line`` from 1. It never has the secret.
 
-    `form` is how it is spelt: "plain", "piece", "base64", "hex", "url", "json", "html", "python".
+    ``form`` is how the secret is spelled there: plain, piece, base64, hex, url, json, html or python.
     """
 
     offset: int
@@ -29,12 +29,17 @@ class Leak(Struct, frozen=True, order=True):
     form: str
 
     def __str__(self) -> str:
-        """Say it in the words of messages."""
+        """Describe the leak for a message."""
         return f"line {self.line}: a {self.kind}, {self.form}"
 
 
 class Needle(Struct, frozen=True):
-    """One spelling of one secret; `anchor` is the short part that is looked for first, `shift` its place."""
+    """One spelling of one secret, to search for.
+
+    ``pattern`` is the spelling. ``anchor`` is a short part of it that is searched first, and ``shift`` the offset of
+    that part. With ``ordinary``, the secret could be an ordinary word. With ``is_run``, the pattern is one run of
+    letters and digits.
+    """
 
     pattern: bytes
     anchor: bytes
@@ -51,215 +56,260 @@ class Needle(Struct, frozen=True):
 
 
 # CPython's search skips ahead by the length of what it looks for, and less often for long ones.
-_ANCHOR: Final = 16
-_PIECE: Final = 24
-_LONG: Final = 40
-_WINDOW: Final = 64
-_SHORT: Final = 8
-_SHORTEST: Final = 5
-_CLASSES: Final = 3
+_ANCHOR_BYTES: Final = 16
+_PIECE_CHARACTERS: Final = 24
+_MIN_LONG_CHARACTERS: Final = 40
+_MAX_WHOLE_ENCODING_CHARACTERS: Final = 64
+_MIN_ALWAYS_DISTINCTIVE_CHARACTERS: Final = 8
+_MIN_DISTINCTIVE_CHARACTERS: Final = 5
+_MIN_CHARACTER_CLASSES: Final = 3
 
-_PART: Final = r"(?:[a-z]+|[A-Z]{2,}|[A-Z][a-z]*(?:[A-Z][a-z]{2,})*)"
+_WORD_PART: Final = r"(?:[a-z]+|[A-Z]{2,}|[A-Z][a-z]*(?:[A-Z][a-z]{2,})*)"
 # Words, and numbers, also those of a time or an address.
-_WORD: Final = lazy_pattern(rf"{_PART}(?:[-_. /]{_PART})*[-_.]?\d{{0,4}}!?|-?\d+(?:[.:/-]\d+)*")
-_WORD_LENGTH: Final = 24
+_WORD: Final = lazy_pattern(rf"{_WORD_PART}(?:[-_. /]{_WORD_PART})*[-_.]?\d{{0,4}}!?|-?\d+(?:[.:/-]\d+)*")
+_MAX_WORD_CHARACTERS: Final = 24
 # A host with its domain, also in a URL or behind a mailbox, and addresses of IPv6.
-_PLACE: Final = lazy_pattern(
+_ADDRESS: Final = lazy_pattern(
     r"(?:[a-z]+://)?(?:[a-z.]+@)?(?:[a-z0-9][a-z0-9-]*\.)+"
     r"(?:[a-z]{2,3}|cloud|corp|example|home|info|internal|invalid|local|localdomain|test)(?::\d{1,5})?(?:/[a-z-]*)*"
     r"|\[?[0-9a-f]{0,4}(?::[0-9a-f]{0,4}){2,7}\]?(?::\d{1,5})?"
 )
-_PLACE_LENGTH: Final = 64
-_LINE: Final = lazy_pattern(r"[A-Za-z0-9+/=_-]{32,}")
+_MAX_ADDRESS_CHARACTERS: Final = 64
+_ENCODED_RUN: Final = lazy_pattern(r"[A-Za-z0-9+/=_-]{32,}")
 
-_BEFORE: Final = lazy_pattern(
+_ANY_ASSIGNMENT: Final = lazy_pattern(
     rb"(?i:pass(?:word|wd|phrase|code)?|pwd|secret|token|salt|seed|key|credentials?|creds|bearer|basic)"
     rb"""(?:["'\\\]]*\s*[:=]\s*["'\\]*|\s+["'\\]*)$"""
 )
 # Words of sentences such as `token expired`, and names of settings such as `"key": "seed_nodes"`.
-_STATE: Final = lazy_pattern(
+_WORD_OF_MESSAGES: Final = lazy_pattern(
     rb"(?i:accepted|and|are|changed|empty|enabled|disabled|expired|expires|expiry|failed|failure|file|for|found|from|has"
     rb"|in|incorrect|invalid|is|length|mismatch|missing|must|not|of|on|or|refused|rejected|required|revoked|unknown"
     rb"|unset|updated|valid|was|with|wrong)|[a-z]{2,}(?:_[a-z]{2,})+"
 )
-_BEFORE_A_STATE: Final = lazy_pattern(
+_CERTAIN_ASSIGNMENT: Final = lazy_pattern(
     rb"(?i:pass(?:word|wd|phrase|code)?|pwd|secret|token|salt|seed|key|credentials?|creds)"
     rb"""(?:["'\\\]]*\s*=\s*["'\\]*)$"""
     rb"""|(?i:pass(?:word|wd|phrase|code)?|pwd|secret)["'\\\]]*\s*:\s*["'\\]+$"""
     rb"""|--?[a-z-]{0,24}(?i:pass(?:word|wd|phrase|code)?|pwd|secret|token|creds)\s+["'\\]*$"""
 )
-_IN_URL: Final = lazy_pattern(rb"""://(?:[^\s:/@"']*:)?$""")
-_CONTEXT: Final = 96
-_IN_PART: Final = frozenset({"piece", "hex", "base64"})
-"""Forms that leave out the ends of a secret: what stands around them is more of it."""
-_RUN: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/_-="
-_MAX_AROUND: Final = 8192
-_IN_WORD: Final = lazy_pattern(rb"\w")
-_CONSTANTS: Final = frozenset({b"true", b"false", b"null"})
-_MASKED: Final = lazy_pattern(secret_values.FINGERPRINT.pattern.encode())
+_URL_BEFORE_PASSWORD: Final = lazy_pattern(rb"""://(?:[^\s:/@"']*:)?$""")
+_CONTEXT_BYTES: Final = 96
+_PARTIAL_FORMS: Final = frozenset({"piece", "hex", "base64"})
+"""Spellings that omit the ends of a secret, so that the characters around a match are more of it."""
+_ENCODING_ALPHABET: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/_-="
+_MAX_AROUND_BYTES: Final = 8192
+_WORD_CHARACTER: Final = lazy_pattern(rb"\w")
+_JSON_CONSTANTS: Final = frozenset({b"true", b"false", b"null"})
+_FINGERPRINT: Final = lazy_pattern(secret_values.FINGERPRINT.pattern.encode())
 
 
 def is_ordinary(secret: str) -> bool:
-    """Whether a secret could as well be a word of the document: `admin`, `Symphony1`, `a1b2c3`, `127.0.0.1`.
+    """Tell whether a secret could be an ordinary word or address: ``admin``, ``Symphony1``, ``a1b2c3``, ``127.0.0.1``.
 
-    Such a one is looked for as a whole word, and only where a password would stand: after a name such as
-    `password` and `:`, `=` or space, or in a URL before `@`. Elsewhere it tells the reader nothing, who
-    cannot see that the word is a password; and a search everywhere would refuse every document for
-    `symphony`.
+    Such a secret is searched only as a whole word, and only where a password would stand: after a name such as
+    ``password``, or in a URL before ``@``. Elsewhere a reader cannot see that the word is a password. And with the
+    password ``symphony``, a search everywhere would refuse every document.
     """
-    # of `password: admin, then` the comma belongs to the sentence
+    # in `password: admin, then` the comma belongs to the sentence
     secret = secret.rstrip(":.,;") or secret
-    if len(secret) < _WORD_LENGTH and _WORD.fullmatch(secret):
+    if len(secret) < _MAX_WORD_CHARACTERS and _WORD.fullmatch(secret):
         return True
-    if len(secret) < _PLACE_LENGTH and _PLACE.fullmatch(secret):
+    if len(secret) < _MAX_ADDRESS_CHARACTERS and _ADDRESS.fullmatch(secret):
         return True
-    if len(secret) >= _SHORT:
+    if len(secret) >= _MIN_ALWAYS_DISTINCTIVE_CHARACTERS:
         return False
-    tests = (str.islower, str.isupper, str.isdigit, lambda character: not character.isalnum())
-    classes = sum(any(map(test, secret)) for test in tests)
-    return len(secret) < _SHORTEST or classes < _CLASSES
+    # a short secret stands out only if it mixes several classes of characters
+    return len(secret) < _MIN_DISTINCTIVE_CHARACTERS or _count_character_classes(secret) < _MIN_CHARACTER_CLASSES
+
+
+def _count_character_classes(text: str) -> int:
+    """Return how many of these a text contains: lower case letters, capitals, digits, and other characters."""
+    has_lower_case = any(map(str.islower, text))
+    has_capital = any(map(str.isupper, text))
+    has_digit = any(map(str.isdigit, text))
+    has_other = not all(map(str.isalnum, text))
+    return sum((has_lower_case, has_capital, has_digit, has_other))
 
 
 def needles(secret: str, fingerprint: str, *, ordinary: bool | None = None) -> Iterator[Needle]:
-    """Give every spelling of a secret that is worth a search, the plainest first.
+    """Yield a search pattern for each distinct spelling of a secret, such as base64 or URL encoding; plain first.
 
-    ``ordinary`` tells whether it counts as a word, where that is known from elsewhere.
+    A secret that could be an ordinary word gets only its plain spelling. ``ordinary`` overrides that judgement.
     """
-    ordinary = is_ordinary(secret) if ordinary is None else ordinary
-    kind = next(
-        (span.kind for span in secret_values.find(secret) if span.end - span.start == len(secret)),
-        SecretKind.PASSWORD,
-    )
-    seen: set[bytes] = set()
-    for form, pattern in [("plain", secret)] if ordinary else _spellings(secret):
-        raw = pattern.encode("utf-8", "surrogatepass")
-        if raw not in seen:
-            seen.add(raw)
-            shift = max(0, (len(raw) - _ANCHOR) // 2)
-            anchor = raw[shift : shift + _ANCHOR]
-            yield Needle(raw, anchor, shift, fingerprint, kind, form, ordinary, is_run(raw))
+    if ordinary is None:
+        ordinary = is_ordinary(secret)
+    kind = _kind_of(secret)
+    spellings = [("plain", secret)] if ordinary else _spellings(secret)
+    seen_patterns: set[bytes] = set()
+    for form, spelling in spellings:
+        pattern = spelling.encode("utf-8", "surrogatepass")
+        if pattern in seen_patterns:
+            continue
+        seen_patterns.add(pattern)
+        # the search is faster for a short part from the middle than for the whole pattern
+        anchor_offset = max(0, (len(pattern) - _ANCHOR_BYTES) // 2)
+        anchor = pattern[anchor_offset : anchor_offset + _ANCHOR_BYTES]
+        yield Needle(pattern, anchor, anchor_offset, fingerprint, kind, form, ordinary, is_run(pattern))
+
+
+def _kind_of(secret: str) -> SecretKind:
+    """Return the kind that the whole text of a secret has by its format; without a known format, it is a password."""
+    for span in secret_values.find(secret):
+        if span.end - span.start == len(secret):
+            return span.kind
+    return SecretKind.PASSWORD
 
 
 def search(document: bytes, wanted: Iterable[Needle]) -> tuple[Leak, ...]:
-    """Find the first place of each needle, in the order of the document."""
-    found: dict[tuple[str, int], Leak] = {}
-    for needle in _possible(document, wanted):
-        offset = next(_places(document, needle), None)
+    """Return the first match of each spelling of a secret, in the order of the document."""
+    leaks: dict[tuple[str, int], Leak] = {}
+    for needle in _possible_needles(document, wanted):
+        offset = next(_match_offsets(document, needle), None)
         # One place is one leak, however many spellings coincide there.
-        if offset is not None and (needle.fingerprint, offset) not in found:
+        if offset is not None and (needle.fingerprint, offset) not in leaks:
             line = document.count(b"\n", 0, offset) + 1
-            found[needle.fingerprint, offset] = Leak(offset, line, needle.fingerprint, needle.kind, needle.form)
-    return tuple(sorted(found.values()))
+            leaks[needle.fingerprint, offset] = Leak(offset, line, needle.fingerprint, needle.kind, needle.form)
+    return tuple(sorted(leaks.values()))
 
 
 def mask(document: bytes, wanted: Iterable[Needle]) -> bytes:
-    """Replace by its fingerprint whatever `search` finds, in every place; of a part of a secret what it stands in."""
-    spans = sorted(
-        (*_extent(document, at, needle), needle.fingerprint)
-        for needle in _possible(document, wanted)
-        for at in _places(document, needle)
-    )
+    """Replace every match of a secret by its fingerprint. Overlapping matches become one mask.
+
+    If only a part of a secret matches, the whole encoded run around that part is replaced.
+    """
+    spans = []
+    for needle in _possible_needles(document, wanted):
+        for offset in _match_offsets(document, needle):
+            start, end = _span_to_mask(document, offset, needle)
+            spans.append((start, end, needle.fingerprint))
     parts: list[bytes] = []
-    end = 0
-    for start, stop, fingerprint in spans:
-        if start >= end:
-            parts += (document[end:start], fingerprint.encode())
-        end = max(end, stop)
-    return b"".join((*parts, document[end:]))
+    masked_until = 0
+    for start, end, fingerprint in sorted(spans):
+        if start >= masked_until:
+            parts += (document[masked_until:start], fingerprint.encode())
+        masked_until = max(masked_until, end)
+    parts.append(document[masked_until:])
+    return b"".join(parts)
 
 
-def _possible(document: bytes, wanted: Iterable[Needle]) -> Iterator[Needle]:
-    # most spellings are one run of letters and digits, and all runs of a document together are short
-    joined = b"\n".join(runs(document))
-    return (needle for needle in wanted if not needle.is_run or needle.pattern in joined)
+def _possible_needles(document: bytes, wanted: Iterable[Needle]) -> Iterator[Needle]:
+    """Drop the needles that a cheap search excludes.
+
+    Most spellings are one run of letters and digits, and all such runs of a document together are short.
+    """
+    all_runs = b"\n".join(runs(document))
+    return (needle for needle in wanted if not needle.is_run or needle.pattern in all_runs)
 
 
-def _places(document: bytes, needle: Needle) -> Iterator[int]:
-    at = document.find(needle.anchor)
-    while at >= 0:
-        start = at - needle.shift
-        if (
-            start >= 0
-            and document.startswith(needle.pattern, start)
-            and (not needle.ordinary or _where_a_password_stands(document, start, start + len(needle.pattern)))
-        ):
+def _match_offsets(document: bytes, needle: Needle) -> Iterator[int]:
+    """Yield each offset at which a needle matches. An ordinary word counts only where a password would stand."""
+    anchor_offset = document.find(needle.anchor)
+    while anchor_offset >= 0:
+        start = anchor_offset - needle.shift
+        end = start + len(needle.pattern)
+        is_match = start >= 0 and document.startswith(needle.pattern, start)
+        if is_match and (not needle.ordinary or _stands_as_password(document, start, end)):
             yield start
-        at = document.find(needle.anchor, at + 1)
+        anchor_offset = document.find(needle.anchor, anchor_offset + 1)
 
 
-def _extent(document: bytes, start: int, needle: Needle) -> tuple[int, int]:
+def _span_to_mask(document: bytes, start: int, needle: Needle) -> tuple[int, int]:
+    """Return the start and the end of a match. A part of a secret is extended over the encoded text around it."""
     end = start + len(needle.pattern)
-    if needle.form not in _IN_PART:
+    if needle.form not in _PARTIAL_FORMS:
         return start, end
-    before = document[max(0, start - _MAX_AROUND) : start]
-    after = document[end : end + _MAX_AROUND]
-    return start - len(before) + len(before.rstrip(_RUN)), end + len(after) - len(after.lstrip(_RUN))
+    before = document[max(0, start - _MAX_AROUND_BYTES) : start]
+    after = document[end : end + _MAX_AROUND_BYTES]
+    encoded_bytes_before = len(before) - len(before.rstrip(_ENCODING_ALPHABET))
+    encoded_bytes_after = len(after) - len(after.lstrip(_ENCODING_ALPHABET))
+    return start - encoded_bytes_before, end + encoded_bytes_after
 
 
-def _where_a_password_stands(document: bytes, start: int, end: int) -> bool:
-    if _IN_WORD.match(document, end) or (start and _IN_WORD.match(document, start - 1)):
+def _stands_as_password(document: bytes, start: int, end: int) -> bool:
+    """Tell whether a word stands where a password would: after a name such as ``password``, or in a URL."""
+    is_part_of_word = _WORD_CHARACTER.match(document, end) or (start and _WORD_CHARACTER.match(document, start - 1))
+    if is_part_of_word:
         return False
-    # of a secret that is `secret`, the mask begins with it
-    if _MASKED.match(document, start):
-        return False
-    before = document[max(0, start - _CONTEXT) : start]
-    # `"secret":true` says that something is one
-    if document[start:end] in _CONSTANTS and not before.endswith((b'"', b"'")):
-        return False
-    if document[end : end + 1] == b"@" and _IN_URL.search(before):
+    if _FINGERPRINT.match(document, start):
+        return False  # the password is `secret`, and this is the beginning of a mask
+    before = document[max(0, start - _CONTEXT_BYTES) : start]
+    is_quoted = before.endswith((b'"', b"'"))
+    if document[start:end] in _JSON_CONSTANTS and not is_quoted:
+        return False  # `"secret":true` is a flag
+    if document[end : end + 1] == b"@" and _URL_BEFORE_PASSWORD.search(before):
         return True
-    usual = _BEFORE_A_STATE if _STATE.fullmatch(document, start, end) else _BEFORE
-    return usual.search(before) is not None
+    # in `token expired`, the second word is not a value, so such words need an unmistakable assignment
+    is_common_in_messages = _WORD_OF_MESSAGES.fullmatch(document, start, end)
+    assignment = _CERTAIN_ASSIGNMENT if is_common_in_messages else _ANY_ASSIGNMENT
+    return assignment.search(before) is not None
 
 
 def _spellings(secret: str) -> Iterator[tuple[str, str]]:
+    """Yield each way in which an output could spell a secret, as the name of the form and the text. Texts repeat."""
     yield "plain", secret
     yield from (("piece", piece) for piece in _pieces(secret))
-    for ascii_only in (True, False):
-        escaped = json.dumps(secret, ensure_ascii=ascii_only)[1:-1]
-        yield "json", escaped
-        yield "json", escaped.replace("<", "\\u003c").replace(">", "\\u003e").replace("&", "\\u0026")
-        yield "json", json.dumps(escaped, ensure_ascii=ascii_only)[1:-1]
+    yield from (("json", text) for text in _json_spellings(secret))
     yield "python", repr(secret)[1:-1]
-    markup = secret.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
-    yield "html", markup
-    for quotes in (("&quot;", "&#x27;"), ("&quot;", "&apos;"), ("&#34;", "&#39;"), ("&quot;", "'")):
-        yield "html", markup.replace('"', quotes[0]).replace("'", quotes[1])
+    yield from (("html", text) for text in _html_spellings(secret))
     raw = secret.encode("utf-8", "surrogatepass")
-    for url in (quote(raw, safe=""), quote(raw, safe="/"), quote_plus(raw)):
-        yield "url", url
-        yield "url", re.sub("%..", lambda code: code[0].lower(), url)
-    yield "hex", _window(raw.hex())
-    yield "hex", _window(raw.hex().upper())
-    for encoded in _base64(raw):
+    for url_encoded in (quote(raw, safe=""), quote(raw, safe="/"), quote_plus(raw)):
+        yield "url", url_encoded
+        yield "url", re.sub("%..", lambda escape: escape[0].lower(), url_encoded)
+    yield "hex", _middle_if_long(raw.hex())
+    yield "hex", _middle_if_long(raw.hex().upper())
+    for encoded in _base64_spellings(raw):
         yield "base64", encoded
         yield "base64", encoded.translate(_URL_ALPHABET)
+
+
+def _json_spellings(secret: str) -> Iterator[str]:
+    """Yield a secret as the content of a JSON string: escaped once, with HTML characters escaped too, and twice."""
+    for ascii_only in (True, False):
+        escaped = json.dumps(secret, ensure_ascii=ascii_only)[1:-1]
+        yield escaped
+        yield escaped.replace("<", "\\u003c").replace(">", "\\u003e").replace("&", "\\u0026")
+        yield json.dumps(escaped, ensure_ascii=ascii_only)[1:-1]
+
+
+def _html_spellings(secret: str) -> Iterator[str]:
+    """Yield a secret as text in HTML or XML, with each usual way to escape quotation marks."""
+    markup = secret.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
+    yield markup
+    for double, single in (("&quot;", "&#x27;"), ("&quot;", "&apos;"), ("&#34;", "&#39;"), ("&quot;", "'")):
+        yield markup.replace('"', double).replace("'", single)
 
 
 _URL_ALPHABET: Final = str.maketrans("+/", "-_")
 
 
-def _base64(raw: bytes) -> Iterator[str]:
-    # What surrounds the secret decides the characters at its ends, so those are left out.
-    for before in range(3):
-        encoded = base64.b64encode(bytes(before) + raw).decode()
-        whole = encoded[(before * 8 + 5) // 6 : (before + len(raw)) * 8 // 6]
-        yield _window(whole)
+def _base64_spellings(raw: bytes) -> Iterator[str]:
+    """Yield the base64 characters of a secret for each of the three offsets that it can have in a longer text.
+
+    A character encodes 6 bits. Those at the ends also depend on the bytes around the secret, so they are omitted.
+    """
+    for bytes_before in range(3):
+        encoded = base64.b64encode(bytes(bytes_before) + raw).decode()
+        first_whole_character = (bytes_before * 8 + 5) // 6
+        end_of_whole_characters = (bytes_before + len(raw)) * 8 // 6
+        yield _middle_if_long(encoded[first_whole_character:end_of_whole_characters])
 
 
-def _window(encoded: str) -> str:
-    # The middle of a long one is enough, and survives a line break elsewhere.
-    middle = (len(encoded) - _LONG) // 2
-    return encoded if len(encoded) <= _WINDOW else encoded[middle : middle + _LONG]
+def _middle_if_long(encoded: str) -> str:
+    """Return the middle of a long encoding: it is enough for a search, and survives a line break elsewhere."""
+    if len(encoded) <= _MAX_WHOLE_ENCODING_CHARACTERS:
+        return encoded
+    start = (len(encoded) - _MIN_LONG_CHARACTERS) // 2
+    return encoded[start : start + _MIN_LONG_CHARACTERS]
 
 
 def _pieces(secret: str) -> Iterator[str]:
-    """Give the parts of a long secret that give it away: lines of a key, parts of a token, either end."""
+    """Yield the parts of a long secret that reveal it: the parts of a JWT, the lines of a key, or else both ends."""
     if secret.startswith("eyJ"):
         # The first part, the header, is the same in all tokens.
-        yield from (part for part in secret.split(".")[1:] if _LINE.fullmatch(part))
+        yield from (part for part in secret.split(".")[1:] if _ENCODED_RUN.fullmatch(part))
     elif "\n" in secret:
-        yield from (line for line in map(str.strip, secret.split("\n")) if _LINE.fullmatch(line))
-    elif len(secret) >= _LONG and " " not in secret:
-        yield secret[:_PIECE]
-        yield secret[-_PIECE:]
+        yield from (line for line in map(str.strip, secret.split("\n")) if _ENCODED_RUN.fullmatch(line))
+    elif len(secret) >= _MIN_LONG_CHARACTERS and " " not in secret:
+        yield secret[:_PIECE_CHARACTERS]
+        yield secret[-_PIECE_CHARACTERS:]
