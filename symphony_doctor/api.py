@@ -236,7 +236,9 @@ def check(
     """
 
     def decorate(function: RuleFunction) -> Check:
-        text = inspect.getdoc(function) or ""
+        """Build the check. The function's docstring is its explanation, and the first line its title."""
+        docstring = inspect.getdoc(function) or ""
+        first_line, _, _ = docstring.partition("\n")
         return Check(
             code=code,
             name=name,
@@ -244,8 +246,8 @@ def check(
             needs=tuple(needs),
             explained_by=tuple(explained_by),
             function=function,
-            title=text.partition("\n")[0].rstrip("."),
-            explanation=text,
+            title=first_line.rstrip("."),
+            explanation=docstring,
             parameters=_thresholds(function),
             transient=transient,
             protects_data=protects_data,
@@ -262,6 +264,7 @@ def check(
 
 def _thresholds(function: RuleFunction) -> tuple[Parameter, ...]:
     """Return the thresholds of a check, which are its keyword-only arguments."""
+    # a decorator leaves attributes on a function, and can hide its real signature
     if inspect.isfunction(function) and not function.__code__.co_kwonlyargcount and not vars(function):
         return ()  # the usual case; inspect.signature would take longer than the rest of the import
     return tuple(
@@ -291,7 +294,7 @@ def known(cluster: Cluster, read: Callable[[Node], Evidence[T]]) -> tuple[dict[s
 
 
 def groups(values: dict[str, Seen[T]], key: Callable[[T], object]) -> list[tuple[str, ...]]:
-    """Group nodes by equal value, the largest group first, then by the first node's name."""
+    """Group the names of nodes whose values have the same ``key``: the largest group first, then by name."""
     by_value: dict[object, list[str]] = {}
     for node, seen in values.items():
         by_value.setdefault(key(seen.value), []).append(node)

@@ -25,12 +25,12 @@ def digest(content: bytes | None) -> str | None:
 
 def read(path: Path) -> bytes | None:
     """Read a file; ``None`` if it does not exist. Raises ``RepairRefused`` if it cannot be read."""
-    found = read_file(path, LIMIT)
-    if not isinstance(found, Missing):
-        return found.value
-    if found.is_absence:
+    content = read_file(path, LIMIT)
+    if not isinstance(content, Missing):
+        return content.value
+    if content.is_absence:
         return None
-    raise RepairRefused(found.why)
+    raise RepairRefused(content.why)
 
 
 def create_anew(temporary: Path) -> int:
@@ -41,9 +41,10 @@ def create_anew(temporary: Path) -> int:
 
 def write_all(handle: int, content: bytes) -> None:
     """Write all of ``content``, continuing after short writes."""
-    left = memoryview(content)
-    while left:
-        left = left[os.write(handle, left) :]
+    remaining = memoryview(content)
+    while remaining:
+        written_bytes = os.write(handle, remaining)
+        remaining = remaining[written_bytes:]
 
 
 def synchronise(path: Path | str) -> None:
@@ -57,7 +58,11 @@ def synchronise(path: Path | str) -> None:
 
 @contextlib.contextmanager
 def writing(path: Path) -> Iterator[int]:
-    """Yield the descriptor of a private file, which is synced and replaces ``path`` unless the block raises."""
+    """Replace a file atomically with what the block writes to the yielded file descriptor.
+
+    The block writes to a private temporary file, which is then synced and renamed to ``path``. If the block raises,
+    the temporary file is removed, and ``path`` stays unchanged.
+    """
     temporary = path.with_suffix(".new")
     handle = create_anew(temporary)
     try:

@@ -19,8 +19,9 @@ def is_cleanup_pending() -> bool:
 
 @contextmanager
 def needing_cleanup() -> Iterator[None]:
-    """Give a signal the time to unwind this block."""
-    _pending.add(block := object())
+    """Declare that this block must clean up after itself, so that a signal does not end the process at once."""
+    block = object()
+    _pending.add(block)
     try:
         yield
     finally:
@@ -28,15 +29,19 @@ def needing_cleanup() -> Iterator[None]:
 
 
 async def uninterrupted(work: Coroutine[Any, Any, T]) -> T:
-    """Run work to its end. A cancellation takes effect only then."""
+    """Run a coroutine to its end, even if the caller is cancelled meanwhile, and return its result.
+
+    A cancellation is raised after that end. If the coroutine has failed too, its error is the cause.
+    """
     task = asyncio.create_task(work)
     cancellation = None
     with needing_cleanup():
         while not task.done():
             try:
-                await asyncio.wait([task])
+                await asyncio.wait([task])  # unlike awaiting the task, this does not pass a cancellation on
             except asyncio.CancelledError as error:
                 cancellation = error
     if cancellation is None:
         return task.result()
-    raise cancellation from (None if task.cancelled() else task.exception())
+    task_error = None if task.cancelled() else task.exception()
+    raise cancellation from task_error

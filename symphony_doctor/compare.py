@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from msgspec import Struct
 
@@ -11,13 +11,15 @@ from symphony_doctor.model.configuration import Setting, UnknownSetting
 
 UNSET = "(not set)"
 
+_SettingsByPath = dict[tuple[str, ...], Setting]
+
 
 class Difference(Struct, frozen=True):
-    """One key that is not the same everywhere.
+    """A setting that does not have the same value on all nodes.
 
-    ``values`` are (value shown, where) by node, without the nodes where it is unknown; ``usual`` is the value of most
-    nodes and ``model`` the first of them, ``None`` where no value is the most frequent; ``odd`` are the nodes that
-    differ from it.
+    ``values`` has the shown value and its location by node, without the nodes where it is unknown. ``usual`` is the
+    value of most nodes, ``model`` is the first of these nodes by name, and ``odd`` are the nodes with another value.
+    If no value is the most frequent, ``model`` is ``None`` and all nodes are in ``odd``.
     """
 
     path: tuple[str, ...]
@@ -37,49 +39,67 @@ def differences(
     ignore: Callable[[tuple[str, ...]], bool],
     unknown: Mapping[str, tuple[UnknownSetting, ...]] | None = None,
 ) -> Iterator[Difference]:
-    """Yield the keys whose value differs between the nodes, in order of their names.
+    """Yield the settings whose value differs between the nodes, sorted by their paths.
 
+    ``settings`` and ``unknown`` are by node. ``ignore`` gets the path of a setting, and excludes it by returning true.
     A node whose value is ``unknown`` is neither equal to the others nor different.
     """
-    tables = {node: {each.path: each for each in found if not ignore(each.path)} for node, found in settings.items()}
-    shown = {node: {path: each.shown for path, each in table.items()} for node, table in tables.items()}
+    tables: dict[str, _SettingsByPath] = {}
+    for node, node_settings in settings.items():
+        tables[node] = {setting.path: setting for setting in node_settings if not ignore(setting.path)}
+    unknown = unknown or {}
+    for path in sorted(_differing_paths(tables.values())):
+        values_by_node = {}
+        for node, table in tables.items():
+            is_unknown = any(setting.concerns(path) for setting in unknown.get(node, ()))
+            if not is_unknown:
+                values_by_node[node] = (table[path].shown, table[path].where) if path in table else (UNSET, "")
+        distinct_values = {shown for shown, _where in values_by_node.values()}
+        if len(distinct_values) > 1:
+            yield _difference(path, values_by_node)
+
+
+def _differing_paths(tables: Iterable[_SettingsByPath]) -> set[tuple[str, ...]]:
+    """Return the paths of the settings in which any node differs from the first node."""
+    first_values = None
     paths: set[tuple[str, ...]] = set()
-    first = next(iter(shown.values()), {})
-    for other in shown.values():
-        if other != first:
-            paths |= _changed(first, other)
-    for path in sorted(paths):
-        values = {
-            node: (table[path].shown, table[path].where) if path in table else (UNSET, "")
-            for node, table in tables.items()
-            if not any(each.concerns(path) for each in (unknown or {}).get(node, ()))
-        }
-        if len({text for text, _ in values.values()}) > 1:
-            yield _difference(path, values)
+    for table in tables:
+        values = {path: setting.shown for path, setting in table.items()}
+        if first_values is None:
+            first_values = values
+        elif values != first_values:
+            paths |= _changed_paths(first_values, values)
+    return paths
 
 
-def _changed(one: dict[tuple[str, ...], str], other: dict[tuple[str, ...], str]) -> set[tuple[str, ...]]:
-    # imported where something differs: it costs more than the whole comparison of equal files
+def _changed_paths(first: dict[tuple[str, ...], str], second: dict[tuple[str, ...], str]) -> set[tuple[str, ...]]:
+    """Return the paths that two tables of settings have with different values, or that only one of them has."""
+    # imported only where something differs: the import costs more than the whole comparison of equal files
     from deepdiff import DeepDiff  # noqa: PLC0415
 
-    keys = {"\x1f".join(path): path for path in (*one, *other)}
-    delta = DeepDiff(
-        {"\x1f".join(path): value for path, value in one.items()},
-        {"\x1f".join(path): value for path, value in other.items()},
+    # each path is joined into one key for DeepDiff, and looked up again afterwards
+    path_by_key = {"\x1f".join(path): path for path in (*first, *second)}
+    changes_by_kind = DeepDiff(
+        {"\x1f".join(path): value for path, value in first.items()},
+        {"\x1f".join(path): value for path, value in second.items()},
         view="tree",
         # two files that are little alike are still compared key by key, and not reported as one change
         threshold_to_diff_deeper=0,
     )
-    changed: set[tuple[str, ...]] = set()
-    for items in delta.values():
-        changed |= {keys[item.path(output_format="list")[0]] for item in items}
-    return changed
+    changed_paths: set[tuple[str, ...]] = set()
+    for changes in changes_by_kind.values():
+        for change in changes:
+            key = change.path(output_format="list")[0]
+            changed_paths.add(path_by_key[key])
+    return changed_paths
 
 
 def _difference(path: tuple[str, ...], values: dict[str, tuple[str, str]]) -> Difference:
-    counted = Counter(shown for shown, _ in values.values()).most_common()
-    tied = len(counted) > 1 and counted[0][1] == counted[1][1]
-    usual = "the same on all nodes" if tied else counted[0][0]
-    model = None if tied else min(node for node, (shown, _) in values.items() if shown == usual)
-    odd = tuple(sorted(node for node, (shown, _) in values.items() if tied or shown != usual))
-    return Difference(path, values, usual, model, odd)
+    """Return the difference in a setting that has at least two values. The most frequent value is the usual one."""
+    shown_by_node = {node: shown for node, (shown, _where) in values.items()}
+    (usual, usual_count), (_, second_count) = Counter(shown_by_node.values()).most_common(2)
+    if usual_count == second_count:
+        return Difference(path, values, "the same on all nodes", model=None, odd=tuple(sorted(values)))
+    first_usual_node = min(node for node, shown in shown_by_node.items() if shown == usual)
+    deviating_nodes = sorted(node for node, shown in shown_by_node.items() if shown != usual)
+    return Difference(path, values, usual, model=first_usual_node, odd=tuple(deviating_nodes))

@@ -25,7 +25,7 @@ class Deferred:
 
 
 DEFERRED: ContextVar[Deferred] = ContextVar("deferred")
-"""Those of the running command."""
+"""The deferred messages of the running command."""
 
 
 def defer_error(message: str) -> None:
@@ -39,7 +39,7 @@ def defer_warning(message: str) -> None:
 
 
 class DoctorError(Exception):
-    """Anything the doctor tells its user in one sentence, never as a traceback."""
+    """An error that the doctor reports in one sentence, never as a traceback."""
 
     exit_code = 4
 
@@ -77,7 +77,7 @@ class NoEvidenceError(DoctorError):
 
 
 class JournalError(DoctorError):
-    """The journal cannot be written; the message names it. What is not in it is not done."""
+    """The journal cannot be written; the message names its file. The doctor makes no change that it cannot record."""
 
     exit_code = 2
 
@@ -89,7 +89,7 @@ class LockedError(DoctorError):
 
 
 class LeakError(DoctorError):
-    """A line of the journal held a secret that this run has read, so it was not written, and the step not made."""
+    """A line for the journal contains a secret of this run. It was not written, and its step was not made."""
 
 
 class NotForwardedError(OSError):

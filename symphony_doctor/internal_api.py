@@ -161,7 +161,7 @@ def gaps_of(cluster: Cluster, *kinds: Kind) -> Iterator[Gap]:
 
 def gaps_in(node: str | None, *evidence: Evidence[object]) -> list[Gap]:
     """Return a gap for each of these values that is unknown, as opposed to absent."""
-    return [Gap(node, each) for each in evidence if isinstance(each, Missing) and not each.is_absence]
+    return [Gap(node, value) for value in evidence if isinstance(value, Missing) and not value.is_absence]
 
 
 def is_absent(evidence: Evidence[object]) -> bool:
@@ -184,10 +184,16 @@ def node_finding(
     from_settings: tuple[str, ...] = (),
     claims: tuple[Claim, ...] = (),
 ) -> Finding:
-    """Return a finding on ``nodes``, by default those of its evidence. The default subject is the first of them."""
+    """Return a ``Finding`` with defaults for the usual case, in which it is about a node.
+
+    ``nodes`` default to the sources of the evidence, and ``subject`` defaults to the first of the nodes.
+    ``evidence`` and ``remedies`` take one value or several.
+    """
     entries = (evidence,) if isinstance(evidence, EvidenceEntry) else tuple(evidence)
     remedies = (remedies,) if isinstance(remedies, Remedy) else tuple(remedies)
-    nodes = tuple(dict.fromkeys(each.source for each in entries) if nodes is None else nodes)
+    if nodes is None:
+        nodes = dict.fromkeys(entry.source for entry in entries)
+    nodes = tuple(nodes)
     subject = subject or Subject("node", nodes[0])
     return Finding(
         title,

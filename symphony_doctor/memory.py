@@ -1,4 +1,4 @@
-"""Keeps the memory of a command that reads a large cluster many times near that of the samples which it holds."""
+"""Limits the memory of a command that samples a large cluster many times to little more than its current samples."""
 
 from __future__ import annotations
 

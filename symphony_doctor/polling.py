@@ -48,7 +48,7 @@ class poll:  # noqa: N801 - used like a function, as `range` is
         return self
 
     async def __anext__(self) -> poll:
-        """Pause, except before the first attempt."""
+        """Begin the next attempt after a pause. End the loop if the time is over and no retry is reserved."""
         if self.count:
             if not self._has_reserved_retry and now() >= self._end:
                 raise StopAsyncIteration

@@ -1,6 +1,6 @@
-"""For tests of checks: a healthy snapshot to change, one check by its code, evidence taken away.
+"""Helpers for tests of checks: a healthy snapshot, ways to change it, and a way to run one check on it.
 
-A test of a check is: take ``healthy()``, change one thing with ``changed()``, ``judge()`` the check::
+A test takes ``healthy()``, changes one thing with ``changed()``, and runs the check with ``judge()``::
 
     cluster = changed(healthy(), "node3", cluster_name=Seen("other", "VARZ"))
     assert [f.nodes for f in judge("RT001", cluster).findings] == [("node3",)]

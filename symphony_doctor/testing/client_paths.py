@@ -12,23 +12,20 @@ _HOST = "symphony.example.com"
 
 
 def with_working_paths(cluster: Cluster) -> Cluster:
-    """Return the snapshot with a public address and nodes that clients can connect to."""
+    """Return the snapshot in which clients can connect to a public address, and to each node directly."""
     greetings = {node.name: node.greeting.get() for node in cluster.nodes}
+    first_greeting = next(iter(greetings.values()), None)
     public = ClientPath(PathSource.GIVEN, Protocol.HTTP, f"http://{_HOST}/api/v1/ready", _HOST, Stage.PROXY, attempts=3)
-    greeted = replace(public, stage=Stage.LOGIN, greeting=next(iter(greetings.values()), None))
-    paths = (
+    logged_in = replace(public, stage=Stage.LOGIN, greeting=first_greeting)
+    paths = [
         replace(public, status=200),
-        replace(greeted, protocol=Protocol.WEBSOCKET, url=f"ws://{_HOST}/ws", origin=f"http://{_HOST}", status=101),
-        replace(greeted, protocol=Protocol.NATS, url=f"nats://{_HOST}:4222"),
-        *(
-            ClientPath(
-                source, protocol, f"{scheme}://{name}:{port}", name, Stage.GREETING, node=name, greeting=greeting
-            )
-            for name, greeting in greetings.items()
-            for source, protocol, scheme, port in (
-                (PathSource.NODE, Protocol.WEBSOCKET, "ws", 9222),
-                (PathSource.ADVERTISED, Protocol.NATS, "nats", 4222),
-            )
-        ),
-    )
-    return replace(cluster, client_paths=Seen(paths, "connections from the doctor's machine"))
+        replace(logged_in, protocol=Protocol.WEBSOCKET, url=f"ws://{_HOST}/ws", origin=f"http://{_HOST}", status=101),
+        replace(logged_in, protocol=Protocol.NATS, url=f"nats://{_HOST}:4222"),
+    ]
+    for name, greeting in greetings.items():
+        websocket = ClientPath(
+            PathSource.NODE, Protocol.WEBSOCKET, f"ws://{name}:9222", name, Stage.GREETING, node=name, greeting=greeting
+        )
+        advertised = replace(websocket, source=PathSource.ADVERTISED, protocol=Protocol.NATS, url=f"nats://{name}:4222")
+        paths += (websocket, advertised)
+    return replace(cluster, client_paths=Seen(tuple(paths), "connections from the doctor's machine"))

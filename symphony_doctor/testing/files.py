@@ -26,9 +26,9 @@ def read_directories(*directories: Path) -> Cluster:
 def checks_in(directory: Path) -> tuple[Check, ...]:
     """Return the checks of a directory, loaded as ``--checks-dir`` loads them.
 
-    Raises ``ValueError`` where one of its files cannot be used.
+    Raises ``ValueError`` if one of its files cannot be used.
     """
     loaded = load([directory_provider(directory)])
     if loaded.broken:
-        raise ValueError("; ".join(each.error for each in loaded.broken))
+        raise ValueError("; ".join(module.error for module in loaded.broken))
     return loaded.checks

@@ -19,27 +19,31 @@ T = TypeVar("T")
 
 
 def lagging_cluster(streams: int, *, lag: int, leader: int) -> Cluster:
-    """Return a cluster in which every replica and every mirror lags, each pair in an account of its own."""
+    """Return a cluster with ``streams`` accounts, each of which has a replicated bucket and a mirror of it.
+
+    The followers of each bucket and each mirror are behind by ``lag``. ``leader`` is the index of the node that leads
+    the buckets.
+    """
     base = healthy()
     names = [node.name for node in base.nodes]
-    (mirror,) = (each.state for each in base.streams if each.config.mirror and each.state)
-    (jobs,) = (each.state for each in base.streams if each.name == "KV_jobs" and each.state)
-    others = [name for name in names if name != names[leader]]
-    replicas = tuple(Replica(name, current=False, offline=False, active=0.3, lag=lag) for name in others)
+    (mirror,) = (stream.state for stream in base.streams if stream.config.mirror and stream.state)
+    (bucket,) = (stream.state for stream in base.streams if stream.name == "KV_jobs" and stream.state)
+    followers = [name for name in names if name != names[leader]]
+    replicas = tuple(Replica(name, current=False, offline=False, active=0.3, lag=lag) for name in followers)
     states: list[StreamState] = []
     accounts: list[Account] = []
     for number in range(streams):
         account = f"A{number:055d}"
         accounts.append(Account(account, f"user{number}", token("account", account, OPERATOR), "accounts"))
-        states.append(replace(jobs, account=account, leader=names[leader], replicas=replicas))
-        upstream = UpstreamState("KV_jobs", lag, 0.1, None)
+        states.append(replace(bucket, account=account, leader=names[leader], replicas=replicas))
+        upstream = UpstreamState("KV_jobs", lag, active=0.1, error=None)
         states.append(replace(mirror, account=account, leader=names[0], upstreams=(upstream,)))
-    held = tuple(HeldStream(state.account, state.config, state) for state in states)
+    held_streams = tuple(HeldStream(state.account, state.config, state) for state in states)
     nodes = [
         replace(
             node,
             jetstream=Seen(replace(node.jetstream.get(), streams=tuple(states)), "JSZ"),
-            streams=Seen(held, "JSZ"),
+            streams=Seen(held_streams, "JSZ"),
             account_claims=Seen(tuple(accounts), "accounts"),
         )
         for node in base.nodes
@@ -48,15 +52,17 @@ def lagging_cluster(streams: int, *, lag: int, leader: int) -> Cluster:
 
 
 def two_samples(streams: int) -> Cluster:
-    """Return such a cluster whose earlier sample had other leaders and other lags."""
-    now = lagging_cluster(streams, lag=5000, leader=0)
-    return replace(
-        now, earlier=Seen(replace(lagging_cluster(streams, lag=9000, leader=1), observed_at=NOW - 5), "earlier")
-    )
+    """Return a ``lagging_cluster`` whose earlier sample had other leaders and other lags."""
+    current = lagging_cluster(streams, lag=5000, leader=0)
+    earlier = replace(lagging_cluster(streams, lag=9000, leader=1), observed_at=NOW - 5)
+    return replace(current, earlier=Seen(earlier, "earlier"))
 
 
 def instructions(work: Callable[[], T]) -> tuple[int, T]:
-    """Return how many instructions of Python some work takes, and its result. Time would depend on the host."""
+    """Call ``work``, and return the number of Python bytecode instructions that it took, and its result.
+
+    Unlike a time, this number does not depend on the host.
+    """
     count = 0
 
     def trace(frame: FrameType, event: str, _argument: object) -> Any:  # noqa: ANN401 - a trace function
@@ -68,12 +74,12 @@ def instructions(work: Callable[[], T]) -> tuple[int, T]:
         count += event == "opcode"
         return trace
 
-    before = sys.gettrace()
+    previous_trace = sys.gettrace()
     # Python 3.12 reports none unless a frame has asked for them before settrace
     sys._getframe().f_trace_opcodes = True  # noqa: SLF001
     sys.settrace(trace)
     try:
         result = work()
     finally:
-        sys.settrace(before)
+        sys.settrace(previous_trace)
     return count, result

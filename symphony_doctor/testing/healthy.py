@@ -16,7 +16,7 @@ from symphony_doctor.model.configuration import (
 )
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.file_access import FileAccess
-from symphony_doctor.model.identity import Located, OperatorIdentity, Preloaded, SeedReference
+from symphony_doctor.model.identity import Located, OperatorIdentity, Preloaded, SeedReference, Token
 from symphony_doctor.model.jetstream import (
     ApiRequests,
     Disk,
@@ -68,158 +68,97 @@ def healthy(nodes: int = 3) -> Cluster:
 
 
 @cache
-def _healthy(nodes: int) -> Cluster:
-    """Make each snapshot once: it is frozen, so tests can share it."""
-    names = [f"node{number}" for number in range(1, nodes + 1)]
-    streams = [
-        stream_state(name, account, (names * 2)[at % nodes : at % nodes + replicas_wanted(nodes)])
-        for at, (name, account) in enumerate([*((bucket, SYMPHONY) for bucket in SYSTEM_BUCKETS), ("KV_jobs", USER)])
-    ]
-    mirrors = [stream_state("KV_symphony_roles", USER, names[:1], storage="memory", mirror="KV_symphony_roles")]
-    cluster = build_cluster((_node(at, names, [*streams, *mirrors]) for at in range(nodes)), NOW)
-    cluster = behind(
-        cluster,
-        page_examples(
-            {
-                Service.UI: [f"{name}:{8080 + at}" for at, name in enumerate(names)],
-                Service.WEBSOCKET: [f"{name}:9222" for name in names],
-                Service.NATS: [f"{name}:4222" for name in names],
-            }
-        ),
-    )
+def _healthy(node_count: int) -> Cluster:
+    """Build a healthy cluster behind a load balancer, with two samples. It is frozen, so tests can share it."""
+    names = [f"node{number}" for number in range(1, node_count + 1)]
+    streams = _streams(names)
+    cluster = build_cluster((_node(index, names, streams) for index in range(node_count)), NOW)
+    addresses = {
+        Service.UI: [f"{name}:{_ui_port(index)}" for index, name in enumerate(names)],
+        Service.WEBSOCKET: [f"{name}:9222" for name in names],
+        Service.NATS: [f"{name}:4222" for name in names],
+    }
+    cluster = behind(cluster, page_examples(addresses))
+    system_user = Located(token("user", "U" + "B" * 55, SYSTEM), "system.creds")
+    newest_backup = BackupSummary("/backups/newest", NOW - 3600, SYSTEM)
     return replace(
         with_working_paths(cluster),
         earlier=Seen(replace(cluster, observed_at=NOW - 5), "the server responses of an earlier sample"),
-        credentials=Seen((Located(token("user", "U" + "B" * 55, SYSTEM), "system.creds"),), "system.creds"),
-        cluster_info=Seen(ClusterInfo(replicas_wanted(nodes)), "cirata.services.cluster.info"),
+        credentials=Seen((system_user,), "system.creds"),
+        cluster_info=Seen(ClusterInfo(replicas_wanted(node_count)), "cirata.services.cluster.info"),
         extensions=Seen((Extension("catalog", None, ("user.creds",)),), "$SRV.PING"),
-        backups=Seen(Backups("/backups", complete=(BackupSummary("/backups/newest", NOW - 3600, SYSTEM),)), "/backups"),
+        backups=Seen(Backups("/backups", complete=(newest_backup,)), "/backups"),
     )
 
 
-def _node(at: int, names: list[str], streams: list[StreamState]) -> Node:
-    name = names[at]
-    others = [each for each in names if each != name]
+def _ui_port(node_index: int) -> int:
+    return 8080 + node_index
+
+
+def _streams(names: list[str]) -> list[StreamState]:
+    """Return the system buckets, a user's bucket and a user's view. The nodes take turns in leading the buckets."""
+    buckets = [(bucket, SYMPHONY) for bucket in SYSTEM_BUCKETS] + [("KV_jobs", USER)]
+    streams = []
+    for index, (name, account) in enumerate(buckets):
+        leader_index = index % len(names)
+        from_leader_on = names[leader_index:] + names[:leader_index]
+        streams.append(stream_state(name, account, from_leader_on[: replicas_wanted(len(names))]))
+    view = stream_state("KV_symphony_roles", USER, names[:1], storage="memory", mirror="KV_symphony_roles")
+    return [*streams, view]
+
+
+def _node(index: int, names: list[str], streams: list[StreamState]) -> Node:
+    """Return the healthy node ``names[index]`` with every kind of evidence, and its replicas of the ``streams``."""
+    name = names[index]
+    peers = [peer for peer in names if peer != name]
     path = f"/{name}"
+    store_path = f"{path}/storage/jetstream"
+    ui_port = _ui_port(index)
     operator = token("operator", OPERATOR, OPERATOR)
     accounts = [token("account", key, OPERATOR) for key in (SYSTEM, SYMPHONY, USER)]
-    held = [
-        stream
-        for stream in streams
-        if name == stream.leader or any(replica.name == name for replica in stream.replicas)
-    ]
-    routes = tuple(
-        ConfiguredRoute(
-            f"{other}:6222",
-            f"{path}/nats.config:9:5",
-            (other,),
-            Seen(RouteGreeting(other, f"N{other}", "c"), f"{other}:6222"),
-            Missing.of(Reason.NO_TLS, f"{other}:6222"),
-        )
-        for other in others
-    )
-    preload = tuple(Preloaded(each.subject, each, f"{path}/nats.config:20:3") for each in accounts[:2])
+    preloaded_accounts = [account for account in accounts if account.subject != USER]
+    preload = tuple(Preloaded(account.subject, account, f"{path}/nats.config:20:3") for account in preloaded_accounts)
+    node_streams = [stream for stream in streams if _has_replica(name, stream)]
+    file_streams = [stream for stream in node_streams if stream.config.is_file]
+    routes = tuple(_configured_route(path, peer) for peer in peers)
     config = nats_config(name, path, operator, preload, [route.address for route in routes])
-    meta = MetaView(
-        names[0], len(names), tuple(Replica(each, current=True, offline=False, active=0.1, lag=0) for each in others)
-    )
-    greeting = Seen(
-        Greeting(
-            server_name=name,
-            server_id=f"N{name}",
-            version="2.15.1",
-            cluster="c" if others else "",
-            jetstream=True,
-            auth_required=True,
-            tls_required=False,
-            connect_urls=(),
-        ),
-        f"{name}:4222",
-    )
+    greeting = _greeting(name, is_clustered=bool(peers))
+    meta_peers = tuple(MetaPeer("P", peer) for peer in peers)
     return Node(
         name=name,
         known_from=("files", "nats"),
         client_url=f"{name}:4222",
-        symphony_config=Seen(
-            SymphonyConfig(
-                path=f"{path}/symphony.config",
-                settings=(
-                    Setting(("network", "uiport"), str(8080 + at), f"{path}/symphony.config:2:3"),
-                    Setting(("oidc", "issuer"), '"login.example.com"', f"{path}/symphony.config:3:3"),
-                    *(Setting(key, shown, f"{path}/symphony.config:3:3") for key, shown in _LOGIN.items()),
-                ),
-                tokens=(Located(operator, f"{path}/symphony.config:4:3"),),
-                seeds=(SeedReference("account", SYMPHONY, f"{path}/symphony.config:5:3"),),
-                ui_port=8080 + at,
-                access=FileAccess(f"{path}/symphony.config", 0o600, 990, is_public=False),
-                host_names=(Located("symphony.example.com", f"{path}/symphony.config:5:3"),),
-            ),
-            f"{path}/symphony.config",
-        ),
+        # from its files
+        symphony_config=Seen(_symphony_config(path, operator, ui_port), f"{path}/symphony.config"),
         nats_config=Seen(config, f"{path}/nats.config"),
         account_files=Seen(
-            tuple(AccountFile(f"{each.subject}.jwt", 700, each) for each in accounts),
-            f"{path}/accounts",
+            tuple(AccountFile(f"{account.subject}.jwt", 700, account) for account in accounts), f"{path}/accounts"
         ),
         stream_directories=Seen(
-            tuple(
-                StreamDirectory(each.account, each.config.name, each.config, None)
-                for each in held
-                if each.config.is_file
-            ),
-            f"{path}/storage/jetstream",
+            tuple(StreamDirectory(stream.account, stream.config.name, stream.config, None) for stream in file_streams),
+            store_path,
         ),
+        stored_copies=Seen(
+            StoredCopies(tuple(StoredCopy(stream.account, stream.config.name) for stream in file_streams)), store_path
+        ),
+        store=Seen(Store(store_path, (SYSTEM, SYMPHONY, USER), Disk(2**40, 2**39)), store_path),
+        log=Seen((log(name),), f"{path}/nats.log"),
+        # from its host
         disk_waits=Seen(DiskWaits(0, 14, 2.0), "/proc/1/task"),
         cpu_throttling=Seen(CpuThrottling(0, 0), "/proc/1/cgroup"),
         memory_use=Seen(MemoryUse(0, 0), "/proc/1/cgroup"),
         pod=Missing.of(Reason.NO_CONTAINER),
-        stored_copies=Seen(
-            StoredCopies(tuple(StoredCopy(each.account, each.config.name) for each in held if each.config.is_file)),
-            f"{path}/storage/jetstream",
-        ),
-        store=Seen(
-            Store(f"{path}/storage/jetstream", (SYSTEM, SYMPHONY, USER), Disk(2**40, 2**39)),
-            f"{path}/storage/jetstream",
-        ),
-        ui=Seen(
-            Ui(
-                f"{name}:{8080 + at}",
-                refused=False,
-                answers=tuple(UiAnswer(f"/api/v1/{each}", 200) for each in ("ping", "health", "ready")),
-                version="1.4.9",
-                advertised=(AdvertisedAddress(name, 4222, greeting),),
-            ),
-            f"{name}:{8080 + at}",
-        ),
+        # from its ports and its server
+        ui=Seen(_ui(name, ui_port, greeting), f"{name}:{ui_port}"),
         greeting=greeting,
-        server=Seen(server(name, operator, clustered=bool(others)), "VARZ"),
-        routes=Seen(tuple(Route(other, f"N{other}", 4, (SYSTEM,), configured=True) for other in others), "ROUTEZ"),
-        jetstream=Seen(
-            JetStream(
-                enabled=True,
-                store_dir=f"{path}/storage/jetstream",
-                max_memory=2**28,
-                max_storage=2**30,
-                memory=0,
-                storage=0,
-                reserved_memory=0,
-                reserved_storage=0,
-                meta=meta if others else None,
-                accounts=(SYMPHONY, USER),
-                streams=tuple(held),
-                api=ApiRequests(0, 0),
-                responders=Seen((), "CONNZ"),
-                unsubscribed=Seen((), "SUBSZ"),
-            ),
-            "JSZ",
-        ),
-        meta_group=Seen(
-            MetaGroup("LEADER", len(names), len(names) // 2 + 1, "P1", tuple(MetaPeer("P", each) for each in others)),
-            "RAFTZ",
-        ),
+        server=Seen(server(name, operator, clustered=bool(peers)), "VARZ"),
+        routes=Seen(tuple(Route(peer, f"N{peer}", 4, (SYSTEM,), configured=True) for peer in peers), "ROUTEZ"),
+        jetstream=Seen(_jetstream(store_path, node_streams, peers, meta_leader=names[0]), "JSZ"),
+        meta_group=Seen(MetaGroup("LEADER", len(names), len(names) // 2 + 1, "P1", meta_peers), "RAFTZ"),
         health=Seen(Health(ok=True, problems=()), "HEALTHZ"),
         lost_clients=Seen((), "CONNZ"),
-        resolver_accounts=Seen(frozenset(each.subject for each in accounts), "CLAIMS.LIST"),
+        resolver_accounts=Seen(frozenset(account.subject for account in accounts), "CLAIMS.LIST"),
+        # merged from these sources
         running=Seen(Running(up=True, how="its server responds"), "VARZ"),
         server_name=Seen(name, "VARZ"),
         cluster_name=Seen("c", "VARZ"),
@@ -228,23 +167,106 @@ def _node(at: int, names: list[str], streams: list[StreamState]) -> Node:
         preload=Seen(preload, f"{path}/nats.config"),
         jetstream_enabled=Seen(value=True, where="JSZ"),
         configured_routes=Seen(routes, f"{path}/nats.config"),
-        accounts=Seen(frozenset(each.subject for each in accounts), f"{path}/accounts"),
+        accounts=Seen(frozenset(account.subject for account in accounts), f"{path}/accounts"),
         account_claims=Seen(
-            tuple(Account(each.subject, each.name, each, f"{path}/accounts") for each in accounts), f"{path}/accounts"
+            tuple(Account(account.subject, account.name, account, f"{path}/accounts") for account in accounts),
+            f"{path}/accounts",
         ),
-        streams=Seen(tuple(HeldStream(each.account, each.config, each) for each in held), "JSZ"),
-        listeners=Seen(
-            Listeners(
-                hosts=(name,),
-                labels=(name,),
-                ui=Seen(8080 + at, f"{path}/symphony.config"),
-                websocket=Seen(9222, "VARZ"),
-                client=Seen(4222, "VARZ"),
-            ),
-            f"{path}/nats.config",
-        ),
-        log=Seen((log(name),), f"{path}/nats.log"),
+        streams=Seen(tuple(HeldStream(stream.account, stream.config, stream) for stream in node_streams), "JSZ"),
+        listeners=Seen(_listeners(name, path, ui_port), f"{path}/nats.config"),
         version=Seen("2.15.1", "VARZ"),
-        route_tls=Seen(value=False, where="VARZ") if others else Missing.of(Reason.NOT_CLUSTERED, "VARZ"),
+        route_tls=Seen(value=False, where="VARZ") if peers else Missing.of(Reason.NOT_CLUSTERED, "VARZ"),
         certificates=Seen((), ""),
+    )
+
+
+def _has_replica(name: str, stream: StreamState) -> bool:
+    return name == stream.leader or any(replica.name == name for replica in stream.replicas)
+
+
+def _configured_route(path: str, peer: str) -> ConfiguredRoute:
+    """Return a working route without TLS to a peer, for the node whose directory is ``path``."""
+    address = f"{peer}:6222"
+    return ConfiguredRoute(
+        address=address,
+        where=f"{path}/nats.config:9:5",
+        targets=(peer,),
+        probe=Seen(RouteGreeting(peer, f"N{peer}", "c"), address),
+        certificate=Missing.of(Reason.NO_TLS, address),
+    )
+
+
+def _greeting(name: str, *, is_clustered: bool) -> Seen[Greeting]:
+    """Return the INFO message that the client port of a healthy node sends."""
+    greeting = Greeting(
+        server_name=name,
+        server_id=f"N{name}",
+        version="2.15.1",
+        cluster="c" if is_clustered else "",
+        jetstream=True,
+        auth_required=True,
+        tls_required=False,
+        connect_urls=(),
+    )
+    return Seen(greeting, f"{name}:4222")
+
+
+def _symphony_config(path: str, operator: Token, ui_port: int) -> SymphonyConfig:
+    """Return a complete and private symphony.config, for the node whose directory is ``path``."""
+    file = f"{path}/symphony.config"
+    return SymphonyConfig(
+        path=file,
+        settings=(
+            Setting(("network", "uiport"), str(ui_port), f"{file}:2:3"),
+            Setting(("oidc", "issuer"), '"login.example.com"', f"{file}:3:3"),
+            *(Setting(key, shown, f"{file}:3:3") for key, shown in _LOGIN.items()),
+        ),
+        tokens=(Located(operator, f"{file}:4:3"),),
+        seeds=(SeedReference("account", SYMPHONY, f"{file}:5:3"),),
+        ui_port=ui_port,
+        access=FileAccess(file, mode=0o600, owner=990, is_public=False),
+        host_names=(Located("symphony.example.com", f"{file}:5:3"),),
+    )
+
+
+def _ui(name: str, ui_port: int, greeting: Seen[Greeting]) -> Ui:
+    """Return the responses of the web interface of a healthy node."""
+    return Ui(
+        f"{name}:{ui_port}",
+        refused=False,
+        answers=tuple(UiAnswer(f"/api/v1/{endpoint}", 200) for endpoint in ("ping", "health", "ready")),
+        version="1.4.9",
+        advertised=(AdvertisedAddress(name, 4222, greeting),),
+    )
+
+
+def _jetstream(store_path: str, streams: list[StreamState], peers: list[str], *, meta_leader: str) -> JetStream:
+    """Return what a healthy server with these streams reports in JSZ. Without peers, it has no meta group."""
+    current_peers = tuple(Replica(peer, current=True, offline=False, active=0.1, lag=0) for peer in peers)
+    meta = MetaView(meta_leader, size=len(peers) + 1, replicas=current_peers) if peers else None
+    return JetStream(
+        enabled=True,
+        store_dir=store_path,
+        max_memory=2**28,
+        max_storage=2**30,
+        memory=0,
+        storage=0,
+        reserved_memory=0,
+        reserved_storage=0,
+        meta=meta,
+        accounts=(SYMPHONY, USER),
+        streams=tuple(streams),
+        api=ApiRequests(0, 0),
+        responders=Seen((), "CONNZ"),
+        unsubscribed=Seen((), "SUBSZ"),
+    )
+
+
+def _listeners(name: str, path: str, ui_port: int) -> Listeners:
+    return Listeners(
+        hosts=(name,),
+        labels=(name,),
+        ui=Seen(ui_port, f"{path}/symphony.config"),
+        websocket=Seen(9222, "VARZ"),
+        client=Seen(4222, "VARZ"),
     )

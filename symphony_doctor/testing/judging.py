@@ -1,4 +1,4 @@
-"""One check by its code on a snapshot; a snapshot changed, or with evidence taken away."""
+"""Runs checks on a snapshot, and changes or removes the evidence of a snapshot."""
 
 from __future__ import annotations
 
@@ -28,56 +28,65 @@ def installed_checks() -> tuple[Check, ...]:
 
 
 def judge(code: str, cluster: Cluster, checks: Iterable[Check] | None = None) -> Outcome:
-    """Run the check with that code over a snapshot and return its outcome.
+    """Run the check with that code over a snapshot, and return its outcome with the commands of its remedies.
 
-    Raises ``LookupError`` where no check has the code, and ``AssertionError`` where the check crashes.
+    ``checks`` default to the installed ones. Raises ``LookupError`` if none has the code, and ``AssertionError`` if the
+    check crashes.
     """
-    for check in installed_checks() if checks is None else checks:
+    if checks is None:
+        checks = installed_checks()
+    for check in checks:
         if check.code == code:
             outcome = run([check], cluster)[0]
             if outcome.result.status is Status.CRASHED:
                 raise AssertionError(f"{code} crashed: {outcome.result.reason}")
-            return _rendered(outcome, Renderer(cluster))
+            return _render_remedies(outcome, Renderer(cluster))
     raise LookupError(f"no check has the code {code}")
 
 
 def judge_all(cluster: Cluster) -> dict[str, Outcome]:
     """Run every installed check over a snapshot at once, and return the outcomes by their codes.
 
-    Raises ``AssertionError`` where a check crashes.
+    Raises ``AssertionError`` if a check crashes.
     """
     renderer = Renderer(cluster)
-    outcomes = {each.result.code: _rendered(each, renderer) for each in run(installed_checks(), cluster)}
-    crashed = [code for code, each in outcomes.items() if each.result.status is Status.CRASHED]
-    if crashed:
-        raise AssertionError(f"{', '.join(crashed)} crashed: {outcomes[crashed[0]].result.reason}")
+    outcomes = {
+        outcome.result.code: _render_remedies(outcome, renderer) for outcome in run(installed_checks(), cluster)
+    }
+    crashed_codes = [code for code, outcome in outcomes.items() if outcome.result.status is Status.CRASHED]
+    if crashed_codes:
+        first_crash = outcomes[crashed_codes[0]]
+        raise AssertionError(f"{', '.join(crashed_codes)} crashed: {first_crash.result.reason}")
     return outcomes
 
 
-def _rendered(outcome: Outcome, renderer: Renderer) -> Outcome:
-    typed = (replace(each, remedies=tuple(map(with_procedure, each.remedies))) for each in outcome.findings)
-    findings = (replace(each, remedies=renderer.remedies(each)) for each in typed)
+def _render_remedies(outcome: Outcome, renderer: Renderer) -> Outcome:
+    """Return an outcome in which the steps of all remedies are rendered as commands, as in a report."""
+    findings = []
+    for finding in outcome.findings:
+        with_typed_steps = replace(finding, remedies=tuple(map(with_procedure, finding.remedies)))
+        findings.append(replace(with_typed_steps, remedies=renderer.remedies(with_typed_steps)))
     return replace(outcome, findings=tuple(findings))
 
 
 def changed(cluster: Cluster, node: str, **evidence: Evidence[object]) -> Cluster:
-    """Return the snapshot with other evidence of one node; what follows from it is made anew."""
-    return rebuilt(
-        cluster,
-        (replace(each, **evidence) if each.name == node else each for each in cluster.nodes),
-    )
+    """Return the snapshot with other evidence of one node. The streams and accounts are derived again."""
+    nodes = (replace(member, **evidence) if member.name == node else member for member in cluster.nodes)
+    return rebuilt(cluster, nodes)
 
 
 def without(cluster: Cluster, kind: Kind, nodes: Iterable[str] | None = None, missing: Missing = TAKEN) -> Cluster:
-    """Return the snapshot without one kind of evidence: on some nodes or on all, or of the cluster."""
+    """Return the snapshot without one kind of evidence: of the cluster, or on some ``nodes``, by default on all."""
     if kind in CLUSTER_KINDS:
         return replace(cluster, **{kind.value: missing})
-    for name in [node.name for node in cluster.nodes] if nodes is None else nodes:
+    if nodes is None:
+        nodes = [node.name for node in cluster.nodes]
+    for name in nodes:
         cluster = changed(cluster, name, **{kind.value: missing})
     return cluster
 
 
 def rebuilt(cluster: Cluster, nodes: Iterable[Node]) -> Cluster:
-    """Return a snapshot of other nodes, with everything that follows from them made anew."""
-    made = build_cluster(nodes, cluster.observed_at)
-    return replace(made, **{kind.value: getattr(cluster, kind) for kind in CLUSTER_KINDS})
+    """Return a snapshot of other nodes. Their streams and accounts are derived; the cluster's own evidence stays."""
+    new_cluster = build_cluster(nodes, cluster.observed_at)
+    return replace(new_cluster, **{kind.value: getattr(cluster, kind) for kind in CLUSTER_KINDS})

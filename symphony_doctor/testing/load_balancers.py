@@ -53,12 +53,14 @@ def page_examples(addresses: Mapping[Service, Iterable[str]]) -> str:
 
     The WebSocket location also has the ``proxy_read_timeout`` that the page lacks.
     """
-    lines = {service: "\n".join(f"    server {address};" for address in addresses[service]) for service in Service}
+    lines = {}
+    for service in Service:
+        lines[service] = "\n".join(f"    server {address};" for address in addresses[service])
     return PAGE.format(ui=lines[Service.UI], websocket=lines[Service.WEBSOCKET], client=lines[Service.NATS])
 
 
 def behind(cluster: Cluster, *configurations: str | Missing) -> Cluster:
-    """Return the snapshot behind load balancers, each by the text of its configuration.
+    """Return the snapshot with load balancers in front of it, each given by the text of its configuration file.
 
     ``Missing`` stands for a file that could not be read.
     """
@@ -68,6 +70,11 @@ def behind(cluster: Cluster, *configurations: str | Missing) -> Cluster:
         if isinstance(text, Missing):
             balancers.append(LoadBalancer(path, text))
             continue
-        read = by_content.parse(text.encode(), path, lambda _: (), str)
-        balancers.append(LoadBalancer(path, Seen(read, path)))
-    return replace(cluster, load_balancers=Seen(match_servers_to_nodes(balancers, cluster.nodes), "proxy.conf"))
+        balancing = by_content.parse(text.encode(), path, _no_included_files, str)
+        balancers.append(LoadBalancer(path, Seen(balancing, path)))
+    matched_balancers = match_servers_to_nodes(balancers, cluster.nodes)
+    return replace(cluster, load_balancers=Seen(matched_balancers, "proxy.conf"))
+
+
+def _no_included_files(_pattern: object) -> tuple[()]:
+    return ()

@@ -31,8 +31,11 @@ SYSTEM, SYMPHONY, USER = ("A" + letter * 55 for letter in "BCD")
 
 
 def token(kind: str, subject: str, issuer: str, **claims: object) -> Token:
-    """Return a valid JWT's claims; keyword arguments replace single ones."""
-    base = Token(
+    """Return the claims of a valid JWT of an operator, an account or a user. Keyword arguments replace single claims.
+
+    An account with JetStream gets one tier with its limits, unless ``tiers`` is given.
+    """
+    defaults = Token(
         kind=kind,
         subject=subject,
         issuer=issuer,
@@ -48,24 +51,24 @@ def token(kind: str, subject: str, issuer: str, **claims: object) -> Token:
         signature_valid=True,
         digest=f"{subject[:2]}{'0' * 62}",
     )
-    changed = replace(base, **claims)
-    if "tiers" in claims or not changed.grants_jetstream:
-        return changed
-    return replace(changed, tiers=(Tier(0, changed.max_memory, changed.max_file, -1, -1),))
+    result = replace(defaults, **claims)
+    if "tiers" in claims or not result.grants_jetstream:
+        return result
+    return replace(result, tiers=(Tier(0, result.max_memory, result.max_file, -1, -1),))
 
 
 def stream_state(
     name: str, account: str, members: Iterable[str], *, storage: str = "file", mirror: str | None = None
 ) -> StreamState:
     """Return a stream as its leader, the first of ``members``, reports it: all replicas current."""
-    leader, *others = members
+    leader, *followers = members
     return StreamState(
         account=account,
-        config=StreamConfig(name, storage, 1 + len(others), mirror, (), ()),
+        config=StreamConfig(name, storage, 1 + len(followers), mirror, (), ()),
         created_at=NOW - 3600,
         leader=leader,
-        raft_group=f"S-R{1 + len(others)}F-{name[-8:]}" if others else "",
-        replicas=tuple(Replica(each, current=True, offline=False, active=0.2, lag=0) for each in others),
+        raft_group=f"S-R{1 + len(followers)}F-{name[-8:]}" if followers else "",
+        replicas=tuple(Replica(follower, current=True, offline=False, active=0.2, lag=0) for follower in followers),
         messages=3,
         stored_bytes=300,
         last_sequence=3,
@@ -74,7 +77,7 @@ def stream_state(
 
 
 def log(node: str, *events: LogEvent, **digest: object) -> Log:
-    """Return the digest of a log from the start of its server until now; keyword arguments replace single values."""
+    """Return the digest of a healthy node's log since its start. Keyword arguments replace single fields."""
     base = Log(
         path=f"/{node}/nats.log",
         service="",
@@ -130,7 +133,7 @@ def nats_config(name: str, path: str, operator: Token, preload: tuple[Preloaded,
 
 
 def server(name: str, operator: Token, *, clustered: bool) -> Server:
-    """Return what the server of one node of a healthy cluster says of itself."""
+    """Return what the server of a healthy node reports about itself in VARZ."""
     return Server(
         server_id=f"N{name}",
         server_name=name,
