@@ -91,13 +91,17 @@ def docker_host(container: str) -> ContainerHost:
 
 def pod_host(namespace: str, pod: str, container: str = "") -> ContainerHost:
     """Return a container of a pod in the cluster of the current kubectl context: without a name the default one."""
-    named = ("-c", container) if container else ()
-    url = f"{KUBERNETES}{namespace}/{pod}{f':{container}' if container else ''}"
-    return ContainerHost(url, pod, ("kubectl", "exec", "-i", "-n", namespace, pod, *named, "--"), namespace, container)
+    container_option = ("-c", container) if container else ()
+    pod_and_container = f"{pod}:{container}" if container else pod
+    command = ("kubectl", "exec", "-i", "-n", namespace, pod, *container_option, "--")
+    return ContainerHost(f"{KUBERNETES}{namespace}/{pod_and_container}", pod, command, namespace, container)
 
 
 def parse_container(text: str) -> tuple[ContainerHost, Path]:
-    """Return the container and the directory in it. Raises ``ContainerUrlError``."""
+    """Parse a ``docker://`` or ``k8s://`` URL into the container and the directory in it.
+
+    Raises ``ContainerUrlError`` if a name is not valid, or if the URL has no directory.
+    """
     from urllib.parse import unquote  # noqa: PLC0415 - only where there is a URL
 
     if text.startswith(DOCKER):
@@ -123,44 +127,47 @@ def parse_container(text: str) -> tuple[ContainerHost, Path]:
 
 
 def container_failure(host: ContainerHost, where: str, printed: str, status: int | None) -> Missing:
-    """Return why no shell could be opened in a container, or why it ended, and what to do."""
+    """Return why no shell could be opened in a container, or why it ended, and what to do.
+
+    The cause is recognized from ``printed``, the error output of docker or kubectl, and from its exit ``status``.
+    """
     lower = printed.lower()
     if (missing := missing_permission(where, printed)) is not None:
         return missing
     if "docker daemon" in lower:
         why = "the Docker daemon does not respond, or this user has no access to it. Try `docker ps`"
     elif "no such container" in lower or "(notfound)" in lower:
-        every = "kubectl get pods --all-namespaces" if host.is_pod else "docker ps --all"
-        why = f"the container does not exist. `{every}` lists all"
+        list_command = "kubectl get pods --all-namespaces" if host.is_pod else "docker ps --all"
+        why = f"the container does not exist. `{list_command}` lists all"
     elif "is not running" in lower or "container not found" in lower or "is restarting" in lower:
-        then = "Use --debug-pods to read its volumes" if host.is_pod else "Start it, or read its log"
-        why = f"the container is not running. {then}"
-        printed = ""
+        advice = "Use --debug-pods to read its volumes" if host.is_pod else "Start it, or read its log"
+        why = f"the container is not running. {advice}"
+        printed = ""  # the program's own message would add nothing
     elif status in {126, 127} or "executable file not found" in lower or "no such file or directory" in lower:
-        other = "--debug-pods busybox" if host.is_pod else "--node with the directory of its volume"
-        return Missing.of(Reason.NO_SHELL, where, other + quoted(host.program, printed))
+        alternative = "--debug-pods busybox" if host.is_pod else "--node with the directory of its volume"
+        return Missing.of(Reason.NO_SHELL, where, alternative + quoted(host.program, printed))
     elif "connection to the server" in lower or "unable to connect to the server" in lower:
         why = "the Kubernetes API server does not respond. Try `kubectl cluster-info`"
     else:
-        ended = "" if status is None else f" ({host.program} exit status {status})"
-        why = f"the connection was lost{ended}. Try `{host.command} true`"
+        status_text = "" if status is None else f" ({host.program} exit status {status})"
+        why = f"the connection was lost{status_text}. Try `{host.command} true`"
     return Missing.of(Reason.NO_CONNECTION, where, why + quoted(host.program, printed))
 
 
 def missing_permission(where: str, printed: str) -> Missing | None:
     """Return the missing permission that an error of the API server names, or ``None``."""
-    found = _FORBIDDEN.search(printed)
-    if found is None:
+    forbidden = _FORBIDDEN.search(printed)
+    if forbidden is None:
         return None
-    verb, resource, namespace = found.groups()
-    asked = f"{verb} {resource}" + (f" -n {namespace}" if namespace else "")
-    return Missing.of(Reason.KUBERNETES_PERMISSION, where, asked)
+    verb, resource, namespace = forbidden.groups()
+    permission = f"{verb} {resource}" + (f" -n {namespace}" if namespace else "")
+    return Missing.of(Reason.KUBERNETES_PERMISSION, where, permission)
 
 
 def quoted(program: str, text: str) -> str:
     """Return the end of a program's error output as `` (program: text)``, or an empty string without output."""
-    words = harmless_line(text)
-    return f" ({program}: {words})" if words else ""
+    line = harmless_line(text)
+    return f" ({program}: {line})" if line else ""
 
 
 def harmless_line(text: str) -> str:

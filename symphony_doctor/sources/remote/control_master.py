@@ -30,7 +30,7 @@ _OPTIONS: Final = (
 _UNTIL_INPUT_ENDS: Final = "echo; exec cat"
 """The remote command. Its input is a pipe from the doctor, so ssh also ends if the doctor is killed."""
 
-_LONGEST_DIRECTORY: Final = 50
+_MAX_DIRECTORY_BYTES: Final = 50
 """Bytes of a temporary directory that leave room for the socket's name: its whole path may have 104."""
 
 _POLL_SECONDS: Final = 0.005
@@ -48,7 +48,10 @@ class ControlMaster:
     def __init__(
         self, ssh_command: SshCommand, environment: Mapping[str, str], owner: tuple[int, int] | None, seconds: float
     ) -> None:
-        """Begin a login that may take some ``seconds``. ``owner`` has the user and group of ssh, if they differ."""
+        """Start ssh, without waiting for its login, which may take ``seconds``. Raises ``OSError``.
+
+        ``owner`` has the user and group ID that ssh runs as, if they are not those of the doctor.
+        """
         self.control_path = _private_directory(owner) / "ssh"
         self.has_logged_in = False
         self.has_timed_out = False
@@ -131,6 +134,7 @@ class ControlMaster:
         return any(events & select.POLLIN for _, events in output.poll(0))
 
     def _follow_log(self, descriptor: int) -> None:
+        """Keep reading the log of ssh until it ends. This runs in a thread."""
         readable = select.poll()
         readable.register(descriptor, select.POLLIN)
         while self._read_log():
@@ -152,7 +156,7 @@ class ControlMaster:
 
 def _private_directory(owner: tuple[int, int] | None) -> Path:
     """Create a directory that only the user of ssh can enter. Raises ``OSError``."""
-    is_usable = owner is None and len(os.fsencode(tempfile.gettempdir())) <= _LONGEST_DIRECTORY
+    is_usable = owner is None and len(os.fsencode(tempfile.gettempdir())) <= _MAX_DIRECTORY_BYTES
     # another user may have no access to this one's temporary directory
     directory = tempfile.mkdtemp(prefix="symphony-doctor-", dir=None if is_usable else "/tmp")  # noqa: S108 - mkdtemp is safe there
     if owner is not None:

@@ -31,15 +31,17 @@ class Forwarded(Struct, frozen=True):
 
 
 async def request_forwarding(control_path: Path, host: str, port: int) -> Forwarded | None:
-    """Let the SSH server connect to an address. Return ``None`` if it cannot, or may not.
+    """Ask the control master at ``control_path`` to connect from the SSH server to an address.
 
-    The connection is a pair of unnamed sockets, so nothing listens for it. Raises ``OSError`` if the master has ended.
+    Return the connection, or ``None`` if the server cannot or may not connect. The connection is a pair of unnamed
+    sockets, so no local port listens for it. Raises ``OSError`` if the master has ended.
     """
     loop = asyncio.get_running_loop()
     with contextlib.ExitStack() as unless_opened:
         control = unless_opened.enter_context(socket.socket(socket.AF_UNIX))
         control.setblocking(False)  # noqa: FBT003 - the signature of the standard library
         await _connect(control, control_path)
+        # both sides begin with a hello
         await loop.sock_sendall(control, _string(_numbers(_HELLO, _PROTOCOL_VERSION)))
         await _receive_type(control)
 
@@ -48,6 +50,7 @@ async def request_forwarding(control_path: Path, host: str, port: int) -> Forwar
         await loop.sock_sendall(control, _string(request + _numbers(port)))
         data, masters_end = socket.socketpair()
         unless_opened.enter_context(data)
+        # the master expects two descriptors, which it treats as the standard input and output of ssh -W
         with masters_end:
             for _stream in ("input", "output"):
                 socket.send_fds(control, [b"\0"], [masters_end.fileno()])

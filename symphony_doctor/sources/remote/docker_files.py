@@ -25,16 +25,19 @@ from symphony_doctor.sources.remote.files import RemoteFiles
 from symphony_doctor.sources.remote.script import FILE_LIMIT, HostFacts, LogEnd, Query, Status
 from symphony_doctor.sources.remote.session import LIMIT, RemoteSession
 
-_SMALL: Final = 16 * 1024
+_MAX_CACHED_BYTES: Final = 16 * 1024
 """Bytes up to which a file is kept when its directory is listed."""
 
 _MAX_LINKS: Final = 20
 _UNKNOWN: Final = Status("x", readable=False)
-_ABSENT: Final = (b"Could not find the file", b"No such container:path", b"not a directory")
+_NOT_FOUND_MESSAGES: Final = (b"Could not find the file", b"No such container:path", b"not a directory")
 
 
 class DockerFiles(RemoteFiles):
-    """Answers the same queries in both ways, so the same limits and the same protection against links apply."""
+    """The files of a Docker container, read through its shell or else through ``docker cp``.
+
+    Both ways answer the same queries, so the same limits and the same protection against links apply.
+    """
 
     def __init__(self, session: RemoteSession, directory: Path, where: str) -> None:
         super().__init__(session, directory, where)
@@ -52,20 +55,23 @@ class DockerFiles(RemoteFiles):
         self.lost = self.lost or self.without_shell
 
     async def _ask(self, asks: tuple[Query, ...], deadline: Deadline) -> None:
+        """Answer a round of queries through the container's shell. Switch to ``docker cp`` if there is no shell."""
         if self._archives is None:
             try:
                 await super()._ask(asks, deadline)
             except UnreachedError as error:
-                if self.facts.status or error.missing.reason not in {Reason.NO_CONNECTION, Reason.NO_SHELL}:
+                has_shell_worked = bool(self.facts.status)
+                if has_shell_worked or error.missing.reason not in {Reason.NO_CONNECTION, Reason.NO_SHELL}:
                     raise
                 self.lost = None  # other readers wait for the result
-                hidden = await run_in_thread(partial(self._docker.memory_mounts, self._name), deadline)
-                if hidden is None:
+                tmpfs_mounts = await run_in_thread(partial(self._docker.memory_mounts, self._name), deadline)
+                if tmpfs_mounts is None:
+                    # Docker does not know the container, so docker cp cannot work either
                     self.lost = error.missing
                     raise
                 self.without_shell = error.missing
-                self._is_watched = True
-                self._archives = _Archives(self._docker, self._name, hidden)
+                self._is_watched = True  # without a shell, the server processes cannot be asked for
+                self._archives = _Archives(self._docker, self._name, tmpfs_mounts)
             else:
                 return
         await run_in_thread(partial(self._archives.answer, self.facts, asks, deadline), deadline)
@@ -91,135 +97,166 @@ class _Archives:
         self._entries: dict[str, tarfile.TarInfo | None] = {}
         self._names: dict[str, list[tuple[str, str]]] = {}
         self._contents: dict[str, bytes] = {}
-        self._left = LIMIT
+        self._remaining_bytes = LIMIT
         self._deadline = Deadline.after(0)
 
     def answer(self, facts: HostFacts, asks: tuple[Query, ...], deadline: Deadline) -> None:
-        """Add the answers to the facts, as the script does."""
+        """Add the answers to some queries to ``facts``, as the remote script would.
+
+        Disks, processes, owners, trees and change times need a shell, so they are recorded as unknown.
+        """
         self._deadline = deadline
-        # a listing answers all queries below it
-        for ask in sorted(asks, key=lambda each: (each.verb != "L", each.path)):
-            if ask.verb == "G":
-                left = ask.budget
-                for path in ask.paths:
-                    facts.logs[path] = self._log(path, left)
-                    left -= len(facts.logs[path].content)
-            elif ask.verb == "D":
-                facts.disks[ask.path] = None
-            elif ask.verb == "V":
+        # listings come first, because one copy of a directory answers all queries below it
+        for query in sorted(asks, key=lambda query: (query.verb != "L", query.path)):
+            if query.verb == "G":  # the ends of logs
+                budget = query.budget
+                for path in query.paths:
+                    facts.logs[path] = self._log_end(path, budget)
+                    budget -= len(facts.logs[path].content)
+            elif query.verb == "D":
+                facts.disks[query.path] = None
+            elif query.verb == "V":
                 facts.processes = ()
-            elif ask.verb == "O":
-                facts.entries[ask.path] = None
-            elif ask.verb == "Y":
-                facts.trees[ask.path] = None
-            elif ask.verb == "M":
-                facts.changed[ask.path] = None
-            elif ask.path:
-                self._describe(facts, ask.verb, ask.path)
+            elif query.verb == "O":
+                facts.entries[query.path] = None
+            elif query.verb == "Y":
+                facts.trees[query.path] = None
+            elif query.verb == "M":
+                facts.changed[query.path] = None
+            elif query.path:
+                self._describe(facts, query.verb, query.path)
 
     def _describe(self, facts: HostFacts, verb: str, path: str) -> None:
+        """Add the status, the real path and the size of a path to ``facts``.
+
+        The verb ``L`` also adds the names in a directory, and ``R`` the content of a file. A path that cannot be copied
+        is recorded as unreadable.
+        """
+        wants_listing = verb == "L"
+        wants_content = verb == "R"
         status = _UNKNOWN
         real = ""
         size = None
         try:
-            real = self._real(path)
+            real = self._real_path(path)
             entry = self._entry(real)
-            status = Status(
-                _kind(entry), link=real != posixpath.join(self._real(posixpath.dirname(path)), posixpath.basename(path))
-            )
+            parent, name = posixpath.split(path)
+            is_link = real != posixpath.join(self._real_path(parent), name)
+            status = Status(_kind(entry), link=is_link)
             size = entry.size if entry is not None else None
-            if verb == "L" and status.kind == "d" and real not in self._names:
-                self._list(real)
-            if verb == "R" and entry is not None and status.kind == "f" and entry.size <= FILE_LIMIT:
-                content = self._contents[real] if real in self._contents else self._end(real, FILE_LIMIT)
+            if wants_listing and status.kind == "d" and real not in self._names:
+                self._list_recursively(real)
+            if wants_content and entry is not None and status.kind == "f" and entry.size <= FILE_LIMIT:
+                content = self._contents[real] if real in self._contents else self._copy_end(real, FILE_LIMIT)
                 facts.contents[path] = content
                 facts.written[path] = float(entry.mtime)
         except _CopyError:
             status = Status(status.kind, readable=False)
         # a directory that could not be listed must not look empty after another query
-        if facts.status.get(path, status).readable or not status.readable:
+        was_unreadable = path in facts.status and not facts.status[path].readable
+        if not (was_unreadable and status.readable):
             facts.status[path] = status
         facts.real[path] = real
         facts.sizes[path] = size
-        if verb == "R":
+        if wants_content:
             facts.read.add(path)
-        elif verb == "L":
+        elif wants_listing:
             facts.names[path] = tuple(self._names.get(real, ()))
 
-    def _log(self, path: str, budget: int) -> LogEnd:
+    def _log_end(self, path: str, budget: int) -> LogEnd:
+        """Return the last ``budget`` bytes of a log. A larger compressed log has no content: its end is useless."""
         try:
-            real = self._real(path)
+            real = self._real_path(path)
             entry = self._entry(real)
             if entry is None or not entry.isreg():
                 return LogEnd(Status(_kind(entry)), 0, 0, 0.0, b"")
-            content = b"" if path.endswith(SUFFIXES) and entry.size > budget else self._end(real, budget)
+            content = b"" if path.endswith(SUFFIXES) and entry.size > budget else self._copy_end(real, budget)
         except _CopyError:
             return LogEnd(_UNKNOWN, 0, 0, 0.0, b"")
         return LogEnd(Status("f"), hash(real), max(entry.size, len(content)), float(entry.mtime), content)
 
-    def _real(self, path: str) -> str:
-        found = "/"
-        parts = path.split("/")
-        links = 0
-        while parts:
-            step = posixpath.normpath(posixpath.join(found, parts.pop(0)))
-            entry = self._entry(step) if step != "/" else None
+    def _real_path(self, path: str) -> str:
+        """Resolve the symbolic links in a path, one component at a time. Raises ``_CopyError``, also for a loop."""
+        resolved = "/"
+        remaining_parts = path.split("/")
+        link_count = 0
+        while remaining_parts:
+            part = remaining_parts.pop(0)
+            child = posixpath.normpath(posixpath.join(resolved, part))
+            entry = self._entry(child) if child != "/" else None
             if entry is None or not entry.issym():
-                found = step
+                resolved = child
                 continue
-            links += 1
-            if links > _MAX_LINKS:
+            link_count += 1
+            if link_count > _MAX_LINKS:
                 raise _CopyError
-            found = "/" if entry.linkname.startswith("/") else found
-            parts = [*entry.linkname.split("/"), *parts]
-        return found
+            if entry.linkname.startswith("/"):
+                resolved = "/"
+            remaining_parts = [*entry.linkname.split("/"), *remaining_parts]
+        return resolved
 
     def _entry(self, path: str) -> tarfile.TarInfo | None:
+        """Return the tar header of a path without links; ``None`` if it does not exist. Raises ``_CopyError``."""
         if any(map(PurePosixPath(path).is_relative_to, self._hidden)):
             raise _CopyError
-        above = posixpath.dirname(path)
-        is_absent = above in self._names or (above in self._entries and _kind(self._entries[above]) != "d")
-        if path not in self._entries:
-            with contextlib.nullcontext() if is_absent else self._copy(path) as archive:
+        if path in self._entries:
+            return self._entries[path]
+        parent = posixpath.dirname(path)
+        is_parent_listed = parent in self._names
+        is_parent_no_directory = parent in self._entries and _kind(self._entries[parent]) != "d"
+        if is_parent_listed or is_parent_no_directory:
+            self._entries[path] = None
+        else:
+            with self._copy(path) as archive:
                 self._entries[path] = archive.next() if archive is not None else None
         return self._entries[path]
 
-    def _list(self, directory: str) -> None:
-        names: dict[str, list[tuple[str, str]]] = {}
+    def _list_recursively(self, directory: str) -> None:
+        """Copy a whole directory, and cache its entries, its listings and its small files. Raises ``_CopyError``.
+
+        The listings are kept only if the archive was complete.
+        """
+        listings: dict[str, list[tuple[str, str]]] = {}
         with self._copy(directory, is_whole=True) as archive:
             while archive is not None and (entry := archive.next()) is not None:
                 if entry.offset_data + entry.size > LIMIT:
                     raise _CopyError
                 path = posixpath.normpath(posixpath.join(posixpath.dirname(directory), entry.name))
                 self._entries[path] = entry
-                above, name = posixpath.split(path)
-                names.get(above, []).append((name, "l" if entry.issym() else _kind(entry)))
+                parent, name = posixpath.split(path)
+                if parent in listings:
+                    kind = "l" if entry.issym() else _kind(entry)
+                    listings[parent].append((name, kind))
                 if entry.isdir():
-                    names[path] = []
-                elif entry.isreg() and entry.size <= _SMALL:
-                    self._contents[path] = self._read(archive, entry, _SMALL)
-        self._names |= names
+                    listings[path] = []
+                elif entry.isreg() and entry.size <= _MAX_CACHED_BYTES:
+                    self._contents[path] = self._read_end(archive, entry, _MAX_CACHED_BYTES)
+        self._names |= listings
 
-    def _end(self, path: str, most: int) -> bytes:
+    def _copy_end(self, path: str, most: int) -> bytes:
         with self._copy(path) as archive:
             if archive is None or (entry := archive.next()) is None:
                 raise _CopyError
-            return self._read(archive, entry, most)
+            return self._read_end(archive, entry, most)
 
-    def _read(self, archive: tarfile.TarFile, entry: tarfile.TarInfo, most: int) -> bytes:
-        """Return the last ``most`` bytes of a file."""
-        self._left -= min(entry.size, most)
+    def _read_end(self, archive: tarfile.TarFile, entry: tarfile.TarInfo, max_bytes: int) -> bytes:
+        """Return the last ``max_bytes`` bytes of a file."""
+        self._remaining_bytes -= min(entry.size, max_bytes)
         file = archive.extractfile(entry)
-        if file is None or self._left < 0:
+        if file is None or self._remaining_bytes < 0:
             raise _CopyError
-        skipped = max(0, entry.size - most)
-        while skipped and (part := file.read(min(skipped, FILE_LIMIT))):
-            skipped -= len(part)
+        bytes_to_skip = max(0, entry.size - max_bytes)
+        while bytes_to_skip and (part := file.read(min(bytes_to_skip, FILE_LIMIT))):
+            bytes_to_skip -= len(part)
         return file.read()
 
     @contextlib.contextmanager
     def _copy(self, path: str, *, is_whole: bool = False) -> Iterator[tarfile.TarFile | None]:
-        """Yield the archive of a path as it arrives, ``None`` if the path does not exist. Raises ``_CopyError``."""
+        """Run ``docker cp`` for a path, and provide its tar archive as it arrives; ``None`` if the path does not exist.
+
+        The program is killed at the deadline, or when the caller's block ends. With ``is_whole``, it must instead
+        have ended successfully. Raises ``_CopyError``.
+        """
         if not self._deadline.remaining or "\0" in path:
             raise _CopyError
         with subprocess.Popen(
@@ -233,7 +270,7 @@ class _Archives:
             timer.daemon = True
             timer.start()
             try:
-                yield _opened(process)
+                yield _open_archive(process)
                 if is_whole:
                     # an archive that is cut between two files looks complete
                     process.communicate()
@@ -246,16 +283,21 @@ class _Archives:
                 process.kill()
 
 
-def _opened(process: subprocess.Popen[bytes]) -> tarfile.TarFile | None:
+def _open_archive(process: subprocess.Popen[bytes]) -> tarfile.TarFile | None:
+    """Open the output of ``docker cp`` as a tar stream. Return ``None`` if it reports that the path does not exist."""
     try:
         return tarfile.open(fileobj=process.stdout, mode="r|")
     except tarfile.ReadError:
-        errors = process.stderr.read(_SMALL) if process.stderr is not None else b""
-        if any(each in errors for each in _ABSENT):
+        errors = process.stderr.read(_MAX_CACHED_BYTES) if process.stderr is not None else b""
+        if any(message in errors for message in _NOT_FOUND_MESSAGES):
             return None
         raise
 
 
 def _kind(entry: tarfile.TarInfo | None) -> str:
     """Return the letter of the script for the type of a file."""
-    return "n" if entry is None else "d" if entry.isdir() else "f" if entry.isreg() or entry.islnk() else "o"
+    if entry is None:
+        return "n"
+    if entry.isdir():
+        return "d"
+    return "f" if entry.isreg() or entry.islnk() else "o"

@@ -54,10 +54,10 @@ MAX_ROUNDS: Final = 32
 FIRST_ASKED: Final = 1_000
 """Initial limit of queries per round. The limit then adapts to the speed of the host."""
 
-_MOMENT: Final = 0.25
+_ROUND_SHARE: Final = 0.25
 """Share of the remaining time that a full round should take."""
 
-_LAST: Final = 0.05
+_FINAL_SHARE: Final = 0.05
 """Final share of the timeout in which no round starts. A timeout during an answer makes the connection unusable."""
 
 _KINDS: Final = {
@@ -65,10 +65,16 @@ _KINDS: Final = {
     "b": "a block device", "o": "not a regular file",
 }  # fmt: skip
 
-_UNKNOWN: Final = Missing.of(Reason.READ_TIMED_OUT)
+_ABSENT_KINDS: Final = "nl"
+"""The script's letters for a path that does not exist, and for a dangling link."""
+
+_BLOCKED_KINDS: Final = "xt"
+"""The script's letters for a path below a directory that may not be entered, and below a file."""
+
+_NOT_FETCHED_YET: Final = Missing.of(Reason.READ_TIMED_OUT)
 
 
-class _NotHereYetError(Exception):
+class _CacheMissError(Exception):
     """Aborts a reader, because data must be fetched before it can continue."""
 
 
@@ -76,6 +82,7 @@ class RemoteFiles(FileSystem):
     """Cache of the files below a node's ``directory`` on a host, and of others that its configuration names."""
 
     def __init__(self, session: Answering, directory: Path, where: str, *, by_root: bool = False) -> None:
+        """Start with an empty cache. ``where`` names the node in messages. With ``by_root``, root reads the files."""
         self.session = session
         self.directory = str(directory)
         self.where = where
@@ -87,34 +94,36 @@ class RemoteFiles(FileSystem):
         # two locks, so that one reader can use the cache while another one's queries are being fetched
         self._reading = asyncio.Lock()
         self._fetching = asyncio.Lock()
-        self._open: dict[Query, None] = {}
-        self._most = FIRST_ASKED
+        self._pending: dict[Query, None] = {}
+        self._batch_size = FIRST_ASKED
         self._wanted: dict[Query, None] = {}
-        self._links: dict[str, str] = {}
+        self._untrusted_links: dict[str, str] = {}
         self._listed_links: set[str] = set()
         self._is_watched = False
 
     def read_file(self, path: Path | str, limit: int) -> Evidence[bytes]:
-        """Read a regular file of at most ``limit`` bytes."""
+        """Return a regular file of at most ``limit`` bytes from the cache. After a miss, the next round fetches it."""
         where = str(path)
         key = self._key(path)
         if key is None:
-            return _UNKNOWN
-        if "\n" in key:
+            return _NOT_FETCHED_YET
+        if "\n" in key:  # a query is one line
             return Missing.of(Reason.UNREADABLE, where, "cannot read a file with this name on another host")
-        if (out := self._leads_out(key)) is not None:
-            return Missing.of(Reason.LINK_NOT_FOLLOWED, where, out)
+        if (link_target := self._untrusted_target_on(key)) is not None:
+            return Missing.of(Reason.LINK_NOT_FOLLOWED, where, link_target)
         status = self._status("R", key)
         if status is None:
-            return _UNKNOWN
-        if status.link and (out := self._follows_out(key)) is not None:
-            return Missing.of(Reason.LINK_NOT_FOLLOWED, where, out)
+            return _NOT_FETCHED_YET
+        if status.link and (link_target := self._check_link(key)) is not None:
+            return Missing.of(Reason.LINK_NOT_FOLLOWED, where, link_target)
         if status.kind != "f" or not status.readable:
             return self._failure(status, where, "a file")
         content = self.facts.contents.get(key)
+        # the host omits a file that is too large, so ask for its size
         size = len(content) if content is not None else self._fact("S", key, self.facts.sizes)
-        if size is not None and (size > limit or size > FILE_LIMIT):
-            return too_large(size, min(limit, FILE_LIMIT), where)
+        max_bytes = min(limit, FILE_LIMIT)
+        if size is not None and size > max_bytes:
+            return too_large(size, max_bytes, where)
         if content is None:
             return Missing.of(Reason.UNREADABLE, where, "tar on the remote host did not send it")
         return Seen(content, where)
@@ -122,35 +131,42 @@ class RemoteFiles(FileSystem):
     def read_key(self, path: Path, limit: int) -> bytes | None:  # noqa: ARG002 - a public key is short
         """Return the public key of a private key, which stays on its host; ``None`` if it is unknown."""
         key = self._key(path)
-        if key is None or "\n" in key or self._leads_out(key) is not None:
+        if key is None or "\n" in key or self._untrusted_target_on(key) is not None:
             return None
         return self._text(Query("Q", key)).replace(b"\3", b"\n") or None
 
     def list_directory(self, path: Path | str, limit: int) -> Evidence[tuple[str, ...]]:
-        """Return the sorted names in a directory, refusing one with more than ``limit`` entries."""
+        """Return the sorted names in a directory from the cache. After a miss, the next round fetches them.
+
+        A directory with more than ``limit`` entries, or behind an untrusted link, is refused.
+        """
         where = str(path)
         key = self._key(path)
-        if key is not None and (out := self._leads_out(key)) is not None:
-            return Missing.of(Reason.LINK_NOT_FOLLOWED, where, out)
-        status = self._status("L", key) if key is not None else None
-        if key is None or status is None:
-            return _UNKNOWN
-        if status.link and (out := self._follows_out(key)) is not None:
-            return Missing.of(Reason.LINK_NOT_FOLLOWED, where, out)
+        if key is None:
+            return _NOT_FETCHED_YET
+        if (link_target := self._untrusted_target_on(key)) is not None:
+            return Missing.of(Reason.LINK_NOT_FOLLOWED, where, link_target)
+        status = self._status("L", key)
+        if status is None:
+            return _NOT_FETCHED_YET
+        if status.link and (link_target := self._check_link(key)) is not None:
+            return Missing.of(Reason.LINK_NOT_FOLLOWED, where, link_target)
         if status.kind != "d" or not status.readable:
             return self._failure(status, where, "a directory")
-        names = self.facts.names[key]
-        if len(names) > limit:
+        entries = self.facts.names[key]
+        if len(entries) > limit:
             return Missing.of(Reason.TOO_MANY_ENTRIES, where, f"{limit:,}")
-        self._note_links(key, (name for name, kind in names if kind == "l"))
-        return Seen(tuple(sorted(name for name, _ in names)), where)
+        self._note_links(key, (name for name, kind in entries if kind == "l"))
+        return Seen(tuple(sorted(name for name, _ in entries)), where)
 
     def kind(self, path: Path | str) -> Kind | None:
         """Return the file type at a path, following links."""
         status = self._status_of(path)
-        if status is None or status.kind in "nxtl":
+        if status is None or status.kind in _ABSENT_KINDS + _BLOCKED_KINDS:
             return None
-        return "directory" if status.kind == "d" else "file" if status.kind == "f" else "other"
+        if status.kind == "d":
+            return "directory"
+        return "file" if status.kind == "f" else "other"
 
     def exists(self, path: Path | str) -> bool:
         """Tell whether a path exists, even as a dangling link."""
@@ -159,8 +175,8 @@ class RemoteFiles(FileSystem):
 
     def resolve(self, path: Path) -> Path:
         """Return the path without links, as far as it exists."""
-        found = self._real(self._key(path))
-        return Path(found) if found else path
+        real = self._real(self._key(path))
+        return Path(real) if real else path
 
     def written_at(self, path: Path) -> float | None:
         """Return when a file that was read was last written, by the clock of its host."""
@@ -185,27 +201,27 @@ class RemoteFiles(FileSystem):
 
     def prepare_logs(self, paths: Sequence[Path], budget: int) -> None:
         """Fetch the ends of these logs, newest first, up to ``budget`` bytes in total."""
-        every = (key for key in map(self._key, paths) if key is not None)
-        keys = tuple(key for key in every if "\n" not in key and self._leads_out(key) is None)
+        resolved_keys = (key for key in map(self._key, paths) if key is not None)
+        keys = tuple(key for key in resolved_keys if "\n" not in key and self._untrusted_target_on(key) is None)
         if any(key not in self.facts.logs for key in keys):
             self._want(Query("G", paths=keys, budget=budget))
         if self._wanted:
-            raise _NotHereYetError
+            raise _CacheMissError
 
     def open_log(self, path: Path) -> OpenLog:
         """Open a log that was fetched. Raises ``OSError`` as for a file of this machine."""
         key = self._key(path) or ""
-        if (out := self._leads_out(key)) is not None:
-            raise link_error(path, out)
-        found = self.facts.logs.get(key)
-        if found is None or found.status.kind in "nl":
+        if (link_target := self._untrusted_target_on(key)) is not None:
+            raise link_error(path, link_target)
+        log = self.facts.logs.get(key)
+        if log is None or log.status.kind in _ABSENT_KINDS:
             raise OSError(errno.ENOENT, "no such file", str(path))
-        if found.status.kind in "xt" or not found.status.readable:
+        if log.status.kind in _BLOCKED_KINDS or not log.status.readable:
             raise PermissionError(errno.EACCES, "permission denied", str(path))
-        if found.size and not found.content:
+        if log.size and not log.content:
             raise OSError(errno.EFBIG, "too large", str(path))
-        is_regular = found.status.kind == "f"
-        return log_in_memory(found.content, found.size, found.inode, found.written_at, is_regular=is_regular)
+        is_regular = log.status.kind == "f"
+        return log_in_memory(log.content, log.size, log.inode, log.written_at, is_regular=is_regular)
 
     def processes(self) -> tuple[ServerProcess, ...]:
         """Return the processes of the host that may be servers."""
@@ -252,9 +268,10 @@ class RemoteFiles(FileSystem):
         return await self.settle(read, deadline)
 
     async def settle(self, work: Callable[[], T], deadline: Deadline) -> T:
-        """Run ``work`` repeatedly until it has no cache miss. Raises ``UnreachedError`` or ``TimeoutError``.
+        """Run ``work``, which reads these files, and fetch its cache misses. Repeat until it has none.
 
-        Large numbers of files are fetched in batches, so that a failure keeps the earlier ones.
+        Return its last result. Large numbers of files are fetched in batches, so that a failure keeps the earlier
+        ones. Raises ``UnreachedError`` or ``TimeoutError``.
         """
         rounds = 0
         while rounds < MAX_ROUNDS:
@@ -262,23 +279,26 @@ class RemoteFiles(FileSystem):
                 if self.lost is not None:
                     raise UnreachedError(self.lost)
                 self._wanted.clear()
-                try:
+                with suppress(_CacheMissError):
                     result = await run_in_thread(work, deadline)
-                except _NotHereYetError:
-                    pass
-                else:
                     if not self._wanted:
                         return result
-                if self.directory not in self.facts.status:
-                    self._want(Query("P", self.directory))
-                if not self._is_watched:
-                    self._want(Query("W"))
-                wanted = tuple(self._wanted)
-                rounds += len(wanted) < self._most
-            await self._fetch(wanted, deadline)
+                self._want_basic_facts()
+                misses = tuple(self._wanted)
+                # a full batch shows that there are many files, not that they are nested deeply
+                if len(misses) < self._batch_size:
+                    rounds += 1
+            await self._fetch(misses, deadline)
             self._refuse_no_directory()
         why = f"the configuration includes more than {MAX_ROUNDS} levels of files"
         raise UnreachedError(Missing.of(Reason.NO_CONNECTION, self.where, why))
+
+    def _want_basic_facts(self) -> None:
+        """Add two queries to the first round: the status of the node directory, and the report on the processes."""
+        if self.directory not in self.facts.status:
+            self._want(Query("P", self.directory))
+        if not self._is_watched:
+            self._want(Query("W"))
 
     async def exchange(self, lines: Iterable[str], deadline: Deadline) -> bytes:
         """Return the answer to one round of the script, without keeping it. Raises ``UnreachedError``."""
@@ -295,27 +315,35 @@ class RemoteFiles(FileSystem):
             return answer
 
     async def _fetch(self, wanted: Iterable[Query], deadline: Deadline) -> None:
-        """Fetch one batch of pending queries, including those of other readers."""
-        self._open |= dict.fromkeys(wanted)
+        """Add ``wanted`` to the pending queries of all readers, and fetch one batch of them into the cache.
+
+        After a full batch, the batch size adapts to the speed of the host. Raises ``UnreachedError`` or
+        ``TimeoutError``.
+        """
+        self._pending |= dict.fromkeys(wanted)
         async with self._fetching:
             if self.lost is not None:
                 raise UnreachedError(self.lost)
             deadline.note_progress()  # the host has answered the readers that were ahead
-            if self._open.keys().isdisjoint(wanted):
+            if self._pending.keys().isdisjoint(wanted):
                 return  # another reader's batch included them
             async with self._reading:
                 pass  # wait until the current reader has added its queries
-            asks = tuple(islice(self._open, self._most))
-            left = deadline.remaining
-            if left < deadline.seconds * _LAST:
-                raise TimeoutError
+            batch = tuple(islice(self._pending, self._batch_size))
+            seconds_left = deadline.remaining
+            if seconds_left < deadline.seconds * _FINAL_SHARE:
+                raise TimeoutError  # a timeout in the middle of an answer would make the connection unusable
             began = time.monotonic()
-            await self._ask(asks, deadline)
-            for each in asks:
-                del self._open[each]
-            if len(asks) == self._most:
-                faster = left * _MOMENT / max(time.monotonic() - began, 0.001)
-                self._most = max(FIRST_ASKED // 4, int(self._most * min(4.0, faster)))
+            await self._ask(batch, deadline)
+            for query in batch:
+                del self._pending[query]
+            if len(batch) == self._batch_size:
+                self._adapt_batch_size(time.monotonic() - began, seconds_left * _ROUND_SHARE)
+
+    def _adapt_batch_size(self, seconds_taken: float, seconds_wanted: float) -> None:
+        """Scale the batch size so that a full batch takes ``seconds_wanted``. It grows at most fourfold at once."""
+        factor = min(4.0, seconds_wanted / max(seconds_taken, 0.001))
+        self._batch_size = max(FIRST_ASKED // 4, int(self._batch_size * factor))
 
     def _refuse_no_directory(self) -> None:
         """Raise ``UnreachedError`` if the node directory is missing. That is a typo in the URL, not an empty node."""
@@ -329,19 +357,20 @@ class RemoteFiles(FileSystem):
         """Clear the cache, and keep the connection. A lost connection stays lost."""
         self.facts = HostFacts()
         self._is_watched = False
-        self._links.clear()
+        self._untrusted_links.clear()
         self._listed_links.clear()
 
     def resume(self) -> None:
         """Drop the unanswered queries, and accept new ones. The session must have been reset."""
         self.lost = None
-        self._open.clear()
+        self._pending.clear()
 
     async def close(self) -> None:
         """End the connection."""
         await self.session.close()
 
     async def _ask(self, asks: tuple[Query, ...], deadline: Deadline) -> None:
+        """Send one round of queries to the host, and add its answers to the cache. Raises ``UnreachedError``."""
         try:
             answer = await self.session.ask(request(asks), deadline)
             await run_in_thread(lambda: add_answers(self.facts, asks, answer), deadline)
@@ -354,9 +383,10 @@ class RemoteFiles(FileSystem):
             raise UnreachedError(Missing.of(Reason.NO_CONNECTION, self.where, why)) from None
 
     def _want(self, ask: Query) -> None:
+        """Note a cache miss for the next round. Abort the reader once a whole batch is wanted."""
         self._wanted[ask] = None
-        if len(self._wanted) >= self._most:
-            raise _NotHereYetError
+        if len(self._wanted) >= self._batch_size:
+            raise _CacheMissError
 
     def _key(self, path: Path | str) -> str | None:
         """Return the cache key of a path, with ``..`` resolved; ``None`` until the host has resolved it."""
@@ -365,16 +395,18 @@ class RemoteFiles(FileSystem):
         if not dots and not text.endswith("/.."):
             return text
         # the host must resolve "..", because a symbolic link may precede it
-        found = self._real(f"{head}/.." if dots else text)
-        return None if found is None else os.path.normpath(f"{found}/{rest}" if dots else found)
+        real = self._real(f"{head}/.." if dots else text)
+        if real is None:
+            return None
+        return os.path.normpath(f"{real}/{rest}" if dots else real)
 
-    def _fact(self, verb: str, key: str | None, known: Mapping[str, T]) -> T | None:
-        """Return the answer to a query about a path. If it is not ``known`` yet, the next round asks for it."""
+    def _fact(self, verb: str, key: str | None, cached: Mapping[str, T]) -> T | None:
+        """Return the answer to a query about a path. If it is not ``cached`` yet, the next round asks for it."""
         if key is None or "\n" in key:
             return None
-        if key not in known:
+        if key not in cached:
             self._want(Query(verb, key))
-        return known.get(key)
+        return cached.get(key)
 
     def _text(self, query: Query) -> bytes:
         """Return the output of a query. The next round fetches it if it is not cached."""
@@ -383,13 +415,15 @@ class RemoteFiles(FileSystem):
         return self.facts.texts.get(query, b"")
 
     def _real(self, key: str | None) -> str | None:
+        """Return a path without links, as the host resolves it; ``None`` until that was fetched."""
         return self._fact("C", key, self.facts.real)
 
     def _status(self, verb: str, key: str) -> Status | None:
+        """Return a path's status once the query ``verb`` was answered for it. Until then, ask and return ``None``."""
         if "\n" in key:
             return Status("n")
-        done = {"R": self.facts.read, "L": self.facts.names.keys(), "P": self.facts.status.keys()}[verb]
-        if key not in done:
+        answered_paths = {"R": self.facts.read, "L": self.facts.names.keys(), "P": self.facts.status.keys()}[verb]
+        if key not in answered_paths:
             self._want(Query(verb, key))
             return None
         return self.facts.status.get(key)
@@ -405,51 +439,78 @@ class RemoteFiles(FileSystem):
             if "/systemd/system" in directory:
                 continue  # of its hundreds of links, hardly any is read
             # all links take the same round, and only a read through one has to wait for it
-            with suppress(_NotHereYetError):
-                self._follows_out(link)
+            with suppress(_CacheMissError):
+                self._check_link(link)
 
-    def _follows_out(self, link: str) -> str | None:
-        """Record and return the target of an untrusted link that leaves both its directory and the node's."""
-        directory = link.rpartition("/")[0]
+    def _check_link(self, link: str) -> str | None:
+        """Return the target of a symbolic link that must not be followed, and remember it; ``None`` for other links.
+
+        Only a link that leaves both its own directory and the node's can be refused: it could lead to a file that the
+        node's owner may not read. The owners and modes on its way then decide. Raises ``_CacheMissError`` until those
+        were fetched.
+        """
+        directory, _, _ = link.rpartition("/")
         if directory == self.directory and not self.by_root:
             # without root, trust the links directly in the node directory, such as one to a store on another disk
             return None
-        target, *homes = (self._real(each) for each in (link, directory, self.directory))
-        if target and all(homes) and not any(f"{target}/".startswith(f"{home}/") for home in homes):
-            unknown: list[str] = []
-            if trusted_target(link, str(homes[0]), partial(self._entry, unknown)) != target and not unknown:
-                self._links[link] = target
-            # request all parents of the link and of its target together, so that most links need one round
-            for path in (*unknown, link, target, str(homes[0])) if unknown else ():
-                for each in map(str, (path, *Path(path).parents)):
-                    if each not in self.facts.entries:
-                        self._want(Query("O", each))
-            if unknown:
-                raise _NotHereYetError
-        return self._links.get(link)
+        target = self._real(link)
+        real_directory = self._real(directory)
+        real_node_directory = self._real(self.directory)
+        if target and real_directory and real_node_directory:
+            stays_inside = f"{target}/".startswith((f"{real_directory}/", f"{real_node_directory}/"))
+            if not stays_inside:
+                self._record_if_untrusted(link, target, real_directory)
+        return self._untrusted_links.get(link)
 
-    def _entry(self, unknown: list[str], path: str) -> Entry | None:
-        """Return the entry at a path; add the path to ``unknown`` if the host was not asked for it yet."""
+    def _record_if_untrusted(self, link: str, target: str, real_directory: str) -> None:
+        """Remember a link as untrusted, unless the owners and modes on the way to its ``target`` allow following it.
+
+        If some of them are not cached yet, ask for them and raise ``_CacheMissError``.
+        """
+        unfetched: list[str] = []
+        is_trusted = trusted_target(link, real_directory, partial(self._cached_entry, unfetched)) == target
+        if unfetched:
+            # request all parents of the link and of its target together, so that most links need one round
+            for path in (*unfetched, link, target, real_directory):
+                for ancestor in map(str, (path, *Path(path).parents)):
+                    if ancestor not in self.facts.entries:
+                        self._want(Query("O", ancestor))
+            raise _CacheMissError
+        if not is_trusted:
+            self._untrusted_links[link] = target
+
+    def _cached_entry(self, unfetched: list[str], path: str) -> Entry | None:
+        """Return the entry at a path; add the path to ``unfetched`` if the host was not asked for it yet."""
         if path not in self.facts.entries and "\n" not in path:
-            unknown.append(path)
+            unfetched.append(path)
         return self.facts.entries.get(path)
 
-    def _leads_out(self, key: str) -> str | None:
-        """Return the target of an untrusted link in the path that leaves the node's directory, or ``None``."""
-        if self.by_root and key.startswith(f"{self.directory}/"):
-            first = f"{self.directory}/{key[len(self.directory) + 1 :].partition('/')[0]}"
-            status = self._status("P", first)
+    def _untrusted_target_on(self, key: str) -> str | None:
+        """Return the target of the deepest untrusted link in the path ``key``; ``None`` if no such link is known.
+
+        Links become known when their directory is listed. As root, the path's first entry below the node directory is
+        checked in any case.
+        """
+        node_prefix = f"{self.directory}/"
+        if self.by_root and key.startswith(node_prefix):
+            first_name, _, _ = key.removeprefix(node_prefix).partition("/")
+            first_entry = node_prefix + first_name
+            status = self._status("P", first_entry)
             if status is not None and status.link:
-                self._follows_out(first)
-        if not self._links and not self._listed_links:
+                self._check_link(first_entry)
+        if not self._untrusted_links and not self._listed_links:
             return None
         parts = key.split("/")
-        ways = ("/".join(parts[:count]) for count in range(len(parts), 1, -1))
-        found = (self._follows_out(way) if way in self._listed_links else self._links.get(way) for way in ways)
-        return next(filter(None, found), None)
+        for length in range(len(parts), 1, -1):
+            path = "/".join(parts[:length])
+            target = self._check_link(path) if path in self._listed_links else self._untrusted_links.get(path)
+            if target:
+                return target
+        return None
 
     def _failure(self, status: Status, where: str, expected: str) -> Missing:
-        if status.kind in "nl":
+        """Return why a path with this status cannot be read as the ``expected`` type, such as ``a file``."""
+        if status.kind in _ABSENT_KINDS:
             return Missing.of(Reason.NOT_FOUND, where)
         if status.kind == "t":
             return Missing.of(Reason.NO_DIRECTORY_IN_PATH, where, expected)

@@ -63,19 +63,27 @@ class ForwardingLog:
         message = self._failures.get((host, port), "no reason given").lower()
         if message.startswith("administratively prohibited"):
             return NotForwardedError("sshd forbids forwarding")
-        for words, number in _ERROR_NUMBERS.items():
-            if words in message:
+        for phrase, number in _ERROR_NUMBERS.items():
+            if phrase in message:
                 return OSError(number, os.strerror(number))
-        if any(words in message for words in _UNRESOLVED):
+        if any(phrase in message for phrase in _UNRESOLVED):
             return socket.gaierror(socket.EAI_NONAME, "the name does not resolve")
         return NotForwardedError(f"sshd cannot forward ({harmless_line(message)})")
 
     def _read_line(self, line: str) -> None:
+        """Keep a line if it is an error or a warning, and follow the forwardings that it reports.
+
+        ssh logs the address of a request, then the number of its channel. A failure names only that number.
+        """
         if not line.startswith(_BELOW_ERRORS):
             self._messages.append(line)
         if requested := _REQUESTED.search(line):
-            self._requested = (requested[1], int(requested[2]))
+            host, port = requested.groups()
+            self._requested = (host, int(port))
         elif created := _CREATED.search(line):
-            self._address_of_channel[created[1]] = self._requested
-        elif (failed := _FAILED.search(line)) and failed[1] in self._address_of_channel:
-            self._failures[self._address_of_channel[failed[1]]] = failed[2]
+            channel = created[1]
+            self._address_of_channel[channel] = self._requested
+        elif failed := _FAILED.search(line):
+            channel, message = failed.groups()
+            if channel in self._address_of_channel:
+                self._failures[self._address_of_channel[channel]] = message

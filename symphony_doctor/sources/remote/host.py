@@ -51,7 +51,9 @@ class SshHost(Struct, frozen=True):
     def address(self) -> str:
         """Return ``[USER@]HOST[:PORT]``."""
         host = f"[{self.host}]" if ":" in self.host else self.host
-        return f"{f'{self.user}@' if self.user else ''}{host}{f':{self.port}' if self.port else ''}"
+        user = f"{self.user}@" if self.user else ""
+        port = f":{self.port}" if self.port else ""
+        return f"{user}{host}{port}"
 
     @property
     def url(self) -> str:
@@ -101,7 +103,10 @@ def split_location(location: str) -> tuple[str, str]:
 
 
 def parse(text: str, *, sudo: bool = False) -> tuple[SshHost, Path]:
-    """Return the host and the directory on it, or ``NO_DIRECTORY``. Raises ``SshUrlError``."""
+    """Parse ``ssh://[USER@]HOST[:PORT][/DIR]`` into the host and the directory. Raises ``SshUrlError``.
+
+    Without a directory in the URL, the directory is ``NO_DIRECTORY``.
+    """
     from urllib.parse import unquote  # noqa: PLC0415 - only where there is a URL
 
     place, _, directory = text.removeprefix(SCHEME).partition("/")
@@ -109,15 +114,20 @@ def parse(text: str, *, sudo: bool = False) -> tuple[SshHost, Path]:
     user, colon, _ = login.partition(":")
     if colon:
         raise SshUrlError("the URL contains a password, which ssh does not accept. Use a key or an agent")
-    found = re.fullmatch(r"(\[[^\]]*\]|[^:]*)(?::(.*))?", address)
-    host, port = (found[1], found[2]) if found else (address, None)
+    # an IPv6 host is in brackets
+    host_and_port = re.fullmatch(r"(\[[^\]]*\]|[^:]*)(?::(.*))?", address)
+    host, port = host_and_port.groups() if host_and_port else (address, None)
     if not _HOST.fullmatch(host):
         raise SshUrlError(f"{host!r} is not a valid host name. Expected ssh://[USER@]HOST[:PORT][/DIR]")
     if login and not _USER.fullmatch(user):
         raise SshUrlError(f"{user!r} is not a valid user name. Expected ssh://[USER@]HOST[:PORT][/DIR]")
-    if port is not None and not (port.isascii() and port.isdigit() and 0 < int(port[:6]) <= _MAX_PORT):
+    if port is not None and not _is_port(port):
         raise SshUrlError(f"{port!r} is not a valid port. Expected 1 to {_MAX_PORT}")
     path = posixpath.normpath(f"/{unquote(directory).lstrip('/')}")
     if any(ord(character) < ord(" ") for character in path):
         raise SshUrlError(f"{text!r} has no directory. Expected ssh://[USER@]HOST[:PORT][/DIR]")
     return SshHost(host.strip("[]"), user or None, int(port) if port else None, sudo), Path(path)
+
+
+def _is_port(text: str) -> bool:
+    return text.isascii() and text.isdigit() and 0 < int(text[:6]) <= _MAX_PORT

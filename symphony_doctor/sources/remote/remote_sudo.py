@@ -51,13 +51,16 @@ class _Hosts:
     def __init__(self) -> None:
         self.without_password: set[str] = set()
         self.passwords: dict[str, str] = {}
-        self.obstacles: dict[str, str] = {}
+        self.failures: dict[str, str] = {}
+        """why sudo cannot be used on a host"""
         self.with_own_password: set[str] = set()
+        """the hosts that have rejected the password of another host"""
         self.refusal = ""
         """why no further host gets a question or an attempt"""
 
     def is_settled(self, host: SshHost) -> bool:
-        return host.url in self.without_password or host.url in self.passwords or host.url in self.obstacles
+        """Tell whether sudo is known to work or to fail on a host."""
+        return host.url in self.without_password or host.url in self.passwords or host.url in self.failures
 
 
 _hosts = _Hosts()
@@ -91,8 +94,8 @@ def note_success(host: RemoteHost) -> None:
 
 def sudo_obstacle(host: SshHost, errors: str) -> str:
     """Return why sudo has failed on a host with the error output ``errors``, and what to do."""
-    if obstacle := _hosts.obstacles.get(host.url):
-        return obstacle
+    if earlier_failure := _hosts.failures.get(host.url):
+        return earlier_failure
     if "must have a tty" in errors:
         return "sudo requires a terminal. Set `Defaults:USER !requiretty` in sudoers, or do not use --sudo"
     if "not found" in errors:
@@ -116,30 +119,35 @@ async def unlock_sudo(
     """
     may_ask = may_ask and has_terminal()
     if not may_ask and not accepted_passwords:
-        return False
-    with_sudo = {host.url: host for host in hosts if isinstance(host, SshHost) and host.sudo and not host.is_unasked}
+        return False  # there is no password to try
+    ssh_hosts = (host for host in hosts if isinstance(host, SshHost))
+    sudo_hosts = {host.url: host for host in ssh_hosts if host.sudo and not host.is_unasked}
     if may_ask and not _hosts.refusal:
-        # these have rejected only the password of another host
-        for url in with_sudo.keys() & _hosts.with_own_password:
-            _hosts.obstacles.pop(url, None)
-    unsettled = [host for host in with_sudo.values() if not _hosts.is_settled(host)]
-    needs = await asyncio.gather(*(_needs_password(host, environment, seconds) for host in unsettled))
+        # these hosts have rejected only the password of another host, so their own can still be asked for
+        for url in sudo_hosts.keys() & _hosts.with_own_password:
+            _hosts.failures.pop(url, None)
+    unsettled = [host for host in sudo_hosts.values() if not _hosts.is_settled(host)]
+    password_needs = await asyncio.gather(*(_needs_password(host, environment, seconds) for host in unsettled))
     # one host after the other, and without a switch of tasks: a wrong password must reach only one of them
-    for host, needs_password in zip(unsettled, needs, strict=True):
+    for host, needs_password in zip(unsettled, password_needs, strict=True):
         if needs_password and not _hosts.is_settled(host):
             _find_password(host, environment, may_ask=may_ask)
     return any(host.url in _hosts.passwords for host in unsettled)
 
 
 async def _needs_password(host: SshHost, environment: Mapping[str, str], seconds: float) -> bool:
-    """Try sudo without a password. Return false if that works, or fails for another reason."""
+    """Tell whether sudo on a host requires a password, by running a command that does nothing.
+
+    Return false if sudo works without one, or if the trial fails for another reason.
+    """
     try:
         async with asyncio.timeout(seconds):
-            if await log_in(host, environment, seconds):
+            login_failure = await log_in(host, environment, seconds)
+            if login_failure:
                 return False
             trial = f"exec env LC_ALL=C sh -c {shlex.quote(_UNLESS_ROOT)} sh {_NOTHING}"
-            words = ssh_command(host, environment, trial, connect_seconds=seconds)
-            async with child_process(words, ssh_environment(host, environment), stderr=subprocess.PIPE) as process:
+            command = ssh_command(host, environment, trial, connect_seconds=seconds)
+            async with child_process(command, ssh_environment(host, environment), stderr=subprocess.PIPE) as process:
                 _, errors = await process.communicate()
     except (OSError, TimeoutError):
         return False
@@ -149,34 +157,41 @@ async def _needs_password(host: SshHost, environment: Mapping[str, str], seconds
 
 
 def _find_password(host: SshHost, environment: Mapping[str, str], *, may_ask: bool) -> None:
-    """Try the password that worked elsewhere, else ask for one. After a wrong answer, no host gets another."""
+    """Find the sudo password of a host, and record it or the failure in ``_hosts``.
+
+    First try the user's password that worked on another host, then ask at the terminal. After one wrong or empty
+    answer, no further host gets a question or an attempt.
+    """
     user = host.user or own_user_name()
-    if user in accepted_passwords and host.url not in _hosts.with_own_password and not _hosts.refusal:
+    may_reuse_password = user in accepted_passwords and host.url not in _hosts.with_own_password
+    if may_reuse_password and not _hosts.refusal:
         _try_password(host, environment, accepted_passwords[user])
-        if _hosts.obstacles.get(host.url) != _REJECTED:
-            return
+        if _hosts.failures.get(host.url) != _REJECTED:
+            return  # it has worked, or another password would not help
         _hosts.with_own_password.add(host.url)
     if _hosts.refusal:
-        _hosts.obstacles.setdefault(host.url, _hosts.refusal)
+        _hosts.failures.setdefault(host.url, _hosts.refusal)
         return
     if not may_ask:
         return
+
     _hosts.with_own_password.discard(host.url)
     password = ask_password(f"{user} on {host.host}")
     if not password:
-        _hosts.refusal = _hosts.obstacles[host.url] = _NOT_GIVEN
+        _hosts.refusal = _NOT_GIVEN
+        _hosts.failures[host.url] = _NOT_GIVEN
         return
     _try_password(host, environment, password)
     if host.url in _hosts.passwords:
         accepted_passwords.setdefault(user, password)
-    elif _hosts.obstacles[host.url] == _REJECTED:
+    elif _hosts.failures[host.url] == _REJECTED:
         _hosts.refusal = _NOT_TRIED.format(host=host.host)
 
 
 def _try_password(host: SshHost, environment: Mapping[str, str], password: str) -> None:
-    """Give the sudo of a host one attempt, and record the password or the obstacle."""
+    """Try a password once with the sudo of a host. Record it in ``_hosts`` if it works, else record why not."""
     try:
-        done = subprocess.run(
+        trial = subprocess.run(
             ssh_command(host, environment, f"exec env LC_ALL=C {_SUDO_FROM_INPUT} {_NOTHING}"),
             input=os.fsencode(f"{password}\n"),
             capture_output=True,
@@ -186,15 +201,15 @@ def _try_password(host: SshHost, environment: Mapping[str, str], password: str) 
             check=False,
         )
     except (OSError, subprocess.TimeoutExpired):
-        _hosts.obstacles[host.url] = f"sudo did not accept the password within {_TRIAL_SECONDS:g} s"
+        _hosts.failures[host.url] = f"sudo did not accept the password within {_TRIAL_SECONDS:g} s"
         return
-    errors = done.stderr.decode("utf-8", "replace")
-    _hosts.obstacles.pop(host.url, None)
-    if done.returncode == 0:
+    errors = trial.stderr.decode("utf-8", "replace")
+    _hosts.failures.pop(host.url, None)
+    if trial.returncode == 0:
         _hosts.passwords[host.url] = password
-    elif done.returncode == SSH_FAILED:
-        _hosts.obstacles[host.url] = f"the connection was lost while sudo checked the password: {harmless_line(errors)}"
+    elif trial.returncode == SSH_FAILED:
+        _hosts.failures[host.url] = f"the connection was lost while sudo checked the password: {harmless_line(errors)}"
     elif "sudoers" in errors or "not allowed" in errors:
-        _hosts.obstacles[host.url] = sudo_obstacle(host, errors)
+        _hosts.failures[host.url] = sudo_obstacle(host, errors)
     else:
-        _hosts.obstacles[host.url] = _REJECTED
+        _hosts.failures[host.url] = _REJECTED

@@ -38,8 +38,8 @@ come in the same order:
 A round is compressed, so its output comes late. Meanwhile, bytes on standard error show that it makes progress.
 A watchdog reads a copy of the output of journalctl, and stops it when its time is over.
 
-The answer to W goes to standard error, between two marks, from a background job. A hung disk therefore delays only the
-files. It has, for each process: the PID, the number of threads, the number of those that have waited for a disk for
+The answer to W goes to standard error, between two separators, from a background job. A hung disk therefore delays only
+the files. It has, for each process: the PID, the number of threads, the number of those that have waited for a disk for
 more than two seconds, the cgroup lines on limits and disk pressure, the working directory, and the arguments.
 """
 
@@ -52,6 +52,7 @@ import stat
 import tarfile
 from collections.abc import Iterable, Iterator
 from functools import partial
+from itertools import chain
 from typing import Final
 
 from msgspec import Struct, field
@@ -365,17 +366,17 @@ class AnswerError(ValueError):
 
 
 def script(mark: str) -> bytes:
-    """Return the script, which writes a mark behind each answer."""
+    """Return the script with its limits filled in. It writes the separator ``mark`` after each answer."""
     text = _SCRIPT.replace("DEFINE_PUBLIC_KEY", DEFINE_PUBLIC_KEY).replace("CUT_OFF", journald.CUT_OFF.decode())
-    for each in (journald.RECENT, journald.LONG, journald.KERNEL):
-        text = text.replace(f"JOURNAL_{each.verb}", " ".join((str(each.most_bytes), *each.options)))
+    for selection in (journald.RECENT, journald.LONG, journald.KERNEL):
+        text = text.replace(f"JOURNAL_{selection.verb}", " ".join((str(selection.most_bytes), *selection.options)))
     text = text.replace("MAX_IN_TREE", str(MAX_IN_TREE)).replace("MAX_PROCESSES", str(MAX_PROCESSES))
     return text.replace("MARK", mark).replace("LIMIT", str(FILE_LIMIT + 1)).encode()
 
 
 def request(asks: tuple[Query, ...]) -> bytes:
     """Encode a round of queries."""
-    return round_of(line for ask in asks for line in ask.lines)
+    return round_of(chain.from_iterable(query.lines for query in asks))
 
 
 def round_of(lines: Iterable[str]) -> bytes:
@@ -388,55 +389,84 @@ def add_answers(facts: HostFacts, asks: tuple[Query, ...], data: bytes) -> None:
     reader = io.BytesIO(data)
     for ask in asks:
         _add_answer(facts, ask, reader)
-    _unpack(facts, {ask.path for ask in asks if ask.verb == "R"}, data[reader.tell() :])
+    _add_archived_files(facts, {ask.path for ask in asks if ask.verb == "R"}, data[reader.tell() :])
 
 
-def _add_answer(facts: HostFacts, ask: Query, reader: io.BytesIO) -> None:  # noqa: C901, PLR0912 - one case for each verb
-    if ask.verb in {"P", "R", "L"}:
-        facts.status[ask.path] = _status(_line(reader))
-    match ask.verb:
+def _add_answer(facts: HostFacts, query: Query, reader: io.BytesIO) -> None:  # noqa: C901, PLR0912 - one case for each verb
+    """Read the answer to one query from ``reader``, and store it in ``facts``. Raises ``AnswerError``.
+
+    The module's docstring defines the verbs. The content for ``R`` is not here: it follows at the end of the round.
+    """
+    if query.verb in {"P", "R", "L"}:
+        facts.status[query.path] = _status(_line(reader))
+    match query.verb:
         case "R":
-            facts.read.add(ask.path)
+            facts.read.add(query.path)
         case "L":
-            facts.names[ask.path] = tuple((line[1:], line[0]) for line in iter(partial(_line, reader), ""))
+            facts.names[query.path] = _directory_entries(reader)
         case "C":
-            facts.real[ask.path] = _line(reader)
+            facts.real[query.path] = _line(reader)
         case "O":
-            facts.entries[ask.path] = _entry(_line(reader), ask.path)
+            facts.entries[query.path] = _entry(_line(reader), query.path)
         case "Y":
-            facts.trees[ask.path] = _tree(_block(reader))
+            facts.trees[query.path] = _tree(_block(reader))
         case "M":
-            time = re.match(r"(\d{1,20})(?: [-\d]+ [:\d]+(\.\d{1,9}))?", _line(reader))
-            facts.changed[ask.path] = float(time.expand(r"\1\2")) if time else None
+            facts.changed[query.path] = _change_time(_line(reader))
         case "S":
             size = _line(reader)
-            facts.sizes[ask.path] = int(size) if re.fullmatch(r"[0-9]{1,18}", size) else None
+            facts.sizes[query.path] = int(size) if re.fullmatch(r"[0-9]{1,18}", size) else None
         case "D":
-            facts.disks[ask.path] = _disk(_line(reader), ask.path)
+            facts.disks[query.path] = _disk(_line(reader), query.path)
         case "N":
-            facts.ports = frozenset(int(each, 16) for each in re.findall(r"\b[0-9A-F]{4}\b", _line(reader)))
+            hexadecimal_ports = re.findall(r"\b[0-9A-F]{4}\b", _line(reader))
+            facts.ports = frozenset(int(port, 16) for port in hexadecimal_ports)
         case "V":
             facts.processes = server_processes(_block(reader))
         case "J" | "T" | "K" | "U":
-            facts.texts[ask] = _block(reader)
+            facts.texts[query] = _block(reader)
         case "A" | "E" | "I" | "Q":
-            facts.texts[ask] = os.fsencode(_line(reader))
+            facts.texts[query] = os.fsencode(_line(reader))
         case "G":
-            facts.logs.update((path, _log(reader)) for path in ask.paths)
+            facts.logs.update((path, _log(reader)) for path in query.paths)
+
+
+def _directory_entries(reader: io.BytesIO) -> tuple[tuple[str, str], ...]:
+    """Read a listing up to its empty line. Return each name, with the letter for its type that precedes it."""
+    return tuple((line[1:], line[0]) for line in iter(partial(_line, reader), ""))
+
+
+def _change_time(text: str) -> float | None:
+    """Parse a ctime from ``stat``: whole Unix seconds, and perhaps a date whose fraction of a second is added."""
+    match = re.match(r"(\d{1,20})(?: [-\d]+ [:\d]+(\.\d{1,9}))?", text)
+    return float(match.expand(r"\1\2")) if match else None
 
 
 def server_processes(report: bytes) -> tuple[ServerProcess, ...]:
-    """Read what the script reports of processes; lines of anything else are passed over."""
+    """Parse the script's report on the server processes. A record that does not begin with its numbers is skipped.
+
+    Each process has four lines: its numbers, its cgroup lines, its working directory and its arguments. Within a line,
+    the byte 2 separates the items.
+    """
     lines = os.fsdecode(report).split("\n")
-    found = []
-    for first, *rest in zip(*(lines[at::4] for at in range(4)), strict=False):
-        if figures := re.fullmatch(r"(\d{1,10}) (\d{1,16}) (\d{1,16})(?: (\d*) (\d*))?", first):
-            number, threads, waiting = map(int, figures.group(1, 2, 3))
-            started = start_time(figures[4] or "", figures[5] or "")
-            limits, directory, words = (each.rstrip("\2") for each in rest)
-            arguments = words.split("\2")
-            found.append(ServerProcess(number, threads, waiting, limits.split("\2"), directory, arguments, started))
-    return tuple(found)
+    processes = []
+    for start in range(0, len(lines) - 3, 4):
+        numbers_line, *text_lines = lines[start : start + 4]
+        numbers = re.fullmatch(r"(\d{1,10}) (\d{1,16}) (\d{1,16})(?: (\d*) (\d*))?", numbers_line)
+        if numbers is None:
+            continue
+        pid, threads, waiting_threads, boot_time, start_ticks = numbers.groups("")
+        cgroup_lines, directory, arguments = (line.rstrip("\2") for line in text_lines)
+        process = ServerProcess(
+            number=int(pid),
+            threads=int(threads),
+            waiting=int(waiting_threads),
+            cgroup_lines=cgroup_lines.split("\2"),
+            directory=directory,
+            words=arguments.split("\2"),
+            started_at=start_time(boot_time, start_ticks),
+        )
+        processes.append(process)
+    return tuple(processes)
 
 
 def _line(reader: io.BytesIO) -> str:
@@ -458,16 +488,21 @@ def _status(text: str) -> Status:
 
 
 def _entry(text: str, path: str) -> Entry | None:
-    found = re.match(r"(\S)(\S{9})\S?\s+\d+\s+(\d{1,10})\s+(\d{1,10})\s", text)
-    if found is None:
+    """Parse the line of ``ls -ldn`` for a path into its mode, owner and link target; ``None`` for any other text."""
+    match = re.match(r"(\S)(\S{9})\S?\s+\d+\s+(\d{1,10})\s+(\d{1,10})\s", text)
+    if match is None:
         return None
-    kind = {"d": stat.S_IFDIR, "l": stat.S_IFLNK}.get(found[1], stat.S_IFREG)
-    rights = int("".join("0" if each in "-ST" else "1" for each in found[2]), 2)
-    sticky = stat.S_ISVTX if found[2][-1] in "tT" else 0
-    return Entry(kind | sticky | rights, int(found[3]), int(found[4]), text.partition(f" {path} -> ")[2])
+    type_letter, permission_letters, user, group = match.groups()
+    file_type = {"d": stat.S_IFDIR, "l": stat.S_IFLNK}.get(type_letter, stat.S_IFREG)
+    # S and T stand for a special bit without the permission to execute
+    permissions = int("".join("0" if letter in "-ST" else "1" for letter in permission_letters), 2)
+    sticky = stat.S_ISVTX if permission_letters[-1] in "tT" else 0
+    _, _, link_target = text.partition(f" {path} -> ")
+    return Entry(file_type | sticky | permissions, int(user), int(group), link_target)
 
 
 def _tree(listing: bytes) -> Tree | None:
+    """Parse the lines of ``ls`` for all that is below a directory. A line with a plus sign marks it as complete."""
     lines = os.fsdecode(listing).split("\n")
     entries: dict[str, Entry] = {}
     for line in lines:
@@ -478,41 +513,50 @@ def _tree(listing: bytes) -> Tree | None:
 
 
 def _disk(text: str, path: str) -> Disk | None:
-    found = re.search(r"\s(\d{1,16})\s+(\d{1,16})\s+(-?\d{1,16})\s+\S{1,4}%\s+", text)
-    if found is None:
+    """Parse the script's line about the disk of ``path``; ``None`` if ``df`` has failed.
+
+    The line is ``SOURCE TOTAL USED FREE PERCENT% MOUNT_POINT INODES FREE_INODES TYPE|DIRECTORY_INODE CTIME``, with
+    sizes in KiB. The parts after the mount point come from ``stat``, and are missing if that has failed.
+    """
+    sizes = re.search(r"\s(\d{1,16})\s+(?P<used>\d{1,16})\s+(?P<free>-?\d{1,16})\s+\S{1,4}%\s+", text)
+    if sizes is None:
         return None
-    used = int(found[2])
-    free = max(0, int(found[3]))
-    rest, _, directory = text[found.end() :].rpartition("|")
-    inodes = re.fullmatch(r"(.*) (\d{1,20}) (\d{1,20}) (\S.*)", rest.strip())
-    mounted_at, files, free_files, kind = inodes.groups() if inodes else (rest.strip(), 0, 0, "")
-    source = text[: found.start()].strip()
+    source = text[: sizes.start()].strip()
+    used_bytes = int(sizes["used"]) * 1024
+    free_bytes = max(0, int(sizes["free"])) * 1024
+    mount_text, _, directory_text = text[sizes.end() :].rpartition("|")
+    mount = re.fullmatch(r"(.*) (\d{1,20}) (\d{1,20}) (\S.*)", mount_text.strip())
+    mounted_at, inodes, free_inodes, kind = mount.groups() if mount else (mount_text.strip(), 0, 0, "")
     share = shared_directory(kind, source, mounted_at, path)
     device = device_of(source)
-    inode = _inode(directory, source)
-    return Disk((used + free) * 1024, free * 1024, share, int(files), int(free_files), mounted_at, device, inode)
+    inode = _inode(directory_text, source)
+    return Disk(used_bytes + free_bytes, free_bytes, share, int(inodes), int(free_inodes), mounted_at, device, inode)
 
 
 def _inode(text: str, source: str) -> str:
-    """Read the inode of a directory and when it changed: in seconds, and as a date with their fraction."""
-    found = re.fullmatch(r"(\d{1,20}) (\d{1,20}) [-\d]+ [:\d]+\.(\d{9})\b.*", text)
-    return inode_of(int(found[1]), int(found[2]) * 1_000_000_000 + int(found[3]), source) if found else ""
+    """Parse the inode and the ctime of a directory into its identifier on a file server; empty if it has none."""
+    match = re.fullmatch(r"(\d{1,20}) (\d{1,20}) [-\d]+ [:\d]+\.(\d{9})\b.*", text)
+    if match is None:
+        return ""
+    inode, seconds, nanoseconds = map(int, match.groups())
+    return inode_of(inode, seconds * 1_000_000_000 + nanoseconds, source)
 
 
 def _log(reader: io.BytesIO) -> LogEnd:
-    status, *figures = _line(reader).split(" ")
-    if len(figures) != 4 or not all(re.fullmatch(r"[0-9]{1,20}", each) for each in figures):  # noqa: PLR2004 - as printed
+    """Read the answer about one log: a line with its status and four numbers, then its last bytes."""
+    status, *numbers = _line(reader).split(" ")
+    if len(numbers) != 4 or not all(re.fullmatch(r"[0-9]{1,20}", number) for number in numbers):  # noqa: PLR2004 - as printed
         raise AnswerError("expected the size of a log")
-    inode, size, written_at, sent = map(int, figures)
-    content = reader.read(sent)
-    if len(content) != sent:
+    inode, size, written_at, sent_bytes = map(int, numbers)
+    content = reader.read(sent_bytes)
+    if len(content) != sent_bytes:
         raise AnswerError("the log is incomplete")
     # the script pads a log that shrank meanwhile with zeros; in a packed file, trailing zeros can be data
     text = content if packing_of(content) else content.rstrip(b"\0")
     return LogEnd(_status(status), inode, size, float(written_at), text)
 
 
-def _unpack(facts: HostFacts, asked: set[str], data: bytes) -> None:
+def _add_archived_files(facts: HostFacts, asked: set[str], data: bytes) -> None:
     """Extract the requested regular files from the archive into ``facts``. Ignore all other members."""
     if not data:
         return
@@ -520,15 +564,18 @@ def _unpack(facts: HostFacts, asked: set[str], data: bytes) -> None:
         # one archive follows another where the names of the files are too many for one command line
         with tarfile.open(fileobj=io.BytesIO(data), mode="r:", ignore_zeros=True) as archive:
             for member in archive:
-                written = float(int(member.mtime))  # whole seconds, as for local files; BSD tar can send fractions
-                path, first = (f"/{name.lstrip('/')}" for name in (member.name, member.linkname))
-                found = archive.extractfile(member) if member.isreg() and path in asked else None
-                if found is not None and member.size <= FILE_LIMIT:
-                    facts.contents[path] = found.read()
-                    facts.written[path] = written
-                elif member.islnk() and path in asked and first in facts.contents:
+                written_at = float(int(member.mtime))  # whole seconds, as for local files; BSD tar can send fractions
+                path = f"/{member.name.lstrip('/')}"
+                if path not in asked:
+                    continue
+                file = archive.extractfile(member) if member.isreg() else None
+                hard_link_target = f"/{member.linkname.lstrip('/')}"
+                if file is not None and member.size <= FILE_LIMIT:
+                    facts.contents[path] = file.read()
+                    facts.written[path] = written_at
+                elif member.islnk() and hard_link_target in facts.contents:
                     # one file under two names is sent once
-                    facts.contents[path] = facts.contents[first]
-                    facts.written[path] = written
+                    facts.contents[path] = facts.contents[hard_link_target]
+                    facts.written[path] = written_at
     except (tarfile.TarError, OSError, EOFError, ValueError, ArithmeticError, LookupError) as error:
         raise AnswerError(f"expected a tar archive: {error}") from None

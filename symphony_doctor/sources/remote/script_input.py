@@ -10,10 +10,10 @@ import os
 import re
 from typing import Final
 
-_MARK: Final = "symphony-doctor-input"
+_SEPARATOR: Final = "symphony-doctor-input"
 
 READ_SCRIPT: Final = (
-    f'line=; until [ "$line" = {_MARK} ]; do IFS= read -r line || exit; done; '
+    f'line=; until [ "$line" = {_SEPARATOR} ]; do IFS= read -r line || exit; done; '
     'IFS= read -r line || exit; eval "$(printf %b "$line")"'
 )
 """Runs the script in ``script_lines``, and leaves the rest of the input to it.
@@ -28,4 +28,4 @@ def script_lines(script: str) -> bytes:
         raise ValueError("embedded null byte")
     # one line of printable ASCII, because some shells read other bytes according to the locale
     line = re.sub(rb"[^ -~]|\\", lambda match: rb"\0%03o" % ord(match[0]), os.fsencode(script))
-    return f"{_MARK}\n".encode() + line + b"\n"
+    return f"{_SEPARATOR}\n".encode() + line + b"\n"

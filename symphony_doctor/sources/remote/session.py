@@ -46,19 +46,20 @@ def connection_failure(host: RemoteHost, where: str, printed: bytes, status: int
 
 
 def _ssh_failure(text: str, host: SshHost, status: int | None) -> tuple[Reason, str]:
+    """Recognize why ssh has failed from its error output and exit status. Return the reason, and advice."""
     lower = text.lower()
     command = host.command
     if "identification has changed" in lower or "differs from the key for the ip" in lower:
         name = f"[{host.host}]:{host.port}" if host.port else host.host
-        what = "the host key differs from known_hosts. The host was reinstalled, or it is a different machine"
+        problem = "the host key differs from known_hosts. The host was reinstalled, or it is a different machine"
         removal = shell_line("ssh-keygen", "-R", name)
-        then = f"Find out which. Only then run `{removal}` and connect once with `{command}`"
-        return Reason.NO_CONNECTION, f"{what}. {then}"
+        advice = f"Find out which. Only then run `{removal}` and connect once with `{command}`"
+        return Reason.NO_CONNECTION, f"{problem}. {advice}"
     if "host key verification failed" in lower or "host key is known" in lower:
         return Reason.NO_CONNECTION, f"the host key is unknown. Connect once with `{command}` and compare the key"
     if "permission denied (" in lower or "too many authentication failures" in lower:
-        then = f"Set up an agent or IdentityFile in ~/.ssh/config, so that `{command} true` works without a prompt"
-        return Reason.NO_CONNECTION, f"SSH authentication failed. {then}"
+        advice = f"Set up an agent or IdentityFile in ~/.ssh/config, so that `{command} true` works without a prompt"
+        return Reason.NO_CONNECTION, f"SSH authentication failed. {advice}"
     if "could not resolve hostname" in lower:
         return Reason.NO_CONNECTION, "the host name does not resolve. Correct it, or add it to ~/.ssh/config"
     if "connection refused" in lower:
@@ -69,15 +70,15 @@ def _ssh_failure(text: str, host: SshHost, status: int | None) -> tuple[Reason, 
         return Reason.NO_CONNECTION, sudo_obstacle(host, lower)
     if status in {126, 127}:
         return Reason.NO_CONNECTION, "the user has no POSIX shell on this host. The doctor needs sh, tar and find"
-    ended = "" if status is None else f" (ssh exit status {status})"
-    return Reason.NO_CONNECTION, f"the connection was lost{ended}. Try `{command} true`"
+    status_text = "" if status is None else f" (ssh exit status {status})"
+    return Reason.NO_CONNECTION, f"the connection was lost{status_text}. Try `{command} true`"
 
 
 LIMIT: Final = 256 * 1024 * 1024
 """Bytes that one host may send in all, packed or unpacked."""
 
 _MAX_STDERR_BYTES: Final = 64 * 1024
-_LAST_WORDS: Final = 1.0
+_EXIT_WAIT_SECONDS: Final = 1.0
 """Seconds to wait for the exit of ssh and for its error output, after its standard output has closed."""
 
 _OUTPUT = 1
@@ -98,22 +99,24 @@ class Answering(Protocol):
         """Close the session, and leave no process behind."""
 
 
-class _Ends(asyncio.SubprocessProtocol):
+class _ProcessOutput(asyncio.SubprocessProtocol):
     """A collector of the process's output. It signals new output, the process report and the exit."""
 
-    def __init__(self, mark: bytes) -> None:
-        self.mark = mark
+    def __init__(self, separator: bytes) -> None:
+        """Start without output. The script writes ``separator`` after each answer, and around the process report."""
+        self.separator = separator
         self.output = bytearray()
         self.errors = bytearray()
         self.received = 0
         self.changed = asyncio.Event()
         self.ended = asyncio.Event()
-        self.said_all = asyncio.Event()
-        self.at_end = False
+        self.errors_closed = asyncio.Event()
+        self.is_output_closed = False
         self.processes: bytes | None = None
         self.reported = asyncio.Event()
 
     def pipe_data_received(self, fd: int, data: bytes) -> None:
+        """Collect output up to ``LIMIT``, and the end of the error output without its progress bytes."""
         if fd == _ERRORS:
             if PROGRESS in data:
                 self.changed.set()
@@ -127,9 +130,9 @@ class _Ends(asyncio.SubprocessProtocol):
         self.changed.set()
 
     def _take_report(self) -> None:
-        """Extract the process report, which stands between two marks, from the error output."""
-        before, begin, rest = self.errors.partition(self.mark)
-        report, end, after = rest.partition(self.mark)
+        """Extract the process report, which stands between two separators, from the error output."""
+        before, begin, rest = self.errors.partition(self.separator)
+        report, end, after = rest.partition(self.separator)
         if begin and end:
             self.processes = bytes(report)
             self.errors[:] = before + after
@@ -137,10 +140,10 @@ class _Ends(asyncio.SubprocessProtocol):
 
     def pipe_connection_lost(self, fd: int, exc: Exception | None) -> None:  # noqa: ARG002 - asyncio's signature
         if fd == _OUTPUT:
-            self.at_end = True
+            self.is_output_closed = True
             self.changed.set()
         elif fd == _ERRORS:
-            self.said_all.set()
+            self.errors_closed.set()
             self.reported.set()
 
     def process_exited(self) -> None:
@@ -149,7 +152,8 @@ class _Ends(asyncio.SubprocessProtocol):
 
     @property
     def is_complete(self) -> bool:
-        return self.received > LIMIT or self.at_end or self.output.endswith(self.mark)
+        """Tell whether waiting for more output is pointless: the answer is whole, too large, or cut off."""
+        return self.received > LIMIT or self.is_output_closed or self.output.endswith(self.separator)
 
 
 class RemoteSession:
@@ -160,33 +164,36 @@ class RemoteSession:
         self.where = where
         self.environment = environment
         self.seen_as: str | None = None
-        self._mark = f"END{secrets.token_hex(16)}"
+        self._separator = f"END{secrets.token_hex(16)}"
         self._transport: asyncio.SubprocessTransport | None = None
-        self._ends = _Ends(self._mark.encode())
-        self._spent = 0
+        self._ends = _ProcessOutput(self._separator.encode())
+        self._unpacked_bytes = 0
 
     async def ask(self, data: bytes, deadline: Deadline) -> bytes:
-        """Send a round of questions and return the answer, unpacked. Raises ``UnreachedError``."""
+        """Send a round of queries, and return the decompressed answer. The first call connects.
+
+        Raises ``UnreachedError``, also for a timeout.
+        """
         try:
             if self._transport is None:
                 await self._connect(deadline)
             if WATCH in data:
                 self._ends.reported.clear()
             self._send(data)
-            packed = await self._answer(deadline)
+            packed = await self._read_answer(deadline)
         except TimeoutError:
-            said = quoted(self.host.program, self._ends.errors.decode("utf-8", "replace"))
-            why = f"while reading. Try `{self.host.command} true`, or a longer --timeout{said}"
+            error_output = quoted(self.host.program, self._ends.errors.decode("utf-8", "replace"))
+            why = f"while reading. Try `{self.host.command} true`, or a longer --timeout{error_output}"
             raise UnreachedError(Missing.of(Reason.TIMED_OUT, self.where, why)) from None
-        return self._unpacked(packed)
+        return self._decompress(packed)
 
     def renew_limit(self) -> None:
         """Let the host send ``LIMIT`` more bytes, because the last answer is not kept."""
-        self._spent = self._ends.received = 0
+        self._unpacked_bytes = self._ends.received = 0
 
     async def processes(self, deadline: Deadline) -> bytes | None:
         """Return what the script reports of the host's server processes, while it answers questions or hangs."""
-        if self._transport is not None and not self._ends.said_all.is_set():
+        if self._transport is not None and not self._ends.errors_closed.is_set():
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._ends.reported.wait(), deadline.remaining)
         return self._ends.processes
@@ -207,10 +214,11 @@ class RemoteSession:
         await self.close()
         processes = self._ends.processes
         self._transport = None
-        self._ends = _Ends(self._mark.encode())
+        self._ends = _ProcessOutput(self._separator.encode())
         self._ends.processes = processes
 
     async def _connect(self, deadline: Deadline) -> None:
+        """Open a shell on the host, start the script there, and check its greeting. Raises ``UnreachedError``."""
         name = self.host.program
         program = shutil.which(name, path=self.environment.get("PATH"))
         if program is None:
@@ -222,98 +230,111 @@ class RemoteSession:
         except OSError as error:
             why = f"cannot run {name}: {(error.strerror or 'unknown error').lower()}"
             raise UnreachedError(Missing.of(Reason.NO_CONNECTION, self.where, why)) from None
-        greeting = await self._answer(deadline)
-        # whatever a shell's start file prints comes before it
-        lines = greeting.partition(GREETING + b"\n")[2].decode("utf-8", "replace").split("\n")
+        self._accept_greeting(await self._read_answer(deadline))
+
+    def _accept_greeting(self, output: bytes) -> None:
+        """Check the script's first output, and take the host's own address from it. Raises ``UnreachedError``.
+
+        After its first line, the greeting has the value of SSH_CONNECTION, and then the programs that the host lacks.
+        """
+        # whatever a shell's start file prints comes before the greeting
+        _, _, greeting = output.partition(GREETING + b"\n")
+        lines = greeting.decode("utf-8", "replace").split("\n")
         if len(lines) < 3:  # noqa: PLR2004 - as the script prints it
-            raise UnreachedError(self._unclear())
-        if lines[1]:
-            why = f"the doctor needs {harmless_line(lines[1])} on this host"
+            raise UnreachedError(self._unexpected_response())
+        ssh_connection, missing_programs, *_ = lines
+        if missing_programs:
+            why = f"the doctor needs {harmless_line(missing_programs)} on this host"
             raise UnreachedError(Missing.of(Reason.NO_CONNECTION, self.where, why))
         note_success(self.host)
-        connection = lines[0].split(" ")
-        self.seen_as = connection[2] if len(connection) == 4 else None  # noqa: PLR2004 - client, port, server, port
+        match ssh_connection.split(" "):
+            case [_client_address, _client_port, server_address, _server_port]:
+                self.seen_as = server_address
+            case _:
+                self.seen_as = None
 
     async def _start_shell(self, program: str, deadline: Deadline) -> None:
         """Start the program that opens a shell on the host, and send it the script. Raises ``OSError``."""
-        reading_script = script(self._mark).decode()
+        reading_script = script(self._separator).decode()
         host = self.host
         if isinstance(host, ContainerHost):
-            words = (program, *host.words[1:], "sh", "-c", READ_SCRIPT, "symphony-doctor")
-            await self._start(words, child_environment(self.environment))
+            arguments = (program, *host.words[1:], "sh", "-c", READ_SCRIPT, "symphony-doctor")
+            await self._start(arguments, child_environment(self.environment))
             self._send(script_lines(reading_script))
             return
         if failure := await log_in(host, self.environment, deadline.remaining):
             raise UnreachedError(connection_failure(host, self.where, failure.errors, failure.status))
-        # each of these steps can be a login of its own
+        # the login and the trial of sudo can each take a connection, so each gets the whole timeout
         if deadline.remaining:
             deadline.note_progress()
         if await unlock_sudo((host,), self.environment, deadline.remaining, may_ask=False):
             deadline.note_progress()
-        # sudo would remove the variable
+        # SSH_CONNECTION is passed as an argument, because sudo would remove the variable
         command = f'{remote_command(host)} "$SSH_CONNECTION"'
         first_input = remote_input(host, reading_script)
-        words = ssh_command(host, self.environment, command, connect_seconds=deadline.remaining)
-        await self._start(words, ssh_environment(host, self.environment))
+        arguments = ssh_command(host, self.environment, command, connect_seconds=deadline.remaining)
+        await self._start(arguments, ssh_environment(host, self.environment))
         self._send(first_input)
 
-    async def _start(self, words: Sequence[str], environment: Mapping[str, str]) -> None:
-        """Start the program in a new process group. Raises ``OSError``."""
+    async def _start(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
+        """Start a program in a new process group, and keep its transport even if cancelled. Raises ``OSError``."""
 
-        def keep(started: tuple[asyncio.SubprocessTransport, object]) -> None:
-            self._transport = started[0]
+        def keep_transport(started: tuple[asyncio.SubprocessTransport, object]) -> None:
+            self._transport, _ = started
 
-        await complete_start(
-            asyncio.get_running_loop().subprocess_exec(
-                lambda: self._ends,
-                *words,
-                start_new_session=True,
-                env=environment,
-            ),
-            keep,
-        )
+        loop = asyncio.get_running_loop()
+        start = loop.subprocess_exec(lambda: self._ends, *command, start_new_session=True, env=environment)
+        await complete_start(start, keep_transport)
 
     def _send(self, data: bytes) -> None:
         pipe = self._transport.get_pipe_transport(0) if self._transport is not None else None
         if isinstance(pipe, asyncio.WriteTransport):
             pipe.write(data)
 
-    async def _answer(self, deadline: Deadline) -> bytes:
-        """Return the output up to the next mark. Raises ``TimeoutError`` or ``UnreachedError``."""
-        ends = self._ends
+    async def _read_answer(self, deadline: Deadline) -> bytes:
+        """Wait for the next separator, and return the output before it. Any output counts as progress.
+
+        Raises ``TimeoutError``, or ``UnreachedError`` if the host sends too much or the connection ends first.
+        """
+        process = self._ends
         async with deadline.enforced():
-            while not ends.is_complete:
-                ends.changed.clear()
-                await ends.changed.wait()
+            while not process.is_complete:
+                process.changed.clear()
+                await process.changed.wait()
                 deadline.note_progress()
-            if ends.received > LIMIT:
+            if process.received > LIMIT:
                 raise UnreachedError(self._too_large())
-            if not ends.output.endswith(ends.mark):
-                with contextlib.suppress(TimeoutError):
-                    await asyncio.wait_for(ends.ended.wait(), _LAST_WORDS)
-                with contextlib.suppress(TimeoutError):
-                    # error output may arrive after the exit, and the pipe stays open if another process holds it
-                    await asyncio.wait_for(ends.said_all.wait(), _LAST_WORDS)
-                status = self._transport.get_returncode() if self._transport is not None else None
-                raise UnreachedError(connection_failure(self.host, self.where, bytes(ends.errors), status))
-        answer = bytes(ends.output[: -len(ends.mark)])
-        ends.output.clear()
+            if not process.output.endswith(process.separator):
+                raise UnreachedError(await self._why_ended(process))
+        answer = bytes(process.output[: -len(process.separator)])
+        process.output.clear()
         return answer
 
-    def _unpacked(self, answer: bytes) -> bytes:
+    async def _why_ended(self, process: _ProcessOutput) -> Missing:
+        """Wait briefly for the exit status and the errors of a process whose output has closed, and explain them."""
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(process.ended.wait(), _EXIT_WAIT_SECONDS)
+        with contextlib.suppress(TimeoutError):
+            # error output may arrive after the exit, and the pipe stays open if another process holds it
+            await asyncio.wait_for(process.errors_closed.wait(), _EXIT_WAIT_SECONDS)
+        status = self._transport.get_returncode() if self._transport is not None else None
+        return connection_failure(self.host, self.where, bytes(process.errors), status)
+
+    def _decompress(self, answer: bytes) -> bytes:
+        """Return the data of an answer; its first byte is ``z`` for gzip. Raises ``UnreachedError`` over ``LIMIT``."""
         data = answer[1:]
         if answer[:1] == b"z":
             unpacker = zlib.decompressobj(wbits=zlib.MAX_WBITS | 16)
             try:
-                data = unpacker.decompress(data, LIMIT - self._spent + 1)
+                data = unpacker.decompress(data, LIMIT - self._unpacked_bytes + 1)
             except zlib.error:
-                raise UnreachedError(self._unclear()) from None
-        self._spent += len(data)
-        if self._spent > LIMIT:
+                raise UnreachedError(self._unexpected_response()) from None
+        self._unpacked_bytes += len(data)
+        if self._unpacked_bytes > LIMIT:
             raise UnreachedError(self._too_large())
         return data
 
-    def _unclear(self) -> Missing:
+    def _unexpected_response(self) -> Missing:
         why = f"unexpected response. Try `{self.host.command} true`"
         return Missing.of(Reason.NO_CONNECTION, self.where, why)
 

@@ -1,4 +1,4 @@
-"""How the doctor starts the OpenSSH client: its words, its environment and the user that it runs as.
+"""How the doctor starts the OpenSSH client: its arguments, its environment and the user that it runs as.
 
 Await ``log_in`` before the other functions are used for a host. It opens the one connection that all sessions and
 tunnels of a command share. Under sudo, it also decides whether ssh runs as root or as the caller of sudo.
@@ -29,7 +29,7 @@ CONNECT_SECONDS: Final = 10.0
 SSH_FAILED: Final = 255
 """The exit status of ssh if it could not run the remote command."""
 
-# no prompts, extra commands, forwarding or lasting connections; the user's configuration decides the rest
+# no prompts, extra commands, forwarding or persistent connections; the user's configuration decides the rest
 _DEFAULT_OPTIONS: Final = (
     "-T", "-a", "-x",
     *("-o", "BatchMode=yes"), *("-o", "ControlMaster=no"), *("-o", "ClearAllForwardings=yes"),
@@ -68,16 +68,17 @@ class FailedLogin(NamedTuple):
     @property
     def is_rejection(self) -> bool:
         """Tell whether the host has rejected the user, or ssh the key of the host."""
-        return any(words in self.errors.lower() for words in _REJECTED)
+        return any(phrase in self.errors.lower() for phrase in _REJECTED)
 
 
 _TIMED_OUT: Final = FailedLogin(b"Connection timed out", status=None)
 
 
 async def log_in(host: SshHost, environment: Mapping[str, str], seconds: float = CONNECT_SECONDS) -> FailedLogin | None:
-    """Open the shared connection to a host, unless it is open. Return the failure if a login was tried in vain.
+    """Open the SSH connection that all sessions to a host share, unless it is open. Return the failure, if any.
 
-    Under sudo, the first call finds out whether root or the caller of sudo can log in.
+    The result is also ``None`` if no shared connection is possible: each session then logs in, and reports errors,
+    by itself. Under sudo, the first call finds out whether root or the caller of sudo can log in.
     """
     caller = sudo_caller(environment)
     try:
@@ -95,11 +96,11 @@ async def log_in(host: SshHost, environment: Mapping[str, str], seconds: float =
 async def _choose_user(
     host: SshHost, environment: Mapping[str, str], caller: SudoCaller, seconds: float
 ) -> FailedLogin | None:
-    """Log in as root or as the ``caller`` of sudo, and remember which of them works."""
-    # a login as root that cannot succeed would only alarm those who read the host's log
-    users: tuple[SudoCaller | None, ...] = (None, caller)
-    if not await _root_has_key(host, environment):
-        users = (caller,) if host.is_unasked else (caller, None)
+    """Try to log in as root and as the ``caller`` of sudo, and remember the first that works.
+
+    Return ``None`` after a success. Otherwise return a failure, preferably that of the user who owns the shell.
+    """
+    users = await _users_to_try(host, environment, caller)
     failures: dict[SudoCaller | None, FailedLogin] = {}
     for user in users:
         failure = await _try_login(user, host, environment, seconds)
@@ -108,21 +109,34 @@ async def _choose_user(
             return None
         failures[user] = failure
         if host.is_unasked and not failure.is_rejection:
-            break
+            break  # the user has not asked for SSH, so an unreachable host gets no second attempt
     shell_owner = _user_of(host, environment)
-    # a host that is down gets another choice, but repeated failed logins can get this machine banned
+    # after a rejection, do not try both users again: repeated failed logins can get this machine banned
     if any(failure.is_rejection for failure in failures.values()):
         _chosen_users[host.url] = shell_owner
     return failures.get(shell_owner) or failures[users[0]]
 
 
+async def _users_to_try(
+    host: SshHost, environment: Mapping[str, str], caller: SudoCaller
+) -> tuple[SudoCaller | None, ...]:
+    """Return the local users that ssh should run as, the likeliest first. ``None`` is root, the doctor's own user."""
+    if await _root_has_key(host, environment):
+        return None, caller
+    # a login as root that cannot succeed would only alarm those who read the host's log
+    return (caller,) if host.is_unasked else (caller, None)
+
+
 async def _try_login(
     user: SudoCaller | None, host: SshHost, environment: Mapping[str, str], seconds: float
 ) -> FailedLogin | None:
-    """Log in as a user, with the shared connection if there can be one."""
+    """Log in to a host with ssh running as the local ``user``. Return the failure, or ``None`` after a success.
+
+    The login becomes the shared connection if there can be one. Otherwise it runs a command that does nothing.
+    """
     if master := await _open_shared_connection(user, host, environment, seconds):
         return _failure_of(master)
-    command = _words(user, host, environment, "exit 0", (), seconds)
+    command = _command_line(user, host, environment, "exit 0", (), seconds)
     status, _, errors = await _run(command, _environment(user, environment))
     return FailedLogin(errors) if status == SSH_FAILED else None
 
@@ -146,9 +160,10 @@ async def _open_shared_connection(
         if master is not None:
             master.stop()
         try:
-            master = masters[key] = _start_master(user, host, environment, seconds)
+            master = _start_master(user, host, environment, seconds)
         except OSError:
             return None
+        masters[key] = master
     await master.wait_for_login()
     return master
 
@@ -164,7 +179,7 @@ def _failure_of(master: ControlMaster) -> FailedLogin | None:
 
 async def _has_master_of_user(user: SudoCaller | None, host: SshHost, environment: Mapping[str, str]) -> bool:
     """Tell whether a control master runs at the ``ControlPath`` of the user's ssh_config."""
-    command = _words(user, host, environment, None, ("-O", "check"), CONNECT_SECONDS)
+    command = _command_line(user, host, environment, None, ("-O", "check"), CONNECT_SECONDS)
     _, _, errors = await _run(command, _environment(user, environment))
     return b"Master running" in errors
 
@@ -193,7 +208,7 @@ def _start_master(
     user: SudoCaller | None, host: SshHost, environment: Mapping[str, str], seconds: float
 ) -> ControlMaster:
     def command(remote_command: str, options: Sequence[str]) -> tuple[str, ...]:
-        return _words(user, host, environment, remote_command, options, seconds)
+        return _command_line(user, host, environment, remote_command, options, seconds)
 
     owner = None if user is None else (user.uid, user.gid)
     return ControlMaster(command, _environment(user, environment), owner, seconds)
@@ -214,7 +229,7 @@ def ssh_command(
     user = _user_of(host, environment)
     if master := _shared_master(user, host):
         options = (*options, *master.socket_option)
-    return _words(user, host, environment, remote_command, options, connect_seconds)
+    return _command_line(user, host, environment, remote_command, options, connect_seconds)
 
 
 def ssh_environment(host: SshHost, environment: Mapping[str, str]) -> dict[str, str]:
@@ -229,13 +244,16 @@ def ssh_user_ids(host: SshHost, environment: Mapping[str, str]) -> tuple[int, in
 
 
 def _user_of(host: SshHost, environment: Mapping[str, str]) -> SudoCaller | None:
-    """Return the user whose login has worked. Without one, errors must be about the owner of the shell."""
+    """Return the local user that ssh runs as for a host; ``None`` for the doctor's own user.
+
+    That is the user whose login has worked. Until one has, it is the owner of the shell, whom errors must be about.
+    """
     if host.url in _chosen_users:
         return _chosen_users[host.url]
     return sudo_caller(environment) if is_started_by_sudo(environment) else None
 
 
-def _words(
+def _command_line(
     user: SudoCaller | None,
     host: SshHost,
     environment: Mapping[str, str],
@@ -243,18 +261,24 @@ def _words(
     options: Sequence[str],
     connect_seconds: float,
 ) -> tuple[str, ...]:
+    """Return the whole command line of ssh. It runs as the local ``user``, or as the doctor's own user for ``None``.
+
+    ``options`` come first and so override the defaults: ssh takes the first value of an option.
+    """
     if user is None:
         program: tuple[str, ...] = (shutil.which("ssh", path=environment.get("PATH")) or "ssh",)
     else:
+        # the shell restores that user's variables, after root's privileges are gone
         program = (*_as_user(user), "/bin/sh", "-c", _WITH_EXPORTS, "sh", "ssh")
-    timeout = ("-o", f"ConnectTimeout={max(1, math.ceil(connect_seconds))}")
-    there = () if remote_command is None else (remote_command,)
-    defaults = (*_DEFAULT_OPTIONS, *(_UNASKED_OPTIONS if host.is_unasked else ()))
-    return (*program, *options, *defaults, *timeout, *host.options, "--", host.destination, *there)
+    strict_options = _UNASKED_OPTIONS if host.is_unasked else ()
+    timeout_option = ("-o", f"ConnectTimeout={max(1, math.ceil(connect_seconds))}")
+    all_options = (*options, *_DEFAULT_OPTIONS, *strict_options, *timeout_option, *host.options)
+    remote_arguments = () if remote_command is None else (remote_command,)
+    return (*program, *all_options, "--", host.destination, *remote_arguments)
 
 
 def _as_user(user: SudoCaller) -> tuple[str, ...]:
-    """Return the words with which root runs a program as ``user``. Unlike sudo, setpriv writes no log."""
+    """Return the command prefix with which root runs a program as ``user``. Unlike sudo, setpriv writes no log."""
     setpriv = shutil.which("setpriv", path=os.defpath)
     if setpriv is None or Path(setpriv).resolve().name == "busybox":
         return ("sudo", "-n", f"--preserve-env={_EXPORTS}", "-u", user.name, "--")
@@ -262,9 +286,14 @@ def _as_user(user: SudoCaller) -> tuple[str, ...]:
 
 
 def _environment(user: SudoCaller | None, environment: Mapping[str, str]) -> dict[str, str]:
-    own = {**child_environment(environment), "SSH_ASKPASS_REQUIRE": "never"}
+    """Return the environment of ssh, without the doctor's secrets and without password dialogs.
+
+    If ssh runs as ``user``, the caller of sudo, one further variable has a shell command that restores that user's
+    own.
+    """
+    doctor_variables = {**child_environment(environment), "SSH_ASKPASS_REQUIRE": "never"}
     if user is None:
-        return own
+        return doctor_variables
     # sudo removes SSH_AUTH_SOCK and what a ProxyCommand needs, but its own process still has them
     process = sudo_process()
     variables = child_environment(process.environment) if process is not None else {}
@@ -272,15 +301,15 @@ def _environment(user: SudoCaller | None, environment: Mapping[str, str]) -> dic
     variables.setdefault("SHELL", user.shell or "/bin/sh")
     names = [name for name in variables if name.isascii() and name.isidentifier() and name not in _SHELL_VARIABLES]
     assignments = [f"{name}={shlex.quote(variables[name])}" for name in names]
-    return {**own, _EXPORTS: f"export {' '.join(assignments)}"}
+    return {**doctor_variables, _EXPORTS: f"export {' '.join(assignments)}"}
 
 
 async def _root_has_key(host: SshHost, environment: Mapping[str, str]) -> bool:
     """Tell whether root has an agent, or a key file that its configuration names for ``host``."""
     if environment.get("SSH_AUTH_SOCK"):
         return True
-    words = _words(None, host, environment, None, ("-G",), CONNECT_SECONDS)
-    _, configuration, _ = await _run(words, _environment(None, environment))
+    command = _command_line(None, host, environment, None, ("-G",), CONNECT_SECONDS)
+    _, configuration, _ = await _run(command, _environment(None, environment))
     files = re.findall(r"^identityfile (.+)$", os.fsdecode(configuration), re.MULTILINE)
     return any(map(_is_key_of_root, files))
 
@@ -290,7 +319,7 @@ def _is_key_of_root(file: str) -> bool:
     return os.path.exists(os.path.expanduser(re.sub("^~/", "~root/", file)))  # noqa: PTH110, PTH111 - they do not raise
 
 
-async def _run(words: Sequence[str], environment: Mapping[str, str]) -> tuple[int | None, bytes, bytes]:
-    async with child_process(words, environment, stderr=PIPE) as process:
+async def _run(command: Sequence[str], environment: Mapping[str, str]) -> tuple[int | None, bytes, bytes]:
+    async with child_process(command, environment, stderr=PIPE) as process:
         output, errors = await process.communicate()
     return process.returncode, output, errors

@@ -66,6 +66,11 @@ class Tunnel:
         self._closed_at.clear()
 
     async def _ready_master(self) -> ControlMaster:
+        """Return a control master that has logged in: the command's shared one, or else a separate one.
+
+        A master that has worked and then ended is replaced. One whose login has failed is not. Raises
+        ``NotForwardedError``.
+        """
         if self._master is not None and self._master.has_logged_in and not self._master.is_running:
             self.close()
         if self._master is None:

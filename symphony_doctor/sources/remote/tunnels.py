@@ -60,6 +60,7 @@ class Tunnels:
     """The tunnels of one command. ``is_outside`` is true while no node is known to be on this machine."""
 
     def __init__(self, environment: Mapping[str, str], *, is_outside: bool) -> None:
+        """Start without nodes; ``update`` adds them."""
         self.is_outside = is_outside
         self.prefers_direct = False
         """the operator has given credentials, whose JWT may allow only this machine's address"""
@@ -74,17 +75,20 @@ class Tunnels:
         self._direct_seconds = _DIRECT_SECONDS
 
     def update(self, reached: Iterable[ReachedNode], lost: Iterable[str], seconds: float) -> None:
-        """Take note of the nodes that SSH reaches now, and of the places that it does not."""
+        """Record the nodes that SSH has ``reached``, and forget the places that it has ``lost``.
+
+        Each host gets a tunnel, or a new one if its login had failed. ``seconds`` is the timeout of a login.
+        """
         self._direct_seconds = _DIRECT_SECONDS * min(1.0, seconds)
         self._blocked.clear()
         for place in lost:
             self._nodes.pop(place, None)
         for node in reached:
             self._nodes[node.place] = node
-            former = self._tunnels.get(node.host)
-            if former is None or former.has_failed:
-                if former is not None:
-                    former.close()
+            existing = self._tunnels.get(node.host)
+            if existing is None or existing.has_failed:
+                if existing is not None:
+                    existing.close()
                 self._tunnels[node.host] = Tunnel(node.host, self._environment, seconds)
 
     async def start(self) -> None:
@@ -106,7 +110,8 @@ class Tunnels:
         """Return why this command has reached no port of any node, if the reason is that SSH does not forward."""
         if self._refusal is None or self._has_reached_node or not self._nodes:
             return None
-        return CutOff(next(iter(self._nodes.values())).host, str(self._refusal))
+        first_node = next(iter(self._nodes.values()))
+        return CutOff(first_node.host, str(self._refusal))
 
     @property
     def has_forwarded_as_fallback(self) -> bool:
@@ -134,37 +139,53 @@ class Tunnels:
         return not as_client and origin is None and self._node_at(host) is not None
 
     async def connect(self, host: str, port: int, *, as_client: bool, origin: str | None) -> socket.socket:
-        """Connect to an address. Raises ``OSError``; ``NotForwardedError`` is not evidence about the address.
+        """Connect to an address, directly or through the SSH connection of a node, and return the socket.
 
-        ``origin`` is the place of the node that has a route to the address; empty if that is unknown. ``as_client``
-        prefers the way that clients take.
+        For a route, ``origin`` is the place of the node that has it, or empty if that is unknown; for other addresses
+        it is ``None``. ``as_client`` prefers the way that clients take. Raises ``OSError``; a ``NotForwardedError`` is
+        not evidence about the address.
         """
         owner = self._node_at(host)
         if not self.is_outside:
-            return await self._directly_first(host, port, [owner] if owner else [])
+            fallback_nodes = [owner] if owner else []
+            return await self._directly_first(host, port, fallback_nodes)
+        # remember the outcome, to tell later whether this command is cut off from all nodes
         try:
-            connected = await self._from_outside(host, port, owner, as_client=as_client, origin=origin)
+            connection = await self._from_outside(host, port, owner, as_client=as_client, origin=origin)
         except NotForwardedError as refusal:
-            self._refusal = refusal if owner is not None else self._refusal
+            if owner is not None:
+                self._refusal = refusal
             raise
-        self._has_reached_node |= owner is not None or not as_client
-        return connected
+        if owner is not None or not as_client:
+            self._has_reached_node = True
+        return connection
 
     async def _from_outside(
         self, host: str, port: int, owner: ReachedNode | None, *, as_client: bool, origin: str | None
     ) -> socket.socket:
-        first = self._nodes.get(origin) if origin is not None else owner
-        nodes = sorted(self._nodes.values(), key=lambda node: node is not first)
-        if origin is None and not as_client and owner is not None and port in owner.loopback_ports:
-            return await self._from_nodes(owner.loopback_ports[port], port, [owner])
-        if origin is None and (as_client or owner is None or self.prefers_direct):
-            return await self._directly_first(host, port, nodes)
+        """Connect to an address from a machine that is not a node. ``owner`` is the node at that address, if any.
+
+        A route starts on its ``origin`` node, and a node's port is reached from that node, because a firewall usually
+        blocks both from outside. The other nodes and a direct connection are fallbacks. Other addresses, the paths of
+        clients, and logins with given credentials are tried directly first.
+        """
+        is_route = origin is not None
+        preferred_node = self._nodes.get(origin) if origin is not None else owner
+        nodes = sorted(self._nodes.values(), key=lambda node: node is not preferred_node)
+        if not is_route:
+            if as_client or owner is None:
+                return await self._directly_first(host, port, nodes)
+            if port in owner.loopback_ports:
+                return await self._from_nodes(owner.loopback_ports[port], port, [owner])
+            if self.prefers_direct:
+                return await self._directly_first(host, port, nodes)
         try:
             return await self._from_nodes(host, port, nodes)
         except NotForwardedError as not_forwarded:
             try:
                 return await asyncio.wait_for(_directly(host, port), self._direct_seconds)
             except OSError:
+                # a direct failure from outside is not evidence about the address
                 raise not_forwarded from None
 
     def _node_at(self, host: str) -> ReachedNode | None:
@@ -181,22 +202,27 @@ class Tunnels:
         raise refusals[0] if refusals else NotForwardedError("SSH reaches no node")
 
     async def _directly_first(self, host: str, port: int, nodes: Sequence[ReachedNode]) -> socket.socket:
-        """Connect directly, and from a node if that fails or is slow. The first connection wins."""
+        """Connect directly, and also through ``nodes`` if that fails or is slow. Return the first connection.
+
+        An address that only a tunnel has reached is remembered, and gets no head start the next time. If both ways
+        fail, raise the error that is evidence: the direct one on a node, the forwarded one elsewhere.
+        """
         head_start = _HEAD_START_ELSEWHERE if self.is_outside else _HEAD_START_ON_A_NODE
+        if (host, port) in self._blocked:
+            head_start = 0
         direct = asyncio.create_task(_directly(host, port))
         attempts = [direct]
         winner = None
         try:
-            await asyncio.wait(attempts, timeout=0 if (host, port) in self._blocked else head_start)
+            await asyncio.wait(attempts, timeout=head_start)
             if not _has_connected(direct):
                 forwarded = asyncio.create_task(self._from_nodes(host, port, nodes))
                 attempts.append(forwarded)
                 await self._wait_for_result(direct, forwarded)
             winner = next(filter(_has_connected, attempts), None)
             if winner is None:
-                # from outside, only the view of a node is evidence
-                deciding = attempts[-1] if self.is_outside else direct
-                return deciding.result()
+                deciding_attempt = attempts[-1] if self.is_outside else direct
+                return deciding_attempt.result()  # raises its error
             if winner is not direct:
                 self._blocked.add((host, port))
             return winner.result()
@@ -209,15 +235,18 @@ class Tunnels:
     async def _wait_for_result(
         self, direct: asyncio.Task[socket.socket], forwarded: asyncio.Task[socket.socket]
     ) -> None:
-        """Wait until one attempt has connected, or the one whose error counts has failed."""
+        """Wait until one of two attempts has connected, or the one whose error is evidence has failed.
+
+        On a node, the direct error is evidence; from outside, the forwarded one is. Once that attempt has failed, the
+        other gets only a short time, so that a dead host or a firewall does not hide the error behind a timeout.
+        """
         await asyncio.wait((direct, forwarded), return_when=asyncio.FIRST_COMPLETED)
         if _has_connected(direct) or _has_connected(forwarded):
             return
-        if not direct.done():
-            await asyncio.wait((direct,), timeout=self._direct_seconds if self.is_outside else None)
-        else:
-            # on a node, the direct error is evidence, and a tunnel to a dead host must not hide it
-            await asyncio.wait((forwarded,), timeout=None if self.is_outside else self._direct_seconds)
+        remaining_attempt = forwarded if direct.done() else direct
+        deciding_attempt = forwarded if self.is_outside else direct
+        timeout = None if remaining_attempt is deciding_attempt else self._direct_seconds
+        await asyncio.wait((remaining_attempt,), timeout=timeout)
 
 
 def _has_connected(attempt: asyncio.Task[socket.socket]) -> bool:
@@ -244,5 +273,5 @@ async def _directly(host: str, port: int) -> socket.socket:
             else:
                 unless_connected.pop_all()
                 return connection
-    # this machine may lack the family of another address
+    # a refusal is the best evidence: another address may have failed only because this machine lacks its family
     raise next((error for error in errors if isinstance(error, ConnectionRefusedError)), errors[0])
