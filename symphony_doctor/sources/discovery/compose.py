@@ -31,17 +31,20 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 
 _VOLUMES = "/var/lib/docker/volumes"
 _LIMIT = 256 * 1024
-_INSIDE = ("symphony", "config", "conf", "etc", "data")
+_USUAL_SUBDIRECTORIES = ("symphony", "config", "conf", "etc", "data")
 """Subdirectories of a mount that may contain the configuration."""
 
 
-class _Files(Struct, frozen=True):
-    """Compose files of a project, its directory and its variables; ``own`` are those of its .env file alone."""
+class _ProjectFiles(Struct, frozen=True):
+    """The Compose files of a project, and its directory.
+
+    ``variables`` come from the doctor's environment and the .env file, ``env_file_variables`` from that file alone.
+    """
 
     paths: tuple[Path, ...]
     directory: Path
     variables: Mapping[str, str]
-    own: Mapping[str, str]
+    env_file_variables: Mapping[str, str]
 
 
 def find_docker(root: Path, working: Path, project: str, environment: Mapping[str, str], docker: Docker) -> Search:
@@ -52,203 +55,270 @@ def find_docker(root: Path, working: Path, project: str, environment: Mapping[st
     search = Search(root)
     if "/" in project:
         # a project name cannot contain a slash, so this is a path
-        files = _at(search, working / project, environment)
+        files = _project_files_at(search, working / project, environment)
         project = ""
     else:
-        files = _files(search, working, project, environment, docker)
+        files = _find_project_files(search, working, project, environment, docker)
     if files is None:
         return search
-    described = _described(files, project, docker, search)
-    places = _Places(search, files, described, described.name or "", docker)
-    nodes = [_as_running(found, docker, _control(files, project, service.name)) for service, found in _nodes_of(places)]
-    complete = [found for found in nodes if _is_file(found.node.nats_config) or _has_container(found.node)]
-    if complete and len(complete) < len(nodes):
-        # a service that others extend, most often
-        search.notices += [
-            f"skipped, because it has no nats.config: {each.why}" for each in nodes if each not in complete
-        ]
-        nodes = complete
-    # Traefik's labels cover only this machine, so those of a single node do not show that others are missing
-    labelled = _labelled(described, nodes) if len(nodes) > 1 else False
-    for found in nodes:
-        # a single node takes its server name, because the service has the same name on every machine
-        node = found.node if len(nodes) > 1 else replace(found.node, name=None)
-        if labelled and node.container is not None:
-            node = replace(node, container=replace(node.container, labelled_in=files.paths[0]))
-        search.found.append(FoundNode(node, found.why))
+    definition = _read_project(files, project, docker, search)
+    locator = _MountLocator(search, files, definition, definition.name or "", docker)
+    nodes = []
+    for service, found in _nodes_of(locator):
+        nodes.append(_as_running(found, docker, _control_command(files, project, service.name)))
+    nodes = _without_template_services(nodes, search)
+
+    if len(nodes) == 1:
+        # a single node takes its server name, because the service has the same name on every machine.
+        # Traefik's labels cover only this machine, so those of a single node do not show that others are missing
+        nodes = [FoundNode(replace(nodes[0].node, name=None), nodes[0].why)]
+    elif _has_traefik_labels(definition, nodes):
+        nodes = [_with_labels_file(found, files.paths[0]) for found in nodes]
+    search.found += nodes
     return search
+
+
+def _without_template_services(nodes: list[FoundNode], search: Search) -> list[FoundNode]:
+    """Drop the nodes that have neither a nats.config nor a container, with a notice. Keep all if none would remain.
+
+    Such a service most often exists only so that others can extend it.
+    """
+    real_nodes = [found for found in nodes if _is_file(found.node.nats_config) or _has_container(found.node)]
+    if not real_nodes:
+        return nodes
+    skipped = [found for found in nodes if found not in real_nodes]
+    search.notices += [f"skipped, because it has no nats.config: {found.why}" for found in skipped]
+    return real_nodes
+
+
+def _with_labels_file(found: FoundNode, compose_path: Path) -> FoundNode:
+    """Record in a node's container which Compose file has the labels for Traefik."""
+    if found.node.container is None:
+        return found
+    container = replace(found.node.container, labelled_in=compose_path)
+    return FoundNode(replace(found.node, container=container), found.why)
 
 
 def _as_running(found: FoundNode, docker: Docker, control: str) -> FoundNode:
     """Return a node as the daemon runs it: the Compose file may have changed since the start."""
     container = docker.as_running(found.node.container or Container())
-    return FoundNode(replace(found.node, container=container, service=control), found.why + _ports(container))
+    return FoundNode(replace(found.node, container=container, service=control), found.why + _describe_ports(container))
 
 
 def _has_container(node: NodeDirectory) -> bool:
     return node.container is not None and bool(node.container.output_of)
 
 
-def _labelled(project: compose_file.Project, nodes: Iterable[FoundNode]) -> bool:
+def _has_traefik_labels(project: compose_file.Project, nodes: Iterable[FoundNode]) -> bool:
     """Tell whether the service of a node has labels for Traefik."""
-    names = {found.node.container.service for found in nodes if found.node.container is not None}
-    labels = (name for service in project.services if service.name in names for name, _ in service.labels)
-    return any(name.lower().startswith(("traefik.http.", "traefik.tcp.")) for name in labels)
+    node_services = {found.node.container.service for found in nodes if found.node.container is not None}
+    labels = []
+    for service in project.services:
+        if service.name in node_services:
+            labels += [label.lower() for label, _ in service.labels]
+    return any(label.startswith(("traefik.http.", "traefik.tcp.")) for label in labels)
 
 
-def _control(files: _Files, project: str, service: str) -> str:
+def _control_command(files: _ProjectFiles, project: str, service: str) -> str:
     """Return the command that controls a service, from any directory."""
-    options = [word for path in files.paths for word in ("-f", str(path.absolute()))]
-    named = ["-p", project] if project else []
-    return f"{shlex.join(['docker', 'compose', *named, *options])} {{action}} {shlex.quote(service)}"
+    command = ["docker", "compose"]
+    if project:
+        command += ["-p", project]
+    for path in files.paths:
+        command += ["-f", str(path.absolute())]
+    return f"{shlex.join(command)} {{action}} {shlex.quote(service)}"
 
 
-def _files(
+def _find_project_files(
     search: Search, working: Path, project: str, environment: Mapping[str, str], docker: Docker
-) -> _Files | None:
+) -> _ProjectFiles | None:
+    """Find the Compose files of a project; ``None`` without any. ``search`` records where nothing was found.
+
+    Like Compose, use COMPOSE_FILE, else the nearest files in or above ``working``. Without those, ask the daemon.
+    """
     separator = environment.get("COMPOSE_PATH_SEPARATOR") or ":"
-    named = environment.get("COMPOSE_FILE") or _own_variables(working).get("COMPOSE_FILE", "")
-    paths = tuple(working / part for part in named.split(separator) if part)
+    file_list = environment.get("COMPOSE_FILE") or _env_file_templates(working).get("COMPOSE_FILE", "")
+    paths = tuple(working / part for part in file_list.split(separator) if part)
     if paths:
         return _with_variables(paths, environment)
     for folder in (working, *working.parents):
-        found = _in_folder(folder)
-        if found:
-            return _with_variables(found, environment)
+        if paths := _compose_files_in(folder):
+            return _with_variables(paths, environment)
     search.note(f"{', '.join(NAMES)} in {working} and above")
+    paths = _files_of_running_project(search, project, docker)
+    return _with_variables(paths, environment) if paths else None
+
+
+def _files_of_running_project(search: Search, project: str, docker: Docker) -> tuple[Path, ...]:
+    """Return the Compose files that the daemon knows for ``project``; none if the project is unknown or ambiguous.
+
+    Without a name, the project is the only one that has containers, or the only one with Symphony in its name.
+    """
     running = docker.compose_files(project)
     if isinstance(running, str):
         search.note(f"running projects ({running})")
-        return None
+        return ()
     search.note("running projects")
-    notices = {name: files for name, files in running if not project or name == project}
-    if len(notices) > 1:
-        notices = {name: files for name, files in notices.items() if SYMPHONY.search(name)}
-    if len(notices) != 1:
-        return None
-    return _with_variables(tuple(Path(file) for file in next(iter(notices.values()))), environment)
+    files_by_project = {name: files for name, files in running if not project or name == project}
+    if len(files_by_project) > 1:
+        files_by_project = {name: files for name, files in files_by_project.items() if SYMPHONY.search(name)}
+    if len(files_by_project) != 1:
+        return ()
+    (files,) = files_by_project.values()
+    return tuple(map(Path, files))
 
 
-def _at(search: Search, place: Path, environment: Mapping[str, str]) -> _Files | None:
+def _project_files_at(search: Search, place: Path, environment: Mapping[str, str]) -> _ProjectFiles | None:
     """Return the Compose files at ``place``, which is a file or a directory."""
-    found = (place,) if place.is_file() else _in_folder(place)
+    paths = (place,) if place.is_file() else _compose_files_in(place)
     search.note(str(place))
-    return _with_variables(found, environment) if found else None
+    return _with_variables(paths, environment) if paths else None
 
 
-def _in_folder(folder: Path) -> tuple[Path, ...]:
+def _compose_files_in(folder: Path) -> tuple[Path, ...]:
+    """Return the Compose file of a folder, and its override file if it has one; none without a Compose file."""
     for name in NAMES:
         if (folder / name).is_file():
-            return (folder / name, *[folder / each for each in OVERRIDES if (folder / each).is_file()][:1])
+            overrides = [folder / override for override in OVERRIDES if (folder / override).is_file()]
+            return (folder / name, *overrides[:1])
     return ()
 
 
-def _own_variables(directory: Path) -> dict[str, str]:
+def _env_file_templates(directory: Path) -> dict[str, str]:
     return templates_of(text_of(read_text(directory / ".env", _LIMIT)))
 
 
-def _with_variables(paths: tuple[Path, ...], environment: Mapping[str, str]) -> _Files:
+def _with_variables(paths: tuple[Path, ...], environment: Mapping[str, str]) -> _ProjectFiles:
     directory = paths[0].parent
     # the shell's variables override those of .env, and .env may refer to them
-    own = _own_variables(directory)
-    return _Files(paths, directory, values_of(own, environment), _resolved(own.items(), {}))
+    templates = _env_file_templates(directory)
+    return _ProjectFiles(paths, directory, values_of(templates, environment), _certain_variables(templates.items(), {}))
 
 
-def _resolved(written: Iterable[tuple[str, str]], variables: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables whose value is certain. Those of the shell that started the project are unknown."""
-    found: dict[str, str] = {}
-    for name, value in written:
+def _certain_variables(templates: Iterable[tuple[str, str]], variables: Mapping[str, str]) -> dict[str, str]:
+    """Expand some (name, template) pairs, and return the variables whose value is certain.
+
+    A template may refer to ``variables`` and to earlier pairs. One that needs any other variable is omitted, because
+    the shell that started the project is unknown.
+    """
+    values: dict[str, str] = {}
+    for name, value in templates:
         try:
-            found[name] = interpolate(value, {**found, **variables}, all_set=True)
+            values[name] = interpolate(value, {**values, **variables}, all_set=True)
         except ValueError:
-            found.pop(name, None)
+            values.pop(name, None)
     # Swarm expands templates such as {{.Task.Slot}} differently for each task
-    return {name: value for name, value in found.items() if "{{" not in value}
+    return {name: value for name, value in values.items() if "{{" not in value}
 
 
-def _described(files: _Files, project: str, docker: Docker, search: Search) -> compose_file.Project:
+def _read_project(files: _ProjectFiles, project: str, docker: Docker, search: Search) -> compose_file.Project:
+    """Parse the Compose files of a project. Raises ``InputError`` if they are not valid.
+
+    The result of ``docker compose config`` is preferred, because it resolves all includes. Without it, the doctor's own
+    parser suffices. If that could not read an included file, ``search`` gets a notice.
+    """
     contents = [(read_raw(path, "--docker", _LIMIT), str(path)) for path in files.paths]
+    variables = dict(files.variables)
+    if project:
+        variables["COMPOSE_PROJECT_NAME"] = project
+    read_included = partial(_read_included, files.directory)
+    default_name = _default_project_name(files.directory.absolute().name)
     try:
-        variables = {**files.variables, **({"COMPOSE_PROJECT_NAME": project} if project else {})}
-        read_other = partial(_read_other, files.directory)
-        described = compose_file.parse(contents, variables, read_other, _normalized(files.directory.absolute().name))
-        # prefer the result of `docker compose config`; the parser above is the fallback
-        whole = docker.resolved(files.paths, project)
-        complete = _complete(whole, described) if isinstance(whole, bytes) else None
-        if complete is not None:
-            return complete
-        if described.is_whole:
-            return described
+        parsed = compose_file.parse(contents, variables, read_included, default_name)
     except FormatError as error:
         raise InputError(f"--docker: {error}") from None
-    why = whole if isinstance(whole, str) else "docker compose config returned no project"
-    search.notices.append(f"files that {files.paths[0]} includes or extends were not read ({why})")
-    search.note(f"without the files that {files.paths[0]} includes or extends ({why})")
-    return described
+
+    output_or_error = docker.resolved(files.paths, project)
+    if isinstance(output_or_error, str):
+        why = output_or_error
+    elif (merged := _merge_docker_output(output_or_error, parsed)) is not None:
+        return merged
+    else:
+        why = "docker compose config returned no project"
+    if not parsed.is_whole:
+        search.notices.append(f"files that {files.paths[0]} includes or extends were not read ({why})")
+        search.note(f"without the files that {files.paths[0]} includes or extends ({why})")
+    return parsed
 
 
-def _complete(whole: bytes, described: compose_file.Project) -> compose_file.Project | None:
-    """Parse the output of `docker compose config`, and complete it from ``described``. Return ``None`` if invalid."""
+def _merge_docker_output(output: bytes, parsed: compose_file.Project) -> compose_file.Project | None:
+    """Parse the ``output`` of ``docker compose config``, and correct it with the doctor's own ``parsed`` project.
+
+    Return ``None`` if the output is not valid, or has no services.
+    """
     try:
-        complete = compose_file.parse([(whole, "docker compose config")], {})
+        from_docker = compose_file.parse([(output, "docker compose config")], {})
     except FormatError:
         return None
-    written = {each.name: each for each in described.services}
-    # keep the variables as written: docker mixes in the doctor's environment and the content of env_file
-    services = [
-        replace(each, environment=written[each.name].environment, env_files=written[each.name].env_files)
-        if each.name in written
-        else replace(each, environment=())
-        for each in complete.services
-    ]
-    # it leaves out the services of profiles that are not active
-    known = {each.name for each in services}
-    services += [each for each in described.services if each.name not in known]
-    return replace(complete, services=tuple(services)) if complete.services else None
+    if not from_docker.services:
+        return None
+    parsed_services = {service.name: service for service in parsed.services}
+    services = []
+    for service in from_docker.services:
+        # keep the variables as written: docker mixes in the doctor's environment and the content of env_file
+        written = parsed_services.get(service.name)
+        if written is None:
+            services.append(replace(service, environment=()))
+        else:
+            services.append(replace(service, environment=written.environment, env_files=written.env_files))
+    # docker leaves out the services of profiles that are not active
+    active_names = {service.name for service in services}
+    services += [service for service in parsed.services if service.name not in active_names]
+    return replace(from_docker, services=tuple(services))
 
 
-def _read_other(directory: Path, path: str) -> bytes | None:
-    found = read_text(_clean(directory / path), _LIMIT)
-    return found.value if isinstance(found, Seen) else None
+def _read_included(directory: Path, path: str) -> bytes | None:
+    content = read_text(_clean(directory / path), _LIMIT)
+    return content.value if isinstance(content, Seen) else None
 
 
-def _normalized(name: str) -> str:
+def _default_project_name(name: str) -> str:
     """Return the name that Compose gives a project in a directory."""
     return re.sub(r"[^a-z0-9_-]", "", name.lower()).lstrip("_-")
 
 
-class _Places(Struct, frozen=True):
+class _MountLocator(Struct, frozen=True):
     """The locations of a project's mounts on this machine."""
 
     search: Search
-    files: _Files
+    files: _ProjectFiles
     project: compose_file.Project
     name: str
     docker: Docker
 
     def mounted(self, mount: compose_file.Mount) -> Mounted:
-        """Return a mount with its local directory, or with the reason why it has none."""
+        """Return a mount with its directory on this machine, or with the reason why it has none."""
         if not mount.is_volume:
-            written = mount.source.replace("~", self.files.variables.get("HOME", "~"), 1)
-            return Mounted(mount.target, self._here(written))
+            source = mount.source.replace("~", self.files.variables.get("HOME", "~"), 1)
+            return Mounted(mount.target, self._host_path(source))
         volume = self.project.volumes.get(mount.source, compose_file.Volume(None, None))
         if volume.device is not None:
-            return Mounted(mount.target, self._here(volume.device))
-        name = volume.name or f"{self.name}_{mount.source}"
-        usual = self.search.at(_VOLUMES) / name / "_data"
-        # only root may look into Docker's directory
-        if isinstance(found := directory_at(usual), Seen) or found.reason is Reason.PERMISSION_DENIED:
-            return Mounted(mount.target, usual)
-        notices = self.docker.mountpoint(name)
-        if isinstance(notices, Path) and is_directory(self.search.at(notices)):
-            return Mounted(mount.target, self.search.at(notices))
-        why = notices if isinstance(notices, str) else f"docker reports {notices}, which is not on this machine"
-        why = f"volume {name} is not in {_VOLUMES}; {why}"
+            return Mounted(mount.target, self._host_path(volume.device))
+        return self._named_volume(mount, volume.name or f"{self.name}_{mount.source}")
+
+    def _named_volume(self, mount: compose_file.Mount, name: str) -> Mounted:
+        """Locate the volume ``name``: in Docker's default directory, else where the daemon reports it.
+
+        If it is in neither place on this machine, the mount has no source, and the search gets a notice.
+        """
+        default_path = self.search.at(_VOLUMES) / name / "_data"
+        directory = directory_at(default_path)
+        # only root may look into Docker's directory, so a denial does not show that the volume is elsewhere
+        if isinstance(directory, Seen) or directory.reason is Reason.PERMISSION_DENIED:
+            return Mounted(mount.target, default_path)
+        mountpoint = self.docker.mountpoint(name)
+        if isinstance(mountpoint, str):
+            failure = mountpoint
+        elif is_directory(self.search.at(mountpoint)):
+            return Mounted(mount.target, self.search.at(mountpoint))
+        else:
+            failure = f"docker reports {mountpoint}, which is not on this machine"
+        why = f"volume {name} is not in {_VOLUMES}; {failure}"
         self.search.notices.append(f"{why}. Its content was not read")
         self.search.note(why)
         return Mounted(mount.target, None, why)
 
-    def _here(self, written: str) -> Path:
+    def _host_path(self, written: str) -> Path:
         path = Path(written)
         return self.search.at(path) if path.is_absolute() else _clean(self.files.directory / path)
 
@@ -258,46 +328,51 @@ def _clean(path: Path) -> Path:
     return Path(os.path.normpath(path))
 
 
-def _nodes_of(places: _Places) -> Iterator[tuple[compose_file.Service, FoundNode]]:
-    """Yield the services that are nodes, each with its node."""
-    services = places.project.services
-    containers = {service.name: _container_of(places, service) for service in services}
-    configured = {service.name: _with_files(places, service, containers[service.name]) for service in services}
+def _nodes_of(locator: _MountLocator) -> Iterator[tuple[compose_file.Service, FoundNode]]:
+    """Yield the services that are nodes, each with its node.
+
+    A service is a node if it mounts a configuration, or if it runs the same program as such a service and has lost
+    its files. One that only looks like Symphony by its name or image is noted in the search.
+    """
+    services = locator.project.services
+    containers = {service.name: _container_of(locator, service) for service in services}
+    configured = {service.name: _configured_node(locator, service, containers[service.name]) for service in services}
     for service in services:
         peers = (configured[other.name] for other in services if _runs_same_program(service, other))
-        found = configured[service.name] or _without_files(containers[service.name], filter(None, peers))
+        found = configured[service.name] or _emptied_node(containers[service.name], filter(None, peers))
         if found is not None:
-            by = f"mounted by service {service.name} in {places.files.paths[0]}"
-            yield service, FoundNode(found.node, f"{found.why} {by}")
+            origin = f"mounted by service {service.name} in {locator.files.paths[0]}"
+            yield service, FoundNode(found.node, f"{found.why} {origin}")
         elif SYMPHONY.search(service.name) or SYMPHONY.search(service.image):
-            _note_no_node(places, containers[service.name])
+            _note_no_node(locator, containers[service.name])
 
 
-def _container_of(places: _Places, service: compose_file.Service) -> Container:
+def _container_of(locator: _MountLocator, service: compose_file.Service) -> Container:
+    """Return the container of a service as the Compose files define it. Without mounts, only its name matters."""
     if not service.mounts:
         return Container(service=service.name)
     return Container(
         service.names,
-        tuple(places.mounted(each) for each in service.mounts),
+        tuple(locator.mounted(mount) for mount in service.mounts),
         service.ports,
         own_network=not service.host_network,
-        environment=_environment(places, service),
-        project=places.name,
+        environment=_environment(locator, service),
+        project=locator.name,
         service=service.name,
         working_directory=service.directory or "",
     )
 
 
-def _with_files(places: _Places, service: compose_file.Service, container: Container) -> FoundNode | None:
+def _configured_node(locator: _MountLocator, service: compose_file.Service, container: Container) -> FoundNode | None:
     """Return the node of a service, if one of its mounts contains a node's configuration."""
     if not container.mounts:
         return None
     node = _by_mounted_files(service.name, container)
     if node is not None:
         return FoundNode(node, node.nats_config.name)
-    for directory, said in _candidates(places, service, container):
-        if places.search.is_node(directory):
-            return FoundNode(NodeDirectory(directory, service.name, container), said)
+    for directory, description in _candidate_directories(locator, service, container):
+        if locator.search.is_node(directory):
+            return FoundNode(NodeDirectory(directory, service.name, container), description)
     return None
 
 
@@ -305,52 +380,60 @@ def _runs_same_program(service: compose_file.Service, other: compose_file.Servic
     return service.image == other.image and service.words[:1] == other.words[:1]
 
 
-def _without_files(container: Container, peers: Iterable[FoundNode]) -> FoundNode | None:
-    """Return the node whose volume was replaced: it has a mount where a peer has its configuration."""
+def _emptied_node(container: Container, peers: Iterable[FoundNode]) -> FoundNode | None:
+    """Return the node of a container whose volume was replaced by an empty one; ``None`` if it is no such node.
+
+    It is recognized by a mount at the path where one of its ``peers`` has its configuration.
+    """
     for peer in peers:
-        inside = peer.node.container.inside(peer.node.directory) if peer.node.container is not None else None
-        directory = container.outside(str(inside), Path("/")) if inside is not None else None
+        container_path = peer.node.container.inside(peer.node.directory) if peer.node.container is not None else None
+        if container_path is None:
+            continue
+        directory = container.outside(str(container_path), Path("/"))
         if isinstance(directory, Path) and is_directory(directory):
-            return FoundNode(NodeDirectory(directory, container.service, container), f"{inside}, without nats.config,")
+            node = NodeDirectory(directory, container.service, container)
+            return FoundNode(node, f"{container_path}, without nats.config,")
     return None
 
 
-def _note_no_node(places: _Places, container: Container) -> None:
+def _note_no_node(locator: _MountLocator, container: Container) -> None:
     """Record where the configuration of a service was searched. Its arguments and variables may contain secrets."""
-    service = f"service {container.service} of {places.files.paths[0]}"
+    service = f"service {container.service} of {locator.files.paths[0]}"
     if not container.mounts:
-        places.search.note(f"{service}, which has no mounts")
+        locator.search.note(f"{service}, which has no mounts")
         return
     for mount in container.mounts:
         if mount.source is not None:
-            places.search.note(f"{mount.source} (mounted by {service})")
-    places.search.notices.append(
+            locator.search.note(f"{mount.source} (mounted by {service})")
+    locator.search.notices.append(
         f"service {container.service} looks like a node, but none of its mounts contains nats.config"
     )
 
 
 def _by_mounted_files(name: str, container: Container) -> NodeDirectory | None:
-    """Return the node whose nats.config is a single-file mount. The file may have any name on the host."""
-    config = next(
-        (each for each in container.mounts if each.target.name == "nats.config" and _is_file(each.source)), None
-    )
-    if config is None or config.source is None:
+    """Return the node of a container that mounts nats.config as a single file; ``None`` if it does not.
+
+    On the host, that file may have any name, and symphony.config may be elsewhere. The node then records both paths.
+    """
+    config_mounts = (mount for mount in container.mounts if mount.target.name == "nats.config")
+    config_mount = next((mount for mount in config_mounts if _is_file(mount.source)), None)
+    if config_mount is None or config_mount.source is None:
         return None
-    home = config.target.parent
-    symphony = container.outside(str(home / "symphony.config"), Path("/"))
-    directory = next((each.source for each in container.mounts if each.target == home and each.source), None)
-    if (
-        directory is None
-        and config.source.name == "nats.config"
-        and symphony == config.source.parent / "symphony.config"
-    ):
-        return NodeDirectory(config.source.parent, name, container)
+    nats_config = config_mount.source
+    container_directory = config_mount.target.parent
+    symphony_config = container.outside(str(container_directory / "symphony.config"), Path("/"))
+    directory_mounts = (mount for mount in container.mounts if mount.target == container_directory)
+    mounted_directory = next((mount.source for mount in directory_mounts if mount.source), None)
+
+    has_usual_layout = nats_config.name == "nats.config" and symphony_config == nats_config.parent / "symphony.config"
+    if mounted_directory is None and has_usual_layout:
+        return NodeDirectory(nats_config.parent, name, container)
     return NodeDirectory(
-        directory or config.source.parent,
+        mounted_directory or nats_config.parent,
         name,
         container,
-        mounted_config=config.source,
-        mounted_symphony=symphony if isinstance(symphony, Path) else None,
+        mounted_config=nats_config,
+        mounted_symphony=symphony_config if isinstance(symphony_config, Path) else None,
     )
 
 
@@ -358,45 +441,59 @@ def _is_file(path: Path | None) -> bool:
     return path is not None and LOCAL.kind(path) == "file"
 
 
-def _environment(places: _Places, service: compose_file.Service) -> dict[str, str]:
-    """Return the variables of a service. ``environment`` overrides ``env_file``."""
-    own = {"COMPOSE_PROJECT_NAME": places.name, **places.files.own}
-    written = [item for file in service.env_files for item in _templates(places, file).items()]
-    set_here = dict(service.environment)
-    # values in `environment` cannot refer to the variables of env_file
-    found = {name: value for name, value in _resolved(written, own).items() if name not in set_here}
-    for name, value in service.environment:
-        found |= _resolved([(name, value)], own)
-    return found
+def _environment(locator: _MountLocator, service: compose_file.Service) -> dict[str, str]:
+    """Return the variables of a service whose value is certain. ``environment`` overrides ``env_file``."""
+    project_variables = {"COMPOSE_PROJECT_NAME": locator.name, **locator.files.env_file_variables}
+    templates: list[tuple[str, str]] = []
+    for file in service.env_files:
+        templates += _templates(locator, file).items()
+    overridden = {name for name, _ in service.environment}
+    from_files = _certain_variables(templates, project_variables)
+    variables = {name: value for name, value in from_files.items() if name not in overridden}
+    # values in `environment` cannot refer to the variables of env_file, so each is expanded alone
+    for name, template in service.environment:
+        variables |= _certain_variables([(name, template)], project_variables)
+    return variables
 
 
-def _templates(places: _Places, file: compose_file.EnvFile) -> dict[str, str]:
-    found = read_text(places.files.directory / file.path, _LIMIT)
-    return (raw_templates_of if file.is_raw else templates_of)(text_of(found))
+def _templates(locator: _MountLocator, file: compose_file.EnvFile) -> dict[str, str]:
+    """Return the unexpanded variables of a service's ``env_file``; none if it cannot be read."""
+    text = text_of(read_text(locator.files.directory / file.path, _LIMIT))
+    return raw_templates_of(text) if file.is_raw else templates_of(text)
 
 
-def _candidates(places: _Places, service: compose_file.Service, container: Container) -> Iterator[tuple[Path, str]]:
-    sources = [each.source for each in container.mounts if each.source is not None]
-    yield from ((each.parent, each.name) for each in sources if each.name in FILES)
+def _candidate_directories(
+    locator: _MountLocator, service: compose_file.Service, container: Container
+) -> Iterator[tuple[Path, str]]:
+    """Yield the directories on this machine that may have a service's configuration, the likeliest first.
+
+    Each comes with a short description for the user. The order is: beside a mounted configuration file, the paths in
+    the service's command and variables, the mounts themselves, and their usual subdirectories.
+    """
+    sources = [mount.source for mount in container.mounts if mount.source is not None]
+    yield from ((source.parent, source.name) for source in sources if source.name in FILES)
+
     values = [*service.values, service.directory]
     for file in service.env_files:
-        values += _templates(places, file).values()
-    named = [*directories_in([*service.words], service.directory or None), *directories_in(values, None)]
-    for inside in named:
-        outside = container.outside(inside, Path("/"))
-        if isinstance(outside, Path):
-            yield outside, inside
-    yield from ((each, each.name) for each in sources)
-    yield from ((each / name, f"{each.name}/{name}") for each in sources for name in _INSIDE)
+        values += _templates(locator, file).values()
+    in_command = directories_in([*service.words], service.directory or None)
+    for container_path in (*in_command, *directories_in(values, None)):
+        host_path = container.outside(container_path, Path("/"))
+        if isinstance(host_path, Path):
+            yield host_path, container_path
+
+    yield from ((source, source.name) for source in sources)
+    for source in sources:
+        yield from ((source / name, f"{source.name}/{name}") for name in _USUAL_SUBDIRECTORIES)
 
 
-def _ports(container: Container) -> str:
+def _describe_ports(container: Container) -> str:
+    """Return how a container is reached, as a suffix for the description of its node; empty on the host's network."""
     if not container.own_network:
         return ""
-    if shown := ", ".join(dict.fromkeys(f"{inside} as {outside}" for inside, _, outside in container.ports)):
-        return f"; ports {shown}"
-    return (
-        f"; address {container.address}"
-        if container.address
-        else "; no published port, so its server is unreachable from here"
-    )
+    mappings = dict.fromkeys(f"{inside} as {outside}" for inside, _, outside in container.ports)
+    if mappings:
+        return f"; ports {', '.join(mappings)}"
+    if container.address:
+        return f"; address {container.address}"
+    return "; no published port, so its server is unreachable from here"

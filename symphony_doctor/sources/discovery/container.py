@@ -49,44 +49,42 @@ class Container(Struct, frozen=True):
     """the number of that user. A daemon in a virtual machine, or with a user namespace, can make it wrong here"""
 
     def outside(self, written: str, directory: Path) -> Path | Missing | None:
-        """Translate a path in the container to one on this machine. A relative path starts at ``directory``.
+        """Translate the path ``written`` in the container to one on this machine, through the deepest mount above it.
 
-        Return ``None`` for a relative path if the location of ``directory`` in the container is unknown.
+        Return ``Missing`` if no readable mount contains it. A relative path starts at ``directory``, which is on this
+        machine; the result is ``None`` if that directory is not mounted.
         """
-        inside = PurePosixPath(written)
-        if not inside.is_absolute():
-            home = self.inside(directory)
-            if home is None:
+        container_path = PurePosixPath(written)
+        if not container_path.is_absolute():
+            base = self.inside(directory)
+            if base is None:
                 return None
-            inside = home / written
-        inside = PurePosixPath(posixpath.normpath(inside))
-        mount = max(
-            (each for each in self.mounts if inside.is_relative_to(each.target)),
-            key=lambda each: len(each.target.parts),
-            default=None,
-        )
-        if mount is None:
-            return Missing.of(Reason.NOT_MOUNTED, str(inside))
-        if mount.source is None:
-            return Missing.of(Reason.NOT_READ, str(inside), f"cannot be read in the container: {mount.why}")
-        return mount.source / inside.relative_to(mount.target)
+            container_path = base / written
+        container_path = PurePosixPath(posixpath.normpath(container_path))
+        containing_mounts = [mount for mount in self.mounts if container_path.is_relative_to(mount.target)]
+        if not containing_mounts:
+            return Missing.of(Reason.NOT_MOUNTED, str(container_path))
+        deepest = max(containing_mounts, key=lambda mount: len(mount.target.parts))
+        if deepest.source is None:
+            return Missing.of(Reason.NOT_READ, str(container_path), f"cannot be read in the container: {deepest.why}")
+        return deepest.source / container_path.relative_to(deepest.target)
 
     def inside(self, directory: Path) -> PurePosixPath | None:
         """Translate a directory on this machine to its path in the container; ``None`` if it is not mounted."""
-        for each in self.mounts:
-            if each.source is not None and directory.is_relative_to(each.source):
-                return each.target / directory.relative_to(each.source)
-            if each.source is not None and each.source.parent == directory and each.source.is_file():
-                return each.target.parent
+        for mount in self.mounts:
+            if mount.source is not None and directory.is_relative_to(mount.source):
+                return mount.target / directory.relative_to(mount.source)
+            if mount.source is not None and mount.source.parent == directory and mount.source.is_file():
+                return mount.target.parent
         return None
 
     def published(self, port: int) -> tuple[str, int] | None:
         """Return the host and port at which a port of the container is reached from here."""
-        found = next(((host, outside) for inside, host, outside in self.ports if inside == port), None)
-        if found is None:
-            return (self.address, port) if self.address else None
-        host, outside = found
-        return ("127.0.0.1" if host in {"", "0.0.0.0", "::"} else host), outside  # noqa: S104 - as it is written
+        for container_port, host, published_port in self.ports:
+            if container_port == port:
+                is_on_all_interfaces = host in {"", "0.0.0.0", "::"}  # noqa: S104 - as it is written
+                return ("127.0.0.1" if is_on_all_interfaces else host), published_port
+        return (self.address, port) if self.address else None
 
 
 class AddressMap(Struct, frozen=True):
@@ -100,8 +98,8 @@ class AddressMap(Struct, frozen=True):
 
     def is_for_itself(self, directory: str | None, host: str | None) -> bool:
         """Tell whether ``host`` is the loopback of a node on another machine."""
-        other = self.hosts.get(directory or "")
-        return other is not None and other not in LOOPBACK_HOSTS and host in LOOPBACK_HOSTS
+        ssh_address = self.hosts.get(directory or "")
+        return ssh_address is not None and ssh_address not in LOOPBACK_HOSTS and host in LOOPBACK_HOSTS
 
     def place(self, directory: str | None, host: str | None, port: int) -> tuple[str, int] | None:
         """Return the address that reaches a node's port from here; ``None`` if it is unknown or unreachable."""
@@ -116,11 +114,11 @@ class AddressMap(Struct, frozen=True):
 
     def route(self, host: str, port: int) -> tuple[str, int] | Missing:
         """Return where the address of a route is reached from here."""
-        for each in self.containers.values():
-            if each.own_network and host in each.names:
-                found = each.published(port)
-                if found is not None:
-                    return found
+        for container in self.containers.values():
+            if container.own_network and host in container.names:
+                published = container.published(port)
+                if published is not None:
+                    return published
                 why = "is unreachable from here: the container does not publish its port"
                 return Missing.of(Reason.NOT_READ, format_address(host, port), why)
         return host, port
@@ -128,4 +126,4 @@ class AddressMap(Struct, frozen=True):
 
 def address_map_of(containers: Iterable[tuple[str, Container | None]], hosts: Mapping[str, str]) -> AddressMap:
     """Return how the nodes with these directories are reached; ``hosts`` as in ``AddressMap``."""
-    return AddressMap({directory: each for directory, each in containers if each is not None}, hosts)
+    return AddressMap({directory: container for directory, container in containers if container is not None}, hosts)

@@ -29,7 +29,7 @@ ITS_OWN_PATHS = (Mounted(PurePosixPath("/"), Path("/")),)
 
 _NO_POD = Missing.of(Reason.LACKS, detail="such objects", name="Docker")
 _RUNNING = frozenset({"running", "created", "paused"})
-_STOPPED = frozenset({0, 137, 143})
+_STOP_STATUSES = frozenset({0, 137, 143})
 """Exit statuses of a container that was stopped on purpose."""
 
 
@@ -91,12 +91,13 @@ class _Inspected(Struct, rename="pascal"):
 
     @property
     def pod(self) -> Pod:
-        """Return the state of the container as a ``Pod``, which the checks read."""
+        """Return the state of the container as a ``Pod``, so that the checks for Kubernetes apply to it too."""
         state = self.state
-        is_stopped = state.status == "exited" and state.exit_code in _STOPPED and not state.oom_killed
-        # Docker reports the year 1 for a container that has never exited
-        ended = None if state.finished_at.startswith("0001") else seconds_of(state.finished_at)
-        reason = "OOMKilled" if state.oom_killed else "Error" if state.exit_code else "Completed"
+        is_stopped_on_purpose = state.status == "exited" and state.exit_code in _STOP_STATUSES and not state.oom_killed
+        is_state_expected = state.status in _RUNNING or is_stopped_on_purpose
+        mounts = [
+            PodMount(mount.destination, mount.type, mount.name, is_persistent(mount.type)) for mount in self.mounts
+        ]
         return Pod(
             namespace="",
             name=self.name.lstrip("/"),
@@ -104,14 +105,10 @@ class _Inspected(Struct, rename="pascal"):
             workload="",
             machine="",
             restarts=self.restart_count,
-            waiting="" if state.status in _RUNNING or is_stopped else state.status,
-            last_exit=ContainerExit(reason, state.exit_code, ended, out_of_memory=state.oom_killed)
-            if ended is not None
-            else None,
+            waiting="" if is_state_expected else state.status,
+            last_exit=self._last_exit(),
             memory_limit=f"{self.host_config.memory:,} bytes" if self.host_config.memory else "",
-            mounts=tuple(
-                PodMount(each.destination, each.type, each.name, is_persistent(each.type)) for each in self.mounts
-            ),
+            mounts=tuple(mounts),
             liveness=None,
             budgets=_NO_POD,
             services=_NO_POD,
@@ -122,29 +119,53 @@ class _Inspected(Struct, rename="pascal"):
             is_stopped=state.status not in {"running", "paused"},
         )
 
+    def _last_exit(self) -> ContainerExit | None:
+        """Return how the container last ended, in the terms of Kubernetes; ``None`` if it never has."""
+        state = self.state
+        # Docker reports the year 1 for a container that has never exited
+        ended_at = None if state.finished_at.startswith("0001") else seconds_of(state.finished_at)
+        if ended_at is None:
+            return None
+        if state.oom_killed:
+            reason = "OOMKilled"
+        elif state.exit_code:
+            reason = "Error"
+        else:
+            reason = "Completed"
+        return ContainerExit(reason, state.exit_code, ended_at, out_of_memory=state.oom_killed)
+
     @property
     def container(self) -> Container:
         """Return the container's environment, and its addresses as seen from the daemon's machine."""
-        networks = tuple(self.network_settings.networks.values())
-        ports = [
-            (int(inside.partition("/")[0]), each.host_ip, int(each.host_port))
-            for inside, outside in self.network_settings.ports.items()
-            for each in outside or ()
-            if re.fullmatch(r"\d{1,5}/tcp", inside) and re.fullmatch(r"\d{1,5}", each.host_port)
-        ]
-        addresses = [each.ip_address for each in networks if each.ip_address]
-        aliases = (alias for each in networks for alias in each.aliases or ())
+        networks = self.network_settings.networks.values()
+        addresses = [network.ip_address for network in networks if network.ip_address]
+        names = {self.name.lstrip("/"), self.config.hostname, *addresses}
+        for network in networks:
+            names.update(network.aliases or ())
+        assignments = (assignment.partition("=") for assignment in self.config.env or ())
+        user, _, _ = self.config.user.partition(":")
         return Container(
-            names=frozenset({self.name.lstrip("/"), self.config.hostname, *aliases, *addresses}),
+            names=frozenset(names),
             mounts=ITS_OWN_PATHS,
-            ports=tuple(ports),
+            ports=self._published_ports(),
             own_network=self.host_config.network_mode != "host",
-            environment=dict(each.partition("=")[::2] for each in self.config.env or ()),
+            environment={name: value for name, _, value in assignments},
             address=addresses[0] if addresses else "",
             working_directory=self.config.working_dir,
-            is_unprivileged=self.config.user.partition(":")[0] not in {"", "0", "root"},
+            is_unprivileged=user not in {"", "0", "root"},
             likely_user=self._likely_user(),
         )
+
+    def _published_ports(self) -> tuple[tuple[int, str, int], ...]:
+        """Return the container port, the host address and the host port of each published TCP port."""
+        ports = []
+        for port_and_protocol, bindings in self.network_settings.ports.items():
+            if not re.fullmatch(r"\d{1,5}/tcp", port_and_protocol):
+                continue
+            container_port = int(port_and_protocol.removesuffix("/tcp"))
+            valid_bindings = [binding for binding in bindings or () if re.fullmatch(r"\d{1,5}", binding.host_port)]
+            ports += [(container_port, binding.host_ip, int(binding.host_port)) for binding in valid_bindings]
+        return tuple(ports)
 
     def _likely_user(self) -> int | None:
         """Return the owner of the container's first process, or else its configured user, if that is a number."""
@@ -188,69 +209,87 @@ class Docker(Struct, frozen=True):
     def compose_files(self, project: str) -> tuple[tuple[str, tuple[str, ...]], ...] | str:
         """Return the projects that have containers, each with its Compose files, or an error message."""
         label = "com.docker.compose.project"
-        wanted = f"{label}={project}" if project else label
-        shown = f'{{{{.Label "{label}"}}}}\t{{{{.Label "{label}.config_files"}}}}'
-        output = self._ask("ps", "--all", "--filter", f"label={wanted}", "--format", shown)
+        label_filter = f"{label}={project}" if project else label
+        row_format = f'{{{{.Label "{label}"}}}}\t{{{{.Label "{label}.config_files"}}}}'
+        output = self._ask("ps", "--all", "--filter", f"label={label_filter}", "--format", row_format)
         if isinstance(output, str):
             return output
-        rows = dict.fromkeys(output.decode("utf-8", "replace").splitlines())
-        pairs = (row.partition("\t")[::2] for row in rows)
-        return tuple((name, tuple(files.split(","))) for name, files in pairs if name and files)
+        projects = []
+        # each container of a project repeats its row
+        for row in dict.fromkeys(output.decode("utf-8", "replace").splitlines()):
+            name, _, files = row.partition("\t")
+            if name and files:
+                projects.append((name, tuple(files.split(","))))
+        return tuple(projects)
 
     def resolved(self, files: tuple[Path, ...], project: str) -> bytes | str:
         """Return the merged Compose configuration as JSON, or an error message. This needs no daemon."""
-        options = [part for file in files for part in ("--file", str(file))]
-        named = ["--project-name", project] if project else []
-        return self._ask("compose", *options, *named, "config", "--format", "json")
+        options = []
+        for file in files:
+            options += ["--file", str(file)]
+        if project:
+            options += ["--project-name", project]
+        return self._ask("compose", *options, "config", "--format", "json")
 
     def container(self, name: str) -> Container | str:
         """Return the network and the environment of a container, or an error message."""
-        found = self._inspected(name)
-        return found if isinstance(found, str) else found.container
+        inspected = self._inspect(name)
+        return inspected if isinstance(inspected, str) else inspected.container
 
     def pod(self, name: str) -> Evidence[Pod]:
         """Return the state of a container."""
-        found = self._inspected(name)
+        inspected = self._inspect(name)
         where = f"container {name}"
-        return Missing.of(Reason.NO_CONNECTION, where, found) if isinstance(found, str) else Seen(found.pod, where)
+        return (
+            Missing.of(Reason.NO_CONNECTION, where, inspected)
+            if isinstance(inspected, str)
+            else Seen(inspected.pod, where)
+        )
 
     def memory_mounts(self, name: str) -> tuple[str, ...] | None:
         """Return the paths at which a container mounts a tmpfs; ``None`` if the container is unknown."""
-        found = self._inspected(name)
-        if isinstance(found, str):
+        inspected = self._inspect(name)
+        if isinstance(inspected, str):
             return None
-        return (*(found.host_config.tmpfs or ()), *(each.destination for each in found.mounts if each.type == "tmpfs"))
+        return (
+            *(inspected.host_config.tmpfs or ()),
+            *(mount.destination for mount in inspected.mounts if mount.type == "tmpfs"),
+        )
 
     def volumes(self, name: str) -> DockerVolumes:
         """Return the mounts, image and user of a container; all empty if it cannot be inspected."""
-        found = self._inspected(name)
-        if isinstance(found, str):
+        inspected = self._inspect(name)
+        if isinstance(inspected, str):
             return DockerVolumes()
-        binds = {each.destination: each for each in found.mounts if each.type == "bind"}
-        outside = {
-            path: each.source for path, each in binds.items() if not each.is_writable or Path(each.source).is_file()
+        binds = {mount.destination: mount for mount in inspected.mounts if mount.type == "bind"}
+        # a read-only mount, or the mount of one file, cannot be replaced from inside the container
+        host_paths = {
+            path: mount.source for path, mount in binds.items() if not mount.is_writable or Path(mount.source).is_file()
         }
+        if host_paths and not self.is_local:
+            host_paths = {}  # they are paths on the daemon's machine
         return DockerVolumes(
-            outside=outside if outside and self.is_local else {},
-            mounts=tuple(each.destination for each in found.mounts),
-            image=found.image,
-            user=found.config.user,
+            outside=host_paths,
+            mounts=tuple(mount.destination for mount in inspected.mounts),
+            image=inspected.image,
+            user=inspected.config.user,
         )
 
     @property
     def is_local(self) -> bool:
         """Tell whether the daemon runs on this machine, so that its paths are local."""
-        found = self._ask("context", "inspect", "--format", "{{.Endpoints.docker.Host}}")
-        return isinstance(found, bytes) and found.startswith(b"unix://")
+        endpoint = self._ask("context", "inspect", "--format", "{{.Endpoints.docker.Host}}")
+        return isinstance(endpoint, bytes) and endpoint.startswith(b"unix://")
 
     def name_of_service(self, project: str, service: str) -> str | Missing:
         """Return the name of the container of a Compose service."""
-        labels = (f"com.docker.compose.project={project}", f"com.docker.compose.service={service}")
-        filters = [part for label in labels for part in ("--filter", f"label={label}")]
-        found = self._ask("ps", "--all", *filters, "--format", "{{.Names}}")
-        if isinstance(found, str):
-            return replace(Missing.of(Reason.NO_CONNECTION, detail=found), state=State.NOT_ASKED)
-        names = found.decode("utf-8", "replace").split()
+        filters = []
+        for label in (f"com.docker.compose.project={project}", f"com.docker.compose.service={service}"):
+            filters += ["--filter", f"label={label}"]
+        output = self._ask("ps", "--all", *filters, "--format", "{{.Names}}")
+        if isinstance(output, str):
+            return replace(Missing.of(Reason.NO_CONNECTION, detail=output), state=State.NOT_ASKED)
+        names = output.decode("utf-8", "replace").split()
         if not names:
             return Missing.of(Reason.LACKS, detail="container", name=f"service {service}")
         # `docker compose run` makes further containers of the service
@@ -264,52 +303,62 @@ class Docker(Struct, frozen=True):
         return replace(pod, value=replace(pod.value, mounts=volumes)) if isinstance(pod, Seen) else pod
 
     def as_running(self, described: Container) -> Container:
-        """Return a Compose service with the names, ports, network and variables that its container really has."""
+        """Correct a container, as a Compose file has ``described`` it, with what the daemon reports.
+
+        The file may have changed since the start. The names, ports, network and variables are taken only from a running
+        container. If the service has no container, the description stays as it is.
+        """
         name = self.name_of_service(described.project, described.service)
-        found = self._inspected(name) if isinstance(name, str) else ""
-        if isinstance(found, str):
+        if not isinstance(name, str):
             return described
-        real = found.container
-        described = replace(
+        inspected = self._inspect(name)
+        if isinstance(inspected, str):
+            return described
+        actual = inspected.container
+        corrected = replace(
             described,
-            working_directory=real.working_directory,
-            is_unprivileged=real.is_unprivileged,
-            likely_user=real.likely_user,
+            working_directory=actual.working_directory,
+            is_unprivileged=actual.is_unprivileged,
+            likely_user=actual.likely_user,
+            output_of=inspected.pod.name,
         )
-        if found.state.status != "running":
-            return replace(described, output_of=found.pod.name)
+        if inspected.state.status != "running":
+            return corrected
+        # the container's own address is a last resort: the network of a rootless daemon is not reachable
+        needs_own_address = bool(actual.address) and not actual.ports and self.is_local
         return replace(
-            described,
-            names=described.names | real.names,
-            ports=real.ports,
-            own_network=real.own_network,
-            environment=real.environment,
-            # a last resort: the network of a rootless daemon is not reachable
-            address=real.address if real.address and not real.ports and self.is_local else "",
-            output_of=found.pod.name,
+            corrected,
+            names=described.names | actual.names,
+            ports=actual.ports,
+            own_network=actual.own_network,
+            environment=actual.environment,
+            address=actual.address if needs_own_address else "",
         )
 
-    def _inspected(self, name: str) -> _Inspected | str:
-        found = self._ask("container", "inspect", "--", name)
-        if isinstance(found, str):
-            return found
+    def _inspect(self, name: str) -> _Inspected | str:
+        output = self._ask("container", "inspect", "--", name)
+        if isinstance(output, str):
+            return output
         try:
-            return msgspec.json.decode(found, type=tuple[_Inspected, ...])[0]
+            return msgspec.json.decode(output, type=tuple[_Inspected, ...])[0]
         except (msgspec.MsgspecError, ValueError, IndexError):
             return "docker container inspect returned no container"
 
     def _ask(self, *arguments: str) -> bytes | str:
-        asked = f"docker {arguments[0]}"
+        """Run docker. Return its output as bytes, or an error message as a string."""
+        title = f"docker {arguments[0]}"
         if self.program is None:
             return self.why
-        answer = ask(self.program, arguments, self.environment, asked, _MAX_OUTPUT_BYTES)
-        if isinstance(answer, str) or not answer.status:
-            return answer if isinstance(answer, str) else answer.output
+        answer = ask(self.program, arguments, self.environment, title, _MAX_OUTPUT_BYTES)
+        if isinstance(answer, str):
+            return answer
+        if answer.status == 0:
+            return answer.output
         # do not quote docker's error, which may contain secrets from the files
-        words = answer.errors.lower()
-        if "daemon" in words or "connect" in words:
-            return f"{asked}: the docker daemon does not respond, or this user has no access to it"
-        return f"{asked} failed with status {answer.status}"
+        errors = answer.errors.lower()
+        if "daemon" in errors or "connect" in errors:
+            return f"{title}: the docker daemon does not respond, or this user has no access to it"
+        return f"{title} failed with status {answer.status}"
 
 
 def docker_of(environment: Mapping[str, str], *, offline: bool = False) -> Docker:
@@ -327,9 +376,11 @@ def with_running_containers(
     Errors are ignored here, because reading the node's files then fails too and reports the reason.
     """
     docker = docker_of(environment)
-    found = []
-    for node in nodes:
-        is_docker = isinstance(node.host, ContainerHost) and node.host.program == "docker"
-        container = docker.container(node.host.host) if is_docker and node.host is not None else ""
-        found.append(node if isinstance(container, str) else replace(node, container=container))
-    return tuple(found)
+
+    def with_container(node: NodeDirectory) -> NodeDirectory:
+        if not isinstance(node.host, ContainerHost) or node.host.program != "docker":
+            return node
+        container_or_error = docker.container(node.host.host)
+        return node if isinstance(container_or_error, str) else replace(node, container=container_or_error)
+
+    return tuple(map(with_container, nodes))

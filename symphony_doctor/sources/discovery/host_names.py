@@ -21,11 +21,14 @@ async def names_and_addresses(host: str, seconds: float) -> set[str]:
 
 
 def _addresses(host: str) -> set[str]:
-    found = set()
-    for family, kind, _, _, address in socket.getaddrinfo(host, 9, type=socket.SOCK_DGRAM):
-        found.add(text := str(address[0]))
+    """Return the IP addresses of a host, and also ``THIS_MACHINE`` if one of them belongs to this machine."""
+    addresses = set()
+    for family, kind, _, _, socket_address in socket.getaddrinfo(host, 9, type=socket.SOCK_DGRAM):
+        ip_address = str(socket_address[0])
+        addresses.add(ip_address)
         # this sends nothing. Unlike bind, it is not misled by ip_nonlocal_bind, which hosts of load balancers set
         with socket.socket(family, kind) as probe:
-            if text.startswith("127.") or (probe.connect_ex(address) == 0 and probe.getsockname()[0] == text):
-                found.add(THIS_MACHINE)
-    return found
+            is_loopback = ip_address.startswith("127.")
+            if is_loopback or (probe.connect_ex(socket_address) == 0 and probe.getsockname()[0] == ip_address):
+                addresses.add(THIS_MACHINE)
+    return addresses

@@ -24,15 +24,23 @@ def find_local(root: Path, home: Path | None, working: Path) -> Search:
 def configuration_of(data: Path) -> Path | None:
     """Return the directory of the node of this machine that keeps its data in ``data``, if there is exactly one."""
     machine = LocalMachine()
-    real = os.path.realpath(data)
+    nodes = [found.node for found in find_local(Path("/"), None, Path.cwd()).found]
+    directories = [node.directory for node in nodes if _keeps_data_in(node, data, machine)]
+    return directories[0] if len(directories) == 1 else None
 
-    def uses(node: NodeDirectory) -> bool:
-        instance = instance_of(node, machine)
-        symphony, nats = (read_file(each, CONFIG_LIMIT) for each in (node.symphony_config, node.nats_config))
-        location = storage_location(symphony.value) if isinstance(symphony, Seen) else ""
-        bases = (instance.working_directory if instance else "", location)
-        is_named = isinstance(nats, Seen) and os.fsencode(f"{data.absolute()}/") in nats.value
-        return is_named or any(each.startswith("/") and os.path.realpath(each) == real for each in bases)
 
-    found = [each.node.directory for each in find_local(Path("/"), None, Path.cwd()).found if uses(each.node)]
-    return found[0] if len(found) == 1 else None
+def _keeps_data_in(node: NodeDirectory, data: Path, machine: LocalMachine) -> bool:
+    """Tell whether ``data`` is the data directory of a node.
+
+    It is if nats.config contains a path below it. It also is if it is the working directory of the node's instance, or
+    the storage location in symphony.config.
+    """
+    instance = instance_of(node, machine)
+    symphony_config = read_file(node.symphony_config, CONFIG_LIMIT)
+    nats_config = read_file(node.nats_config, CONFIG_LIMIT)
+    working_directory = instance.working_directory if instance else ""
+    storage = storage_location(symphony_config.value) if isinstance(symphony_config, Seen) else ""
+    if isinstance(nats_config, Seen) and os.fsencode(f"{data.absolute()}/") in nats_config.value:
+        return True
+    absolute_paths = [path for path in (working_directory, storage) if path.startswith("/")]
+    return os.path.realpath(data) in map(os.path.realpath, absolute_paths)

@@ -23,66 +23,90 @@ class MachineSearch:
     """
 
     def __init__(self, machine: Machine, hints: Iterable[tuple[Path, str]] = ()) -> None:
+        """Run the whole search: systemd's units first, then running processes, then common directories and hints."""
         self._machine = machine
         self.result = Search(machine.root)
         self.denied: list[Path] = []
-        self._guesses: list[Path] = []
+        self._denied_guesses: list[Path] = []
+        """unreadable directories that no unit names"""
         self.blank: list[Path] = []
-        self._by_units()
-        self._by_processes()
-        usual = [(machine.at(directory), "common directory") for directory in USUAL_DIRECTORIES]
-        for directory, why in (*usual, *hints):
-            self.result.note(str(directory))
-            if not self._take_first([(directory, why)]) and machine.files.kind(directory) == "directory":
-                self._guesses += self._denied_among([directory], None)
+        self._search_units()
+        self._search_processes()
+        common_directories = [(machine.at(directory), "common directory") for directory in USUAL_DIRECTORIES]
+        self._search_directories([*common_directories, *hints])
+        # such a guess counts only as a last resort, because it can be the data directory of a node that was found
         if not self.result.found and not self.denied:
-            # a closed directory that no unit names can be the data directory of a node that was found
-            self.denied = self._guesses[:1]
+            self.denied = self._denied_guesses[:1]
 
-    def _by_units(self) -> None:
+    def _search_directories(self, places: Iterable[tuple[Path, str]]) -> None:
+        """Add each directory that has a configuration, with the reason that comes with it."""
+        for directory, why in places:
+            self.result.note(str(directory))
+            has_node = self._add_first_configured([(directory, why)])
+            if not has_node and self._is_directory(directory):
+                self._denied_guesses += self._likeliest_denied([directory], None)
+
+    def _is_directory(self, path: Path) -> bool:
+        return self._machine.files.kind(path) == "directory"
+
+    def _search_units(self) -> None:
+        """Add the node of each systemd unit of Symphony: the first of the unit's directories that has a configuration.
+
+        For a service without one, record its directories as ``denied`` if they cannot be read, else as ``blank``.
+        """
         machine = self._machine
         self.result.note("systemd units with symphony in their name or program")
-        unconfigured = []
+        unconfigured_units = []
         for unit in machine.remembered(units):
             self.result.note(f"directories in {unit.path}")
-            places = [(machine.at(directory), f"{said} of {unit.path.name}") for directory, said in unit.directories]
-            named = [directory for directory, _ in places]
+            places = [
+                (machine.at(directory), f"{setting} of {unit.path.name}") for directory, setting in unit.directories
+            ]
+            unit_directories = [directory for directory, _ in places]
             if unit.may_use_common_directory:
                 places += [(machine.at(usual), f"a common directory of {unit.path}") for usual in USUAL_DIRECTORIES]
-            working = machine.at(unit.working_directory) if unit.working_directory else None
-            if self._take_first(places, unit.instance) or unit.is_job:
-                continue
-            denied = self._denied_among(named, working)
-            self.denied += [directory for directory in denied if directory not in self.denied]
-            if not denied:
-                self.blank += [directory for directory, _ in places if machine.files.kind(directory) == "directory"]
-                unconfigured.append(unit)
-        for unit in unconfigured:
-            self._take_neighbor(unit)
+            has_node = self._add_first_configured(places, unit.instance)
+            if has_node or unit.is_job:
+                continue  # a job, such as a backup, needs no node of its own
+            working_directory = machine.at(unit.working_directory) if unit.working_directory else None
+            denied = self._likeliest_denied(unit_directories, working_directory)
+            if denied:
+                self.denied += [directory for directory in denied if directory not in self.denied]
+            else:
+                self.blank += [directory for directory, _ in places if self._is_directory(directory)]
+                unconfigured_units.append(unit)
+        for unit in unconfigured_units:
+            self._add_unconfigured_node(unit)
 
-    def _take_neighbor(self, unit: SymphonyUnit) -> None:
+    def _add_unconfigured_node(self, unit: SymphonyUnit) -> None:
         """Add the node of a unit that leads to no configuration, on a host with other nodes.
 
-        The node has lost its files, or the unit misspells their path. A former node has a disabled unit or no data.
+        The node has lost its files, or the unit misspells their path. Its directory is taken to be beside that of
+        another node, and named like the unit's working directory. The unit of a former node is skipped: it is disabled,
+        or has no data.
         """
         machine = self._machine
         services = [other for other in machine.remembered(units) if not other.is_job]
         is_retired = unit.is_masked or (not unit.is_enabled and any(other.is_enabled for other in services))
         if is_retired or not is_server(unit.program) or not unit.working_directory:
             return
-        working = machine.at(unit.working_directory)
-        sharing = [other for other in services if other.working_directory == unit.working_directory]
-        if len(sharing) > 1 or not has_data(working, machine.files):
-            return
-        others = [found.node.directory for found in self.result.found]
-        for other in others:
-            directory = other.parent / working.name
-            if directory not in others and machine.files.kind(directory) == "directory":
+        working_directory = machine.at(unit.working_directory)
+        is_shared = sum(other.working_directory == unit.working_directory for other in services) > 1
+        if is_shared or not has_data(working_directory, machine.files):
+            return  # no data shows that this unit is a node
+        node_directories = [found.node.directory for found in self.result.found]
+        for neighbor in node_directories:
+            directory = neighbor.parent / working_directory.name
+            if directory not in node_directories and self._is_directory(directory):
                 why = f"named like WorkingDirectory of {unit.path}"
                 self.result.found.append(FoundNode(NodeDirectory(directory, unit.instance), why))
                 return
 
-    def _by_processes(self) -> None:
+    def _search_processes(self) -> None:
+        """Add the node of each running Symphony process: the first of its directories that has a configuration.
+
+        A process in a container is only noted, because its paths are not those of this machine.
+        """
         machine = self._machine
         self.result.note("running symphony processes")
         for process in machine.processes():
@@ -95,19 +119,19 @@ class MachineSearch:
             if not process.working_directory:
                 self.result.note(f"{title}, whose working directory is not accessible; run as root")
             title += f" ({Path(process.words[0]).name})"
-            places = [(machine.at(directory), f"{said} of {title}") for directory, said in directories_of(process)]
-            if not self._take_first(places):
-                self._guesses += self._denied_among([directory for directory, _ in places], None)
+            places = [(machine.at(directory), f"{source} of {title}") for directory, source in directories_of(process)]
+            if not self._add_first_configured(places):
+                self._denied_guesses += self._likeliest_denied([directory for directory, _ in places], None)
 
     def _is_in_container(self, process: Process) -> bool:
-        """Tell whether the configuration of a process is not at the same path on the machine."""
+        """Tell whether a process sees its configuration at a path that means another directory on this machine."""
         machine = self._machine
-        named = [directory for directory, _ in directories_of(process)] if process.working_directory else []
-        configured = [directory for directory in named if has_configuration(process.sees(directory), machine)]
-        same = [directory for directory in named if machine.is_same(process.sees(directory), machine.at(directory))]
-        return bool(configured) and configured[0] not in same
+        paths = [directory for directory, _ in directories_of(process)] if process.working_directory else []
+        configured_paths = [path for path in paths if has_configuration(process.sees(path), machine)]
+        shared_paths = [path for path in paths if machine.is_same(process.sees(path), machine.at(path))]
+        return bool(configured_paths) and configured_paths[0] not in shared_paths
 
-    def _take_first(self, places: Sequence[tuple[Path, str]], name: str | None = None) -> bool:
+    def _add_first_configured(self, places: Sequence[tuple[Path, str]], name: str | None = None) -> bool:
         """Add the first directory with a configuration, unless it was found before. Return whether there is one."""
         machine = self._machine
         configured = [(directory, why) for directory, why in places if has_configuration(directory, machine)]
@@ -118,8 +142,8 @@ class MachineSearch:
             self.result.found.append(FoundNode(NodeDirectory(directory, name), why))
         return True
 
-    def _denied_among(self, directories: Sequence[Path], working: Path | None) -> list[Path]:
-        """Return the likeliest of some directories that this user cannot read, or none."""
+    def _likeliest_denied(self, directories: Sequence[Path], working: Path | None) -> list[Path]:
+        """Return a list with the likeliest node directory among those that this user cannot read; empty without one."""
         denied = [directory for directory in directories if self._is_denied(directory)]
         if not denied:
             return []
@@ -142,7 +166,12 @@ def node_directories_on(machine: Machine, likely: Sequence[Path]) -> list[Path]:
     hints = [(directory, "the directory of a peer") for directory in likely]
     for process in machine.processes():
         if process.program == "nats-server":
-            hints += [(machine.at(directory), said) for directory, said in directories_of(process)]
+            hints += [(machine.at(directory), source) for directory, source in directories_of(process)]
     search = MachineSearch(machine, hints)
     directories = [*(found.node.directory for found in search.result.found), *search.denied]
-    return directories or sorted(search.blank, key=lambda directory: directory not in likely[:1])[:1]
+    if directories:
+        return directories
+    # a blank machine has one node, preferably in the likeliest directory of its peers
+    if likely and likely[0] in search.blank:
+        return [likely[0]]
+    return search.blank[:1]

@@ -26,16 +26,21 @@ def inherited_login(login: SshHost, named: SshHost) -> SshHost:
 async def with_configured_login(
     peer: SshHost, named: SshHost, environment: Mapping[str, str], seconds: float
 ) -> SshHost:
-    """Give a peer the user and the port that ssh_config has for the named host, unless it has others for the peer."""
+    """Give a peer the SSH user and port that ssh_config has for ``named``, the host that the operator specified.
+
+    The peer keeps a user or port that is already set, or that ssh_config sets for it.
+    """
     if peer.user is not None and peer.port is not None:
         return peer
-    of_named, of_peer = await asyncio.gather(*(_settings(host, environment, seconds) for host in (named, peer)))
-    user = of_named.get("user", "")
-    port = of_named.get("port", "")
-    has_default_user = peer.user is None and of_peer.get("user") == _local_user(named, environment)
-    if has_default_user and user != of_peer["user"] and is_user_name(user):
+    named_settings, peer_settings = await asyncio.gather(
+        _settings(named, environment, seconds), _settings(peer, environment, seconds)
+    )
+    user = named_settings.get("user", "")
+    has_default_user = peer.user is None and peer_settings.get("user") == _local_user(named, environment)
+    if has_default_user and user != peer_settings["user"] and is_user_name(user):
         peer = replace(peer, user=user)
-    has_default_port = peer.port is None and of_peer.get("port") == str(_DEFAULT_PORT)
+    port = named_settings.get("port", "")
+    has_default_port = peer.port is None and peer_settings.get("port") == str(_DEFAULT_PORT)
     if has_default_port and port.isdecimal() and int(port) != _DEFAULT_PORT:
         peer = replace(peer, port=int(port))
     return peer

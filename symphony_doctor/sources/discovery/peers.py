@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
+from itertools import product
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -40,7 +41,7 @@ from symphony_doctor.sources.remote.host import NO_DIRECTORY, SshHost, is_host_n
 if TYPE_CHECKING:
     from symphony_doctor.sources.remote.files import RemoteFiles
 
-_FAILURE_LASTS: Final = 2.0
+_RETRY_DELAY_SECONDS: Final = 2.0
 """Seconds for which a host that could not be read is not tried again: the diagnosis follows at once."""
 
 
@@ -62,28 +63,51 @@ async def find_peers(
     environment: Mapping[str, str],
     seconds: float,
 ) -> Peers:
-    """Follow the routes of the ``known`` nodes, else the greetings of ``servers``. ``login`` has the user and sudo."""
+    """Find the other nodes of a cluster over SSH, starting from the ``known`` nodes or the addresses of ``servers``.
+
+    A known host without a directory is searched for its nodes first. ``login`` has the SSH user, port and use of sudo
+    for the peers.
+    """
     use_daemon_threads()
     async with node_hosts((), environment) as hosts:
         search = _PeerSearch(hosts, login, known, seconds)
         located = await search.locate(known)
-        nodes = [found for node in known for found in located.get(node.place, (node,))]
+        nodes: list[NodeDirectory] = []
+        for node in known:
+            nodes += located.get(node.place, (node,))
         configs = await asyncio.gather(*(search.config_of(node) for node in nodes))
-        routes = [route for config in configs for route in configured_routes(config)]
-        if not routes:
-            routes = await advertised_addresses(servers, seconds)
-        if not routes:
-            for node in nodes:
-                routes += await former_routes(node, hosts, seconds)
+        routes = await _peer_addresses(nodes, configs, servers, hosts, seconds)
         if not routes and not known:
             # a firewall may block the client ports, and not SSH
             routes = [(server.host, DEFAULT_ROUTE_PORT) for server in servers]
         for node in nodes:
             await search.note_known(node)
         await search.follow(routes)
-    peers = sorted(map(_with_lasting_failure, search.nodes), key=lambda node: node.place)
-    located = {place: tuple(map(_with_lasting_failure, found)) for place, found in located.items()}
+    peers = sorted(map(_with_retry_delay, search.nodes), key=lambda node: node.place)
+    located = {place: tuple(map(_with_retry_delay, host_nodes)) for place, host_nodes in located.items()}
     return Peers(tuple(peers), tuple(sorted(search.empty)), located)
+
+
+async def _peer_addresses(
+    nodes: Sequence[NodeDirectory],
+    configs: Iterable[NatsConfig | None],
+    servers: Sequence[Address],
+    hosts: NodeHosts,
+    seconds: float,
+) -> list[tuple[str, int]]:
+    """Return the addresses that lead to peers, from the first source that has any.
+
+    The sources are the routes in ``configs``, the greetings of ``servers``, and the traces of the nodes' lost routes.
+    """
+    addresses = []
+    for config in configs:
+        addresses += configured_routes(config)
+    if not addresses:
+        addresses = await advertised_addresses(servers, seconds)
+    if not addresses:
+        for node in nodes:
+            addresses += await former_routes(node, hosts, seconds)
+    return addresses
 
 
 async def locate_nodes(
@@ -95,40 +119,48 @@ async def locate_nodes(
         return await _PeerSearch(hosts, SshHost(""), named, seconds).locate(named)
 
 
-def _with_lasting_failure(node: NodeDirectory) -> NodeDirectory:
-    return replace(node, failed_until=time.monotonic() + _FAILURE_LASTS) if node.failure else node
+def _with_retry_delay(node: NodeDirectory) -> NodeDirectory:
+    return replace(node, failed_until=time.monotonic() + _RETRY_DELAY_SECONDS) if node.failure else node
 
 
 async def is_any_of(servers: Iterable[Address], nodes: Iterable[NodeDirectory], seconds: float) -> bool:
     """Tell whether one of some addresses is the client port of one of these nodes of this machine, or of a peer."""
     use_daemon_threads()
     async with node_hosts((), {}) as hosts:
-        configs = [await read_nats_config(each, hosts.files(each), hosts, seconds) for each in nodes]
+        configs = [await read_nats_config(node, hosts.files(node), hosts, seconds) for node in nodes]
     for config in filter(None, configs):
-        near = {THIS_MACHINE, *(host.lower() for host, _ in configured_routes(config))}
-        for each in servers:
-            if (
-                config.client
-                and each.port == config.client.port
-                and near & await names_and_addresses(each.host, seconds)
-            ):
+        cluster_hosts = {THIS_MACHINE, *(host.lower() for host, _ in configured_routes(config))}
+        for server in servers:
+            has_same_port = config.client is not None and server.port == config.client.port
+            if has_same_port and cluster_hosts & await names_and_addresses(server.host, seconds):
                 return True
     return False
 
 
+def _has_failed(search_result: Sequence[NodeDirectory]) -> bool:
+    """Tell whether the search of a host has failed. Its result is then one node with the reason."""
+    return bool(search_result) and search_result[0].failure is not None
+
+
 class _PeerSearch:
+    """A search over SSH that follows routes from host to host. It collects ``nodes``, and the ``empty`` hosts."""
+
     def __init__(self, hosts: NodeHosts, login: SshHost, known: Sequence[NodeDirectory], seconds: float) -> None:
+        """Prepare a search. Peers probably have the same directory and the same SSH login as the ``known`` nodes."""
         self._hosts = hosts
         with_directory = [node for node in known if node.container is None and not node.is_only_host]
-        self._likely = [*(node.directory.absolute() for node in with_directory), *map(Path, USUAL_DIRECTORIES)]
-        named = [node.host for node in known if isinstance(node.host, SshHost)]
-        self._login = inherited_login(login, named[0]) if named else login
-        self._entry: SshHost | None = None
+        self._likely_directories = [
+            *(node.directory.absolute() for node in with_directory),
+            *map(Path, USUAL_DIRECTORIES),
+        ]
+        ssh_hosts = [node.host for node in known if isinstance(node.host, SshHost)]
+        self._login = inherited_login(login, ssh_hosts[0]) if ssh_hosts else login
+        self._entry_host: SshHost | None = None
         """the first host that was named without a directory, and has responded"""
         self._seconds = seconds
         self._began = time.monotonic()
         self._visited: set[str] = set()
-        self._machines: set[str] = set()
+        self._ssh_addresses: set[str] = set()
         """the addresses at which the hosts have accepted SSH"""
         self._configs: dict[str, NatsConfig | None] = {}
         self._addresses: dict[str, str | None] = {}
@@ -137,15 +169,20 @@ class _PeerSearch:
 
     async def locate(self, known: Sequence[NodeDirectory]) -> dict[str, tuple[NodeDirectory, ...]]:
         """Search the hosts that were named without a directory. Return their nodes, by the place of the host."""
-        named = [node for node in known if node.is_only_host]
-        searched = await asyncio.gather(*map(self._search_host, named))
+        hosts = [node for node in known if node.is_only_host]
+        results = await asyncio.gather(*map(self._search_host, hosts))
         located = {}
-        for host, found in zip(named, searched, strict=True):
-            # one name cannot stand for several instances
-            located[host.place] = tuple(found if len(found) == 1 else (replace(node, name=None) for node in found))
-            if self._entry is None and found and found[0].failure is None and isinstance(host.host, SshHost):
-                self._entry = host.host
-                self._likely.insert(0, found[0].directory)
+        for host, nodes in zip(hosts, results, strict=True):
+            if len(nodes) == 1:
+                located[host.place] = tuple(nodes)
+            else:
+                # one name cannot stand for several instances
+                located[host.place] = tuple(replace(node, name=None) for node in nodes)
+            has_readable_node = bool(nodes) and not _has_failed(nodes)
+            if self._entry_host is None and has_readable_node and isinstance(host.host, SshHost):
+                # the first such host is the model for the peers' login and directory
+                self._entry_host = host.host
+                self._likely_directories.insert(0, nodes[0].directory)
         return located
 
     async def config_of(self, node: NodeDirectory) -> NatsConfig | None:
@@ -161,45 +198,63 @@ class _PeerSearch:
         await self.is_new(node.host.host if isinstance(node.host, SshHost) else "localhost")
         if (address := self._address_of(node)) is not None:
             self._visited.add(address)
-            self._machines.add(address)
+            self._ssh_addresses.add(address)
 
     async def is_new(self, host: str) -> bool:
         """Tell whether a host is seen for the first time, under any of its names."""
-        found = await names_and_addresses(host, self._seconds)
-        is_new = self._visited.isdisjoint(found)
-        self._visited |= found
+        names = await names_and_addresses(host, self._seconds)
+        is_new = self._visited.isdisjoint(names)
+        self._visited |= names
         return is_new
 
     async def follow(self, routes: Iterable[tuple[str, int]]) -> None:
         """Find the nodes at some route addresses, and then those that their routes name."""
-        ports = by_key((host, port) for host, port in routes if host not in LOOPBACK_HOSTS and is_host_name(host))
-        await asyncio.gather(*(self._visit(host, each) for host, each in ports.items()))
+        remote_routes = ((host, port) for host, port in routes if host not in LOOPBACK_HOSTS and is_host_name(host))
+        ports_by_host = by_key(remote_routes)
+        await asyncio.gather(*(self._visit(host, ports) for host, ports in ports_by_host.items()))
 
-    async def _visit(self, name: str, ports: list[int]) -> None:
+    async def _visit(self, name: str, route_ports: list[int]) -> None:
+        """Search the host ``name`` for its nodes, record them, and follow their routes. Each machine is visited once.
+
+        A host can also have instances of other clusters. So only the nodes that listen on one of the ``route_ports``
+        count, or else the first node.
+        """
         if not await self.is_new(name):
             return
-        host = replace(self._login, host=name)
-        if self._entry is not None:
-            host = await with_configured_login(host, self._entry, self._hosts.environment, self._seconds)
-        peer = NodeDirectory(NO_DIRECTORY, host=host, is_presumed=True)
-        found = await self._search_host(peer)
-        if found and found[0].failure is not None and self._entry is not None and not await self._resolves(name):
-            # the cluster's own network may know the name
-            peer = replace(peer, host=replace(host, jump=self._entry.address))
-            await self._hosts.reconnect((peer.place,))
-            through_entry = await self._search_host(peer)
-            found = found if through_entry and through_entry[0].failure is not None else through_entry
-        if (address := self._address_of(peer)) is not None:
-            if address in self._machines:
-                # a name in ssh_config has led to the same machine
-                return
-            self._machines.add(address)
-        on_port = [node for node in found if route_port(await self.config_of(node)) in ports]
-        # a host can have instances of other clusters, too
-        nodes = on_port or found[:1]
+        peer, candidates = await self._search_peer(name)
+        ssh_address = self._address_of(peer)
+        if ssh_address is not None:
+            if ssh_address in self._ssh_addresses:
+                return  # a name in ssh_config has led to the same machine
+            self._ssh_addresses.add(ssh_address)
+        on_route_port = [node for node in candidates if route_port(await self.config_of(node)) in route_ports]
+        nodes = on_route_port or candidates[:1]
         self.nodes += nodes
-        self.empty += () if nodes else (name,)
-        await self.follow([route for node in nodes for route in configured_routes(await self.config_of(node))])
+        if not nodes:
+            self.empty.append(name)
+        routes = []
+        for node in nodes:
+            routes += configured_routes(await self.config_of(node))
+        await self.follow(routes)
+
+    async def _search_peer(self, name: str) -> tuple[NodeDirectory, list[NodeDirectory]]:
+        """Log in to the host ``name``. Return that host, as a node without a directory, and the nodes on it.
+
+        If that fails and the name does not resolve here, try again with the host that the operator named as a jump
+        host: the cluster's own network may know the name. If both fail, the first failure is returned.
+        """
+        host = replace(self._login, host=name)
+        if self._entry_host is not None:
+            host = await with_configured_login(host, self._entry_host, self._hosts.environment, self._seconds)
+        peer = NodeDirectory(NO_DIRECTORY, host=host, is_presumed=True)
+        nodes = await self._search_host(peer)
+        if _has_failed(nodes) and self._entry_host is not None and not await self._resolves(name):
+            peer = replace(peer, host=replace(host, jump=self._entry_host.address))
+            await self._hosts.reconnect((peer.place,))
+            nodes_behind_jump = await self._search_host(peer)
+            if not _has_failed(nodes_behind_jump):
+                nodes = nodes_behind_jump
+        return peer, nodes
 
     async def _search_host(self, host: NodeDirectory) -> list[NodeDirectory]:
         """Return the nodes on a host. If it cannot be read, return one in the likeliest directory, with the reason."""
@@ -208,18 +263,18 @@ class _PeerSearch:
         files = self._hosts.remote(host, host.host)
         deadline = Deadline.when_stalled(self._seconds)
         if self._login.is_unasked:
-            # all hosts share one timeout, also those that only a peer names
+            # the user has not asked for SSH, so all hosts share one timeout, also those that only a peer names
             deadline.at = self._began + self._seconds
         try:
-            paths = await files.settle(partial(self._directories, files), deadline)
+            paths = await files.settle(partial(self._node_directories, files), deadline)
         except (UnreachedError, TimeoutError) as error:
-            node = replace(host, directory=self._likely[0])
-            late = Missing.of(Reason.TIMED_OUT, detail="while searching for the node")
-            why = error.missing if isinstance(error, UnreachedError) else late
+            node = replace(host, directory=self._likely_directories[0])
+            timeout = Missing.of(Reason.TIMED_OUT, detail="while searching for the node")
+            why = error.missing if isinstance(error, UnreachedError) else timeout
             return [replace(node, failure=replace(why, where=node.place))]
         nodes = [replace(host, directory=path) for path in paths]
         for node in nodes:
-            # the open connection saves a login
+            # read each nats.config now, over the open connection, which saves a login
             self._configs[node.place] = await read_nats_config(node, files, self._hosts, self._seconds)
             self._addresses[node.place] = self._hosts.addresses.get(host.place)
         return nodes
@@ -232,11 +287,16 @@ class _PeerSearch:
     async def _resolves(self, name: str) -> bool:
         return is_address(name) or await names_and_addresses(name, self._seconds) != {name.lower()}
 
-    def _directories(self, files: RemoteFiles) -> list[Path]:
-        """Return the directories of the nodes on a host. Unasked, raise ``UnreachedError`` if one is closed."""
-        directories = node_directories_on(RemoteMachine(files), self._likely)
+    def _node_directories(self, files: RemoteFiles) -> list[Path]:
+        """Return the directories of the nodes on a host.
+
+        If the user has not asked for SSH, a configuration that this user may not read raises ``UnreachedError``.
+        """
+        directories = node_directories_on(RemoteMachine(files), self._likely_directories)
         if self._login.is_unasked:
-            for content in [files.read_file(path / name, CONFIG_LIMIT) for path in directories for name in FILES]:
+            # read all files before looking at any, so that they are fetched in one round
+            contents = [files.read_file(path / name, CONFIG_LIMIT) for path, name in product(directories, FILES)]
+            for content in contents:
                 if isinstance(content, Missing) and content.state is State.DENIED:
                     raise UnreachedError(content)
         return directories

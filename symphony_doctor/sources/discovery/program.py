@@ -29,7 +29,11 @@ class Answer(Struct, frozen=True):
 def ask(
     program: str, arguments: tuple[str, ...], environment: Mapping[str, str], title: str, most: int = MAX_OUTPUT_BYTES
 ) -> Answer | str:
-    """Run a program and return its result, or an error message that calls it ``title``."""
+    """Run a program, and return its exit status and output.
+
+    Return an error message instead if it cannot start, takes too long, or prints more than ``most`` bytes. The
+    message calls the program ``title``.
+    """
     try:
         process = subprocess.Popen(
             [program, *arguments],

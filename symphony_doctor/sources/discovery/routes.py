@@ -12,6 +12,7 @@ from typing import Final
 from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT, DEFAULT_ROUTE_PORT, route_address
 from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.instance import Instance
 from symphony_doctor.model.raft import name_of_peer
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.discovery.host_names import names_and_addresses
@@ -32,45 +33,60 @@ async def read_nats_config(
     node: NodeDirectory, files: FileSystem, hosts: NodeHosts, seconds: float
 ) -> NatsConfig | None:
     """Return the nats.config of a node, if it can be read."""
-    found = (await _reader(node, files, hosts, read_data=False).collect(Deadline.when_stalled(seconds))).nats_config
-    return found.value if isinstance(found, Seen) else None
+    node_files = await _reader(node, files, hosts, read_data=False).collect(Deadline.when_stalled(seconds))
+    return node_files.nats_config.value if isinstance(node_files.nats_config, Seen) else None
 
 
 def _reader(node: NodeDirectory, files: FileSystem, hosts: NodeHosts, *, read_data: bool) -> NodeReader:
-    here = LocalMachine()
-    environment = partial(hosts.server_environment, node, here, files)
-    # the data can be in the working directory of the instance
-    instance = partial(hosts.instance, node, here) if read_data else lambda: None
-    readers = hosts.decoders.for_next_sample(lambda _: "")
-    return NodeReader(node, *readers, lambda _: "", environment, files, instance, read_data=read_data)
+    """Return a reader of a node's files that discards their secrets. With ``read_data``, it also reads the store."""
+    this_machine = LocalMachine()
+
+    def discard_secret(_secret: str) -> str:
+        return ""
+
+    def find_instance() -> Instance | None:
+        # the data can be in the working directory of the instance
+        return hosts.instance(node, this_machine) if read_data else None
+
+    environment = partial(hosts.server_environment, node, this_machine, files)
+    read_token, read_config = hosts.decoders.for_next_sample(discard_secret)
+    return NodeReader(
+        node, read_token, read_config, discard_secret, environment, files, find_instance, read_data=read_data
+    )
 
 
 async def former_routes(node: NodeDirectory, hosts: NodeHosts, seconds: float) -> list[tuple[str, int]]:
-    """Return the peers of a node, here or behind SSH, whose nats.config has lost its routes.
+    """Return the addresses of the peers of a node whose nats.config has lost its routes; none without a trace of them.
 
-    They are in the remains of the file, in the store by their names, or in the greeting of a server that still runs.
+    Three sources are tried in order: route URLs in the remains of the file, the names of the peers in the store, and
+    the greeting of the server if it still runs. Only nodes on this machine or behind SSH are examined.
     """
-    if node.failure is not None or node.container is not None or not isinstance(node.host, SshHost | None):
+    is_in_container = node.container is not None or not isinstance(node.host, SshHost | None)
+    if node.failure is not None or is_in_container:
         return []
     files = hosts.files(node)
     try:
-        if written := await files.settle(partial(_routes_in_remains, node, files), Deadline.when_stalled(seconds)):
-            return written
-        found = await _reader(node, files, hosts, read_data=True).collect(Deadline.when_stalled(seconds))
+        routes = await files.settle(partial(_routes_in_remains, node, files), Deadline.when_stalled(seconds))
+        if routes:
+            return routes
+        node_files = await _reader(node, files, hosts, read_data=True).collect(Deadline.when_stalled(seconds))
         host_name = node.host.host if node.host else socket.gethostname()
-        names = await files.settle(partial(_stored_peers, found, host_name, files), Deadline.when_stalled(seconds))
+        read_peer_names = partial(_stored_peers, node_files, host_name, files)
+        peer_names = await files.settle(read_peer_names, Deadline.when_stalled(seconds))
     except (UnreachedError, TimeoutError):
         return []
-    # a server name need not be a host name
-    named = [name for name in names if await names_and_addresses(name, seconds) != {name.lower()}]
-    if len(named) > 1:
-        return [(name, DEFAULT_ROUTE_PORT) for name in named]
-    if not (isinstance(found.instance, Seen) and found.instance.value.is_running):
+
+    # a server name need not be a host name, so keep only the names that resolve to an address
+    host_names = [name for name in peer_names if await names_and_addresses(name, seconds) != {name.lower()}]
+    if len(host_names) > 1:  # the node itself is one of the peers
+        return [(name, DEFAULT_ROUTE_PORT) for name in host_names]
+
+    is_running = isinstance(node_files.instance, Seen) and node_files.instance.value.is_running
+    if not is_running:
         return []
-    await prepare_tunnels((node,), (found,), hosts, seconds)
-    return await advertised_addresses(
-        [Address(hosts.addresses.get(node.place, "127.0.0.1"), DEFAULT_CLIENT_PORT)], seconds
-    )
+    await prepare_tunnels((node,), (node_files,), hosts, seconds)
+    client_address = Address(hosts.addresses.get(node.place, "127.0.0.1"), DEFAULT_CLIENT_PORT)
+    return await advertised_addresses([client_address], seconds)
 
 
 def _routes_in_remains(node: NodeDirectory, files: FileSystem) -> list[tuple[str, int]]:
@@ -90,7 +106,7 @@ def _stored_peers(node: NodeFiles, host_name: str, files: FileSystem) -> list[st
 
 def configured_routes(config: NatsConfig | None) -> list[tuple[str, int]]:
     """Return the host and the port of each route."""
-    return [(each.host, each.port) for each in config.cluster.routes] if config and config.cluster else []
+    return [(route.host, route.port) for route in config.cluster.routes] if config and config.cluster else []
 
 
 def route_port(config: NatsConfig | None) -> int | None:
@@ -100,6 +116,9 @@ def route_port(config: NatsConfig | None) -> int | None:
 
 async def advertised_addresses(servers: Iterable[Address], seconds: float) -> list[tuple[str, int]]:
     """Return the addresses that some servers give to their clients."""
-    answers = await asyncio.gather(*(greet(each.host, each.port, Deadline.after(seconds)) for each in servers))
-    urls = (url for each in answers if isinstance(each.greeting, Seen) for url in each.greeting.value.connect_urls)
+    answers = await asyncio.gather(*(greet(server.host, server.port, Deadline.after(seconds)) for server in servers))
+    urls: list[str] = []
+    for answer in answers:
+        if isinstance(answer.greeting, Seen):
+            urls += answer.greeting.value.connect_urls
     return list(filter(None, map(route_address, urls)))

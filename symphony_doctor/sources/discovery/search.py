@@ -60,8 +60,8 @@ class Search(Struct):
         """Add a node directory, unless it was found before. Return whether it is a node directory."""
         if not self.is_node(directory):
             return False
-        place = os.path.realpath(directory)
-        if all(os.path.realpath(each.node.directory) != place for each in self.found):
+        real_path = os.path.realpath(directory)
+        if all(os.path.realpath(found.node.directory) != real_path for found in self.found):
             self.found.append(FoundNode(NodeDirectory(directory, name), why))
         return True
 
@@ -76,15 +76,18 @@ def directories_in(words: list[str], base: str | None) -> list[str]:
 
     The value of ``--option=PATH`` counts too. Relative paths start at ``base``.
     """
-    found: list[str] = []
-    for word in words:
-        option, equals, value = word.partition("=")
-        text = value if equals and ("/" not in option) else word
-        if not text or text.startswith("-") or "\0" in text or (base is None and not text.startswith("/")):
+    directories: list[str] = []
+    for argument in words:
+        option, equals, value = argument.partition("=")
+        is_option_with_value = bool(equals) and "/" not in option
+        text = value if is_option_with_value else argument
+        may_be_path = bool(text) and not text.startswith("-") and "\0" not in text
+        is_relative_without_base = base is None and not text.startswith("/")
+        if not may_be_path or is_relative_without_base:
             continue
         path = posixpath.normpath(PurePosixPath(base or "/") / text)
-        found.append(path)
+        directories.append(path)
         # an argument without a slash counts as a file only if it has the suffix of a configuration
         if "/" in text or text.endswith((".config", ".conf")):
-            found.append(posixpath.dirname(path))
-    return list(dict.fromkeys(found))
+            directories.append(posixpath.dirname(path))
+    return list(dict.fromkeys(directories))

@@ -27,7 +27,7 @@ FOLDERS = (
 """The unit directories. A file in an earlier one hides a file with the same name in a later one."""
 
 _TRUE = frozenset({"yes", "true", "on", "1"})
-_LIMIT = 256 * 1024
+_MAX_FILE_BYTES = 256 * 1024
 _MAX_ENTRIES = 20_000
 _SERVICE = lazy_pattern(r"\w[^@]*(?:@(?P<instance>[^@]*))?\.service")
 _USER_ID = lazy_pattern(r"[0-9]{1,10}")
@@ -79,27 +79,30 @@ def units(machine: Machine) -> tuple[SymphonyUnit, ...]:
     """
     directories = _UnitDirectories(machine)
     running = {f"{process.unit}.service" for process in machine.processes() if process.unit}
-    found: list[SymphonyUnit] = []
+    symphony_units = []
     for name, aliases in directories.services(running).items():
         file = directories.file_of(name)
         if file is None:
             continue
-        is_named = any(map(SYMPHONY.search, (name, *aliases)))
+        has_symphony_name = any(map(SYMPHONY.search, (name, *aliases)))
         files = (file, *directories.drop_ins(name, aliases))
-        texts = [_text(machine, part) for part in files]
-        if not is_named and not any(map(SYMPHONY.search, texts)):
+        texts = [_text(machine, path) for path in files]
+        if not has_symphony_name and not any(map(SYMPHONY.search, texts)):
             continue  # a machine has hundreds of units, and splitting their commands takes most of the time
         settings = parse(texts)
-        if is_named or name in running or SYMPHONY.search(_program(settings)) or _has_lost_program(machine, settings):
+        if has_symphony_name or name in running or _starts_symphony(machine, settings):
             is_enabled = not directories.enabled.isdisjoint((name, *aliases))
-            found.append(replace(_unit(machine, settings, files, name), is_enabled=is_enabled, is_masked=not texts[0]))
-    return tuple(found)
+            is_masked = not texts[0]  # the unit file is empty, or a link to /dev/null
+            unit = _symphony_unit(machine, settings, files, name)
+            symphony_units.append(replace(unit, is_enabled=is_enabled, is_masked=is_masked))
+    return tuple(symphony_units)
 
 
 class _UnitDirectories:
     """The entries of the unit directories of a machine."""
 
     def __init__(self, machine: Machine) -> None:
+        """List the unit directories. Of several files with one name, that in the earliest directory counts."""
         self._machine = machine
         self._entries = {folder: frozenset(_names(machine, folder)) for folder in map(machine.at, FOLDERS)}
         self._candidates: set[str] = set()
@@ -108,19 +111,23 @@ class _UnitDirectories:
             self._candidates.update(name.removesuffix(".d") for name in machine.unit_candidates(folder))
             for name in names:
                 self._files.setdefault(name, folder / name)
-        self.enabled = _enabled(machine, self._entries)
+        self.enabled = _enabled_services(machine, self._entries)
 
     def services(self, running: Iterable[str]) -> dict[str, list[str]]:
         """Return the services that may be Symphony's, each with its aliases. A template counts by its instances."""
-        aliases: dict[str, list[str]] = {}
-        for name in sorted({*(entry.removesuffix(".d") for entry in self._files), *self.enabled, *running}):
+        names = {*(entry.removesuffix(".d") for entry in self._files), *self.enabled, *running}
+        aliases_by_service: dict[str, list[str]] = {}
+        for name in sorted(names):
             match = _SERVICE.fullmatch(name)
             if match is None or match["instance"] == "":
-                continue
-            if SYMPHONY.search(name) or not self._candidates.isdisjoint((name, _template_of(name))):
-                own_name = self._own_name(name)
-                aliases.setdefault(own_name, []).extend([name] if name != own_name else [])
-        return aliases
+                continue  # not a service, or a template without an instance
+            mentions_symphony = SYMPHONY.search(name) or not self._candidates.isdisjoint((name, _template_of(name)))
+            if mentions_symphony:
+                canonical_name = self._canonical_name(name)
+                aliases = aliases_by_service.setdefault(canonical_name, [])
+                if name != canonical_name:
+                    aliases.append(name)
+        return aliases_by_service
 
     def file_of(self, name: str) -> Path | None:
         """Return the file of a service, or that of its template."""
@@ -128,15 +135,18 @@ class _UnitDirectories:
 
     def drop_ins(self, name: str, aliases: Iterable[str]) -> list[Path]:
         """Return the drop-ins of a service, sorted by file name across all folders."""
-        found: dict[str, Path] = {}
+        paths_by_name: dict[str, Path] = {}
         for unit in filter(None, (name, *aliases, _template_of(name))):
-            for folder, names in self._entries.items():
-                for file in _names(self._machine, folder / f"{unit}.d") if f"{unit}.d" in names else ():
+            for folder, entries in self._entries.items():
+                if f"{unit}.d" not in entries:
+                    continue
+                drop_in_folder = folder / f"{unit}.d"
+                for file in _names(self._machine, drop_in_folder):
                     if file.endswith(".conf"):
-                        found.setdefault(file, folder / f"{unit}.d" / file)
-        return [found[file] for file in sorted(found)]
+                        paths_by_name.setdefault(file, drop_in_folder / file)
+        return [paths_by_name[file] for file in sorted(paths_by_name)]
 
-    def _own_name(self, name: str) -> str:
+    def _canonical_name(self, name: str) -> str:
         """Return the service that an alias links to. journald and the cgroups know only that name."""
         file = self._files.get(name)
         entry = self._machine.files.entry(file) if file is not None else None
@@ -146,8 +156,8 @@ class _UnitDirectories:
 
 def _template_of(name: str) -> str:
     """Return the template of an instance; empty for another service."""
-    prefix, at, _ = name.partition("@")
-    return f"{prefix}@.service" if at else ""
+    prefix, at_sign, _ = name.partition("@")
+    return f"{prefix}@.service" if at_sign else ""
 
 
 def _program(unit: Unit) -> str:
@@ -155,83 +165,117 @@ def _program(unit: Unit) -> str:
     return PurePosixPath(program_of(command_of(commands[0]))).name if commands else ""
 
 
+def _starts_symphony(machine: Machine, unit: Unit) -> bool:
+    """Tell whether the program of a unit is Symphony, or probably was before it went missing."""
+    return SYMPHONY.search(_program(unit)) is not None or _has_lost_program(machine, unit)
+
+
 def _has_lost_program(machine: Machine, unit: Unit) -> bool:
     """Tell whether a unit looks like that of a node, except that its program is missing."""
-    words = command_of(unit.last("ExecStart"))
-    if not words:
+    command = command_of(unit.last("ExecStart"))
+    if not command:
         return SYMPHONY.search(unit.last("WorkingDirectory")) is not None
-    return config_option(words).endswith("nats.config") and not machine.files.exists(machine.at(words[0]))
+    return config_option(command).endswith("nats.config") and not machine.files.exists(machine.at(command[0]))
 
 
-def _enabled(machine: Machine, entries: Mapping[Path, Iterable[str]]) -> set[str]:
+def _enabled_services(machine: Machine, entries: Mapping[Path, Iterable[str]]) -> set[str]:
     """Return the services in .wants and .requires directories. Instances of templates appear only there."""
-    return {
-        name
-        for folder, names in entries.items()
-        for wants in names
-        if wants.endswith((".wants", ".requires"))
-        for name in _names(machine, folder / wants)
-        if name.endswith(".service")
-    }
+    services: set[str] = set()
+    for folder, names in entries.items():
+        for name in names:
+            if name.endswith((".wants", ".requires")):
+                services.update(unit for unit in _names(machine, folder / name) if unit.endswith(".service"))
+    return services
 
 
-def _unit(machine: Machine, unit: Unit, files: tuple[Path, ...], name: str) -> SymphonyUnit:
+def _symphony_unit(machine: Machine, unit: Unit, files: tuple[Path, ...], name: str) -> SymphonyUnit:
+    """Describe the service ``name`` from its settings, with systemd's specifiers such as ``%i`` expanded.
+
+    ``files`` are the unit file and its drop-ins, from which ``unit`` was parsed.
+    """
     stem = name.removesuffix(".service")
     instance = stem.partition("@")[2] or None
-    specifiers = {
-        "i": instance or "", "I": instance or "", "p": stem.partition("@")[0], "n": name, "N": stem,
-        "S": "/var/lib", "E": "/etc", "t": "/run", "%": "%",
-    }  # fmt: skip
     home = _home(machine, unit.last("User") or "root")
-    if home is not None:
-        specifiers["h"] = home
+    specifiers = _specifiers(name, home)
 
-    def read(text: str) -> str:
+    def expand(text: str) -> str:
         return specified(text, specifiers)
 
-    working = read(unit.last("WorkingDirectory").lstrip("-")) or None
-    working = home if working == "~" else working
-    variables = _environment(machine, unit, read)
-
-    directories = tuple(_directories(unit, working, variables, read))
+    # a leading dash marks a directory or a file as optional
+    working_directory = expand(unit.last("WorkingDirectory").lstrip("-")) or None
+    if working_directory == "~":
+        working_directory = home
+    environment_files = [machine.at(expand(file).lstrip("-")) for file in unit.words("EnvironmentFile")]
+    variables = _environment(machine, unit, expand)
     program = _program(unit)
-    names_path = any("/" in word or "$" in word for word in command_of(unit.last("ExecStart"))[1:])
-    command = _plain_command(unit, variables, read)
-    environment_files = [machine.at(read(file).lstrip("-")) for file in unit.words("EnvironmentFile")]
+    user = expand(unit.last("User"))
+
+    arguments = command_of(unit.last("ExecStart"))[1:]
+    may_name_path = any("/" in argument or "$" in argument for argument in arguments)
+    is_bare_symphony = program == "symphony" and instance is None and not may_name_path
+    command = _plain_command(unit, variables, expand)
+    expanded_texts = (*(command or ()), working_directory or "", *map(str, environment_files))
+    has_unknown_specifier = any("%" in text for text in expanded_texts)
     creates_directory = bool(unit.last("StateDirectory") or unit.last("RuntimeDirectory"))
     return SymphonyUnit(
         path=files[0],
         name=stem,
         instance=instance,
-        directories=directories,
+        directories=tuple(_candidate_directories(unit, working_directory, variables, expand)),
         environment=variables,
-        working_directory=working or "",
+        working_directory=working_directory or "",
         program=program,
-        user=_user_id(machine, read(unit.last("User"))),
+        user=_user_id(machine, user),
         has_other_rights=_has_other_rights(unit),
-        may_use_common_directory=stem == "symphony" or (program == "symphony" and instance is None and not names_path),
+        may_use_common_directory=stem == "symphony" or is_bare_symphony,
         is_job=unit.last("Type") == "oneshot" and unit.last("RemainAfterExit").lower() not in _TRUE,
         files=(*files, *environment_files),
         command=command or (),
-        user_name=read(unit.last("User")),
+        user_name=user,
         needs_working_directory=unit.last("WorkingDirectory").startswith("/") and not creates_directory,
-        is_plain=command is not None and "%" not in " ".join((*command, working or "", *map(str, environment_files))),
+        is_plain=command is not None and not has_unknown_specifier,
     )
 
 
-def _plain_command(unit: Unit, variables: Mapping[str, str], read: Callable[[str], str]) -> tuple[str, ...] | None:
+def _specifiers(name: str, home: str | None) -> dict[str, str]:
+    """Return the values of systemd's specifiers for a service, by their letter. ``home`` is that of its user."""
+    stem = name.removesuffix(".service")
+    prefix, _, instance = stem.partition("@")
+    specifiers = {
+        "i": instance, "I": instance, "p": prefix, "n": name, "N": stem,
+        "S": "/var/lib", "E": "/etc", "t": "/run", "%": "%",
+    }  # fmt: skip
+    if home is not None:
+        specifiers["h"] = home
+    return specifiers
+
+
+def _plain_command(
+    unit: Unit, variables: Mapping[str, str], expand_specifiers: Callable[[str], str]
+) -> tuple[str, ...] | None:
     """Return the command in ExecStart with its variables replaced; ``None`` if the unit alone does not decide it."""
-    line = read(unit.last("ExecStart"))
+    line = expand_specifiers(unit.last("ExecStart"))
     has_unknown_variable = any((braced or bare) not in variables for braced, bare in _VARIABLE.findall(line))
+    # ExecStartPre may generate a file in /run anew for each start
     is_generated = bool(unit.last("ExecStartPre")) and "/run/" in " ".join((line, *unit.words("EnvironmentFile")))
-    if has_unknown_variable or is_generated or command_of(line) != split(line) or any(map(unit.last, _NOT_PLAIN)):
+    is_wrapped = command_of(line) != split(line)
+    has_special_surroundings = any(map(unit.last, _NOT_PLAIN))
+    if has_unknown_variable or is_generated or is_wrapped or has_special_surroundings:
         return None
-    words: list[str] = []
-    for word in split(line):
-        expanded = _VARIABLE.sub(lambda match: variables.get(match[1] or match[2], ""), word)
+    command: list[str] = []
+    for argument in split(line):
+        expanded = _expand_variables(argument, variables)
         # systemd splits the value of $NAME, but not that of ${NAME}
-        words += split(expanded) if word.startswith("$") and "{" not in word else [expanded]
-    return tuple(words)
+        if argument.startswith("$") and "{" not in argument:
+            command += split(expanded)
+        else:
+            command.append(expanded)
+    return tuple(command)
+
+
+def _expand_variables(text: str, variables: Mapping[str, str]) -> str:
+    """Replace ``$NAME`` and ``${NAME}`` in a text. An unknown variable is empty."""
+    return _VARIABLE.sub(lambda match: variables.get(match[1] or match[2], ""), text)
 
 
 def _has_other_rights(unit: Unit) -> bool:
@@ -240,28 +284,34 @@ def _has_other_rights(unit: Unit) -> bool:
     return is_dynamic or "CAP_DAC_OVERRIDE" in capabilities or "~" in capabilities
 
 
-def _directories(
-    unit: Unit, working: str | None, variables: Mapping[str, str], read: Callable[[str], str]
+def _candidate_directories(
+    unit: Unit, working_directory: str | None, variables: Mapping[str, str], expand_specifiers: Callable[[str], str]
 ) -> Iterator[tuple[str, str]]:
-    def expanded(word: str) -> str:
-        return _VARIABLE.sub(lambda match: variables.get(match[1] or match[2], ""), read(word))
+    """Yield the directories that may have a unit's configuration, best first, each with the setting that names it."""
+    for line in unit.settings.get("ExecStart", ()):
+        command = [_expand_variables(expand_specifiers(argument), variables) for argument in command_of(line)]
+        for directory in directories_in(command[1:], working_directory):
+            yield directory, "named in ExecStart"
+    if working_directory is not None:
+        yield working_directory, "WorkingDirectory"
+    for directory in directories_in(list(variables.values()), None):
+        yield directory, "Environment"
+    for setting, base in (("StateDirectory", "/var/lib"), ("ConfigurationDirectory", "/etc")):
+        for value in unit.words(setting):
+            name, _, _ = expand_specifiers(value).partition(":")
+            yield f"{base}/{name}", setting
 
-    for value in unit.settings.get("ExecStart", ()):
-        words = [expanded(word) for word in command_of(value)]
-        yield from ((each, "named in ExecStart") for each in directories_in(words[1:], working))
-    if working is not None:
-        yield working, "WorkingDirectory"
-    yield from ((each, "Environment") for each in directories_in(list(variables.values()), None))
-    for key, base in (("StateDirectory", "/var/lib"), ("ConfigurationDirectory", "/etc")):
-        yield from ((f"{base}/{read(word).partition(':')[0]}", key) for word in unit.words(key))
 
-
-def _environment(machine: Machine, unit: Unit, read: Callable[[str], str]) -> dict[str, str]:
+def _environment(machine: Machine, unit: Unit, expand_specifiers: Callable[[str], str]) -> dict[str, str]:
     """Return the variables of a unit. ``EnvironmentFile`` overrides ``Environment``."""
-    found = dict(each.partition("=")[::2] for each in map(read, unit.words("Environment")) if "=" in each)
-    for file in map(read, unit.words("EnvironmentFile")):
-        found |= variables_of(_text(machine, machine.at(file.lstrip("-"))))
-    return found
+    variables = {}
+    for assignment in map(expand_specifiers, unit.words("Environment")):
+        name, equals, value = assignment.partition("=")
+        if equals:
+            variables[name] = value
+    for file in map(expand_specifiers, unit.words("EnvironmentFile")):
+        variables |= variables_of(_text(machine, machine.at(file.lstrip("-"))))
+    return variables
 
 
 def _home(machine: Machine, user: str) -> str | None:
@@ -279,15 +329,16 @@ def user_name(machine: Machine, number: str) -> str:
 
 
 def _passwd_field(machine: Machine, user: str, index: int, key_index: int = 0) -> str:
+    """Return field ``index`` of the line of /etc/passwd whose field ``key_index`` is ``user``; empty without one."""
     lines = _text(machine, machine.at("/etc/passwd")).splitlines()
     rows = (line.split(":") for line in lines)
     return next((row[index] for row in rows if len(row) > max(index, key_index) and row[key_index] == user), "")
 
 
 def _names(machine: Machine, folder: Path) -> Iterable[str]:
-    found = machine.files.list_directory(folder, _MAX_ENTRIES)
-    return found.value if isinstance(found, Seen) else ()
+    listing = machine.files.list_directory(folder, _MAX_ENTRIES)
+    return listing.value if isinstance(listing, Seen) else ()
 
 
 def _text(machine: Machine, file: Path) -> str:
-    return text_of(machine.files.read_file(file, _LIMIT))
+    return text_of(machine.files.read_file(file, _MAX_FILE_BYTES))

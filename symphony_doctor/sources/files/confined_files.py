@@ -31,16 +31,17 @@ class ConfinedFiles(LocalFiles):
     """
 
     def __init__(self, directory: Path) -> None:
-        self._homes = {_absolute(directory): os.path.realpath(directory)}
+        self._confined = {_absolute(directory): os.path.realpath(directory)}
+        """the real path of each directory whose links are restricted, by its path as it is written"""
 
     def read_file(self, path: Path | str, limit: int) -> Evidence[bytes]:
         """Read a regular file of at most ``limit`` bytes."""
         where = str(path)
         try:
-            with self._opened(path) as (same, _, mode):
+            with self._inspect(path) as (descriptor_path, _, mode):
                 if not stat.S_ISREG(mode):
                     return files.wrong_file_kind(mode, where, "a file")
-                return files.read_file(same, limit, where)
+                return files.read_file(descriptor_path, limit, where)
         except (OSError, ValueError) as error:
             return files.read_failure(error, where, "a file")
 
@@ -49,97 +50,108 @@ class ConfinedFiles(LocalFiles):
 
         Each file is opened first and its real path is checked afterwards, which halves the system calls.
         """
-        begin = f"{os.fspath(folder)}{os.sep}"
-        plain = self._open_plain(folder)
-        if plain is None:
-            yield from (self.read_file(begin + name, limit) for name in names)
+        prefix = f"{os.fspath(folder)}{os.sep}"
+        opened = self._open_without_links(folder)
+        if opened is None:
+            yield from (self.read_file(prefix + name, limit) for name in names)
             return
-        directory, real = plain
+        directory, real_prefix = opened
         try:
             for name in names:
                 try:
                     handle = os.open(name, files.READING | os.O_NOFOLLOW, dir_fd=directory)
                 except (OSError, ValueError):
-                    yield self.read_file(begin + name, limit)
+                    yield self.read_file(prefix + name, limit)
                     continue
-                if _real(handle) == real + name:
-                    yield files.read_open(handle, limit, begin + name)
+                if _real_path(handle) == real_prefix + name:
+                    yield files.read_open(handle, limit, prefix + name)
                 else:
                     os.close(handle)
-                    yield self.read_file(begin + name, limit)
+                    yield self.read_file(prefix + name, limit)
         finally:
             os.close(directory)
 
     @contextmanager
     def opened(self, folder: Path) -> Iterator[int]:
         """Provide a directory's descriptor. Raises as ``os.open`` does, and for an untrusted link."""
-        with self._opened(folder) as (same, _, _), LOCAL.opened(Path(same)) as handle:
+        with self._inspect(folder) as (descriptor_path, _, _), LOCAL.opened(Path(descriptor_path)) as handle:
             yield handle
 
     def list_directory(self, path: Path | str, limit: int) -> Evidence[tuple[str, ...]]:
-        """Return the sorted names in a directory, refusing one with more than ``limit`` entries."""
+        """Return the sorted names in a directory, refusing one with more than ``limit`` entries.
+
+        A directory outside the node's, such as a store on another disk, becomes confined too: from here on, untrusted
+        links in it are not followed.
+        """
         where = str(path)
-        plain = self._open_plain(path)
-        if plain is not None:
+        opened = self._open_without_links(path)
+        if opened is not None:
+            handle, _ = opened
             try:
-                return files.list_directory(plain[0], limit, where)
+                return files.list_directory(handle, limit, where)
             finally:
-                os.close(plain[0])
+                os.close(handle)
         try:
-            with self._opened(path) as (same, real, mode):
-                if stat.S_ISDIR(mode) and (self._home(path) is None or not self._is_at_home(real)):
+            with self._inspect(path) as (descriptor_path, real, mode):
+                is_already_confined = self._confining_directory(path) is not None and self._is_confined(real)
+                if stat.S_ISDIR(mode) and not is_already_confined:
                     # replace the dict, because another thread may be iterating over it
-                    self._homes = {_absolute(path): real, **self._homes}
-                return files.list_directory(same, limit, where)
+                    self._confined = {_absolute(path): real, **self._confined}
+                return files.list_directory(descriptor_path, limit, where)
         except (OSError, ValueError) as error:
             return files.read_failure(error, where, "a directory")
 
     def open_log(self, path: Path) -> OpenLog:
         """Open a log. Raises ``OSError`` or ``ValueError`` as ``os.open``."""
-        with self._opened(path) as (same, _, mode):
+        with self._inspect(path) as (descriptor_path, _, mode):
             if not stat.S_ISREG(mode):
                 raise OSError(errno.EINVAL, "not a regular file", str(path))
-            return LOCAL.open_log(Path(same))
+            return LOCAL.open_log(Path(descriptor_path))
 
-    def _home(self, path: Path | str) -> str | None:
+    def _confining_directory(self, path: Path | str) -> str | None:
         """Return the real path of the confined directory that lexically contains ``path``, or ``None``."""
         text = _absolute(path)
-        return next((real for home, real in self._homes.items() if _within(text, home)), None)
+        return next((real for written, real in self._confined.items() if _within(text, written)), None)
 
-    def _is_at_home(self, real: str) -> bool:
-        return any(_within(real, each) for each in self._homes.values())
+    def _is_confined(self, real: str) -> bool:
+        return any(_within(real, directory) for directory in self._confined.values())
 
-    def _open_plain(self, folder: Path | str) -> tuple[int, str] | None:
+    def _open_without_links(self, folder: Path | str) -> tuple[int, str] | None:
         """Open a folder in a confined directory, if no link leads to it from there. Otherwise return ``None``.
 
         Return its descriptor, and its real path with a trailing slash.
         """
-        text = _absolute(folder)
+        absolute = _absolute(folder)
         try:
-            handle = os.open(text, files.READING | os.O_DIRECTORY | os.O_NOFOLLOW)
+            handle = os.open(absolute, files.READING | os.O_DIRECTORY | os.O_NOFOLLOW)
         except (OSError, ValueError):
             return None
-        real = _real(handle)
-        for home, directory in self._homes.items():
-            if _within(text, home) and real == directory + text[len(home) :]:
+        real = _real_path(handle)
+        for directory, real_directory in self._confined.items():
+            # without a link on the way, the rest of the path is the same in both forms
+            if _within(absolute, directory) and real == real_directory + absolute[len(directory) :]:
                 return handle, f"{real}/"
         os.close(handle)
         return None
 
     @contextmanager
-    def _opened(self, path: Path | str) -> Iterator[tuple[str, str, int]]:
-        """Pin the file at ``path``. Yield its /proc/self/fd path, its real path and its mode. Raises ``OSError``."""
+    def _inspect(self, path: Path | str) -> Iterator[tuple[str, str, int]]:
+        """Hold the file at ``path`` without opening its content. Provide its /proc/self/fd path, real path and mode.
+
+        The first path leads to the same file even if ``path`` is replaced. Raises ``OSError``, also if an untrusted
+        link leads out of the confined directories.
+        """
         handle = os.open(path, os.O_PATH | os.O_CLOEXEC)
         try:
-            same = f"{_DESCRIPTORS}/{handle}"
-            real = _real(handle)
-            home = self._home(path)
+            real = _real_path(handle)
+            directory = self._confining_directory(path)
             # a link from one confined directory into another is allowed
-            is_outside = home is not None and not self._is_at_home(real)
-            # a link that was swapped since the opening leads elsewhere now
-            if is_outside and trusted_target(os.path.join(os.getcwd(), path), str(home), local_entry) != real:  # noqa: PTH109, PTH118
-                raise files.link_error(path, real)
-            yield same, real, os.fstat(handle).st_mode
+            if directory is not None and not self._is_confined(real):
+                absolute = os.path.join(os.getcwd(), path)  # noqa: PTH109, PTH118
+                # the comparison also detects a link that was swapped since the opening
+                if trusted_target(absolute, directory, local_entry) != real:
+                    raise files.link_error(path, real)
+            yield f"{_DESCRIPTORS}/{handle}", real, os.fstat(handle).st_mode
         finally:
             os.close(handle)
 
@@ -151,11 +163,11 @@ def local_files(directory: Path) -> LocalFiles:
 
 def _absolute(path: Path | str) -> str:
     text = os.fspath(path)
-    plain = text.startswith("/") and "/." not in text and "//" not in text
-    return text if plain else os.path.abspath(text)  # noqa: PTH100 - links stay: this is how a path is written
+    is_normalized = text.startswith("/") and "/." not in text and "//" not in text
+    return text if is_normalized else os.path.abspath(text)  # noqa: PTH100 - links stay: this is how a path is written
 
 
-def _real(handle: int) -> str:
+def _real_path(handle: int) -> str:
     """Return the real path of an open descriptor."""
     return os.readlink(f"{_DESCRIPTORS}/{handle}")  # noqa: PTH115 - there are tens of thousands
 

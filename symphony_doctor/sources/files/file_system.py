@@ -74,9 +74,9 @@ def log_in_memory(end: bytes, size: int, inode: int, written_at: float = 0.0, *,
     """Return a log of ``size`` bytes, of which only the ``end`` can be read."""
     offset = size - len(end)
 
-    def read(count: int, at: int) -> bytes:
+    def read(count: int, position: int) -> bytes:
         # callers always request the first bytes to detect compression, even if only the end is available
-        return end[max(0, at - offset) : max(0, at - offset + count)]
+        return end[max(0, position - offset) : max(0, position - offset + count)]
 
     return OpenLog(is_regular, size, written_at, (0, inode), read, partial(BytesIO, end), lambda: None, offset)
 
@@ -100,8 +100,8 @@ class FileSystem(ABC):
 
     def read_key(self, path: Path, limit: int) -> bytes | None:
         """Read a private key, or on another host only its public key; ``None`` if it is unknown."""
-        found = self.read_file(path, limit)
-        return found.value if isinstance(found, Seen) else None
+        content = self.read_file(path, limit)
+        return content.value if isinstance(content, Seen) else None
 
     def read_files(self, folder: Path | str, names: Sequence[str], limit: int) -> Iterator[Evidence[bytes]]:
         """Read many files below a folder, in order. Pass only names that no device has, such as ``meta.inf``."""
@@ -109,14 +109,14 @@ class FileSystem(ABC):
 
     def read_streams(self, folder: str, limit: int) -> Evidence[AccountStreams]:
         """Read the ``meta.inf`` in each directory of a folder, in the order of their names."""
-        names = self.list_directory(folder, MAX_ENTRIES)
-        if isinstance(names, Missing):
-            return names
-        every = names.value
+        listing = self.list_directory(folder, MAX_ENTRIES)
+        if isinstance(listing, Missing):
+            return listing
+        stream_names = listing.value
 
         def read() -> Iterator[tuple[str, bytes | Missing]]:
-            metas = self.read_files(folder, [f"{name}/meta.inf" for name in every], limit)
-            return zip(every, (meta.value if isinstance(meta, Seen) else meta for meta in metas), strict=True)
+            metas = self.read_files(folder, [f"{name}/meta.inf" for name in stream_names], limit)
+            return zip(stream_names, (meta.value if isinstance(meta, Seen) else meta for meta in metas), strict=True)
 
         return Seen(AccountStreams(b"", read), folder)
 
@@ -210,27 +210,30 @@ def inode_of(number: int, changed_at: int, source: str) -> str:
 
 
 def _local_mount(path: Path) -> tuple[str, str, str]:
-    """Return the ``shared_directory`` of a path on this machine, where its file system is mounted, and from what."""
+    """Return the path on an NFS server, the mount point and the mount source for a path on this machine.
+
+    The first is empty on other file systems. All three are empty if the mounts cannot be read.
+    """
     try:
         real = os.path.realpath(path)
         table = Path("/proc/self/mounts").read_text(encoding="utf-8", errors="replace")
     except (OSError, ValueError):
         return "", "", ""
-    holding = [each for each in mount_entries(table) if f"{real}/".startswith(f"{each.directory.rstrip('/')}/")]
-    # of several mounts on one directory, the last hides the others
-    found = max(reversed(holding), key=lambda each: len(each.directory), default=None)
-    if found is None:
+    mounts_above = [mount for mount in mount_entries(table) if f"{real}/".startswith(f"{mount.directory.rstrip('/')}/")]
+    if not mounts_above:
         return "", "", ""
-    share = shared_directory(found.kind, found.source, found.directory, real)
-    return share, found.directory, found.source
+    # of several mounts on one directory, the last hides the others
+    deepest = max(reversed(mounts_above), key=lambda mount: len(mount.directory))
+    share = shared_directory(deepest.kind, deepest.source, deepest.directory, real)
+    return share, deepest.directory, deepest.source
 
 
 def _local_inode(path: Path, source: str) -> str:
     try:
-        found = path.stat()
+        status = path.stat()
     except OSError:
         return ""
-    return inode_of(found.st_ino, found.st_ctime_ns, source)
+    return inode_of(status.st_ino, status.st_ctime_ns, source)
 
 
 class LocalFiles(FileSystem):
@@ -262,7 +265,9 @@ class LocalFiles(FileSystem):
             mode = os.stat(path).st_mode  # noqa: PTH116 - creating a Path costs more than the call
         except (OSError, ValueError):
             return None
-        return "directory" if stat.S_ISDIR(mode) else "file" if stat.S_ISREG(mode) else "other"
+        if stat.S_ISDIR(mode):
+            return "directory"
+        return "file" if stat.S_ISREG(mode) else "other"
 
     def resolve(self, path: Path) -> Path:
         """Return the path without links."""
@@ -300,16 +305,16 @@ class LocalFiles(FileSystem):
     def disk(self, path: Path) -> Disk | None:
         """Return the file system that a directory is on."""
         try:
-            found = os.statvfs(path)
+            status = os.statvfs(path)
         except OSError:
             return None
         # as in df, the blocks reserved for root are neither used nor free
-        usable = found.f_blocks - found.f_bfree + found.f_bavail
-        size = usable * found.f_frsize
-        free = found.f_bavail * found.f_frsize
+        usable_blocks = status.f_blocks - status.f_bfree + status.f_bavail
+        size = usable_blocks * status.f_frsize
+        free = status.f_bavail * status.f_frsize
         share, mount, source = _local_mount(path)
         return Disk(
-            size, free, share, found.f_files, found.f_favail, mount, device_of(source), _local_inode(path, source)
+            size, free, share, status.f_files, status.f_favail, mount, device_of(source), _local_inode(path, source)
         )
 
     def open_log(self, path: Path) -> OpenLog:

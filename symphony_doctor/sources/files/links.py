@@ -15,6 +15,8 @@ from typing import Final
 
 from msgspec import Struct
 
+_ROOT: Final = 0
+
 _MAX_LINKS: Final = 40
 _READ: Final = stat.S_IROTH
 _SEARCH: Final = stat.S_IXOTH
@@ -32,40 +34,46 @@ class Entry(Struct, frozen=True):
 def local_entry(path: str) -> Entry | None:
     """Return the entry at a local path; ``None`` if it is missing or inaccessible."""
     try:
-        found = os.lstat(path)
-        target = os.readlink(path) if stat.S_ISLNK(found.st_mode) else ""  # noqa: PTH115 - the text as it is written
+        status = os.lstat(path)
+        target = os.readlink(path) if stat.S_ISLNK(status.st_mode) else ""  # noqa: PTH115 - the text as it is written
     except (OSError, ValueError):
         return None
-    return Entry(found.st_mode, found.st_uid, found.st_gid, target)
+    return Entry(status.st_mode, status.st_uid, status.st_gid, target)
 
 
 def trusted_target(path: str, home: str, entry_at: Callable[[str], Entry | None]) -> str | None:
-    """Return an absolute path without its links, if root may follow all of them.
+    """Resolve the symbolic links in an absolute path. Return ``None`` if root must not follow one of them.
 
-    ``home`` is the real path of the directory that contains ``path``. Its owner counts as the owner of the node.
+    Root follows links that only root can change. It also follows links that the node's owner can change, if that user
+    has access to the target anyway. The owner is that of ``home``, the real path of the directory that contains
+    ``path``. ``entry_at`` returns the type, mode and owner at a path.
     """
     owner = entry_at(home)
-    real = "/"
-    rest = path.split("/")
-    writers = {0}
-    links = 0
-    while rest:
-        name = rest.pop(0)
-        inner = posixpath.normpath(posixpath.join(real, name))
-        folder = entry_at(real)
-        entry = entry_at(inner)
+    resolved = "/"
+    remaining_parts = path.split("/")
+    link_writers = {_ROOT}
+    link_count = 0
+    while remaining_parts:
+        part = remaining_parts.pop(0)
+        child = posixpath.normpath(posixpath.join(resolved, part))
+        folder = entry_at(resolved)
+        entry = entry_at(child)
         if owner is None or folder is None or entry is None:
             return None
         if not stat.S_ISLNK(entry.mode):
-            real = inner
+            resolved = child
             continue
-        writers |= {folder.user, entry.user}
-        links += 1
-        if links > _MAX_LINKS or _is_shared(folder) or not writers <= {0, owner.user}:
+        link_writers |= {folder.user, entry.user}
+        link_count += 1
+        can_others_change = _is_shared(folder) or not link_writers <= {_ROOT, owner.user}
+        if can_others_change or link_count > _MAX_LINKS:
             return None
-        real = "/" if entry.target.startswith("/") else real
-        rest = [*entry.target.split("/"), *rest]
-    return real if writers == {0} or (owner is not None and _is_open_to(owner, real, home, entry_at)) else None
+        if entry.target.startswith("/"):
+            resolved = "/"
+        remaining_parts = [*entry.target.split("/"), *remaining_parts]
+    if link_writers == {_ROOT}:
+        return resolved
+    return resolved if owner is not None and _is_open_to(owner, resolved, home, entry_at) else None
 
 
 def _is_shared(folder: Entry) -> bool:
@@ -75,12 +83,20 @@ def _is_shared(folder: Entry) -> bool:
 
 
 def _is_open_to(owner: Entry, real: str, home: str, entry_at: Callable[[str], Entry | None]) -> bool:
-    found = entry_at(real)
-    if found is None or not _permits(found, owner, _READ) or (stat.S_ISDIR(found.mode) and found.user != owner.user):
+    """Tell whether the owner of a node can read the file at ``real``, or owns the directory there.
+
+    That user must also be able to enter each directory above it, up to the first that it shares with ``home``.
+    """
+    target = entry_at(real)
+    if target is None or not _permits(target, owner, _READ):
         return False
-    while not f"{home}/".startswith(f"{(real := posixpath.dirname(real)).rstrip('/')}/"):
-        if not _permits(entry_at(real), owner, _SEARCH):
+    if stat.S_ISDIR(target.mode) and target.user != owner.user:
+        return False
+    parent = posixpath.dirname(real)
+    while not f"{home}/".startswith(f"{parent.rstrip('/')}/"):
+        if not _permits(entry_at(parent), owner, _SEARCH):
             return False
+        parent = posixpath.dirname(parent)
     return True
 
 
@@ -88,4 +104,5 @@ def _permits(entry: Entry | None, owner: Entry, right: int) -> bool:
     """Tell whether the owner of a node has a right, given as the bit for other users."""
     if entry is None:
         return False
-    return entry.user == owner.user or bool(entry.mode & (right << 3 if entry.group == owner.group else right))
+    required_bit = right << 3 if entry.group == owner.group else right
+    return entry.user == owner.user or bool(entry.mode & required_bit)

@@ -13,7 +13,7 @@ HEAD: Final = 512
 SUFFIXES: Final = (".gz", ".bz2", ".xz", ".zst", ".zip")
 """File name suffixes of the formats that can be unpacked."""
 
-_MARKS: Final = {
+_MAGIC_BYTES: Final = {
     "gzip": (b"\x1f\x8b",),
     "bzip2": tuple(b"BZh%d" % level for level in range(1, 10)),
     "xz": (b"\xfd7zXZ\0",),
@@ -26,14 +26,14 @@ _MARKS: Final = {
 }
 # zstd is part of Python since 3.14, and a Python may be built without any of the others
 _MODULES: Final = {"gzip": "gzip", "bzip2": "bz2", "xz": "lzma", "zstd": "compression.zstd"}
-_TAR: Final = 257
+_TAR_MAGIC_OFFSET: Final = 257
 
 
 def packing_of(head: bytes) -> str | None:
     """Return the name of the compression or archive format that a file begins with."""
-    if head.startswith((b"ustar\0", b"ustar  \0"), _TAR):
+    if head.startswith((b"ustar\0", b"ustar  \0"), _TAR_MAGIC_OFFSET):
         return "tar"
-    return next((name for name, marks in _MARKS.items() if head.startswith(marks)), None)
+    return next((name for name, prefixes in _MAGIC_BYTES.items() if head.startswith(prefixes)), None)
 
 
 def refusal(why: str) -> OSError:
@@ -42,9 +42,12 @@ def refusal(why: str) -> OSError:
 
 
 def unpack(packed: IO[bytes], packing: str, size: int) -> Generator[bytes]:
-    """Yield the content in blocks of ``size``. Raises ``EOFError`` where it is damaged, else ``OSError``."""
+    """Yield the unpacked content of a file in the format ``packing``, in blocks of ``size`` bytes.
+
+    Raises ``EOFError`` if the file is damaged, and ``OSError`` if its format is not supported or it is packed twice.
+    """
     try:
-        with _opened(packed, packing) as file:
+        with _open_unpacked(packed, packing) as file:
             block = file.read(size)
             if (inner := packing_of(block)) is not None:
                 raise refusal(f"it is packed with {inner} and {packing}")  # noqa: TRY301
@@ -57,7 +60,7 @@ def unpack(packed: IO[bytes], packing: str, size: int) -> Generator[bytes]:
         raise EOFError from error
 
 
-def _opened(packed: IO[bytes], packing: str) -> IO[bytes]:
+def _open_unpacked(packed: IO[bytes], packing: str) -> IO[bytes]:
     if packing == "zip":
         return _only_file(packed)
     try:
@@ -68,14 +71,18 @@ def _opened(packed: IO[bytes], packing: str) -> IO[bytes]:
 
 
 def _only_file(packed: IO[bytes]) -> IO[bytes]:
+    """Open the one file in a zip archive. Raises ``OSError`` if there are more, or if it cannot be unpacked safely."""
     import zipfile  # noqa: PLC0415 - only where there is such a file
 
     archive = zipfile.ZipFile(packed)
     # macOS adds the attributes of each file as another one
-    files = [each for each in archive.infolist() if not each.is_dir() and not each.filename.startswith("__MACOSX/")]
+    files = [info for info in archive.infolist() if not info.is_dir() and not info.filename.startswith("__MACOSX/")]
     if len(files) != 1:
         raise refusal(f"it is a zip archive of {len(files)} files")
+    (file,) = files
+    is_encrypted = file.flag_bits & 1
     # zipfile unpacks other methods without a bound on memory
-    if files[0].flag_bits & 1 or files[0].compress_type not in {zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED}:
+    has_safe_method = file.compress_type in {zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED}
+    if is_encrypted or not has_safe_method:
         raise refusal("it is a zip archive with a password or an unusual compression")
-    return archive.open(files[0])
+    return archive.open(file)

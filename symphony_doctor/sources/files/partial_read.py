@@ -46,20 +46,24 @@ class PartialRead(ABC):
         self._reading: Reading | None = None
 
     def read(self) -> None:
-        """Read the remaining files."""
-        before = self._reading
-        mine = Reading()
-        self._reading = mine
+        """Read the remaining files in the calling thread, which replaces any thread that is still reading.
+
+        The file on which that earlier thread hangs is skipped. A thread that is itself replaced or stopped returns
+        without setting ``is_complete``.
+        """
+        previous = self._reading
+        current = Reading()
+        self._reading = current
         self.is_complete = False
-        if before is not None and before.since is not None:
-            self._leave_out(before.item)
+        if previous is not None and previous.since is not None:
+            self._leave_out(previous.item)
         try:
-            self._read(mine)
-            self._check(mine)
+            self._read(current)
+            self._check(current)
         except RelievedError:
             return
         finally:
-            mine.since = None
+            current.since = None
         self.is_complete = True
 
     def stop(self) -> None:
@@ -88,35 +92,46 @@ class PartialRead(ABC):
 
 
 async def settle(part: PartialRead, deadline: Deadline) -> None:
-    """Read a part to the end. Raises ``TimeoutError`` or ``UnreachedError``; the part keeps its results so far."""
-    patience = deadline.remaining * PATIENCE
-    readers = {asyncio.create_task(part.files.settle(part.read, deadline))}
+    """Read one part of a node's files to the end. Whenever a file hangs, start another reader that skips it.
+
+    Raises ``TimeoutError`` or ``UnreachedError``; the part then keeps its results so far.
+    """
+
+    def start_reader() -> asyncio.Task[None]:
+        return asyncio.create_task(part.files.settle(part.read, deadline))
+
+    max_seconds_per_file = deadline.remaining * PATIENCE
+    readers = {start_reader()}
     try:
         while True:
-            done, readers = await asyncio.wait(readers, timeout=patience / 2, return_when=asyncio.FIRST_COMPLETED)
-            await asyncio.gather(*done)
-            if done and part.is_complete:
-                if readers and deadline.bound:
-                    # a file that was skipped may only be slow
+            finished, readers = await asyncio.wait(
+                readers, timeout=max_seconds_per_file / 2, return_when=asyncio.FIRST_COMPLETED
+            )
+            await asyncio.gather(*finished)  # raises the error of a reader that has failed
+            if finished and part.is_complete:
+                is_timeout_flexible = deadline.bound != 0
+                if readers and is_timeout_flexible:
+                    # a file that was skipped may only be slow, so its reader gets some more time
                     await asyncio.wait(readers, timeout=deadline.remaining / 2)
                 return
-            if part.waits > patience or not readers:
-                readers.add(asyncio.create_task(part.files.settle(part.read, deadline)))
+            if part.waits > max_seconds_per_file or not readers:
+                readers.add(start_reader())
     except BaseException:
         # remote files are read in rounds, and an early round can look complete although files are still pending
         part.is_complete = False
         raise
     finally:
         part.stop()
-        for each in readers:
-            each.cancel()
+        for reader in readers:
+            reader.cancel()
         await asyncio.gather(*readers, return_exceptions=True)
 
 
 def partly(what: str, read: int, total: int, over: Missing | None, seconds: float) -> Missing:
-    """Return why a part is incomplete. ``what`` describes the amount read, such as ``3 of 10 files``.
+    """Return why only ``read`` of ``total`` files were read. ``what`` is that as text, such as ``3 of 10 files``.
 
-    ``over`` is the failure that ended the read after ``seconds``, or ``None`` if only hung files were skipped.
+    ``over`` is the failure that ended the read after ``seconds``, or ``None`` if only hung files were skipped. After a
+    timeout, the message recommends a longer one.
     """
     if over is None:
         return Missing.of(
@@ -126,8 +141,15 @@ def partly(what: str, read: int, total: int, over: Missing | None, seconds: floa
         return replace(over, reason=Reason.PARTLY_READ, detail=f"{what} were read before the interrupt")
     if over.state is not State.TIMED_OUT or not seconds:
         return replace(over, part=what)
+    timeout = _recommended_timeout(read, total, seconds)
+    detail = f"{what} were read within {seconds:g} s; use --timeout {timeout}s"
+    return Missing.of(Reason.PARTLY_READ, over.where, detail)
+
+
+def _recommended_timeout(read: int, total: int, seconds: float) -> int:
+    """Return a round number of seconds for reading ``total`` files, if ``read`` of them took ``seconds``."""
     # 1% of the files or less is too little to estimate the total time
-    needed = 1.5 * seconds * total / read if read * 100 > total else 10 * seconds
-    enough = next((each for each in _TIMEOUTS if each >= max(needed, 2 * seconds)), _TIMEOUTS[-1])
-    how = f"{what} were read within {seconds:g} s; use --timeout {enough}s"
-    return Missing.of(Reason.PARTLY_READ, over.where, how)
+    can_estimate = read * 100 > total
+    estimate = 1.5 * seconds * total / read if can_estimate else 10 * seconds
+    needed = max(estimate, 2 * seconds)
+    return next((timeout for timeout in _TIMEOUTS if timeout >= needed), _TIMEOUTS[-1])

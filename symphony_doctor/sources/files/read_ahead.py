@@ -25,7 +25,7 @@ from symphony_doctor.sources.files.file_system import MAX_ENTRIES, AccountStream
 
 T = TypeVar("T")
 
-_MANY: Final = 300
+_MIN_ACCOUNTS: Final = 300
 """Smallest number of accounts for which starting a child process pays off."""
 
 
@@ -40,21 +40,24 @@ class FilesAhead(DelegatingFiles):
         self._local = files
         self._process: subprocess.Popen[bytes] | None = None
         self._store = ""
-        self._arrived: dict[str, tuple[bytes, bytes]] = {}
-        self._last = ""
+        self._batch: dict[str, tuple[bytes, bytes]] = {}
+        self._last_account = ""
         # held by the thread that waits for the child; other threads read directly
         self._waiting = threading.Lock()
-        self._here = threading.local()
+        self._thread_state = threading.local()
 
     def read_ahead(self, store: Path) -> None:
-        """Begin to read the streams of a store, where it has many accounts."""
-        found = self.files.list_directory(store, MAX_ENTRIES)
-        if isinstance(found, Missing) or len(found.value) < _MANY:
+        """Start a child process that reads the streams of a store, if the store has enough accounts to pay for it.
+
+        If the process cannot start, the files are read directly later.
+        """
+        accounts = self.files.list_directory(store, MAX_ENTRIES)
+        if isinstance(accounts, Missing) or len(accounts.value) < _MIN_ACCOUNTS:
             return
-        self._end()
+        self._stop_child()
         self._store = f"{store}/"
-        self._arrived = {}
-        self._last = ""
+        self._batch = {}
+        self._last_account = ""
         # pass the checked descriptor, not the path, which could be replaced meanwhile
         with suppress(OSError, ValueError), self._local.opened(store) as folder:
             self._process = subprocess.Popen(
@@ -62,14 +65,18 @@ class FilesAhead(DelegatingFiles):
                 stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, pass_fds=(folder,),
                 env=child_environment(os.environ),
             )  # fmt: skip
-            getattr(self._here, "begun", []).append(self._process)
+            # ``settle`` stops the children that its thread has started
+            getattr(self._thread_state, "children", []).append(self._process)
 
     def read_streams(self, folder: str, limit: int) -> Evidence[AccountStreams]:
-        """Read the ``meta.inf`` in each directory of a folder."""
-        found = self._streams(folder)
-        if found is None:
+        """Return the ``meta.inf`` of each stream in an account's folder, from the child process if it has them.
+
+        An account or a file that the child has not delivered is read directly.
+        """
+        from_child = self._streams_from_child(folder)
+        if from_child is None:
             return self.files.read_streams(folder, limit)
-        digest, content = found
+        digest, content = from_child
 
         def read() -> Iterator[tuple[str, bytes | Missing]]:
             for name, data in sorted(marshal.loads(content).items()):  # noqa: S302 - from a process of our own
@@ -82,51 +89,56 @@ class FilesAhead(DelegatingFiles):
         return Seen(AccountStreams(digest, read), folder)
 
     async def settle(self, work: Callable[[], T], deadline: Deadline) -> T:
-        """Run ``work``, then stop the child process that it started."""
-        begun: list[subprocess.Popen[bytes]] = []
+        """Run ``work``, then stop any child process that it has started through ``read_ahead``."""
+        children: list[subprocess.Popen[bytes]] = []
 
-        def noted() -> T:
-            self._here.begun = begun
+        def work_and_track_children() -> T:
+            self._thread_state.children = children
             return work()
 
         try:
-            result = await self.files.settle(noted, deadline)
+            result = await self.files.settle(work_and_track_children, deadline)
         except BaseException:
             # only kill: a thread may still be reading the pipe, and closing it would block
-            for each in begun:
-                each.kill()
+            for child in children:
+                child.kill()
             raise
-        if begun:
-            self._end()
+        if children:
+            self._stop_child()
         return result
 
-    def _streams(self, folder: str) -> tuple[bytes, bytes] | None:
-        """Return the digest and the data of an account's streams from the child. Wait if they are still to come."""
-        if not self._store or not folder.startswith(self._store) or not self._waiting.acquire(blocking=False):
+    def _streams_from_child(self, folder: str) -> tuple[bytes, bytes] | None:
+        """Return the digest and the data of an account's streams from the child. Wait if they are still to come.
+
+        Return ``None`` if the child does not deliver them, or if another thread is already waiting for it.
+        """
+        is_in_store = bool(self._store) and folder.startswith(self._store)
+        if not is_in_store or not self._waiting.acquire(blocking=False):
             return None
         try:
-            account = folder[len(self._store) :].partition("/")[0]
-            while self._last < account and self._receive():
+            account, _, _ = folder.removeprefix(self._store).partition("/")
+            # the child sends the accounts in sorted order
+            while self._last_account < account and self._receive():
                 pass
-            return self._arrived.get(account)
+            return self._batch.get(account)
         finally:
             self._waiting.release()
 
     def _receive(self) -> bool:
         """Replace the current batch of accounts with the next one. Return whether it has any."""
         pipe = self._process.stdout if self._process is not None else None
-        head = pipe.read(4) if pipe is not None else b""
-        data = pipe.read(int.from_bytes(head, "little")) if pipe is not None and len(head) == 4 else b""  # noqa: PLR2004
+        length = pipe.read(4) if pipe is not None else b""
+        data = pipe.read(int.from_bytes(length, "little")) if pipe is not None and len(length) == 4 else b""  # noqa: PLR2004
         try:
             # from a process of our own, by the same Python
-            self._arrived = {account: (digest, content) for account, digest, content in marshal.loads(data)}  # noqa: S302
+            self._batch = {account: (digest, content) for account, digest, content in marshal.loads(data)}  # noqa: S302
         except (EOFError, ValueError, TypeError):
-            self._end()
+            self._stop_child()
             return False
-        self._last = max(self._arrived, default=self._last)
-        return bool(self._arrived)
+        self._last_account = max(self._batch, default=self._last_account)
+        return bool(self._batch)
 
-    def _end(self) -> None:
+    def _stop_child(self) -> None:
         process = self._process
         self._process = None
         if process is not None and process.stdout is not None:

@@ -17,13 +17,13 @@ from hashlib import blake2b
 _MAX_BYTES = 8 * 1024
 """Size limit of a meta.inf, in bytes. The parent process reads larger ones."""
 
-_PLAIN = 2
+_MARSHAL_VERSION = 2
 """The version of marshal that writes equal values alike."""
 
-_TOGETHER = 256 * 1024
+_BATCH_BYTES = 256 * 1024
 """Bytes that are sent at once."""
 
-_HELD = 16 * 1024 * 1024
+_MAX_BUFFERED_BYTES = 16 * 1024 * 1024
 """Most bytes that are buffered while the parent is not reading."""
 
 
@@ -38,12 +38,13 @@ def accounts(store: int) -> Iterator[tuple[str, dict[str, bytes | None]]]:
         except OSError:
             continue
         try:
-            yield account, {name: _meta(folder, name) for name in sorted(os.listdir(folder))}
+            yield account, {name: _read_meta(folder, name) for name in sorted(os.listdir(folder))}
         finally:
             os.close(folder)
 
 
-def _meta(folder: int, name: str) -> bytes | None:
+def _read_meta(folder: int, name: str) -> bytes | None:
+    """Return the meta.inf of the stream ``name``; ``None`` if it is unreadable, empty or too large."""
     try:
         handle = _open(folder, name, "meta.inf", os.O_NONBLOCK | os.O_NOCTTY)
     except OSError:
@@ -68,15 +69,16 @@ def _open(folder: int, directory: str, name: str, flags: int) -> int:
 
 
 def _batches(store: int) -> Iterator[bytes]:
+    """Yield the accounts of a store in marshalled batches. Each has its name, a digest, and its streams' meta.inf."""
     batch = []
     size = 0
-    for account, found in accounts(store):
-        content = marshal.dumps(found, _PLAIN)
+    for account, streams in accounts(store):
+        content = marshal.dumps(streams, _MARSHAL_VERSION)
         # no digest if a file was not read, because equal digests would not prove equal content
-        digest = b"" if None in found.values() else blake2b(content, digest_size=16).digest()
+        digest = b"" if None in streams.values() else blake2b(content, digest_size=16).digest()
         batch.append((account, digest, content))
         size += len(content)
-        if size > _TOGETHER:
+        if size > _BATCH_BYTES:
             yield marshal.dumps(batch)
             batch = []
             size = 0
@@ -84,22 +86,22 @@ def _batches(store: int) -> Iterator[bytes]:
 
 
 def main(store: int, output: int) -> None:
-    """Write all batches to ``output``. While the pipe is full, keep reading up to ``_HELD`` bytes ahead."""
+    """Write all batches to the pipe ``output``, each after its length. While the pipe is full, buffer some ahead."""
     os.set_blocking(output, False)
     waiting: deque[memoryview] = deque()
     for batch in _batches(store):
         waiting += (memoryview(len(batch).to_bytes(4, "little")), memoryview(batch))
-        _write(output, waiting, _HELD)
+        _write(output, waiting, _MAX_BUFFERED_BYTES)
     _write(output, waiting, 0)
 
 
-def _write(output: int, waiting: deque[memoryview], most: int) -> None:
-    """Write what can be written, and wait as long as more than ``most`` bytes are left."""
+def _write(output: int, waiting: deque[memoryview], max_waiting_bytes: int) -> None:
+    """Write the ``waiting`` buffers as far as the pipe takes them. Block while too many bytes are left."""
     while waiting:
         try:
             written = os.write(output, waiting[0])
         except BlockingIOError:
-            if sum(map(len, waiting)) <= most:
+            if sum(map(len, waiting)) <= max_waiting_bytes:
                 return
             select.select([], [output], [])
             continue

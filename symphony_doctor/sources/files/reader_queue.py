@@ -19,7 +19,7 @@ from symphony_doctor.sources.files.file_system import AccountStreams, FileSystem
 
 T = TypeVar("T")
 
-_STILL: Final = 0.1
+_STALL_SECONDS: Final = 0.1
 """Seconds without progress after which the next reader starts, because the current file system may be hung."""
 
 _TURN: Final = 0.2
@@ -36,14 +36,15 @@ class ReaderQueue:
 
     def enter(self) -> threading.Event:
         """Wait until the readers ahead have finished or stalled. Return the ticket to pass to ``leave``."""
-        place = threading.Event()
+        ticket = threading.Event()
         with self._lock:
-            self._line.append(place)
-            self._line[0].set()
-            seen = self.moves, self._line[0]
-        while not place.wait(_STILL):
-            seen = self._pass_over(*seen)
-        return place
+            self._line.append(ticket)
+            active = self._line[0]
+            active.set()
+            moves = self.moves
+        while not ticket.wait(_STALL_SECONDS):
+            moves, active = self._pass_over(moves, active)
+        return ticket
 
     def leave(self, place: threading.Event) -> None:
         """Leave the queue, and wake the next reader."""
@@ -77,54 +78,54 @@ class QueuedFiles(DelegatingFiles):
 
     def __init__(self, files: FileSystem, turns: ReaderQueue) -> None:
         super().__init__(files)
-        self._turns = turns
+        self._queue = turns
         # a node's parts are read in a thread each
-        self._here = threading.local()
+        self._thread_state = threading.local()
 
     def read_file(self, path: Path | str, limit: int) -> Evidence[bytes]:
         """Read a regular file, and record progress in the queue."""
-        self._turns.moves += 1
+        self._queue.moves += 1
         return self.files.read_file(path, limit)
 
     def read_files(self, folder: Path | str, names: Sequence[str], limit: int) -> Iterator[Evidence[bytes]]:
         """Read many files below a folder, and record progress in the queue."""
-        for found in self.files.read_files(folder, names, limit):
-            self._turns.moves += 1
-            yield found
+        for content in self.files.read_files(folder, names, limit):
+            self._queue.moves += 1
+            yield content
 
     def read_streams(self, folder: str, limit: int) -> Evidence[AccountStreams]:
         """Read the ``meta.inf`` in each directory of a folder, and record progress in the queue."""
-        self._turns.moves += 1
+        self._queue.moves += 1
         return self.files.read_streams(folder, limit)
 
     def read_ahead(self, store: Path) -> None:
         """Start the read-ahead of a store, then requeue, so that the other readers can start theirs."""
         self.files.read_ahead(store)
-        self._pass_on()
+        self._requeue()
 
     def give_way(self) -> None:
         """Let the next reader run if this one has used its time slice."""
-        if self._turns.is_awaited and time.monotonic() >= getattr(self._here, "until", math.inf):
-            self._pass_on()
+        if self._queue.is_awaited and time.monotonic() >= getattr(self._thread_state, "until", math.inf):
+            self._requeue()
 
-    def _pass_on(self) -> None:
-        place = getattr(self._here, "place", None)
+    def _requeue(self) -> None:
+        place = getattr(self._thread_state, "place", None)
         if place is not None:
-            self._turns.leave(place)
-            self._begin()
+            self._queue.leave(place)
+            self._wait_for_turn()
 
-    def _begin(self) -> None:
-        self._here.place = self._turns.enter()
-        self._here.until = time.monotonic() + _TURN
+    def _wait_for_turn(self) -> None:
+        self._thread_state.place = self._queue.enter()
+        self._thread_state.until = time.monotonic() + _TURN
 
     async def settle(self, work: Callable[[], T], deadline: Deadline) -> T:
         """Read when it is this reader's turn."""
 
         def in_turn() -> T:
-            self._begin()
+            self._wait_for_turn()
             try:
                 return work()
             finally:
-                self._turns.leave(self._here.place)
+                self._queue.leave(self._thread_state.place)
 
         return await self.files.settle(in_turn, deadline)

@@ -45,8 +45,8 @@ def read_text(path: Path | str, limit: int) -> Evidence[bytes]:
 
     Not for files that the server reads or the doctor changes: their encoding is evidence.
     """
-    found = read_file(path, limit)
-    return found if isinstance(found, Missing) else Seen(as_utf8(found.value), found.where)
+    content = read_file(path, limit)
+    return content if isinstance(content, Missing) else Seen(as_utf8(content.value), content.where)
 
 
 _OPTION_FILE_LIMIT = 1024 * 1024
@@ -54,34 +54,37 @@ _OPTION_FILE_LIMIT = 1024 * 1024
 
 def read_raw(path: Path, option: str, limit: int = _OPTION_FILE_LIMIT) -> bytes:
     """Read a text file that an option names. Raises ``InputError``."""
-    found = read_text(path, limit)
-    if isinstance(found, Missing):
-        raise InputError(f"{option}: {found.why}")
-    return found.value
+    content = read_text(path, limit)
+    if isinstance(content, Missing):
+        raise InputError(f"{option}: {content.why}")
+    return content.value
 
 
 def read_files(folder: Path | str, names: Sequence[str], limit: int) -> Iterator[Evidence[bytes]]:
-    """Read many files below a folder that is opened once; the names may lead through further folders."""
-    begin = f"{os.fspath(folder)}{os.sep}"
+    """Yield the content of many files below a folder, or for each the reason why it was not read.
+
+    The folder is opened only once. The names may lead through further folders.
+    """
+    prefix = f"{os.fspath(folder)}{os.sep}"
     try:
         directory = open_for_reading(folder, os.O_DIRECTORY)
     except (OSError, ValueError) as error:
-        yield from (read_failure(error, begin + name, "a file") for name in names)
+        yield from (read_failure(error, prefix + name, "a file") for name in names)
         return
     try:
         for name in names:
             try:
                 handle = os.open(name, READING, dir_fd=directory)
             except (OSError, ValueError) as error:
-                yield read_failure(error, begin + name, "a file")
+                yield read_failure(error, prefix + name, "a file")
             else:
-                yield read_open(handle, limit, begin + name)
+                yield read_open(handle, limit, prefix + name)
     finally:
         os.close(directory)
 
 
 def read_open(handle: int, limit: int, where: str) -> Evidence[bytes]:
-    """Read from a descriptor as ``read_file`` does, and close it."""
+    """Read a regular file of at most ``limit`` bytes from a descriptor, and close it. ``where`` is its path."""
     try:
         status = os.fstat(handle)
         if not stat.S_ISREG(status.st_mode):
@@ -92,16 +95,16 @@ def read_open(handle: int, limit: int, where: str) -> Evidence[bytes]:
         data = os.read(handle, min(status.st_size, limit) + 1)
         if len(data) == status.st_size:
             return Seen(data, where)
-        return _read_on(handle, data, limit, where)
+        return _read_rest(handle, data, limit, where)
     except OSError as error:
         return read_failure(error, where, "a file")
     finally:
         os.close(handle)
 
 
-def _read_on(handle: int, begun: bytes, limit: int, where: str) -> Evidence[bytes]:
+def _read_rest(handle: int, first_bytes: bytes, limit: int, where: str) -> Evidence[bytes]:
     """Finish reading a file whose size differs from ``st_size``: it is changing, or it is in /proc."""
-    data = bytearray(begun)
+    data = bytearray(first_bytes)
     while len(data) <= limit and (chunk := os.read(handle, limit + 1 - len(data))):
         data += chunk
     if len(data) > limit:

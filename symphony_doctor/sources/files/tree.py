@@ -27,7 +27,11 @@ class Tree(Struct, frozen=True):
 
 
 def local_tree(directory: int) -> Tree:
-    """List the directory with an open descriptor. Raises ``OSError``."""
+    """List all that is below the directory with an open descriptor, level by level, up to ``MAX_IN_TREE`` entries.
+
+    A subdirectory that cannot be read makes the tree incomplete; one that has just vanished does not. Raises
+    ``OSError``.
+    """
     entries = {"": _entry_of(os.fstat(directory))}
     waiting = deque([""])
     is_complete = True
@@ -45,13 +49,17 @@ def local_tree(directory: int) -> Tree:
     return Tree(entries, is_complete and len(entries) < MAX_IN_TREE)
 
 
-def _children(directory: int, parent: str, most: int) -> dict[str, Entry]:
+def _children(directory: int, parent: str, max_entries: int) -> dict[str, Entry]:
+    """Return up to ``max_entries`` entries of the subdirectory ``parent``, by their paths relative to ``directory``.
+
+    Links are not followed. ``lost+found``, and entries that vanish meanwhile, are omitted. Raises ``OSError``.
+    """
     children: dict[str, Entry] = {}
     handle = os.open(parent or ".", os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=directory)
     try:
         with os.scandir(handle) as listing:
             for child in listing:
-                if len(children) == most:
+                if len(children) == max_entries:
                     break
                 try:
                     status = child.stat(follow_symlinks=False)
