@@ -41,13 +41,13 @@ _FILE: Final = (10 * _MB, 16)
 _TOTAL: Final = (16 * _MB, 40)
 """Limits of the unpacked size: a base in bytes, and the further bytes allowed per byte of the archive."""
 
-_MANIFEST_LIMIT: Final = 4 * 1024 * 1024
+_MAX_MANIFEST_BYTES: Final = 4 * 1024 * 1024
 _MAX_FILES: Final = 10_000
-_BLOCK: Final = 1024 * 1024
-_HEADERS: Final = 64 * 1024
+_BLOCK_BYTES: Final = 1024 * 1024
+_MAX_HEADER_BYTES: Final = 64 * 1024
 """Bytes allowed between two files, for tar headers and the read-ahead of ``tarfile``."""
 
-_UNPACK: Final = "If it is an archive of a node directory, unpack it and use --node DIR"
+_UNPACK_HINT: Final = "If it is an archive of a node directory, unpack it and use --node DIR"
 
 
 Read: TypeAlias = Callable[[int], bytes]
@@ -60,31 +60,61 @@ Visit: TypeAlias = Callable[[str, bytes], None]
 
 
 def open_bundle(path: Path, make: Make, visit: Visit | None = None) -> tuple[Manifest, Any]:
-    """Return the manifest and the evidence, after comparing every file with the manifest. Raises ``BundleError``."""
-    with _opened(path) as files:
-        return _compared(files, make, visit)
+    """Return the manifest and the snapshot of a bundle, after verifying every file against the manifest.
+
+    ``make`` decodes the snapshot. ``visit`` receives each verified file. Raises ``BundleError`` if a file is damaged,
+    missing or not in the manifest.
+    """
+    with _open_archive(path) as files:
+        manifest = _read_leading_manifest(files)
+
+        def decode_snapshot(read: Read) -> Any:  # noqa: ANN401
+            return make(read, manifest.schema)
+
+        unread_entries = {entry.name: entry for entry in manifest.files}
+        snapshot = None
+        for name, content in files:
+            entry = unread_entries.pop(name, None)
+            if entry is None:
+                raise BundleError(f"{name} is not in its {MANIFEST}, or is in the archive twice")
+            if name == SNAPSHOT:
+                snapshot = _read_verified(content, entry, visit, decode_snapshot)
+            else:
+                _read_verified(content, entry, visit)
+        if unread_entries:
+            raise BundleError(f"{min(unread_entries)} from its {MANIFEST} is missing")
+        if snapshot is None:
+            raise BundleError(f"it has no {SNAPSHOT}")
+        return manifest, snapshot
 
 
 def read_small_file(path: Path, name: str, limit: int) -> tuple[Manifest, bytes | None]:
-    """Return the manifest and one file, if the bundle has it in at most ``limit`` bytes. Raises ``BundleError``."""
-    with _opened(path) as files:
-        manifest = _manifest(files)
-        entry = next((entry for entry in manifest.files if entry.name == name and entry.size <= limit), None)
-        for found, content in files if entry is not None else ():
-            if found == name:
-                return manifest, content.read(limit)
+    """Return the manifest of a bundle, and the content of its file ``name``. Raises ``BundleError``.
+
+    The content is ``None`` if the bundle lacks that file, or if the file has more than ``limit`` bytes.
+    """
+    with _open_archive(path) as files:
+        manifest = _read_leading_manifest(files)
+        if any(entry.name == name and entry.size <= limit for entry in manifest.files):
+            for file_name, content in files:
+                if file_name == name:
+                    return manifest, content.read(limit)
         return manifest, None
 
 
 @contextmanager
-def _opened(path: Path) -> Iterator[Iterator[tuple[str, IO[bytes]]]]:
-    """Provide the files of an archive. An error in reading them becomes a ``BundleError``."""
+def _open_archive(path: Path) -> Iterator[Iterator[tuple[str, IO[bytes]]]]:
+    """Open a .tar.gz file, and provide an iterator over the name and the content of each file in it.
+
+    Any error in reading the archive, also within the caller's block, becomes a ``BundleError``.
+    """
     try:
         with path.open("rb") as packed, gzip.open(packed, "rb") as file:
-            if (kind := packing.packing_of(packed.peek(packing.HEAD))) not in {"gzip", None}:
-                raise BundleError(f"it is not a .tar.gz file, but packed with {kind}. {_UNPACK}")  # noqa: TRY301
+            kind = packing.packing_of(packed.peek(packing.HEAD))
+            if kind not in {"gzip", None}:
+                raise BundleError(f"it is not a .tar.gz file, but packed with {kind}. {_UNPACK_HINT}")  # noqa: TRY301
             size = os.fstat(packed.fileno()).st_size
-            yield _files(_Bounded(cast("IO[bytes]", file)), size)
+            yield _checked_files(_BoundedReader(cast("IO[bytes]", file)), size)
     except BundleError:
         raise
     except gzip.BadGzipFile:
@@ -95,98 +125,102 @@ def _opened(path: Path) -> Iterator[Iterator[tuple[str, IO[bytes]]]]:
         raise BundleError("it is damaged or not a .tar.gz file") from None
 
 
-def _manifest(files: Iterator[tuple[str, IO[bytes]]]) -> Manifest:
+def _read_leading_manifest(files: Iterator[tuple[str, IO[bytes]]]) -> Manifest:
+    """Read the first file of an archive, which must be the manifest. Raises ``BundleError``."""
     name, content = next(files, ("", None))
     if name != MANIFEST or content is None:
         raise BundleError(f"its first file is not {MANIFEST}")
-    data = content.read(_MANIFEST_LIMIT + 1)
-    if len(data) > _MANIFEST_LIMIT:
-        raise BundleError(f"{MANIFEST} has more than {_MANIFEST_LIMIT:,} bytes")
+    data = content.read(_MAX_MANIFEST_BYTES + 1)
+    if len(data) > _MAX_MANIFEST_BYTES:
+        raise BundleError(f"{MANIFEST} has more than {_MAX_MANIFEST_BYTES:,} bytes")
     return read_manifest(data)
 
 
-def _compared(files: Iterator[tuple[str, IO[bytes]]], make: Make, visit: Visit | None) -> tuple[Manifest, Any]:
-    manifest = _manifest(files)
-    expected = {each.name: each for each in manifest.files}
-    snapshot = None
-    for name, content in files:
-        entry = expected.pop(name, None)
-        if entry is None:
-            raise BundleError(f"{name} is not in its {MANIFEST}, or is in the archive twice")
-        made = _made(content, entry, (lambda read: make(read, manifest.schema)) if name == SNAPSHOT else None, visit)
-        snapshot = made if name == SNAPSHOT else snapshot
-    if expected:
-        raise BundleError(f"{min(expected)} from its {MANIFEST} is missing")
-    if snapshot is None:
-        raise BundleError(f"it has no {SNAPSHOT}")
-    return manifest, snapshot
+def _read_verified(
+    content: IO[bytes], entry: FileEntry, visit: Visit | None, decode: Callable[[Read], Any] | None = None
+) -> Any:  # noqa: ANN401
+    """Read one file of a bundle, and verify its size and checksum against its manifest entry. Raises ``BundleError``.
 
-
-def _made(content: IO[bytes], entry: FileEntry, make: Callable[[Read], Any] | None, visit: Visit | None) -> Any:  # noqa: ANN401
-    """Read a whole file, verify it against its manifest entry, and return the result of ``make``, if any."""
-    hashed = _Hashed(content)
-    read: Read = hashed.read
-    data = b""
-    made = None
-    problem = None
+    Return the file as ``decode`` parses it, or ``None`` without ``decode``. ``visit`` receives the verified content.
+    Only for ``visit`` is the whole file held in memory.
+    """
+    hashing = _HashingReader(content)
+    read: Read = hashing.read
+    whole_content = b""
     if visit is not None:
-        data = b"".join(iter(lambda: hashed.read(_BLOCK), b""))
-        read = BytesIO(data).read
-    try:
-        made = make(read) if make is not None else None
-    except BundleError as error:
-        problem = error
-    while hashed.read(_BLOCK):
-        pass
+        whole_content = b"".join(iter(lambda: hashing.read(_BLOCK_BYTES), b""))
+        read = BytesIO(whole_content).read
+
+    decoded = None
+    decoding_error = None
+    if decode is not None:
+        try:
+            decoded = decode(read)
+        except BundleError as error:
+            decoding_error = error
+    while hashing.read(_BLOCK_BYTES):
+        pass  # the checksum must also cover what the decoder has not read
+
     # report damage first, because it explains any decoding error
-    if (hashed.size, hashed.digest.hexdigest()) != (entry.size, entry.sha256):
+    if hashing.size != entry.size or hashing.digest.hexdigest() != entry.sha256:
         raise BundleError(f"{entry.name} does not match its {MANIFEST}: it is damaged or changed")
-    if problem is not None:
-        raise problem
+    if decoding_error is not None:
+        raise decoding_error
     if visit is not None:
-        visit(entry.name, data)
-    return made
+        visit(entry.name, whole_content)
+    return decoded
 
 
-def _files(unpacked: _Bounded, size: int) -> Iterator[tuple[str, IO[bytes]]]:
-    most, most_of_all = (least + times * size for least, times in (_FILE, _TOTAL))
-    total = 0
+def _checked_files(unpacked: _BoundedReader, packed_size: int) -> Iterator[tuple[str, IO[bytes]]]:
+    """Yield the name and the content of each file in a tar stream. Raises ``BundleError`` if it is not a bundle.
+
+    A bundle begins with its manifest, and has only regular files with expected names. The limits on the unpacked sizes
+    grow with ``packed_size``, so that a small decompression bomb is refused early.
+    """
+    max_file_bytes = min(FILE_LIMIT, _size_limit(_FILE, packed_size))
+    max_total_bytes = min(TOTAL_LIMIT, _size_limit(_TOTAL, packed_size))
+    total_bytes = 0
     # stream mode reads each byte once, in order, and within the limit
     archive = tarfile.open(fileobj=cast("IO[bytes]", unpacked), mode="r|")  # noqa: SIM115 - it holds nothing that must be closed
-    for count, member in enumerate(archive):
-        if count >= _MAX_FILES:
+    for index, member in enumerate(archive):
+        if index >= _MAX_FILES:
             raise BundleError(f"it contains more than {_MAX_FILES:,} files")
-        if count == 0 and member.name != MANIFEST:
-            raise BundleError(f"its first file is not {MANIFEST}. {_UNPACK}")
+        if index == 0 and member.name != MANIFEST:
+            raise BundleError(f"its first file is not {MANIFEST}. {_UNPACK_HINT}")
         if not is_safe_name(member.name):
             raise BundleError(f"it contains an unexpected file: {member.name[:60]!a}")
         if member.type not in {tarfile.REGTYPE, tarfile.AREGTYPE} or member.issparse():
             raise BundleError(f"{member.name} is not a regular file")
-        total += member.size
-        if member.size > min(FILE_LIMIT, most):
-            raise BundleError(f"{member.name} would unpack to more than {min(FILE_LIMIT, most):,} bytes")
-        if total > min(TOTAL_LIMIT, most_of_all):
-            raise BundleError(f"it would unpack to more than {min(TOTAL_LIMIT, most_of_all):,} bytes")
-        unpacked.allow(member.size + _HEADERS)
+        total_bytes += member.size
+        if member.size > max_file_bytes:
+            raise BundleError(f"{member.name} would unpack to more than {max_file_bytes:,} bytes")
+        if total_bytes > max_total_bytes:
+            raise BundleError(f"it would unpack to more than {max_total_bytes:,} bytes")
+        unpacked.allow(member.size + _MAX_HEADER_BYTES)
         content = archive.extractfile(member)
         if content is None:
             raise BundleError(f"{member.name} has no content")
         yield member.name, content
-    unpacked.allow(2 * _HEADERS)
-    _refuse_more(cast("IO[bytes]", archive.fileobj))
+    unpacked.allow(2 * _MAX_HEADER_BYTES)
+    _refuse_trailing_data(cast("IO[bytes]", archive.fileobj))
 
 
-def _refuse_more(after: IO[bytes]) -> None:
+def _size_limit(rule: tuple[int, int], packed_size: int) -> int:
+    base_bytes, bytes_per_packed_byte = rule
+    return base_bytes + bytes_per_packed_byte * packed_size
+
+
+def _refuse_trailing_data(after: IO[bytes]) -> None:
     """Read to the end of the archive, to detect truncation and data that the manifest does not cover."""
     try:
-        rest = after.read(_HEADERS)
+        rest = after.read(_MAX_HEADER_BYTES)
     except gzip.BadGzipFile:
         rest = b"no zeros"
-    if len(rest) == _HEADERS or rest.strip(b"\0"):
+    if len(rest) == _MAX_HEADER_BYTES or rest.strip(b"\0"):
         raise BundleError("it contains data after its last file")
 
 
-class _Hashed:
+class _HashingReader:
     """A file wrapper that computes the size and the SHA-256 digest of the bytes read."""
 
     def __init__(self, content: IO[bytes]) -> None:
@@ -202,7 +236,7 @@ class _Hashed:
         return block
 
 
-class _Bounded:
+class _BoundedReader:
     """A stream that raises ``BundleError`` if more bytes are read than the sizes of its files explain.
 
     Without this limit, one tar header could exhaust the memory.
@@ -210,16 +244,16 @@ class _Bounded:
 
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file
-        self._left = _HEADERS
+        self._allowed_bytes = _MAX_HEADER_BYTES
 
     def allow(self, size: int) -> None:
         """Raise the limit by ``size`` bytes."""
-        self._left += size
+        self._allowed_bytes += size
 
     def read(self, size: int) -> bytes:
         """Return the next bytes."""
-        if self._left < 0:
+        if self._allowed_bytes < 0:
             raise BundleError("a file header is too large")
         data = self._file.read(size)
-        self._left -= len(data)
+        self._allowed_bytes -= len(data)
         return data

@@ -6,11 +6,11 @@ import os
 from collections import Counter
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from symphony_doctor.formats.backup_manifest import MANIFEST, SavedStream
+from symphony_doctor.formats.backup_manifest import MANIFEST, Manifest, SavedStream
 from symphony_doctor.model.backups import Backups, BackupSummary, StreamBackup
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.sources.backups import all_folders, describe, is_fuller
@@ -30,7 +30,19 @@ async def collect(directory: Path, deadline: Deadline) -> BackupDirectory:
         return BackupDirectory(Missing.of(Reason.READ_TIMED_OUT, str(directory)))
 
 
+class _StreamInBackup(NamedTuple):
+    """A stream as the manifest of a backup describes it, and the backup that has it."""
+
+    saved: SavedStream
+    backup: StreamBackup
+
+
 def _read(directory: Path, deadline: Deadline) -> Evidence[Backups]:
+    """Read the manifests in a backup directory, newest first.
+
+    Return the complete backups, the unusable ones, and the best backup of each stream. If permission is denied before
+    a complete backup was found, the result is ``Missing``: the folder that cannot be read may be one.
+    """
     where = str(directory)
     try:
         folders = all_folders(directory, _MAX_BACKUPS)
@@ -38,32 +50,56 @@ def _read(directory: Path, deadline: Deadline) -> Evidence[Backups]:
         return Seen(Backups(where, exists=False), where)
     except OSError as error:
         return read_failure(error, where, "a directory")
+
     complete = list[BackupSummary]()
     unusable = list[BackupSummary]()
-    best: dict[tuple[str, str], tuple[SavedStream, StreamBackup]] = {}
+    best_by_stream: dict[tuple[str, str], _StreamInBackup] = {}
     for folder in folders:
-        # incomplete backups must leave the time to find a complete one
-        if (complete or folder.suffix) and deadline.remaining < deadline.seconds / 2:
-            continue
-        if (listed := describe(folder)).backup is None:
-            damage = None if folder.suffix else Missing.of(Reason.INVALID, str(folder), listed.reason)
-            if damage and not complete and _is_denied(folder):
+        has_incomplete_suffix = bool(folder.suffix)
+        may_be_first_complete = not complete and not has_incomplete_suffix
+        if not may_be_first_complete and deadline.remaining < deadline.seconds / 2:
+            continue  # the second half of the time is reserved for finding one complete backup
+        listed = describe(folder)
+        if listed.backup is None:
+            if may_be_first_complete and _is_denied(folder):
                 return Missing.of(Reason.PERMISSION_DENIED, str(folder))
+            damage = None if has_incomplete_suffix else Missing.of(Reason.INVALID, str(folder), listed.reason)
             unusable.append(BackupSummary(str(folder), listed.started_at.timestamp(), damage=damage))
             continue
         manifest = listed.backup.manifest
-        time = manifest.started_at.timestamp()
-        uses = Counter(each.name for each in manifest.accounts)
-        summary = BackupSummary(str(folder), time, manifest.system_account)
-        if manifest.identity is not None:
-            summary = replace(summary, has_identity=True, needs_key=bool(manifest.identity.recipients))
-        (complete if manifest.is_whole else unusable).append(summary)
-        names = {each.id: each.name for each in manifest.accounts if uses[each.name] == 1}
-        for each in manifest.streams:
-            if each.key not in best or (not (newer := best[each.key][0]).messages and is_fuller(each, newer)):
-                best[each.key] = each, StreamBackup(*each.key, names.get(each.account, ""), str(folder), time)
-    by_key = tuple(best[key][1] for key in sorted(best))
-    return Seen(Backups(where, complete=tuple(complete), unusable=tuple(unusable), streams=by_key), where)
+        if manifest.is_whole:
+            complete.append(_summarize(folder, manifest))
+        else:
+            unusable.append(_summarize(folder, manifest))
+        _update_best_backups(best_by_stream, folder, manifest)
+    streams = tuple(best_by_stream[key].backup for key in sorted(best_by_stream))
+    return Seen(Backups(where, complete=tuple(complete), unusable=tuple(unusable), streams=streams), where)
+
+
+def _summarize(folder: Path, manifest: Manifest) -> BackupSummary:
+    summary = BackupSummary(str(folder), manifest.started_at.timestamp(), manifest.system_account)
+    if manifest.identity is None:
+        return summary
+    return replace(summary, has_identity=True, needs_key=bool(manifest.identity.recipients))
+
+
+def _update_best_backups(
+    best_by_stream: dict[tuple[str, str], _StreamInBackup], folder: Path, manifest: Manifest
+) -> None:
+    """Record a backup in ``best_by_stream`` for each stream of which it is the best so far. Call it newest first.
+
+    The newest backup of a stream is the best, unless the stream is empty there because it has lost its messages.
+    """
+    started_at = manifest.started_at.timestamp()
+    name_counts = Counter(account.name for account in manifest.accounts)
+    unique_names = {account.id: account.name for account in manifest.accounts if name_counts[account.name] == 1}
+    for stream in manifest.streams:
+        newer = best_by_stream.get(stream.key)
+        is_emptied_since = newer is not None and not newer.saved.messages and is_fuller(stream, newer.saved)
+        if newer is None or is_emptied_since:
+            account_name = unique_names.get(stream.account, "")
+            backup = StreamBackup(*stream.key, account_name, str(folder), started_at)
+            best_by_stream[stream.key] = _StreamInBackup(stream, backup)
 
 
 def _is_denied(folder: Path) -> bool:

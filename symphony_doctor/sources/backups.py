@@ -86,22 +86,29 @@ def open_inside(folder: Path, path: str) -> BinaryIO:
 
 
 def folders_in(directory: Path, suffix: str = "") -> list[Path]:
-    """Return the folders of backups, newest first: whole ones, or those with a suffix. Raises ``OSError``."""
-    found = [
-        each
-        for each in directory.iterdir()
-        if each.name.endswith(suffix) and WHOLE_NAME.fullmatch(each.name.removesuffix(suffix)) and each.is_dir()
-    ]
-    return sorted(found, key=_age, reverse=True)
+    """Return the backup folders whose names have ``suffix``, newest first. Raises ``OSError``.
+
+    The folders of complete backups have no suffix.
+    """
+    folders = []
+    for path in directory.iterdir():
+        has_backup_name = path.name.endswith(suffix) and WHOLE_NAME.fullmatch(path.name.removesuffix(suffix))
+        if has_backup_name and path.is_dir():
+            folders.append(path)
+    return sorted(folders, key=_creation_order, reverse=True)
 
 
-def _age(folder: Path) -> tuple[str, int]:
+def _creation_order(folder: Path) -> tuple[str, int]:
+    """Return the time and the counter in the name of a backup folder, ``TIME[-COUNT][.SUFFIX]``."""
     time, _, count = folder.name.partition(".")[0].partition("-")
     return time, int(count or 0)
 
 
 def read_backup(folder: Path) -> Backup:
-    """Open the backup in one folder; it can be incomplete. Raises ``BadBackupError``."""
+    """Read the manifest and its checksum in one folder, and return the backup. Raises ``BadBackupError``.
+
+    The backup can be incomplete. One that ``backup save`` has not finished is refused.
+    """
     if folder.resolve().name.endswith(PARTIAL):
         raise BadBackupError(
             f"{folder} is an unfinished backup. Run {doctor_command('backup save', str(folder.parent))} to continue it"
@@ -122,68 +129,88 @@ def read_backup(folder: Path) -> Backup:
 def other_backups(backup: Backup) -> Iterator[Backup]:
     """Yield the other usable backups of the same installation in the same directory, newest first."""
     with suppress(OSError):
-        for other in (describe(each).backup for each in all_folders(backup.folder.parent) if each != backup.folder):
+        for folder in all_folders(backup.folder.parent):
+            if folder == backup.folder:
+                continue
+            other = describe(folder).backup
             if other and other.manifest.system_account == backup.manifest.system_account:
                 yield other
 
 
 def is_fuller(old: SavedStream, new: SavedStream) -> bool:
     """Tell whether a stream has lost messages between two backups, other than by its retention."""
+    # these limits cannot explain an empty stream; expiry of all messages is tested separately
     limits = ("max_age", "max_bytes", "allow_msg_ttl") if new.messages else ()
-    shrinks = new.config.get("retention", "limits") != "limits" or any(new.config.get(each, 0) > 0 for each in limits)
-    has_expired = 0 < old.config.get("max_age", 0) / 1e9 <= (new.saved_at - old.saved_at).total_seconds()
-    return old.messages > new.messages and not has_expired and (new.last_seq < old.last_seq or not shrinks)
+    removes_consumed = new.config.get("retention", "limits") != "limits"
+    may_shrink = removes_consumed or any(new.config.get(limit, 0) > 0 for limit in limits)
+    max_age_seconds = old.config.get("max_age", 0) / 1e9
+    has_expired = 0 < max_age_seconds <= (new.saved_at - old.saved_at).total_seconds()
+    if old.messages <= new.messages or has_expired:
+        return False
+    return new.last_seq < old.last_seq or not may_shrink
 
 
 def all_folders(directory: Path, most: int | None = None) -> list[Path]:
     """Return the backup folders of a directory, newest first, up to ``most`` of each kind. Raises ``OSError``."""
-    found = (each for suffix in ("", INCOMPLETE, PARTIAL) for each in folders_in(directory, suffix)[:most])
-    return sorted(found, key=_age, reverse=True)
+    folders = []
+    for suffix in ("", INCOMPLETE, PARTIAL):
+        folders += folders_in(directory, suffix)[:most]
+    return sorted(folders, key=_creation_order, reverse=True)
 
 
 def describe(folder: Path) -> Listed:
-    """Read the manifest of a folder, if it has a valid one."""
+    """Return the state of a backup folder. Without a valid manifest, its time comes from the name of the folder."""
     try:
         backup = read_backup(folder)
     except BadBackupError as error:
-        time = datetime.fromtimestamp(0, UTC)
+        started_at = datetime.fromtimestamp(0, UTC)
         with suppress(ValueError):
-            time = datetime.strptime(folder.name[:16], "%Y%m%dT%H%M%S%z")
-        return Listed(folder, time, "unfinished" if folder.suffix == PARTIAL else "damaged", reason=str(error))
-    time = backup.manifest.started_at.astimezone(UTC).replace(microsecond=0)
-    return Listed(folder, time, "complete" if backup.manifest.is_whole else "incomplete", backup)
+            started_at = datetime.strptime(folder.name[:16], "%Y%m%dT%H%M%S%z")
+        if folder.suffix == PARTIAL:
+            return Listed(folder, started_at, "unfinished", reason=str(error))
+        return Listed(folder, started_at, "damaged", reason=str(error))
+    started_at = backup.manifest.started_at.astimezone(UTC).replace(microsecond=0)
+    return Listed(folder, started_at, "complete" if backup.manifest.is_whole else "incomplete", backup)
 
 
 def list_backups(path: Path) -> Iterator[Listed]:
     """Read one backup, or all in a directory, newest first. Raises ``BadBackupError`` if no backup exists."""
     is_backup = os.path.lexists(path / MANIFEST) or WHOLE_NAME.match(path.name)
     try:
-        if folders := [path] if is_backup else all_folders(path):
+        folders = [path] if is_backup else all_folders(path)
+        if folders:
             return map(describe, folders)
     except OSError as error:
         raise BadBackupError(f"cannot read {path}: {reason_of(error)}") from None
     raise BadBackupError(f"{path} contains no backup of symphony-doctor")
 
 
-def open_backup(path: Path, at: datetime | None = None) -> Backup:
-    """Open the backup that a user named: one folder, or the newest whole backup of a directory up to the time ``at``.
+def open_backup(path: Path, up_to: datetime | None = None) -> Backup:
+    """Open the backup that a user named: one folder, or the newest complete one in a directory, ``up_to`` a time.
 
-    An incomplete one needs its folder or its exact time. No older backup is opened in place of a damaged one.
-    Raises ``BadBackupError``.
+    An incomplete backup is opened only if the user names its folder or its exact time. No older backup is opened in
+    place of a damaged one. Raises ``BadBackupError``.
     """
-    incomplete = None
-    reason = ""
-    hint = f"To see all backups, run: {shell_line('symphony-doctor', 'backup', 'list', str(path))}"
-    for each in (each for each in list_backups(path) if at is None or each.started_at <= at):
-        is_named = each.folder == path
-        if is_named or each.started_at == at or not (each.folder.suffix or each.state == "incomplete"):
-            if each.backup is None:
-                raise BadBackupError(each.reason if is_named else f"{each.reason}. {hint}")
-            return Backup(each.folder, each.backup.manifest, is_default=not is_named and at is None)
-        incomplete = incomplete or each.backup
-        reason = reason or each.reason
-    if incomplete:
-        reason = ""
-        hint = f"To use an incomplete one, specify {incomplete.folder}"
-    until = f" up to {at:%Y-%m-%d %H:%M:%S %Z}" if at else ""
-    raise BadBackupError(reason or f"{path} has no complete backup{until}. {hint}")
+    newest_incomplete = None
+    first_error = ""
+    list_hint = f"To see all backups, run: {shell_line('symphony-doctor', 'backup', 'list', str(path))}"
+    for listed in list_backups(path):
+        if up_to is not None and listed.started_at > up_to:
+            continue
+        is_named = listed.folder == path
+        is_requested = is_named or listed.started_at == up_to
+        is_incomplete = bool(listed.folder.suffix) or listed.state == "incomplete"
+        if is_incomplete and not is_requested:
+            # remember it for the error message, in case no complete backup follows
+            newest_incomplete = newest_incomplete or listed.backup
+            first_error = first_error or listed.reason
+            continue
+        if listed.backup is None:
+            raise BadBackupError(listed.reason if is_named else f"{listed.reason}. {list_hint}")
+        return Backup(listed.folder, listed.backup.manifest, is_default=not is_named and up_to is None)
+
+    until = f" up to {up_to:%Y-%m-%d %H:%M:%S %Z}" if up_to else ""
+    no_backup = f"{path} has no complete backup{until}"
+    if newest_incomplete:
+        raise BadBackupError(f"{no_backup}. To use an incomplete one, specify {newest_incomplete.folder}")
+    raise BadBackupError(first_error or f"{no_backup}. {list_hint}")

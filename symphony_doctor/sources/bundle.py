@@ -62,11 +62,13 @@ def read_bundle(path: Path, visit: Visit | None = None) -> Bundle:
     if not stat.S_ISREG(status.st_mode):
         raise InputError(f"{path} is not a file. Expected a bundle from {doctor_command('bundle collect')}")
     try:
-        manifest, snapshot = open_bundle(path, partial(_snapshot, status.st_size), visit)
+        manifest, snapshot = open_bundle(path, partial(_decode_snapshot, status.st_size), visit)
     except BundleError as error:
         raise InputError(f"cannot read the bundle {path}: {error}") from None
-    marked = tuple(_marked(each, manifest.fingerprints) for each in snapshot.observations)
-    return Bundle(path, manifest, replace(snapshot, observations=marked))
+    observations = tuple(
+        _with_fingerprint_key(observation, manifest.fingerprints) for observation in snapshot.observations
+    )
+    return Bundle(path, manifest, replace(snapshot, observations=observations))
 
 
 _MAX_COUNTS: Final[Mapping[str, tuple[int, int]]] = {
@@ -91,9 +93,9 @@ values with each other. Without limits, a file of a few kilobytes could make the
 """
 
 
-def _snapshot(size: int, read: Callable[[int], bytes], schema: int) -> Snapshot:
-    """Read the evidence. Raises ``BundleError``."""
-    limits = {kind: most + size // each for kind, (most, each) in _MAX_COUNTS.items()}
+def _decode_snapshot(size: int, read: Callable[[int], bytes], schema: int) -> Snapshot:
+    """Decode the snapshot of a bundle, within the limits for a bundle of ``size`` bytes. Raises ``BundleError``."""
+    limits = {kind: base + size // bytes_per_value for kind, (base, bytes_per_value) in _MAX_COUNTS.items()}
     snapshot: Snapshot = read_json(Snapshot, read, SNAPSHOT, schema, limits)
     check_time(snapshot.observed_at)
     if snapshot.earlier is not None:
@@ -107,43 +109,57 @@ def merged(bundles: Iterable[Bundle]) -> Snapshot:
     ``network`` is set if any bundle queried the network. ``credentials`` is set if any bundle did so with credentials,
     because such a query reaches every server. The earlier sample comes from the newest bundle.
     """
-    every = tuple(bundles)
-    _refuse_twice(every)
-    snapshots = [each.snapshot for each in every]
-    uses = Counter(found.directory for each in snapshots for found in each.observations if isinstance(found, NodeFiles))
-    shared = {name for name, count in uses.items() if count > 1}
-    last = max(every, key=lambda each: each.snapshot.observed_at)
-    newest = last.snapshot
-    earlier = last.snapshot.earlier
+    bundles = tuple(bundles)
+    _refuse_duplicate_nodes(bundles)
+    snapshots = [bundle.snapshot for bundle in bundles]
+    # nodes on different hosts often have the same directory, but the directory must identify a node
+    shared = _shared_directories(snapshots)
+    observations: list[Observation] = []
+    for bundle in bundles:
+        observations += (_with_unique_directory(seen, bundle.path, shared) for seen in bundle.snapshot.observations)
+
+    newest = max(bundles, key=lambda bundle: bundle.snapshot.observed_at)
+    earlier = newest.snapshot.earlier
     if earlier is not None:
-        earlier = replace(earlier, observations=tuple(_apart(each, last.path, shared) for each in earlier.observations))
+        earlier_answers = tuple(_with_unique_directory(seen, newest.path, shared) for seen in earlier.observations)
+        earlier = replace(earlier, observations=earlier_answers)
     return Snapshot(
-        observed_at=newest.observed_at,
-        network=any(each.network for each in snapshots),
-        credentials=any(each.network and each.credentials for each in snapshots),
-        files=any(each.files for each in snapshots),
-        observations=tuple(
-            _apart(observation, each.path, shared) for each in every for observation in each.snapshot.observations
-        ),
+        observed_at=newest.snapshot.observed_at,
+        network=any(snapshot.network for snapshot in snapshots),
+        credentials=any(snapshot.network and snapshot.credentials for snapshot in snapshots),
+        files=any(snapshot.files for snapshot in snapshots),
+        observations=tuple(observations),
         earlier=earlier,
     )
 
 
-def _refuse_twice(bundles: tuple[Bundle, ...]) -> None:
-    seen: dict[tuple[str, str], Path] = {}
-    for each in bundles:
-        for directory in each.manifest.directories:
-            place = (each.manifest.host, directory)
-            if place in seen:
+def _shared_directories(snapshots: Iterable[Snapshot]) -> set[str]:
+    """Return the node directories that occur more than once in some snapshots."""
+    counts = Counter[str]()
+    for snapshot in snapshots:
+        counts.update(files.directory for files in snapshot.observations if isinstance(files, NodeFiles))
+    return {directory for directory, count in counts.items() if count > 1}
+
+
+def _refuse_duplicate_nodes(bundles: tuple[Bundle, ...]) -> None:
+    """Raise ``InputError`` if two bundles contain the same directory of the same host."""
+    bundle_by_place: dict[tuple[str, str], Path] = {}
+    for bundle in bundles:
+        for directory in bundle.manifest.directories:
+            place = (bundle.manifest.host, directory)
+            if place in bundle_by_place:
                 raise InputError(
-                    f"--bundle: {seen[place]} and {each.path} are both from {directory} on {each.manifest.host}. "
-                    "Use only the newer one"
+                    f"--bundle: {bundle_by_place[place]} and {bundle.path} are both from {directory} on "
+                    f"{bundle.manifest.host}. Use only the newer one"
                 )
-            seen[place] = each.path
+            bundle_by_place[place] = bundle.path
 
 
-def _apart(observation: _Observed, path: Path, shared: set[str]) -> _Observed:
-    """Prefix a directory with the bundle's path if another bundle has it too, because it identifies a node."""
+def _with_unique_directory(observation: _Observed, path: Path, shared: set[str]) -> _Observed:
+    """Prefix an observation's directory with its bundle's ``path``, if it is among the ``shared`` directories.
+
+    A directory identifies a node, so equal directories in two bundles must be told apart.
+    """
     if not isinstance(observation, NodeFiles | ServerAnswers | UiAnswers | PortProbe):
         return observation
     if observation.directory not in shared:
@@ -151,7 +167,7 @@ def _apart(observation: _Observed, path: Path, shared: set[str]) -> _Observed:
     return replace(observation, directory=f"{path}{BUNDLE_MARK}{observation.directory}")
 
 
-def _marked(observation: Observation, key: str) -> Observation:
+def _with_fingerprint_key(observation: Observation, key: str) -> Observation:
     """Record in a node's configurations which key was used for the fingerprints of their secrets."""
     if not isinstance(observation, NodeFiles):
         return observation

@@ -24,13 +24,13 @@ from symphony_doctor.sources.nats.credentials import Credentials, sign_in
 from symphony_doctor.sources.nats.info import MAX_LINE_BYTES, PATIENCE, Info
 from symphony_doctor.sources.nats.tls import presented_chain
 
-_SWITCHING: Final = 101
+_SWITCHING_PROTOCOLS: Final = 101
 _NORMAL_CLOSURE: Final = 1000
 _GATEWAY_ERRORS: Final = frozenset({502, 503, 504})
 _WANTS_CERTIFICATE: Final = frozenset(
     {"TLSV13_ALERT_CERTIFICATE_REQUIRED", "SSLV3_ALERT_BAD_CERTIFICATE", "TLSV1_ALERT_UNKNOWN_CA"}
 )
-_MAX_WORDS: Final = 200
+_MAX_ERROR_BYTES: Final = 200
 
 
 class ClientInfo(Info, frozen=True):
@@ -63,6 +63,7 @@ class Channel:
     _reader: asyncio.StreamReader
 
     def __init__(self, endpoint: Endpoint, context: ssl.SSLContext, origin: str | None = "", address: str = "") -> None:
+        """Prepare a connection, without opening it. An empty ``origin`` or ``address`` means that of the endpoint."""
         self.endpoint = endpoint
         self.stage = Stage.NAME
         self.response: Response | None = None
@@ -80,11 +81,11 @@ class Channel:
         self._buffer = bytearray()
 
     async def open(self, deadline: Deadline, connect_within: float | None = None) -> None:
-        """Connect without credentials, up to the HTTP response or the NATS greeting.
+        """Connect without credentials, and read the HTTP response or the NATS greeting. Raises ``PathError``.
 
         ``connect_within`` limits the seconds for name resolution and the TCP handshake.
         """
-        async with self._staged(deadline):
+        async with self._reporting_stage(deadline):
             async with asyncio.timeout(connect_within):
                 await self._connect()
             if self.endpoint.protocol is Protocol.NATS:
@@ -100,16 +101,19 @@ class Channel:
 
     async def log_in(self, user: Credentials, deadline: Deadline, **options: object) -> None:
         """Log in with the user's JWT, or anonymously without one. ``options`` are further fields of CONNECT."""
-        async with self._staged(deadline):
+        async with self._reporting_stage(deadline):
             self.stage = Stage.LOGIN
             fields = {"verbose": False, "name": "symphony-doctor", "lang": "python3", "protocol": 1, **options}
-            if (signer := sign_in(user)) and self.info is not None:
+            signer = sign_in(user)
+            if signer and self.info is not None:
                 fields["jwt"] = signer["user_jwt_cb"]().decode()
                 fields["sig"] = signer["signature_cb"](self.info.nonce).decode()
+            # a server does not confirm CONNECT, so the PONG is the sign of success
             await self.write(b"CONNECT " + msgspec.json.encode(fields) + b"\r\nPING\r\n")
             while (line := await self.readline()) != b"PONG\r\n":
                 if line.startswith(b"-ERR"):
-                    raise _UnexpectedError(line[4:].strip(b" '\r\n")[:_MAX_WORDS].decode("utf-8", "replace"))
+                    message = line.removeprefix(b"-ERR").strip(b" '\r\n")
+                    raise _UnexpectedError(message[:_MAX_ERROR_BYTES].decode("utf-8", "replace"))
 
     async def read(self) -> bytes:
         """Return the next bytes of the NATS protocol; none at the end of the connection."""
@@ -144,7 +148,8 @@ class Channel:
             self._writer = None
 
     @contextlib.asynccontextmanager
-    async def _staged(self, deadline: Deadline) -> AsyncIterator[None]:
+    async def _reporting_stage(self, deadline: Deadline) -> AsyncIterator[None]:
+        """Enforce the deadline on a block. On a failure, close the connection and raise ``PathError``."""
         try:
             async with asyncio.timeout(deadline.remaining):
                 yield
@@ -156,6 +161,10 @@ class Channel:
             raise
 
     def _explain(self, error: Exception) -> Missing:
+        """Return what an exception means at the current stage of the connection.
+
+        After TCP has connected, a timeout means that the other side does not respond, not that it is unreachable.
+        """
         where = self.endpoint.url
         if isinstance(error, _UnexpectedError):
             return Missing.of(Reason.UNEXPECTED_RESPONSE, where, str(error))
@@ -172,7 +181,9 @@ class Channel:
         return connection_failure(error, where)
 
     async def _connect(self) -> None:
+        """Open the TCP connection, and set ``stage`` so that a failure shows whether the name or TCP has failed."""
         if may_use_ssh(self._address):
+            # the SSH host may be the one that resolves the name, so only the error reveals the stage
             self.stage = Stage.TCP
             try:
                 self._reader, self._writer = await open_connection(
@@ -182,18 +193,23 @@ class Channel:
                 self.stage = Stage.NAME
                 raise
             return
+
         self.stage = Stage.NAME
-        hosts = [self._address]
+        ip_addresses = [self._address]
         if not is_address(self._address):
-            found = await asyncio.get_running_loop().getaddrinfo(self._address, None, type=socket.SOCK_STREAM)
-            hosts = list(dict.fromkeys(str(each[4][0]) for each in found))
+            records = await asyncio.get_running_loop().getaddrinfo(self._address, None, type=socket.SOCK_STREAM)
+            ip_addresses = list(dict.fromkeys(str(socket_address[0]) for *_, socket_address in records))
+
         self.stage = Stage.TCP
-        # a browser does not wait for an IPv6 address that drops packets
+        if len(ip_addresses) == 1:
+            host = ip_addresses[0]
+            next_address_delay = None
+        else:
+            # like a browser, do not wait for an IPv6 address that drops packets
+            host = self._address
+            next_address_delay = 0.25
         self._reader, self._writer = await asyncio.open_connection(
-            hosts[0] if len(hosts) == 1 else self._address,
-            self.endpoint.port,
-            limit=MAX_LINE_BYTES,
-            happy_eyeballs_delay=None if len(hosts) == 1 else 0.25,
+            host, self.endpoint.port, limit=MAX_LINE_BYTES, happy_eyeballs_delay=next_address_delay
         )
 
     async def _start_tls(self) -> None:
@@ -205,12 +221,16 @@ class Channel:
         self.chain = presented_chain(self.tls) if self.tls is not None else ()
 
     async def _greet_native(self, deadline: Deadline) -> None:
-        """Read the greeting and start TLS. A port with ``handshake_first`` sends nothing before the handshake."""
+        """Read the greeting of a NATS port, and start TLS if the server or the endpoint requires it.
+
+        A port with ``handshake_first`` sends nothing before the TLS handshake. So if the greeting is late, a second
+        connection tries the handshake first.
+        """
         greeting = asyncio.create_task(self._greet())
         try:
-            patience = 0 if self.expects_tls_first else min(PATIENCE, deadline.remaining / 2)
-            done, _ = await asyncio.wait({greeting}, timeout=patience)
-            if not done and await self._tls_first(greeting, deadline):
+            seconds_to_wait = 0 if self.expects_tls_first else min(PATIENCE, deadline.remaining / 2)
+            is_greeted, _ = await asyncio.wait({greeting}, timeout=seconds_to_wait)
+            if not is_greeted and await self._switch_to_tls_first(greeting, deadline):
                 return
             info = await greeting
         finally:
@@ -220,10 +240,14 @@ class Channel:
             await self._start_tls()
             self.stage = Stage.GREETING
 
-    async def _tls_first(self, greeting: asyncio.Task[ClientInfo], deadline: Deadline) -> bool:
-        """Try a TLS handshake on a second connection while the first one waits. Switch to it if it succeeds."""
-        other = Channel(self.endpoint, self._context, address=self._address)
-        handshake = asyncio.create_task(other._handshake(deadline))
+    async def _switch_to_tls_first(self, greeting: asyncio.Task[ClientInfo], deadline: Deadline) -> bool:
+        """Try a TLS handshake on a second connection, while the first one still waits for its ``greeting``.
+
+        If the handshake succeeds, continue on the second connection, read the greeting there, and return true. Return
+        false if the plain greeting arrives first or the handshake fails. Only a rejected certificate raises its error.
+        """
+        second = Channel(self.endpoint, self._context, address=self._address)
+        handshake = asyncio.create_task(second._handshake(deadline))
         try:
             await asyncio.wait({greeting, handshake}, return_when=asyncio.FIRST_COMPLETED)
         finally:
@@ -234,45 +258,59 @@ class Channel:
             raise error.__cause__
         if error is not None:
             return False
+
         greeting.cancel()
         await asyncio.gather(greeting, return_exceptions=True)
         self.close()
-        self._reader = other._reader
-        self._writer = other._writer
-        self.tls = other.tls
+        self._reader = second._reader
+        self._writer = second._writer
+        self.tls = second.tls
         self.is_tls_first = True
-        self.chain = other.chain
+        self.chain = second.chain
         await self._greet()
         return True
 
     async def _handshake(self, deadline: Deadline) -> None:
-        async with self._staged(deadline):
+        async with self._reporting_stage(deadline):
             await self._connect()
             await self._start_tls()
 
     async def _request(self, headers: dict[str, str]) -> Response:
+        """Send an HTTP GET for the endpoint's path. Return the status and the headers of the response, not its body.
+
+        Raises ``_UnexpectedError`` if the response is not HTTP, or if a proxy reports that its backend has failed.
+        """
         self.stage = Stage.PROXY
-        sent = {"Host": self.authority, "User-Agent": "symphony-doctor", **headers}
-        lines = (f"GET {self.endpoint.path or '/'} HTTP/1.1", *(f"{name}: {value}" for name, value in sent.items()))
-        await self._send("\r\n".join((*lines, "", "")).encode())
-        words = (await self.readline()).split()
-        if len(words) < 2 or not words[0].startswith(b"HTTP/") or not words[1].isdigit():  # noqa: PLR2004
-            raise _UnexpectedError("a NATS greeting" if words[:1] == [b"INFO"] else "a response that is not HTTP")
-        found = {}
-        size = 0
-        while (line := (await self.readline()).strip()) and (size := size + len(line)) < MAX_LINE_BYTES:
-            name, _, value = line.decode("latin-1").partition(":")
-            found[name.lower()] = value.strip()
-        self.response = Response(int(words[1]), found)
-        if self.response.status in _GATEWAY_ERRORS:
-            raise _UnexpectedError(f"HTTP {self.response.status}")
+        all_headers = {"Host": self.authority, "User-Agent": "symphony-doctor", **headers}
+        request_line = f"GET {self.endpoint.path or '/'} HTTP/1.1"
+        header_lines = [f"{name}: {value}" for name, value in all_headers.items()]
+        await self._send("\r\n".join((request_line, *header_lines, "", "")).encode())
+
+        status = _http_status(await self.readline())
+        self.response = Response(status, await self._read_headers())
+        if status in _GATEWAY_ERRORS:
+            raise _UnexpectedError(f"HTTP {status}")
         return self.response
 
+    async def _read_headers(self) -> dict[str, str]:
+        """Read HTTP headers up to the empty line, or up to the size limit. Their names are in lower case."""
+        headers = {}
+        size = 0
+        while line := (await self.readline()).strip():
+            size += len(line)
+            if size >= MAX_LINE_BYTES:
+                break
+            name, _, value = line.decode("latin-1").partition(":")
+            headers[name.lower()] = value.strip()
+        return headers
+
     async def _upgrade(self) -> None:
+        """Upgrade the connection to a WebSocket, as a browser does. Raises ``_UnexpectedError`` if that is refused."""
         key = utilities.generate_nonce()
+        origin_header = {"Origin": self._origin} if self._origin else {}
         response = await self._request(
             {
-                **({"Origin": self._origin} if self._origin else {}),
+                **origin_header,
                 "Upgrade": "websocket",
                 "Connection": "Upgrade",
                 "Sec-WebSocket-Version": "13",
@@ -280,15 +318,17 @@ class Channel:
             }
         )
         self.stage = Stage.UPGRADE
-        if response.status != _SWITCHING:
+        if response.status != _SWITCHING_PROTOCOLS:
             raise _UnexpectedError(f"HTTP {response.status}")
         if response.headers.get("sec-websocket-accept") != utilities.generate_accept_token(key).decode():
             raise _UnexpectedError("HTTP 101 without a valid Sec-WebSocket-Accept header")
         self._frames = FrameProtocol(client=True, extensions=[])
+        # the bytes that were read beyond the headers are already WebSocket frames
         self._frames.receive_bytes(bytes(self._buffer))
         self._buffer.clear()
 
     async def _greet(self) -> ClientInfo:
+        """Read the INFO line of a NATS server, and keep it in ``info``."""
         self.stage = Stage.GREETING
         line = await self.readline()
         with contextlib.suppress(*NOT_JSON, ValueError):
@@ -298,6 +338,10 @@ class Channel:
         raise _UnexpectedError("an HTTP response" if line.startswith(b"HTTP/") else "no valid INFO line")
 
     async def _receive(self) -> bytes:
+        """Return the next bytes of the NATS protocol from the network; empty at the end of the connection.
+
+        On a WebSocket, return the payload of the next data frame, and answer any ping on the way.
+        """
         if self._frames is None:
             return await self._reader.read(MAX_LINE_BYTES)
         while True:
@@ -325,6 +369,17 @@ class Channel:
 
 class _ClosedError(ConnectionError):
     """The other side closed the connection."""
+
+
+def _http_status(status_line: bytes) -> int:
+    """Return the status code in the first line of an HTTP response. Raises ``_UnexpectedError`` for any other line."""
+    match status_line.split():
+        case [version, status, *_] if version.startswith(b"HTTP/") and status.isdigit():
+            return int(status)
+        case [b"INFO", *_]:
+            raise _UnexpectedError("a NATS greeting")
+        case _:
+            raise _UnexpectedError("a response that is not HTTP")
 
 
 def describe_tls_error(error: ssl.SSLError) -> str:

@@ -8,7 +8,7 @@ import os
 import signal
 from asyncio.subprocess import DEVNULL, PIPE, Process
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from symphony_doctor.sources.child_environment import child_environment
 
@@ -16,9 +16,10 @@ T = TypeVar("T")
 
 
 async def complete_start(start: Coroutine[Any, Any, T], keep: Callable[[T], object]) -> None:
-    """Finish starting a child process even if cancelled, and pass it to ``keep``. Raises ``OSError``.
+    """Await ``start``, which starts a child process, and pass its result to ``keep``. Raises ``OSError``.
 
-    asyncio waits forever for a process whose start was cancelled before its pipes were connected.
+    Both happen even if the caller is cancelled meanwhile, so that the caller can still end the process. asyncio
+    waits forever for a process whose start was cancelled before its pipes were connected.
     """
     starting = asyncio.ensure_future(start)
     try:
@@ -41,17 +42,23 @@ async def child_process(
     stderr: int | None = DEVNULL,
 ) -> AsyncIterator[Process]:
     """Run a program. If it still runs when the block ends, kill it with its process group. Raises ``OSError``."""
-    started: list[Process] = []
+    process: Process | None = None
+
+    def keep_process(started: Process) -> None:
+        nonlocal process
+        process = started
+
     start = asyncio.create_subprocess_exec(
         *command, stdin=stdin, stdout=stdout, stderr=stderr, env=child_environment(environment), start_new_session=True
     )
     try:
-        await complete_start(start, started.append)
-        yield started[0]
+        # the callback runs even if this task is cancelled during the start, so that the process is still killed
+        await complete_start(start, keep_process)
+        yield cast("Process", process)
     finally:
-        if started and started[0].returncode is None:
+        if process is not None and process.returncode is None:
             # it may have ended already, before asyncio noticed
             with contextlib.suppress(ProcessLookupError):
-                os.killpg(started[0].pid, signal.SIGKILL)
+                os.killpg(process.pid, signal.SIGKILL)
             # asyncio reports the end only after the pipes were read
-            await started[0].communicate()
+            await process.communicate()

@@ -16,8 +16,8 @@ from urllib.parse import urljoin
 from msgspec.structs import replace
 
 from symphony_doctor.formats.endpoints import parse_endpoint
-from symphony_doctor.model.client_path import ClientPath, PathSource, Protocol, Stage
-from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.client_path import ClientPath, Endpoint, PathSource, Protocol, Stage
+from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.server import Greeting
@@ -35,17 +35,20 @@ from symphony_doctor.sources.tls_context import client_context
 ATTEMPTS: Final = 3
 """Connections to each public address: a round-robin load balancer sends them to three nodes."""
 
-_INCIDENTAL: Final = 0.2
+_GUESSED_PORT_SECONDS: Final = 0.2
 """Connect timeout in seconds for a port that the user did not specify. A firewall may block it on purpose."""
 
 _USUAL_TIMEOUT: Final = 5.0
-"""The default timeout in seconds. A longer one indicates a slow network, so ``_INCIDENTAL`` does not apply then."""
+"""The default timeout in seconds. A longer one indicates a slow network, where guessed ports get more time too."""
 
 _OK: Final = 200
 
 
 class Walker:
-    """A tester of the client paths of a cluster. ``user`` has just logged in to a node; ``seconds`` is per path."""
+    """A tester that connects to a cluster as its clients do.
+
+    ``user`` has just logged in to a node, so its credentials are valid. ``seconds`` is the timeout of each path.
+    """
 
     def __init__(self, cluster: Cluster, tls: Tls, user: Credentials | None, seconds: float) -> None:
         self._cluster = cluster
@@ -55,8 +58,7 @@ class Walker:
         self._greetings = {
             node.client_url: node.greeting.value for node in cluster.nodes if isinstance(node.greeting, Seen)
         }
-        own = ((node.server, node.greeting, node.ping) for node in cluster.nodes)
-        self._ids = [{each.value.server_id for each in every if isinstance(each, Seen)} for every in own]
+        self._server_ids_by_node = [_server_ids(node) for node in cluster.nodes]
 
     async def walk_all(self, targets: Sequence[Target]) -> tuple[ClientPath, ...]:
         """Test all paths concurrently."""
@@ -64,88 +66,115 @@ class Walker:
             return tuple(await asyncio.gather(*map(self._walk, targets)))
 
     async def _walk(self, target: Target) -> ClientPath:
-        path = _begin(target)
+        """Test one address, and return how far a client gets.
+
+        A public address is tried several times, because a load balancer may send only some connections to a broken
+        node. The result is then the most informative attempt, with the number of failures.
+        """
+        path = _new_path(target)
         if target.obstacle is not None:
             return replace(path, failure=target.obstacle)
-        known = self._greetings.get(target.endpoint.authority)
-        if target.source is PathSource.ADVERTISED and known and not _is_blocked(target):
-            return replace(path, stage=Stage.GREETING, greeting=known)
+        earlier_greeting = self._greetings.get(target.endpoint.authority)
+        if target.source is PathSource.ADVERTISED and earlier_greeting and not _is_blocked(target):
+            # this run has already connected to the address in the way that clients do
+            return replace(path, stage=Stage.GREETING, greeting=earlier_greeting)
         deadline = Deadline.after(self._seconds)
         if not path.is_public:
             return await self._attempt(target, deadline)
-        tried = list(await asyncio.gather(*(self._attempt(target, deadline) for _ in range(ATTEMPTS))))
-        if not any(map(_has_failed, tried)):
-            tried[0] = await self._complete(target, tried[0])
-        failed = [each for each in tried if _has_failed(each)]
+
+        attempts = list(await asyncio.gather(*(self._attempt(target, deadline) for _ in range(ATTEMPTS))))
+        if not any(map(_has_failed, attempts)):
+            attempts[0] = await self._verify_and_log_in(target, attempts[0])
+        failed = [attempt for attempt in attempts if _has_failed(attempt)]
         # a failure after connecting is more informative than an unreachable address
-        shown = min(failed, key=lambda each: each.is_unreachable, default=tried[0])
-        return replace(
-            shown, attempts=ATTEMPTS, failures=ATTEMPTS if shown.stage is Stage.LOGIN and failed else len(failed)
-        )
+        reported = min(failed, key=lambda attempt: attempt.is_unreachable, default=attempts[0])
+        # the login is tried only once, so its failure counts for all attempts
+        has_login_failed = bool(failed) and reported.stage is Stage.LOGIN
+        failure_count = ATTEMPTS if has_login_failed else len(failed)
+        return replace(reported, attempts=ATTEMPTS, failures=failure_count)
 
     async def _attempt(self, target: Target, deadline: Deadline) -> ClientPath:
-        """Connect without verifying the certificate: a server logs each handshake that a client rejects."""
-        seen = {target.endpoint}
-        # a browser has no client certificate
+        """Connect once, and follow HTTP redirects that keep the host and the path. Return the last connection's result.
+
+        The certificate is not verified here, because a server logs each handshake that a client rejects.
+        """
+        visited = {target.endpoint}
+        # the WebSocket port of a node is for browsers, which have no client certificate
         context = presented.unverified_context(None) if target.source is PathSource.NODE else self._unverified
         while True:
             channel = self._channel(target, context)
             path = await self._open(target, channel, deadline)
             channel.close()
             # browsers follow no redirect of a WebSocket
-            if path.protocol is not Protocol.HTTP or channel.response is None or path.status not in REDIRECTS:
+            is_redirect = path.protocol is Protocol.HTTP and path.status in REDIRECTS
+            if not is_redirect or channel.response is None:
                 return path
-            following = None
-            with contextlib.suppress(ValueError):
-                location = channel.response.headers.get("location")
-                following = parse_endpoint(urljoin(path.url, location)) if location else None
-            if following in seen:
+            destination = _redirect_destination(path.url, channel.response.headers.get("location"))
+            if destination is None:
+                return path
+            if destination in visited:
                 return replace(path, is_redirect_loop=True)
-            is_same = following is not None and (following.host, following.protocol) == (path.host, path.protocol)
-            # a redirect to another path leads to a login page
-            if following is None or not is_same or following.path != target.endpoint.path or len(seen) > MAX_REDIRECTS:
+            is_same_service = destination.host == path.host and destination.protocol == path.protocol
+            leads_to_login_page = destination.path != target.endpoint.path
+            if not is_same_service or leads_to_login_page or len(visited) > MAX_REDIRECTS:
                 return path
-            seen.add(following)
-            target = replace(target, endpoint=following)
+            visited.add(destination)
+            target = replace(target, endpoint=destination)
 
-    async def _complete(self, target: Target, path: ClientPath) -> ClientPath:
-        """Connect again, verify the certificate, and log in if a node greets."""
+    async def _verify_and_log_in(self, target: Target, path: ClientPath) -> ClientPath:
+        """Connect again to a ``path`` that works, this time verifying the certificate, and log in if a node greets.
+
+        Return the path with the result: an untrusted certificate, a failed login, or a successful one. Return it
+        unchanged if there is nothing more to test.
+        """
         certificate = path.certificate.value if isinstance(path.certificate, Seen) else None
         user = self._user if path.greeting is not None else None
-        is_verified = certificate is not None
+        has_tls = certificate is not None
         if certificate is not None and not certificate.is_valid_for(path.host):
+            return path  # the verification would fail for a reason that is already known
+        # on the NATS port it is the server that would log a rejected handshake, so only a login is worth that
+        is_worth_verifying = has_tls and path.protocol is not Protocol.NATS
+        if user is None and not is_worth_verifying:
             return path
-        # on the NATS port it is the server that would log a rejected handshake
-        if user is None and (not is_verified or path.protocol is Protocol.NATS):
-            return path
-        target = replace(target, endpoint=parse_endpoint(path.url) or target.endpoint)
+
+        endpoint_after_redirects = parse_endpoint(path.url) or target.endpoint
+        context = self._verifying if has_tls else self._unverified
         deadline = Deadline.after(self._seconds)
-        channel = self._channel(target, self._verifying if is_verified else self._unverified)
+        channel = self._channel(replace(target, endpoint=endpoint_after_redirects), context)
         try:
             await channel.open(deadline)
-            is_node = channel.info is not None and any(channel.info.server_id in each for each in self._ids)
-            if user is None or not is_node or (channel.tls is not None) != is_verified:
+            # send credentials only to a node of this cluster, and only with the protection that was seen before
+            is_node = channel.info is not None and self._is_node(channel.info.server_id)
+            has_same_protection = (channel.tls is not None) == has_tls
+            if user is None or not is_node or not has_same_protection:
                 return path
             await channel.log_in(user, deadline)
         except PathError as error:
             if isinstance(error.__cause__, ssl.SSLCertVerificationError):
                 return replace(path, distrust=error.missing, has_given_ca=self._tls.authority is not None)
-            # the other attempts have passed the earlier stages
-            return replace(path, stage=error.stage, failure=error.missing) if error.stage is Stage.LOGIN else path
+            if error.stage is Stage.LOGIN:
+                return replace(path, stage=error.stage, failure=error.missing)
+            return path  # the other attempts have passed the earlier stages
         finally:
             channel.close()
         return replace(path, stage=Stage.LOGIN)
 
     def _channel(self, target: Target, context: ssl.SSLContext) -> Channel:
-        channel = Channel(target.endpoint, context, target.page.origin if target.page else None, target.address)
+        """Return an unopened connection to a target, with the headers that a browser on its page would send."""
+        origin = target.page.origin if target.page else None
+        channel = Channel(target.endpoint, context, origin, target.address)
         if target.source is PathSource.NODE and target.page is not None:
             # send the Host header that a proxy would forward: same_origin compares it with Origin
             channel.authority = target.page.authority
-        channel.expects_tls_first = any(each.tls_first for each in self._greetings.values())
+        channel.expects_tls_first = any(greeting.tls_first for greeting in self._greetings.values())
         return channel
 
     async def _open(self, target: Target, channel: Channel, deadline: Deadline) -> ClientPath:
-        path = _begin(target)
+        """Open a channel, and return the stage that it reached, with its certificate, HTTP status and greeting.
+
+        A failure is recorded in the result, and not raised. For HTTP, any status other than 200 is a failure.
+        """
+        path = _new_path(target)
         failure = None
         try:
             await channel.open(deadline, self._connect_within(target))
@@ -153,7 +182,8 @@ class Walker:
             path = replace(path, wants_certificate=wants_certificate(error.__cause__))
             failure = error.missing
         response = channel.response
-        if failure is None and response is not None and path.protocol is Protocol.HTTP and response.status != _OK:
+        is_http_connected = failure is None and path.protocol is Protocol.HTTP
+        if is_http_connected and response is not None and response.status != _OK:
             failure = Missing.of(Reason.UNEXPECTED_RESPONSE, path.url, f"HTTP {response.status}")
         if channel.chain:
             path = replace(path, certificate=presented.parse_certificate(channel.chain, target.endpoint.authority))
@@ -171,22 +201,29 @@ class Walker:
         )
 
     def _connect_within(self, target: Target) -> float | None:
-        if (
-            target.source in {PathSource.GIVEN, PathSource.USUAL}
-            or (target.address or target.endpoint.host) in LOOPBACK_HOSTS
-        ):
+        """Return a short connect timeout for a port that a firewall may block on purpose; ``None`` for other ports."""
+        is_from_user = target.source in {PathSource.GIVEN, PathSource.USUAL}
+        is_loopback = (target.address or target.endpoint.host) in LOOPBACK_HOSTS
+        if is_from_user or is_loopback:
             return None
-        is_patient = target.source is PathSource.PROXY_FILE or self._seconds > _USUAL_TIMEOUT
-        return brief(self._seconds) if is_patient else _INCIDENTAL
+        is_slow_network = self._seconds > _USUAL_TIMEOUT
+        if target.source is PathSource.PROXY_FILE or is_slow_network:
+            return brief(self._seconds)
+        return _GUESSED_PORT_SECONDS
+
+    def _is_node(self, server_id: str) -> bool:
+        return any(server_id in ids for ids in self._server_ids_by_node)
 
     def _is_foreign(self, greeting: Greeting) -> bool:
         """Tell whether a server is certainly not a node. Clusters may have equal names, and nodes may be unknown."""
-        if any(greeting.server_id in each for each in self._ids) or not any(self._ids):
+        if self._is_node(greeting.server_id) or not any(self._server_ids_by_node):
             return False
         nodes = self._cluster.nodes
-        if all(self._ids) and any(isinstance(node.routes, Seen) for node in nodes):
+        knows_all_servers = all(self._server_ids_by_node) and any(isinstance(node.routes, Seen) for node in nodes)
+        if knows_all_servers:
             return True
-        return bool(self._cluster.name) and greeting.cluster != self._cluster.name and len(nodes) > 1
+        has_other_cluster_name = bool(self._cluster.name) and greeting.cluster != self._cluster.name
+        return has_other_cluster_name and len(nodes) > 1
 
     @cached_property
     def _unverified(self) -> ssl.SSLContext:
@@ -197,13 +234,31 @@ class Walker:
         return public_context(self._tls)
 
 
+def _server_ids(node: Node) -> set[str]:
+    """Return the ids that the server of a node has reported; none if it has not responded."""
+    responses = (node.server, node.greeting, node.ping)
+    return {response.value.server_id for response in responses if isinstance(response, Seen)}
+
+
+def _redirect_destination(url: str, location: str | None) -> Endpoint | None:
+    """Return the endpoint in the Location header of a response from ``url``; ``None`` if it is absent or invalid."""
+    try:
+        return parse_endpoint(urljoin(url, location)) if location else None
+    except ValueError:
+        return None
+
+
 def public_context(tls: Tls) -> ssl.SSLContext:
-    """Trust the CAs of the system as well as those of the nodes: a public address may have either."""
+    """Return a TLS context for a public address, with the client certificate if there is one.
+
+    It trusts the CAs of the system, of ``--tlsca`` and of the nodes, because a public address may have any of them.
+    Files that cannot be loaded are skipped.
+    """
     context = client_context()
     folder = ssl.get_default_verify_paths().capath
     # OpenSSL reads from a folder only the CA that it needs; the file with all of them takes a tenth of a second
-    is_usual = os.environ.get("SSL_CERT_FILE") in {None, f"{folder}/ca-certificates.crt"}
-    if folder and is_usual and _has_hashed_names(folder):
+    has_default_ca_file = os.environ.get("SSL_CERT_FILE") in {None, f"{folder}/ca-certificates.crt"}
+    if folder and has_default_ca_file and _has_hashed_names(folder):
         context.load_verify_locations(capath=folder)
     else:
         context.load_default_certs()
@@ -220,12 +275,14 @@ def public_context(tls: Tls) -> ssl.SSLContext:
 
 
 def _has_hashed_names(folder: str) -> bool:
+    """Tell whether a folder has certificates under their hashes, by which OpenSSL looks them up."""
     with contextlib.suppress(OSError), os.scandir(folder) as entries:
-        return any(each.name.endswith(".0") for each in entries)
+        return any(entry.name.endswith(".0") for entry in entries)
     return False
 
 
-def _begin(target: Target) -> ClientPath:
+def _new_path(target: Target) -> ClientPath:
+    """Return the result for a target before anything was tried."""
     endpoint = target.endpoint
     return ClientPath(
         target.source,
@@ -251,12 +308,16 @@ def _has_failed(path: ClientPath) -> bool:
 
 def is_valid_everywhere(user: Credentials) -> bool:
     """Tell whether a user has a JWT that no server refuses for its address or its kind of connection."""
-    if not (signer := sign_in(user)):
+    signer = sign_in(user)
+    if not signer:
         return False
     try:
-        claims = json.loads(base64.urlsafe_b64decode(signer["user_jwt_cb"]().split(b".")[1] + b"=="))["nats"]
+        payload = signer["user_jwt_cb"]().split(b".")[1]
+        claims = json.loads(base64.urlsafe_b64decode(payload + b"=="))["nats"]
     except (OSError, ValueError, LookupError):
         return False
-    # a signing key can impose the same limits
-    limits = ("src", "allowed_connection_types", "proxy_required", *(() if user.made else ("issuer_account",)))
-    return isinstance(claims, dict) and not any(map(claims.get, limits))
+    restricting_claims = ["src", "allowed_connection_types", "proxy_required"]
+    if not user.made:
+        # a signing key can impose the same limits, unless the doctor has made the user from a seed
+        restricting_claims.append("issuer_account")
+    return isinstance(claims, dict) and not any(map(claims.get, restricting_claims))

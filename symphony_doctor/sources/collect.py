@@ -43,6 +43,7 @@ from symphony_doctor.sources.observation import (
     Address,
     BackupDirectory,
     GivenCredentials,
+    LoadBalancerFile,
     NodeFiles,
     Observation,
     ServerAnswers,
@@ -64,126 +65,203 @@ async def collect(
     redact: Callable[[str], str] | None = None,
     learn: Callable[[Iterable[Observation]], None] | None = None,
 ) -> list[Observation]:
-    """Return all observations. Evidence that could not be read is ``Missing``, with its reason.
+    """Take one sample of a cluster, and return all observations. Evidence that could not be read is ``Missing``.
+
+    The nodes' files are read first, because they contain the addresses and seeds with which the servers are queried.
 
     ``hosts`` has connections to reuse; without it, they are opened for this call only. ``redact`` masks secrets in
     logs, including those read from other files; without it, only text that looks like a secret is masked. ``learn``
     receives the node files before the logs are read, so that their names are not masked as secrets.
     """
     if hosts is None:
-        async with node_hosts(request.directories, request.environment) as own:
-            return await collect(request, fingerprint, own, redact, learn)
+        async with node_hosts(request.directories, request.environment) as new_hosts:
+            return await collect(request, fingerprint, new_hosts, redact, learn)
     hosts.forget()
     use_daemon_threads()
-    read_token, read_config = (request.decoders or hosts.decoders).for_next_sample(fingerprint)
-    nodes = _distinct(request.directories)
-    do = request.control.do
-    await _start_debug_pods(request, nodes, hosts)
-    pacer = Pacer(is_gentle=request.is_gentle, jwts=read_token.count if request.extends_timeout else None)
-    timeouts = {node.place: request.seconds_to_read(node) for node in nodes}
-    longest = max(timeouts.values(), default=request.seconds)
-    here = LocalMachine()
-    waits = asyncio.create_task(_local_pressure(nodes, here, pacer.deadline(longest)))
-    describing = asyncio.create_task(_pods(nodes, request))
-    readers = [
-        NodeReader(
-            each,
-            read_token,
-            read_config,
-            fingerprint,
-            partial(hosts.server_environment, each, here, hosts.files(each)),
-            with_read_progress(hosts.files(each), each.place, request.control.progress),
-            partial(hosts.instance, each, here),
-            read_data=request.read_data,
-        )
-        for each in nodes
-    ]
-    files = await asyncio.gather(
-        *(
-            # after an interrupt, keep the files read so far
-            do(place, "reading files", seconds, partial(_read_node, reader, pacer, seconds), reader.found)
-            for reader, (place, seconds) in zip(readers, timeouts.items(), strict=True)
-        )
-    )
-    extended = replace(request, seconds=longest + pacer.extension)
-    if learn is not None:
-        learn(files)
-    await _prepare_tunnels(request, nodes, files, hosts)
-    balancers = await asyncio.gather(
-        *(
-            do(
-                "load balancers",
-                f"reading {path}",
-                request.seconds,
-                # the nodes' files may have taken all of their time
-                partial(load_balancer.collect, path, fingerprint, request.deadline()),
-                partial(load_balancer.unread, path),
-            )
-            for path in request.load_balancers
-        )
-    )
-    if describing.done():
-        # a pod that has never restarted has no previous log
-        files = [replace(each, pod=describing.result().get(each.directory, _NO_POD)) for each in files]
     mask = redact or partial(secret_values.mask, fingerprint=fingerprint)
-    files, given = await do(
-        "logs",
-        "reading",
-        longest,
-        partial(with_logs, extended, nodes, files, hosts, mask),
-        partial(without_logs, files),
-    )
-    there = await do(
-        "hosts",
-        "reading disk waits and limits",
-        longest,
-        partial(_remote_pressure, nodes, hosts, Deadline.after(longest)),
-        partial(_no_remote_pressure, nodes),
-    )
-    waiting = await waits | there
-    pods = await describing
-    unknown = unknown_pressure(NO_PROCESS)
-    files = [
-        replace(
-            each,
-            disk_waits=waiting.get(each.directory, unknown).disk,
-            cpu_throttling=waiting.get(each.directory, unknown).cpu,
-            memory_use=waiting.get(each.directory, unknown).memory,
-            pod=pods.get(each.directory, _NO_POD),
+    collector = _Collector(request, hosts, fingerprint, mask)
+    await _start_debug_pods(request, collector.nodes, hosts)
+    return await collector.collect(learn)
+
+
+class _Collector:
+    """The steps of one sample, with the nodes, decoders and timeouts that they share."""
+
+    def __init__(
+        self, request: Request, hosts: NodeHosts, fingerprint: Callable[[str], str], mask: Callable[[str], str]
+    ) -> None:
+        """Choose the decoders and each node's timeout. ``fingerprint`` replaces a secret; ``mask`` cleans a log."""
+        self._request = request
+        self._hosts = hosts
+        self._fingerprint = fingerprint
+        self._mask = mask
+        self._read_token, self._read_config = (request.decoders or hosts.decoders).for_next_sample(fingerprint)
+        self.nodes = _distinct_nodes(request.directories)
+        count_jwts = self._read_token.count if request.extends_timeout else None
+        self._pacer = Pacer(is_gentle=request.is_gentle, jwts=count_jwts)
+        self._timeouts = {node.place: request.seconds_to_read(node) for node in self.nodes}
+        self._longest_timeout = max(self._timeouts.values(), default=request.seconds)
+
+    async def collect(self, learn: Callable[[Iterable[Observation]], None] | None) -> list[Observation]:
+        """Read the files, logs and processes of the nodes, then query the servers. Return all observations.
+
+        ``learn`` receives the node files before the logs are read, so that their names are not masked as secrets.
+        """
+        request = self._request
+        this_machine = LocalMachine()
+        # these two run in the background while the files are read
+        pressure_deadline = self._pacer.deadline(self._longest_timeout)
+        local_pressure_task = asyncio.create_task(_local_pressure(self.nodes, this_machine, pressure_deadline))
+        pods_task = asyncio.create_task(_read_pods(self.nodes, request))
+
+        files = await self._read_node_files(this_machine)
+        # the files have shown how large the cluster is, and a large one gets more time
+        extended_request = replace(request, seconds=self._longest_timeout + self._pacer.extension)
+        if learn is not None:
+            learn(files)
+        await _prepare_tunnels(request, self.nodes, files, self._hosts)
+        balancers = await self._read_load_balancers()
+        if pods_task.done():
+            # this saves asking for the previous log of a pod that has never restarted
+            files = _with_pods(files, pods_task.result())
+        read_logs = partial(with_logs, extended_request, self.nodes, files, self._hosts, self._mask)
+        files, given_logs = await request.control.do(
+            "logs", "reading", self._longest_timeout, read_logs, partial(without_logs, files)
         )
-        for each in files
-    ]
-    systems = {each.place: hosts.files(each) for each in nodes}
-    files = await store_state.with_unused(files, systems, extended.deadline())
-    # a timeout while the messages are verified would end the connection to a slow host
-    verifying = replace(request, seconds=longest)
-    rest: list[Observation] = [*given, *balancers, *_claims(request), *await _backups(request)]
-    if not request.network:
-        files = await _with_states(files, systems, extended, None)
-        return with_trust([*await with_stored_copies(verifying, files, (), hosts, mask), *rest], request.tls.authority)
-    signers = await find_signers(files, systems, extended.deadline()) if request.uses_seeds else Signers()
-    reading = Reading(
-        read_token,
-        read_config,
-        fingerprint,
-        request.record,
-        request.control,
-        pacer,
-        request.session,
-        request.earlier,
-        request.profiles,
-        request.account,
-        read_token.accounts,
-        _accounts_on_disk(files),
-    )
-    if (outline := request.outline) is not None:
-        request = replace(request, outline=lambda seen: outline([*balancers, *seen]))
-    seen = await _query_servers(request, files, nodes, hosts, reading, signers)
-    is_unlisted = store_state.is_unlisted(seen)
-    if is_unlisted or request.reads_meta_log or store_state.is_needed(files, seen):
-        files = await _with_states(files, systems, extended, read_config if is_unlisted else None, seen)
-    every = [*await with_stored_copies(verifying, files, seen, hosts, mask), *rest, *seen]
-    return with_trust(every, request.tls.authority)
+        files = await self._with_process_pressure(files, local_pressure_task)
+        files = _with_pods(files, await pods_task)
+        file_systems = {node.place: self._hosts.files(node) for node in self.nodes}
+        files = await store_state.with_unused(files, file_systems, extended_request.deadline())
+        other_inputs: list[Observation] = [*given_logs, *balancers, *_credential_claims(request)]
+        other_inputs += await _read_backups(request)
+
+        responses: list[Observation] = []
+        if request.network:
+            responses = await self._query_cluster(files, balancers, file_systems, extended_request)
+            files = await self._with_needed_store_states(files, responses, file_systems, extended_request)
+        else:
+            files = await _with_store_states(files, file_systems, extended_request, None)
+        # a timeout while the messages are verified would end the connection to a slow host
+        verifying_request = replace(request, seconds=self._longest_timeout)
+        verified_files = await with_stored_copies(verifying_request, files, responses, self._hosts, self._mask)
+        return with_trust([*verified_files, *other_inputs, *responses], request.tls.authority)
+
+    async def _read_node_files(self, this_machine: LocalMachine) -> list[NodeFiles]:
+        """Read the directories of all nodes concurrently. After an interrupt, return the files read so far."""
+        readers = [self._node_reader(node, this_machine) for node in self.nodes]
+        reads = []
+        for reader, (place, seconds) in zip(readers, self._timeouts.items(), strict=True):
+            read_node = partial(_read_node, reader, self._pacer, seconds)
+            reads.append(self._request.control.do(place, "reading files", seconds, read_node, reader.found))
+        return await asyncio.gather(*reads)
+
+    def _node_reader(self, node: NodeDirectory, this_machine: LocalMachine) -> NodeReader:
+        """Return a reader of one node's directory that reports its progress."""
+        hosts = self._hosts
+        server_environment = partial(hosts.server_environment, node, this_machine, hosts.files(node))
+        file_system = with_read_progress(hosts.files(node), node.place, self._request.control.progress)
+        find_instance = partial(hosts.instance, node, this_machine)
+        return NodeReader(
+            node,
+            self._read_token,
+            self._read_config,
+            self._fingerprint,
+            server_environment,
+            file_system,
+            find_instance,
+            read_data=self._request.read_data,
+        )
+
+    async def _read_load_balancers(self) -> list[LoadBalancerFile]:
+        """Read the load balancer configurations concurrently."""
+        request = self._request
+        reads = []
+        for path in request.load_balancers:
+            # a new deadline, because the nodes' files may have taken all of their time
+            read = partial(load_balancer.collect, path, self._fingerprint, request.deadline())
+            if_interrupted = partial(load_balancer.unread, path)
+            reads.append(request.control.do("load balancers", f"reading {path}", request.seconds, read, if_interrupted))
+        return await asyncio.gather(*reads)
+
+    async def _with_process_pressure(
+        self, files: list[NodeFiles], local_task: asyncio.Task[dict[str, ProcessPressure]]
+    ) -> list[NodeFiles]:
+        """Add the disk waits, CPU throttling and memory use of each node's server process.
+
+        ``local_task`` is already reading them for the nodes of this machine. Those of other hosts are read here.
+        """
+        seconds = self._longest_timeout
+        read_remote = partial(_remote_pressure, self.nodes, self._hosts, Deadline.after(seconds))
+        if_interrupted = partial(_no_remote_pressure, self.nodes)
+        remote = await self._request.control.do(
+            "hosts", "reading disk waits and limits", seconds, read_remote, if_interrupted
+        )
+        pressure_by_place = await local_task | remote
+        unknown = unknown_pressure(NO_PROCESS)
+        nodes = []
+        for node in files:
+            pressure = pressure_by_place.get(node.directory, unknown)
+            nodes.append(
+                replace(node, disk_waits=pressure.disk, cpu_throttling=pressure.cpu, memory_use=pressure.memory)
+            )
+        return nodes
+
+    async def _query_cluster(
+        self,
+        files: list[NodeFiles],
+        balancers: Sequence[LoadBalancerFile],
+        file_systems: Mapping[str, FileSystem],
+        extended_request: Request,
+    ) -> list[Observation]:
+        """Query the servers and their ports, and return the responses.
+
+        If the request allows it, the seeds in the nodes' files are used to make users for the login.
+        """
+        request = self._request
+        signers = Signers()
+        if request.uses_seeds:
+            signers = await find_signers(files, file_systems, extended_request.deadline())
+        reading = Reading(
+            token=self._read_token,
+            stream_config=self._read_config,
+            fingerprint=self._fingerprint,
+            record=request.record,
+            control=request.control,
+            pacer=self._pacer,
+            session=request.session,
+            earlier=request.earlier,
+            profiles=request.profiles,
+            account=request.account,
+            known_accounts=self._read_token.accounts,
+            account_files=_accounts_on_disk(files),
+        )
+        outline = request.outline
+        if outline is not None:
+            # the test of the client paths also needs the addresses of the load balancers
+            request = replace(request, outline=lambda observations: outline([*balancers, *observations]))
+        return await _query_servers(request, files, self.nodes, self._hosts, reading, signers)
+
+    async def _with_needed_store_states(
+        self,
+        files: list[NodeFiles],
+        responses: Sequence[Observation],
+        file_systems: Mapping[str, FileSystem],
+        extended_request: Request,
+    ) -> list[NodeFiles]:
+        """Add the state of each node's store, if the request asks for it or the servers' ``responses`` do not suffice.
+
+        If a running server has not listed its streams, their configurations are decoded from the meta group's log.
+        """
+        lacks_stream_list = store_state.is_unlisted(responses)
+        is_needed = lacks_stream_list or self._request.reads_meta_log or store_state.is_needed(files, responses)
+        if not is_needed:
+            return files
+        read_config = self._read_config if lacks_stream_list else None
+        return await _with_store_states(files, file_systems, extended_request, read_config, responses)
+
+
+def _with_pods(files: Iterable[NodeFiles], pods: Mapping[str, Evidence[Pod]]) -> list[NodeFiles]:
+    return [replace(node, pod=pods.get(node.directory, _NO_POD)) for node in files]
 
 
 async def _read_node(reader: NodeReader, pacer: Pacer, seconds: float) -> NodeFiles:
@@ -193,12 +271,14 @@ async def _read_node(reader: NodeReader, pacer: Pacer, seconds: float) -> NodeFi
 
 def _accounts_on_disk(files: Iterable[NodeFiles]) -> dict[str, frozenset[str]]:
     """Return the accounts of each node whose resolver has only valid JWTs, by the node's directory."""
-    return {
-        node.directory: frozenset(file.account for file in node.account_files.value)
-        for node in files
-        if isinstance(node.account_files, Seen)
-        and all(isinstance(file.token, Token) for file in node.account_files.value)
-    }
+    accounts = {}
+    for node in files:
+        if not isinstance(node.account_files, Seen):
+            continue
+        jwt_files = node.account_files.value
+        if all(isinstance(file.token, Token) for file in jwt_files):
+            accounts[node.directory] = frozenset(file.account for file in jwt_files)
+    return accounts
 
 
 async def _query_servers(
@@ -209,12 +289,13 @@ async def _query_servers(
     reading: Reading,
     signers: Signers,
 ) -> list[Observation]:
+    """Run all network queries: through port forwarding if a node is a Kubernetes pod, else at the nodes' addresses."""
     if any(isinstance(node.host, ContainerHost) and node.host.is_pod for node in nodes):
         from symphony_doctor.sources.kubernetes.port_forward import query_pods  # noqa: PLC0415 - only where there are pods
 
         return await query_pods(request, files, nodes, hosts, reading, signers)
-    outside = address_map_of(((node.place, node.container) for node in nodes), hosts.addresses)
-    return await query_network(request, files, outside, reading, signers)
+    address_map = address_map_of(((node.place, node.container) for node in nodes), hosts.addresses)
+    return await query_network(request, files, address_map, reading, signers)
 
 
 async def _start_debug_pods(request: Request, nodes: tuple[NodeDirectory, ...], hosts: NodeHosts) -> None:
@@ -227,6 +308,7 @@ async def _start_debug_pods(request: Request, nodes: tuple[NodeDirectory, ...], 
 async def _prepare_tunnels(
     request: Request, nodes: Sequence[NodeDirectory], files: Sequence[NodeFiles], hosts: NodeHosts
 ) -> None:
+    """Prepare SSH tunnels to the ports of the nodes behind SSH, if this command will connect to any port."""
     will_connect = request.network or request.opens_tunnels
     if will_connect and any(isinstance(node.host, SshHost) for node in nodes):
         from symphony_doctor.sources.reached_nodes import prepare_tunnels  # noqa: PLC0415 - only where there are hosts
@@ -234,11 +316,13 @@ async def _prepare_tunnels(
         preparing = partial(prepare_tunnels, nodes, files, hosts, request.seconds)
         await request.control.do("hosts", "connecting for the ports", request.seconds, preparing, lambda _: None)
         if (tunnels := current_tunnels()) is not None:
+            # the JWT of given credentials may allow only the address of this machine
             tunnels.prefers_direct |= bool(request.credentials or request.repair_credentials)
 
 
-async def _pods(nodes: tuple[NodeDirectory, ...], request: Request) -> dict[str, Evidence[Pod]]:
-    places = [each.place for each in nodes if each.container is not None or isinstance(each.host, ContainerHost)]
+async def _read_pods(nodes: tuple[NodeDirectory, ...], request: Request) -> dict[str, Evidence[Pod]]:
+    """Return the state of each node's pod or container, by the place of the node; empty without containers."""
+    places = [node.place for node in nodes if node.container is not None or isinstance(node.host, ContainerHost)]
     if not places:
         return {}
     from symphony_doctor.sources.kubernetes.pods import pods_of  # noqa: PLC0415 - only where there are containers
@@ -253,7 +337,8 @@ async def _pods(nodes: tuple[NodeDirectory, ...], request: Request) -> dict[str,
 async def _local_pressure(
     nodes: tuple[NodeDirectory, ...], here: LocalMachine, deadline: Deadline
 ) -> dict[str, ProcessPressure]:
-    if not any(each.host is None for each in nodes):
+    """Return the process statistics of the nodes on this machine, by place; empty after a timeout."""
+    if not any(node.host is None for node in nodes):
         return {}
     try:
         return await run_in_thread(partial(local_pressure, nodes, here), deadline)
@@ -265,8 +350,8 @@ async def _remote_pressure(
     nodes: tuple[NodeDirectory, ...], hosts: NodeHosts, deadline: Deadline
 ) -> dict[str, ProcessPressure]:
     """Return the process statistics of remote hosts. They have arrived by now, unless a thread waits for a disk."""
-    remote = [each for each in nodes if each.host is not None]
-    reports = await asyncio.gather(*(hosts.server_processes(each, deadline) for each in remote))
+    remote = [node for node in nodes if node.host is not None]
+    reports = await asyncio.gather(*(hosts.server_processes(node, deadline) for node in remote))
     return {
         node.place: remote_pressure(report, node, hosts.server_ids.get(node.place, ()))
         for node, report in zip(remote, reports, strict=True)
@@ -275,31 +360,39 @@ async def _remote_pressure(
 
 def _no_remote_pressure(nodes: tuple[NodeDirectory, ...], missing: Missing) -> dict[str, ProcessPressure]:
     """Return unknown process statistics for each remote node, with the reason ``missing``."""
-    return {each.place: unknown_pressure(missing) for each in nodes if each.host is not None}
+    return {node.place: unknown_pressure(missing) for node in nodes if node.host is not None}
 
 
-async def _with_states(
+async def _with_store_states(
     files: list[NodeFiles],
-    systems: Mapping[str, FileSystem],
+    file_systems: Mapping[str, FileSystem],
     request: Request,
     read_config: StreamConfigReader | None,
-    seen: Sequence[Observation] = (),
+    responses: Sequence[Observation] = (),
 ) -> list[NodeFiles]:
+    """Add to each node the state of the meta group and the streams, as its store has it on disk.
+
+    ``read_config`` also decodes the stream configurations in the meta group's log. The servers' ``responses`` show
+    whether the stores can change during the read. After an interrupt, ``files`` is returned unchanged.
+    """
     deadline = request.deadline()
-    reading = partial(
+    is_any_server_running = any(
+        isinstance(response, ServerAnswers) and isinstance(response.greeting, Seen) for response in responses
+    )
+    read_states = partial(
         store_state.with_states,
         files,
-        systems,
+        file_systems,
         deadline,
         read_config,
-        is_stopped=store_state.has_no_leader(seen),
-        unloaded=store_state.unloaded_in(seen),
-        is_changing=any(isinstance(each, ServerAnswers) and isinstance(each.greeting, Seen) for each in seen),
+        is_stopped=store_state.has_no_leader(responses),
+        unloaded=store_state.unloaded_in(responses),
+        is_changing=is_any_server_running,
     )
-    return await request.control.do("stores", "state of the meta group", request.seconds, reading, lambda _: files)
+    return await request.control.do("stores", "state of the meta group", request.seconds, read_states, lambda _: files)
 
 
-async def _backups(request: Request) -> list[BackupDirectory]:
+async def _read_backups(request: Request) -> list[BackupDirectory]:
     if request.backups is None or not request.read_data:
         return []
     from symphony_doctor.sources import backup_directory  # noqa: PLC0415 - only where the inventory names one
@@ -308,18 +401,18 @@ async def _backups(request: Request) -> list[BackupDirectory]:
     return [await request.control.do("backups", "reading manifests", request.seconds, reading, BackupDirectory)]
 
 
-def _claims(request: Request) -> list[GivenCredentials]:
-    every = (request.credentials, *request.further_credentials)
-    return [GivenCredentials(Located(each.claims, each.label)) for each in every if each and each.claims]
+def _credential_claims(request: Request) -> list[GivenCredentials]:
+    users = (request.credentials, *request.further_credentials)
+    return [GivenCredentials(Located(user.claims, user.label)) for user in users if user and user.claims]
 
 
-def _distinct(directories: Iterable[NodeDirectory]) -> tuple[NodeDirectory, ...]:
+def _distinct_nodes(directories: Iterable[NodeDirectory]) -> tuple[NodeDirectory, ...]:
     """Remove duplicates of a directory that was specified by several paths. Prefer an entry with a node name."""
-    by_place: dict[str, NodeDirectory] = {}
-    for each in directories:
-        if each.identity not in by_place or by_place[each.identity].name is None:
-            by_place[each.identity] = each
-    return tuple(by_place.values())
+    by_identity: dict[str, NodeDirectory] = {}
+    for node in directories:
+        if node.identity not in by_identity or by_identity[node.identity].name is None:
+            by_identity[node.identity] = node
+    return tuple(by_identity.values())
 
 
 def server_address(text: str, option: str = "--server") -> Address:
@@ -328,35 +421,38 @@ def server_address(text: str, option: str = "--server") -> Address:
     if "@" in rest:
         # do not quote the URL: the part before the @ is secret
         raise UsageError(f"{option}: the URL contains a user. Use --creds or --context for credentials")
-    found = route_address(rest)
-    if found is None or (has_scheme and scheme.lower() not in {"nats", "tls"}):
+    parsed = route_address(rest)
+    if parsed is None or (has_scheme and scheme.lower() not in {"nats", "tls"}):
         raise UsageError(
             f"{option}: {text!r} is not a valid address. Expected nats://HOST:PORT or HOST:PORT, with a port from 1 to "
             "65535"
         )
     has_port = ":" in rest.rpartition("]")[2]
-    port = found[1] if has_port else DEFAULT_CLIENT_PORT
+    host, parsed_port = parsed
+    port = parsed_port if has_port else DEFAULT_CLIENT_PORT
     if port == 0:
         raise UsageError(f"{option}: {text!r}: expected a port from 1 to 65535")
-    return Address(found[0], port)
+    return Address(host, port)
 
 
 def public_address(text: str, option: str = "--url") -> Endpoint:
     """Parse a public address of the cluster. Raises ``UsageError``."""
-    found = parse_endpoint(text)
-    if found is None:
+    endpoint = parse_endpoint(text)
+    if endpoint is None:
         # not repeated in the message: there may be a password in it
         raise UsageError(
             f"{option}: expected https://HOST[:PORT], wss://HOST[:PORT]/PATH or nats://HOST:PORT, without a user "
             "or a query"
         )
-    return found
+    return endpoint
 
 
 def ui_address(text: str, option: str) -> Address:
     """Parse the URL of a UI, ``http://host:port`` or ``host:port``. Raises ``UsageError``, which names ``option``."""
-    found = route_address(text.removeprefix("http://").rstrip("/"))
-    if "@" in text or "://" in text.removeprefix("http://") or found is None or not found[1]:
+    without_scheme = text.removeprefix("http://")
+    host, port = route_address(without_scheme.rstrip("/")) or ("", 0)
+    has_user_or_other_scheme = "@" in text or "://" in without_scheme
+    if has_user_or_other_scheme or not port:
         # not repeated in the message: there may be a password in it
         raise UsageError(f"{option}: expected http://HOST:PORT or HOST:PORT")
-    return Address(*found)
+    return Address(host, port)

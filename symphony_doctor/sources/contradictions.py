@@ -23,8 +23,10 @@ _GONE: Final = frozenset(
 )
 """Reasons that show that a server stopped after it sent its greeting."""
 
-_Subject: TypeAlias = tuple[str, ...]
-_Value: TypeAlias = frozenset[tuple[str, str]]
+_RaftGroup: TypeAlias = tuple[str, ...]
+"""``("meta",)``, or ``("stream", account, name)``."""
+_LeaderReports: TypeAlias = frozenset[tuple[str, str]]
+"""Pairs of a server and the leader that it reports. The leader is empty if the server has none."""
 
 
 class Contradictions(Struct, frozen=True):
@@ -38,7 +40,7 @@ class Contradictions(Struct, frozen=True):
     cost another timeout.
     """
 
-    leaders: Mapping[_Subject, _Value]
+    leaders: Mapping[_RaftGroup, _LeaderReports]
     restarted: Mapping[str, frozenset[str]]
     accounts: Mapping[str, frozenset[str]]
     unlinked: frozenset[tuple[str, str]]
@@ -51,177 +53,222 @@ class Contradictions(Struct, frozen=True):
 
 def contradictions(observations: Iterable[Observation]) -> Contradictions:
     """Return the contradictions among the observations of one sample."""
-    every = tuple(observations)
-    answers = [each for each in every if isinstance(each, ServerAnswers)]
-    leaders = _leaders(answers)
-    files = [each for each in every if isinstance(each, NodeFiles)]
-    restarted = _restarted(answers) | _half_up(answers, files, (each for each in every if isinstance(each, RouteProbe)))
-    accounts = _accounts(answers, files)
-    differ = any(len({leader for _, leader in said if leader}) > 1 for said in leaders.values())
-    silent = any(isinstance(each.server, Missing) and each.server.state is State.TIMED_OUT for each in answers)
-    return Contradictions(
-        leaders,
-        restarted,
-        accounts,
-        _unlinked(answers),
-        {each.server_name or "": each.server.value.server_id for each in answers if isinstance(each.server, Seen)},
-        bool(differ or restarted or accounts or not silent),
+    observations = tuple(observations)
+    servers = [observation for observation in observations if isinstance(observation, ServerAnswers)]
+    files = [observation for observation in observations if isinstance(observation, NodeFiles)]
+    probes = [observation for observation in observations if isinstance(observation, RouteProbe)]
+
+    leaders = _disputed_leaders(servers)
+    restarted = _restarted_servers(servers) | _half_started_servers(servers, files, probes)
+    accounts = _accounts_missing_on_disk(servers, files)
+    ids = {
+        answers.server_name or "": answers.server.value.server_id
+        for answers in servers
+        if isinstance(answers.server, Seen)
+    }
+    has_changed = any(map(_names_several_leaders, leaders.values())) or bool(restarted or accounts)
+    has_timeout = any(
+        isinstance(answers.server, Missing) and answers.server.state is State.TIMED_OUT for answers in servers
     )
+    # a second sample would cost another timeout, which missing leaders or routes alone do not justify
+    worth_waiting = has_changed or not has_timeout
+    return Contradictions(leaders, restarted, accounts, _unlinked_pairs(servers), ids, worth_waiting)
 
 
 def drop_contradictions(first: Contradictions, again: Iterable[Observation]) -> tuple[Observation, ...]:
-    """Return the second sample, without the evidence whose contradiction differs from that in the ``first``.
+    """Return the second sample, ``again``, without the evidence that an election or a restart has distorted.
 
-    A server that reports no leader is not a contradiction; the checks handle that case.
+    A contradiction that is the same as in the ``first`` sample is a fault, so its evidence stays for the checks.
+    One that has changed shows that the cluster was changing, so its evidence becomes ``Missing``.
     """
-    every = tuple(again)
-    now = contradictions(every)
-    # two servers of one name have the same ids both times
-    started = {name for name, ids in now.restarted.items() if not ids <= {"", *first.restarted.get(name, ())}}
-    moving = {
-        server: subject
-        for subject, said in now.leaders.items()
-        if len({leader for _, leader in said if leader}) > 1 and first.leaders.get(subject) != said
-        for server, _ in said
-    }
-    restarting = {name for name, ids in now.restarted.items() if first.restarted.get(name) != ids}
-    # a server with a new id is still connecting its routes; one with the same id really lacks them
-    restarting |= {name for pair in now.unlinked for name in pair if first.ids.get(name) != now.ids[name]}
-    return tuple(
-        _without(each, moving, restarting)
-        if isinstance(each, ServerAnswers) and each.server_name
-        else _unproven(each, restarting)
-        if isinstance(each, RouteProbe)
-        else each
-        for each in _of_one_start(every, started)
-    )
+    observations = tuple(again)
+    second = contradictions(observations)
+    electing = _servers_in_elections(first, second)
+    restarting = _restarting_servers(first, second)
+    # two servers that really share a name have the same ids in both samples
+    with_new_id = {name for name, ids in second.restarted.items() if not ids <= {"", *first.restarted.get(name, ())}}
+
+    stable: list[Observation] = []
+    for observation in _without_duplicate_servers(observations, with_new_id):
+        if isinstance(observation, ServerAnswers) and observation.server_name:
+            stable.append(_without_unstable_answers(observation, electing, restarting))
+        elif isinstance(observation, RouteProbe):
+            stable.append(_without_unstable_probe(observation, restarting))
+        else:
+            stable.append(observation)
+    return tuple(stable)
 
 
-def _of_one_start(every: Sequence[Observation], names: set[str]) -> Iterator[Observation]:
-    """Drop responses that would make a restarted server appear as two nodes. Keep those tied to a directory."""
-    answers = [each for each in every if isinstance(each, ServerAnswers) and each.server_name in names]
-    answers.sort(key=lambda each: (each.directory is not None, each.address, each.server_id or ""))
-    kept = {each.server_name: each.server_id for each in answers}
-    return (
-        each
-        for each in every
-        if not isinstance(each, ServerAnswers)
-        or each.directory is not None
-        or kept.get(each.server_name, each.server_id) == each.server_id
-    )
+def _names_several_leaders(reports: _LeaderReports) -> bool:
+    """Tell whether servers report different leaders. A server without a leader is left to the checks."""
+    return len({leader for _, leader in reports if leader}) > 1
 
 
-def _unproven(probe: RouteProbe, restarting: set[str]) -> RouteProbe:
+def _servers_in_elections(first: Contradictions, second: Contradictions) -> dict[str, _RaftGroup]:
+    """Return, by server name, a Raft group whose dispute about the leader has changed between two samples."""
+    group_by_server = {}
+    for group, reports in second.leaders.items():
+        if _names_several_leaders(reports) and first.leaders.get(group) != reports:
+            for server, _ in reports:
+                group_by_server[server] = group
+    return group_by_server
+
+
+def _restarting_servers(first: Contradictions, second: Contradictions) -> set[str]:
+    """Return the names of the servers that were restarting during the second sample."""
+    names = {name for name, ids in second.restarted.items() if first.restarted.get(name) != ids}
+    for pair in second.unlinked:
+        # a server with a new id is still connecting its routes; one with the same id really lacks them
+        names.update(name for name in pair if first.ids.get(name) != second.ids[name])
+    return names
+
+
+def _without_duplicate_servers(observations: Sequence[Observation], restarted: set[str]) -> Iterator[Observation]:
+    """Yield the observations, except responses that would make a ``restarted`` server appear as two nodes.
+
+    One server id is chosen for each name, preferably that of a response with a node directory. Responses with another
+    id are dropped, unless they have a node directory too.
+    """
+    servers = [seen for seen in observations if isinstance(seen, ServerAnswers) and seen.server_name in restarted]
+    servers.sort(key=lambda answers: (answers.directory is not None, answers.address, answers.server_id or ""))
+    # the last response of each name wins
+    chosen_ids = {answers.server_name: answers.server_id for answers in servers}
+    for observation in observations:
+        if isinstance(observation, ServerAnswers) and observation.directory is None:
+            chosen_id = chosen_ids.get(observation.server_name, observation.server_id)
+            if observation.server_id != chosen_id:
+                continue
+        yield observation
+
+
+def _without_unstable_probe(probe: RouteProbe, restarting: set[str]) -> RouteProbe:
     if not isinstance(probe.answer, Seen) or probe.answer.value.server_name not in restarting:
         return probe
     return replace(probe, answer=Missing.of(Reason.RESTARTED, probe.address, name=probe.answer.value.server_name))
 
 
-def _without(answers: ServerAnswers, moving: Mapping[str, _Subject], restarting: set[str]) -> ServerAnswers:
+def _without_unstable_answers(
+    answers: ServerAnswers, electing: Mapping[str, _RaftGroup], restarting: set[str]
+) -> ServerAnswers:
+    """Replace a server's responses by ``Missing``: most of them if it is restarting, only JSZ during an election."""
     name = answers.server_name or ""
     if name in restarting:
         why = Missing.of(Reason.RESTARTED, name=name)
         return replace(
             answers, server=why, routes=why, jetstream=why, meta_group=why, health=why, resolver_accounts=why
         )
-    if name in moving and isinstance(answers.jetstream, Seen):
-        if len(moving[name]) == 1:
+    if name in electing and isinstance(answers.jetstream, Seen):
+        group = electing[name]
+        if group == ("meta",):
             return replace(answers, jetstream=Missing.of(Reason.META_LEADER_CHANGED, "JSZ"))
-        return replace(answers, jetstream=Missing.of(Reason.STREAM_LEADER_CHANGED, "JSZ", name=moving[name][-1]))
+        stream_name = group[-1]
+        return replace(answers, jetstream=Missing.of(Reason.STREAM_LEADER_CHANGED, "JSZ", name=stream_name))
     return answers
 
 
-def _leaders(answers: Iterable[ServerAnswers]) -> dict[_Subject, _Value]:
+def _disputed_leaders(answers: Iterable[ServerAnswers]) -> dict[_RaftGroup, _LeaderReports]:
     """Return the (server, reported leader) pairs of each group whose leader is disputed or missing."""
-    every = tuple(answers)
-    first: dict[_Subject, str] = {}
+    servers = tuple(answers)
     # two passes save memory on a large cluster: only the few disputed groups keep all their reports
-    disputed = {
-        subject for subject, _, leader in _named(every) if not leader or first.setdefault(subject, leader) != leader
-    }
-    named = _named(every) if disputed else ()
-    said = by_key((subject, (name, leader)) for subject, name, leader in named if subject in disputed)
-    return {subject: frozenset(pairs) for subject, pairs in said.items()}
+    first_leaders: dict[_RaftGroup, str] = {}
+    disputed = set()
+    for group, _, leader in _leader_reports(servers):
+        if not leader or first_leaders.setdefault(group, leader) != leader:
+            disputed.add(group)
+    if not disputed:
+        return {}
+    reports = by_key((group, (name, leader)) for group, name, leader in _leader_reports(servers) if group in disputed)
+    return {group: frozenset(pairs) for group, pairs in reports.items()}
 
 
-def _named(answers: Iterable[ServerAnswers]) -> Iterator[tuple[_Subject, str, str]]:
-    """Yield each replicated group, with the server that reports it and the leader that this one names."""
-    for each in answers:
-        name = each.server_name
-        if name is None or not isinstance(each.jetstream, Seen):
+def _leader_reports(answers: Iterable[ServerAnswers]) -> Iterator[tuple[_RaftGroup, str, str]]:
+    """Yield the group, the reporting server and the reported leader, for the meta group and each replicated stream."""
+    for server in answers:
+        name = server.server_name
+        if name is None or not isinstance(server.jetstream, Seen):
             continue
-        if each.jetstream.value.meta is not None:
-            yield ("meta",), name, each.jetstream.value.meta.leader
-        for stream in each.jetstream.value.streams:
+        if server.jetstream.value.meta is not None:
+            yield ("meta",), name, server.jetstream.value.meta.leader
+        for stream in server.jetstream.value.streams:
             if stream.config.num_replicas > 1:
                 yield ("stream", stream.account, stream.config.name), name, stream.leader
 
 
-def _restarted(answers: Iterable[ServerAnswers]) -> dict[str, frozenset[str]]:
-    """Return the ids of each server name that has several. An empty id marks a server that stopped midway."""
-    ids: dict[str, set[str]] = {}
-    for each in answers:
-        if each.server_name is None:
+def _restarted_servers(servers: Iterable[ServerAnswers]) -> dict[str, frozenset[str]]:
+    """Return the ids of each server name that has reported several: a server gets a new id at each start.
+
+    An empty id is added for a server that answered one request, and was gone at a later one.
+    """
+    ids_by_name: dict[str, set[str]] = {}
+    for answers in servers:
+        if answers.server_name is None:
             continue
-        found = ids.setdefault(each.server_name, set())
-        if isinstance(each.server, Seen):
-            found.add(each.server.value.server_id)
-            if any(_is_gone(part) for part in (each.routes, each.jetstream, each.health)):
-                found.add("")
-        if isinstance(each.greeting, Seen):
-            found.add(each.greeting.value.server_id)
-            if _is_gone(each.server):
-                found.add("")
-        if isinstance(each.ping, Seen):
-            found.add(each.ping.value.server_id)
-    return {name: frozenset(found) for name, found in ids.items() if len(found) > 1}
+        ids = ids_by_name.setdefault(answers.server_name, set())
+        if isinstance(answers.server, Seen):
+            ids.add(answers.server.value.server_id)
+            if any(_is_gone(response) for response in (answers.routes, answers.jetstream, answers.health)):
+                ids.add("")
+        if isinstance(answers.greeting, Seen):
+            ids.add(answers.greeting.value.server_id)
+            if _is_gone(answers.server):
+                ids.add("")
+        if isinstance(answers.ping, Seen):
+            ids.add(answers.ping.value.server_id)
+    return {name: frozenset(ids) for name, ids in ids_by_name.items() if len(ids) > 1}
 
 
-def _unlinked(answers: Iterable[ServerAnswers]) -> frozenset[tuple[str, str]]:
-    remotes = {
-        each.server_name or "": {route.remote_name for route in each.routes.value}
-        for each in answers
-        if isinstance(each.routes, Seen) and isinstance(each.server, Seen)
-    }
+def _unlinked_pairs(servers: Iterable[ServerAnswers]) -> frozenset[tuple[str, str]]:
+    """Return the pairs of responding servers of which neither reports a route to the other."""
+    peers_by_name = {}
+    for answers in servers:
+        if isinstance(answers.routes, Seen) and isinstance(answers.server, Seen):
+            peers_by_name[answers.server_name or ""] = {route.remote_name for route in answers.routes.value}
     return frozenset(
-        (one, other)
-        for one, other in combinations(sorted(remotes), 2)
-        if other not in remotes[one] and one not in remotes[other]
+        (first, second)
+        for first, second in combinations(sorted(peers_by_name), 2)
+        if second not in peers_by_name[first] and first not in peers_by_name[second]
     )
 
 
-def _half_up(
+def _half_started_servers(
     answers: Iterable[ServerAnswers], files: Iterable[NodeFiles], probes: Iterable[RouteProbe]
 ) -> dict[str, frozenset[str]]:
-    """Return the servers whose route port responds while their client port refuses. That state is transient."""
-    names = {each.directory: each.server_name for each in files}
-    refused = {
-        names[each.directory]
-        for each in answers
-        if each.directory in names and isinstance(each.greeting, Missing) and each.greeting.reason is Reason.REFUSED
-    }
+    """Return the servers whose route port responds while their client port refuses. That state is transient.
+
+    Each name has the server's id and an empty one, so that it counts as restarted.
+    """
+    name_by_directory = {node.directory: node.server_name for node in files}
+    refusing_names = set()
+    for server in answers:
+        is_refused = isinstance(server.greeting, Missing) and server.greeting.reason is Reason.REFUSED
+        if is_refused and server.directory in name_by_directory:
+            refusing_names.add(name_by_directory[server.directory])
+    greetings = [probe.answer.value for probe in probes if isinstance(probe.answer, Seen)]
     return {
-        probe.answer.value.server_name: frozenset({"", probe.answer.value.server_id})
-        for probe in probes
-        if isinstance(probe.answer, Seen) and probe.answer.value.server_name in refused
+        greeting.server_name: frozenset({"", greeting.server_id})
+        for greeting in greetings
+        if greeting.server_name in refusing_names
     }
 
 
-def _is_gone(part: object) -> bool:
-    part = part.lacking if isinstance(part, Seen) else part
-    return isinstance(part, Missing) and part.reason in _GONE
+def _is_gone(response: object) -> bool:
+    """Tell whether a response, or a part of it, is missing because the server has stopped."""
+    failure = response.lacking if isinstance(response, Seen) else response
+    return isinstance(failure, Missing) and failure.reason in _GONE
 
 
-def _accounts(answers: Iterable[ServerAnswers], files: Iterable[NodeFiles]) -> dict[str, frozenset[str]]:
+def _accounts_missing_on_disk(
+    answers: Iterable[ServerAnswers], files: Iterable[NodeFiles]
+) -> dict[str, frozenset[str]]:
     """Return the accounts in a resolver's list that were not in its directory, by directory."""
-    listed = {
-        each.directory: each.resolver_accounts.value
-        for each in answers
-        if each.directory is not None and isinstance(each.resolver_accounts, Seen)
+    listed_by_directory = {
+        server.directory: server.resolver_accounts.value
+        for server in answers
+        if server.directory is not None and isinstance(server.resolver_accounts, Seen)
     }
-    found = {
-        each.directory: listed[each.directory] - {file.account for file in each.account_files.value}
-        for each in files
-        if each.directory in listed and isinstance(each.account_files, Seen)
-    }
-    return {directory: accounts for directory, accounts in found.items() if accounts}
+    missing_by_directory = {}
+    for node in files:
+        if node.directory in listed_by_directory and isinstance(node.account_files, Seen):
+            on_disk = {file.account for file in node.account_files.value}
+            missing_by_directory[node.directory] = listed_by_directory[node.directory] - on_disk
+    return {directory: accounts for directory, accounts in missing_by_directory.items() if accounts}

@@ -37,11 +37,16 @@ def describe_connection_error(error: BaseException) -> str:
 
 
 def _reason(error: BaseException) -> Reason:
+    """Classify a failed connection by the type of its error, or else by its error numbers.
+
+    A name with several addresses has several numbers. It counts as refused if the only other errors are for an
+    address family that this machine lacks.
+    """
     for kind, reason in _REASONS:
         if isinstance(error, kind):
             return reason
     codes = _codes(error)
-    if errno.ECONNREFUSED in codes and codes <= {errno.ECONNREFUSED, *_NOT_USED_HERE}:
+    if errno.ECONNREFUSED in codes and codes <= {errno.ECONNREFUSED, *_MISSING_ADDRESS_FAMILY}:
         return Reason.REFUSED
     if errno.ETIMEDOUT in codes:
         return Reason.CONNECT_TIMED_OUT
@@ -56,7 +61,7 @@ def _codes(error: BaseException) -> set[int]:
     asyncio combines those errors into one without ``errno``. Its text contains them, such as ``[Errno 111]``.
     """
     code = getattr(error, "errno", None)
-    return {code} if code is not None else set(map(int, _NUMBERS.findall(str(error))))
+    return {code} if code is not None else set(map(int, _ERRNO_IN_TEXT.findall(str(error))))
 
 
 def _detail(error: BaseException) -> str:
@@ -66,9 +71,9 @@ def _detail(error: BaseException) -> str:
     return str(text or type(error).__name__).lower()
 
 
-_NUMBERS: Final = lazy_pattern(r"\[Errno (\d+)\]")
+_ERRNO_IN_TEXT: Final = lazy_pattern(r"\[Errno (\d+)\]")
 
-_NOT_USED_HERE: Final = frozenset({errno.ENETUNREACH, errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT})
+_MISSING_ADDRESS_FAMILY: Final = frozenset({errno.ENETUNREACH, errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT})
 """Errors for an address family that this machine lacks, such as IPv6. They are not evidence about the server."""
 
 _REASONS: Final[tuple[tuple[type[BaseException], Reason], ...]] = (
@@ -133,24 +138,28 @@ class Deadline(Struct):
         return self.seconds + round(self._delay())
 
     def _delay(self) -> float:
+        """Return the seconds that are added to the timeout: the extension, and what progress earned up to the bound."""
         extension = self.extension()
         return max(extension, min(extension + self._earned, self.bound - self.seconds))
 
     @asynccontextmanager
     async def enforced(self) -> AsyncIterator[None]:
-        """Raise ``TimeoutError`` if the deadline passes during the block. It may move meanwhile."""
+        """Raise ``TimeoutError`` if the deadline passes during the block.
+
+        The deadline may move meanwhile. So a timer looks at it again when it is due, and waits on if time is left.
+        """
         loop = asyncio.get_running_loop()
         timer: asyncio.TimerHandle
 
-        def check() -> None:
+        def expire_or_wait() -> None:
             nonlocal timer
-            if left := self.remaining:
-                timer = loop.call_later(left, check)
+            if seconds_left := self.remaining:
+                timer = loop.call_later(seconds_left, expire_or_wait)
             else:
                 timeout.reschedule(loop.time())
 
         async with asyncio.timeout(None) as timeout:
-            timer = loop.call_later(self.remaining, check)
+            timer = loop.call_later(self.remaining, expire_or_wait)
             try:
                 yield
             finally:
@@ -183,6 +192,7 @@ class _DaemonThreads(ThreadPoolExecutor):
     """An executor with daemon threads, which do not delay the exit."""
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+        """Run ``fn`` in a new daemon thread, and return the future of its result."""
         future: Future[T] = Future()
         future.set_running_or_notify_cancel()  # from here on it can no longer be cancelled, only left behind
 
@@ -215,9 +225,10 @@ def pause_after(used: float, least: float, *, share: float = 1.0) -> float:
 
 
 async def run_in_thread(work: Callable[[], T], deadline: Deadline) -> T:
-    """Run blocking work, and raise ``TimeoutError`` where it is not done by the deadline.
+    """Run blocking work in a thread, and return its result. Raise ``TimeoutError`` if it is not done by the deadline.
 
-    The thread is a daemon: a file system that never answers does not keep the doctor from ending.
+    While the thread uses CPU time, it counts as making progress, which can move the deadline. The thread is a
+    daemon, so that a file system that never answers does not keep the doctor from ending.
     """
     if not deadline.remaining:
         raise TimeoutError

@@ -23,4 +23,5 @@ async def first_of(attempt: Callable[[], Coroutine[Any, Any, T]], seconds: float
             pause = seconds / 10 if len(running) < ATTEMPTS else None
             done, _ = await asyncio.wait(running, timeout=pause, return_when=asyncio.FIRST_COMPLETED)
             if done:
-                return next(each for each in running if each in done).result()
+                earliest = next(task for task in running if task in done)
+                return earliest.result()

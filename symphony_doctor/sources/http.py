@@ -6,6 +6,7 @@ import asyncio
 import math
 import time
 from collections.abc import Callable
+from typing import NamedTuple
 
 from symphony_doctor.formats import symphony_info
 from symphony_doctor.formats.nats.health import complaints
@@ -36,7 +37,11 @@ async def ask(
     *,
     connect_seconds: float = math.inf,
 ) -> Evidence[Ui]:
-    """Query one UI port. A refused connection is ``Seen`` evidence; an unreachable host is ``Missing``."""
+    """Query one UI port for the health, the version and the advertised NATS addresses of its instance.
+
+    A refused connection is ``Seen``, because it shows that nothing listens. An unreachable host is ``Missing``.
+    ``known`` returns the greetings that the run reads anyway, which saves connections to advertised addresses.
+    """
     try:
         async with asyncio.timeout(min(deadline.remaining, connect_seconds)):
             _, writer = await open_connection(address.host, address.port)
@@ -49,41 +54,59 @@ async def ask(
         if missing.reason is Reason.REFUSED:
             return Seen(Ui(address.text, refused=True, answers=()), address.text)
         return missing
-    asking = asyncio.ensure_future(_get(address, INFO, fingerprint, deadline))
-    try:
-        responses = await asyncio.gather(*(_get(address, path, fingerprint, deadline) for path in ENDPOINTS))
-        answers = tuple(answer for answer, _ in responses)
-        # an unhealthy instance has a finding already, and its NATS port may cost another timeout
-        described, body = await asking if all(each.ok for each in answers) else (None, b"")
-    finally:
-        asking.cancel()
-    body = body if described is not None and described.ok else b""
-    version = symphony_info.version(responses[1][1]) or symphony_info.version(body)
-    advertised = await asyncio.gather(
-        *(greet_advertised(Address(*each), address, known, deadline) for each in symphony_info.nats_addresses(body))
-    )
-    issuer, _ = harmless.shown(harmless.Shape.ADDRESS, symphony_info.issuer(body), fingerprint)
-    ui = Ui(address.text, refused=False, answers=answers, version=version, advertised=tuple(advertised), issuer=issuer)
+    ui = await _query_endpoints(address, fingerprint, deadline, known)
     return Seen(ui, address.text, read_at=time.time())
+
+
+async def _query_endpoints(
+    address: Address, fingerprint: Fingerprint, deadline: Deadline, known_greeting: KnownGreeting
+) -> Ui:
+    """Request ping, health, ready and symphonyinfo of a UI port at once, then greet the advertised NATS addresses."""
+    info_body = b""
+    info_request = asyncio.ensure_future(_get(address, INFO, fingerprint, deadline))
+    try:
+        ping, health, ready = await asyncio.gather(*(_get(address, path, fingerprint, deadline) for path in ENDPOINTS))
+        answers = (ping.answer, health.answer, ready.answer)
+        # an unhealthy instance has a finding already, and its NATS port may cost another timeout
+        if all(answer.ok for answer in answers):
+            info = await info_request
+            info_body = info.body if info.answer.ok else b""
+    finally:
+        info_request.cancel()
+    version = symphony_info.version(health.body) or symphony_info.version(info_body)
+    nats_addresses = [Address(host, port) for host, port in symphony_info.nats_addresses(info_body)]
+    advertised = await asyncio.gather(
+        *(greet_advertised(nats_address, address, known_greeting, deadline) for nats_address in nats_addresses)
+    )
+    issuer, _ = harmless.shown(harmless.Shape.ADDRESS, symphony_info.issuer(info_body), fingerprint)
+    return Ui(
+        address.text, refused=False, answers=answers, version=version, advertised=tuple(advertised), issuer=issuer
+    )
 
 
 async def ask_peer(
     address: Address, fingerprint: Fingerprint, deadline: Deadline, known: KnownGreeting
 ) -> Seen[Ui] | None:
     """Ask a port that is only probably a peer's UI port. Return nothing unless a healthy instance responds."""
-    found = await ask(address, fingerprint, deadline, known, connect_seconds=brief(deadline.seconds))
-    if isinstance(found, Seen) and found.value.version and all(each.ok for each in found.value.answers):
-        return found
+    ui = await ask(address, fingerprint, deadline, known, connect_seconds=brief(deadline.seconds))
+    if isinstance(ui, Seen) and ui.value.version and all(answer.ok for answer in ui.value.answers):
+        return ui
     return None
 
 
-async def _get(address: Address, path: str, fingerprint: Fingerprint, deadline: Deadline) -> tuple[UiAnswer, bytes]:
+class _UiResponse(NamedTuple):
+    answer: UiAnswer
+    body: bytes = b""
+
+
+async def _get(address: Address, path: str, fingerprint: Fingerprint, deadline: Deadline) -> _UiResponse:
+    """Request one path of a UI port. A failure becomes an answer without a status, which describes the failure."""
     try:
         response = await get(address.host, address.port, path, deadline, most=MAX_BODY_BYTES)
     except TimeoutError:
-        return UiAnswer(path, None, ("accepts the connection but does not respond",)), b""
+        return _UiResponse(UiAnswer(path, None, ("accepts the connection but does not respond",)))
     except NotHttpError:
-        return UiAnswer(path, None, ("does not respond with HTTP",)), b""
+        return _UiResponse(UiAnswer(path, None, ("does not respond with HTTP",)))
     except (OSError, ValueError) as error:
-        return UiAnswer(path, None, (describe_connection_error(error),)), b""
-    return UiAnswer(path, response.status, complaints(response.body, fingerprint)), response.body
+        return _UiResponse(UiAnswer(path, None, (describe_connection_error(error),)))
+    return _UiResponse(UiAnswer(path, response.status, complaints(response.body, fingerprint)), response.body)

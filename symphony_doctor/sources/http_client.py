@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import socket
 import ssl
 from typing import Final
 
@@ -29,20 +30,24 @@ class NotHttpError(OSError):
 async def get(
     host: str, port: int, path: str, deadline: Deadline, *, most: int = 0, tls: ssl.SSLContext | None = None
 ) -> Response:
-    """Return the response to a GET, with ``most`` bytes of its body. Raises ``OSError`` and ``ValueError``."""
+    """Send a GET, and return the response with up to ``most`` bytes of its body.
+
+    The standard library's client blocks, so it runs in a thread. If the address may need an SSH tunnel, the socket
+    is connected first, and the client uses it instead of connecting by itself. Raises ``OSError`` or ``ValueError``.
+    """
     import http.client  # noqa: PLC0415 - only where a port is asked: start-up time
 
-    def request() -> Response:
+    def request(tunnel_socket: socket.socket | None) -> Response:
+        """Send the request and read the response, over ``tunnel_socket`` if there is one. This blocks."""
         seconds = max(0.1, deadline.remaining)
-        connection = (
-            http.client.HTTPConnection(host, port, timeout=seconds)
-            if tls is None
-            else http.client.HTTPSConnection(host, port, timeout=seconds, context=tls)
-        )
+        if tls is None:
+            connection = http.client.HTTPConnection(host, port, timeout=seconds)
+        else:
+            connection = http.client.HTTPSConnection(host, port, timeout=seconds, context=tls)
         with contextlib.closing(connection):
-            if connected is not None:
-                # TLS takes over its socket, and a tunnel ends the channel of a socket that looks closed
-                connection.sock = connected.dup()
+            if tunnel_socket is not None:
+                # use a duplicate: TLS would detach the original, and a tunnel ends a socket that looks closed
+                connection.sock = tunnel_socket.dup()
                 connection.sock.settimeout(seconds)
                 if tls is not None:
                     connection.sock = tls.wrap_socket(connection.sock, server_hostname=host)
@@ -52,9 +57,9 @@ async def get(
                 return Response(response.status, headers, response.read(most))
 
     async with asyncio.timeout(deadline.remaining):
-        connected = await connect_socket(host, port)
+        tunnel_socket = await connect_socket(host, port)
     try:
-        with connected or contextlib.nullcontext():
-            return await run_in_thread(request, deadline)
+        with tunnel_socket or contextlib.nullcontext():
+            return await run_in_thread(lambda: request(tunnel_socket), deadline)
     except http.client.HTTPException as error:
         raise NotHttpError(type(error).__name__) from error

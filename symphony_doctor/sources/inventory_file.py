@@ -50,7 +50,9 @@ def places(working: Path, environment: Mapping[str, str]) -> Iterator[Path]:
 
 
 def _refusal(status: os.stat_result, environment: Mapping[str, str]) -> str:
-    if status.st_uid not in {0, os.geteuid()} and str(status.st_uid) != environment.get(TRUSTED_OWNER):
+    """Return why a file with this owner and mode must not be used; empty if it is safe."""
+    has_trusted_owner = status.st_uid in {0, os.geteuid()} or str(status.st_uid) == environment.get(TRUSTED_OWNER)
+    if not has_trusted_owner:
         return "it belongs to a different user"
     if status.st_mode & stat.S_IWOTH:
         return "all users can write to it"

@@ -47,7 +47,7 @@ proxy_set_header X-Real-IP $remote_addr;
 proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for;
 proxy_set_header X-Forwarded-Proto $scheme;
 """
-_KNOWN: Final = {
+_STANDARD_FILES: Final = {
     "proxy_params": _HEADERS,
     "conf.d/include/proxy.conf": _HEADERS + b"proxy_pass $forward_scheme://$server:$port$request_uri;\n",
 }
@@ -69,17 +69,18 @@ def unread(path: Path, missing: Missing) -> LoadBalancerFile:
 
 
 def _read(path: Path, fingerprint: Callable[[str], str]) -> Evidence[Balancing]:
+    """Read and parse one load balancer configuration with its includes. Secrets in quoted text are masked."""
     from symphony_doctor.formats.proxies import by_content  # noqa: PLC0415 - only where there is a load balancer
 
-    found = read_text(path, FILE_LIMIT)
-    if isinstance(found, Missing):
-        return found
+    content = read_text(path, FILE_LIMIT)
+    if isinstance(content, Missing):
+        return content
 
     def show(text: str) -> str:
         return harmless.shown_words(text, fingerprint)
 
     try:
-        return Seen(by_content.parse(found.value, str(path), _Includes(path), show), str(path))
+        return Seen(by_content.parse(content.value, str(path), _Includes(path), show), str(path))
     except FormatError as error:
         return Missing.of(Reason.INVALID, str(error.position), str(error))
 
@@ -92,52 +93,79 @@ class _Includes:
 
     def __init__(self, path: Path) -> None:
         self.bases = (path.parent, path.absolute().parent.parent)
-        self.left = TOTAL_LIMIT
+        self.remaining_bytes = TOTAL_LIMIT
 
     def __call__(self, pattern: str) -> Iterator[tuple[str, bytes]]:
-        """Yield each file with its content. Raises ``OSError`` with a reason in words."""
-        candidates = [*self._in_copy(pattern), *(base / pattern for base in self.bases)]
-        if not glob.has_magic(pattern):
-            path = next((each for each in candidates if each.exists()), self.bases[0] / pattern)
-            known = next((text for name, text in _KNOWN.items() if f"/{pattern}".endswith(f"/{name}")), None)
-            if known is not None and not path.exists():
-                yield f"{KNOWN}{pattern}", known
-            elif path.exists() or path.name not in _WITHOUT_FORWARDING:
-                yield str(path), self._content(path)
-            return
-        for each in candidates:
-            names = sorted(islice(glob.iglob(str(each)), MAX_FILES + 1))  # noqa: PTH207 - as nginx does
+        """Yield the name and the content of each file that an ``include`` names. Raises ``OSError`` with a message."""
+        candidates = [*self._paths_in_copy(pattern), *(base / pattern for base in self.bases)]
+        if glob.has_magic(pattern):
+            yield from self._matching_files(pattern, candidates)
+        else:
+            yield from self._single_file(pattern, candidates)
+
+    def _single_file(self, name: str, candidates: list[Path]) -> Iterator[tuple[str, bytes]]:
+        """Yield the first of the ``candidates`` that exists, for an ``include`` without a wildcard.
+
+        Copies of a configuration often lack the standard files of a package. Such a file is replaced by its known
+        content, or omitted if it forwards nothing. Any other missing file raises ``OSError``.
+        """
+        path = next((candidate for candidate in candidates if candidate.exists()), self.bases[0] / name)
+        standard_content = _standard_content(name)
+        if standard_content is not None and not path.exists():
+            yield f"{KNOWN}{name}", standard_content
+        elif path.exists() or path.name not in _WITHOUT_FORWARDING:
+            yield str(path), self._read_included(path)
+
+    def _matching_files(self, pattern: str, candidates: list[Path]) -> Iterator[tuple[str, bytes]]:
+        """Yield the files of the first of the ``candidates`` that matches any, for an ``include`` with a wildcard.
+
+        An empty directory includes nothing. A directory that cannot be listed raises ``FileNotFoundError``: it was not
+        copied or may not be read, so its files are unknown.
+        """
+        for candidate in candidates:
+            names = sorted(islice(glob.iglob(str(candidate)), MAX_FILES + 1))  # noqa: PTH207 - as nginx does
             if len(names) > MAX_FILES:
                 raise OSError(f"{pattern} matches more than {MAX_FILES:,} files")
             if names:
                 for name in names:
-                    yield name, self._content(Path(name))
+                    yield name, self._read_included(Path(name))
                 return
-        # an empty directory includes nothing; one that is not here was not copied, or may not be read
-        directories = [each.parent for each in candidates]
-        if Path(pattern).parent.name not in _MODULES and not any(map(_can_list, directories)):
+        only_loads_modules = Path(pattern).parent.name in _MODULES
+        if not only_loads_modules and not any(_can_list(candidate.parent) for candidate in candidates):
             raise FileNotFoundError(pattern)
 
-    def _in_copy(self, absolute: str) -> list[Path]:
+    def _paths_in_copy(self, absolute: str) -> list[Path]:
         """Return where a path below /etc/nginx is in a copy of that directory. This machine may have its own nginx."""
-        usual = _USUAL_DIRECTORY.match(absolute)
-        is_copy = usual is not None and not self.bases[0].absolute().is_relative_to(usual[0])
-        return [self.bases[0] / absolute[usual.end() :]] if usual is not None and is_copy else []
+        nginx_directory = _USUAL_DIRECTORY.match(absolute)
+        if nginx_directory is None:
+            return []
+        is_copy = not self.bases[0].absolute().is_relative_to(nginx_directory[0])
+        return [self.bases[0] / absolute[nginx_directory.end() :]] if is_copy else []
 
-    def _content(self, path: Path) -> bytes:
+    def _read_included(self, path: Path) -> bytes:
+        """Return the content of an included file, and count it against the total limit. Raises ``OSError``."""
         if path.is_symlink():
-            # as in sites-enabled
-            path = next((each for each in self._in_copy(str(path.readlink())) if each.exists()), path)
-        found = read_text(path, FILE_LIMIT)
-        if isinstance(found, Missing):
-            raise FileNotFoundError(found.why) if found.is_absence else OSError(found.why)
-        self.left -= len(found.value)
-        if self.left < 0:
+            # a link in a copy of sites-enabled still points to /etc/nginx, so look for its target in the copy
+            targets = self._paths_in_copy(str(path.readlink()))
+            path = next((target for target in targets if target.exists()), path)
+        content = read_text(path, FILE_LIMIT)
+        if isinstance(content, Missing):
+            raise FileNotFoundError(content.why) if content.is_absence else OSError(content.why)
+        self.remaining_bytes -= len(content.value)
+        if self.remaining_bytes < 0:
             raise OSError(f"the configuration files up to {path} have more than {TOTAL_LIMIT:,} bytes")
-        return found.value
+        return content.value
+
+
+def _standard_content(included: str) -> bytes | None:
+    """Return the usual content of an included file of Debian or nginx-proxy-manager; ``None`` for any other file."""
+    for name, content in _STANDARD_FILES.items():
+        if f"/{included}".endswith(f"/{name}"):
+            return content
+    return None
 
 
 def _can_list(pattern: Path) -> bool:
     """Tell whether the deepest directory of a pattern without a wildcard can be listed."""
-    plain = next(each for each in (pattern, *pattern.parents) if not glob.has_magic(str(each)))
-    return os.access(plain, os.R_OK | os.X_OK)
+    directory = next(path for path in (pattern, *pattern.parents) if not glob.has_magic(str(path)))
+    return os.access(directory, os.R_OK | os.X_OK)

@@ -16,14 +16,28 @@ from symphony_doctor.sources.observation import NodeFiles, Observation, ServerAn
 
 def without_secrets(seen: Snapshot, redact: Callable[[str], str]) -> Snapshot:
     """Return the snapshot. If any name contains a secret, mask secrets in all its texts."""
-    every = (*seen.observations, *(seen.earlier.observations if seen.earlier is not None else ()))
-    # most nodes have equal stores and resolvers, which are interned, so process each object once
-    distinct = {id(named): named for each in every for named in _named(each)}
-    names = {each.name for named in distinct.values() for each in named if not _is_named_by_key(each)}
-    names |= {each.server_name or "" for each in every if isinstance(each, ServerAnswers)}
+    earlier_observations = seen.earlier.observations if seen.earlier is not None else ()
+    observations = (*seen.observations, *earlier_observations)
+    names: set[str] = set()
+    for collection in _distinct_collections(observations):
+        names.update(item.name for item in collection if not _is_named_by_key(item))
+    names.update(answers.server_name or "" for answers in observations if isinstance(answers, ServerAnswers))
     # scan all names in one call: there may be a hundred thousand, and a secret among them is rare
-    joined = "\n".join(names)
-    return seen if redact(joined) == joined else with_texts(seen, cache(redact))
+    all_names = "\n".join(names)
+    if redact(all_names) == all_names:
+        return seen
+    return with_texts(seen, cache(redact))
+
+
+def _distinct_collections(
+    observations: Iterable[Observation],
+) -> Iterable[tuple[StreamDirectory | AccountFile | StreamConfig, ...]]:
+    """Return each collection of streams or account files once. Most nodes have equal ones, which are interned."""
+    by_identity = {}
+    for observation in observations:
+        for collection in _named_collections(observation):
+            by_identity[id(collection)] = collection
+    return by_identity.values()
 
 
 def _is_named_by_key(named: StreamDirectory | AccountFile | StreamConfig) -> bool:
@@ -34,48 +48,57 @@ def _is_named_by_key(named: StreamDirectory | AccountFile | StreamConfig) -> boo
 
 def names_in(observations: Iterable[Observation]) -> Iterator[str]:
     """Yield the names that streams, buckets and accounts were given."""
-    distinct = {id(named): named for each in observations for named in _named(each)}
-    for named in distinct.values():
-        for each in named:
-            if isinstance(each, AccountFile):
-                if isinstance(each.token, Token):
-                    yield each.token.name
+    for collection in _distinct_collections(observations):
+        for item in collection:
+            if isinstance(item, AccountFile):
+                if isinstance(item.token, Token):
+                    yield item.token.name
                 continue
-            yield each.name
-            bucket = each.name.removeprefix("KV_").removeprefix("OBJ_")
-            if bucket != each.name:
+            yield item.name
+            bucket = item.name.removeprefix("KV_").removeprefix("OBJ_")
+            if bucket != item.name:
                 yield bucket
 
 
 def places_in(observations: Iterable[Observation]) -> Iterator[str]:
     """Yield the names of hosts, servers, users and directories. They are public, and must not be masked."""
-    for each in observations:
-        if isinstance(each, ServerAnswers):
-            yield from filter(None, (each.server_name, each.address, each.address.rpartition(":")[0]))
-            if isinstance(each.server, Seen):
-                yield each.server.value.cluster_name or ""
-        if not isinstance(each, NodeFiles):
-            continue
-        yield from (each.given_name or "", each.directory, each.directory.rpartition("/")[2])
-        if isinstance(each.nats_config, Seen):
-            config = each.nats_config.value
-            yield from (setting.shown.strip('"') for setting in config.settings if setting.path[-1:] in _PLACES)
-            for route in config.cluster.routes if config.cluster is not None else ():
-                yield from (route.host, route.address)
+    for observation in observations:
+        if isinstance(observation, ServerAnswers):
+            host, _, _ = observation.address.rpartition(":")
+            yield from filter(None, (observation.server_name, observation.address, host))
+            if isinstance(observation.server, Seen):
+                yield observation.server.value.cluster_name or ""
+        elif isinstance(observation, NodeFiles):
+            yield from _places_of_node(observation)
 
 
-_PLACES: Final = frozenset({("host",), ("name",), ("server_name",), ("user",), ("username",)})
+def _places_of_node(node: NodeFiles) -> Iterator[str]:
+    """Yield the name and the directory of a node, and the hosts, names and users in its nats.config."""
+    _, _, folder_name = node.directory.rpartition("/")
+    yield from (node.given_name or "", node.directory, folder_name)
+    if not isinstance(node.nats_config, Seen):
+        return
+    config = node.nats_config.value
+    yield from (setting.shown.strip('"') for setting in config.settings if setting.path[-1:] in _PUBLIC_SETTINGS)
+    if config.cluster is not None:
+        for route in config.cluster.routes:
+            yield from (route.host, route.address)
 
 
-def _named(seen: Observation) -> Iterator[tuple[StreamDirectory | AccountFile | StreamConfig, ...]]:
+_PUBLIC_SETTINGS: Final = frozenset({("host",), ("name",), ("server_name",), ("user",), ("username",)})
+
+
+def _named_collections(seen: Observation) -> Iterator[tuple[StreamDirectory | AccountFile | StreamConfig, ...]]:
+    """Yield the collections in an observation whose items users have named: streams and account files."""
     if isinstance(seen, NodeFiles):
         if isinstance(seen.stream_directories, Seen):
             yield seen.stream_directories.value
         if isinstance(seen.account_files, Seen):
             yield seen.account_files.value
-        if isinstance(seen.store, Seen) and isinstance(meta := seen.store.value.meta, Seen):
-            yield tuple(each.config for each in meta.value.assignments or () if each.config is not None)
+        if isinstance(seen.store, Seen) and isinstance(seen.store.value.meta, Seen):
+            assignments = seen.store.value.meta.value.assignments or ()
+            yield tuple(assignment.config for assignment in assignments if assignment.config is not None)
     elif isinstance(seen, StreamListing) and isinstance(seen.streams, Seen):
-        yield tuple(each.config for each in seen.streams.value)
+        yield tuple(stream.config for stream in seen.streams.value)
     elif isinstance(seen, ServerAnswers) and isinstance(seen.jetstream, Seen):
-        yield tuple(each.config for each in seen.jetstream.value.streams)
+        yield tuple(stream.config for stream in seen.jetstream.value.streams)

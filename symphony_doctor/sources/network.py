@@ -9,12 +9,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Iterable, Sequence
 from functools import partial
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.model.access import Means, UsedAccess
 from symphony_doctor.model.certificate import Port
+from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.listeners import DEFAULT_UI_PORT, LOOPBACK_HOSTS
 from symphony_doctor.model.lookup import items_of
@@ -51,7 +53,10 @@ from symphony_doctor.sources.remote.host import parse
 from symphony_doctor.sources.request import Request
 from symphony_doctor.sources.task_group import TaskGroup
 
-_ROUTES_FIRST = 0.5
+if TYPE_CHECKING:
+    from symphony_doctor.sources.nats.access import Users
+
+_ROUTE_WAIT_SECONDS = 0.5
 """Seconds for which the route ports are awaited, before the addresses in a greeting are tried."""
 
 
@@ -59,84 +64,114 @@ async def query_network(
     request: Request, files: Sequence[NodeFiles], outside: AddressMap, reading: Reading, signers: Signers
 ) -> list[Observation]:
     """Query the addresses in the request and in the nodes' files, and those that the responses reveal."""
-    async with TaskGroup() as together, TaskGroup() as greetings:
-        network = _Network(together, greetings, request, files, outside, reading)
+    async with TaskGroup() as queries, TaskGroup() as greetings:
+        network = _Network(queries, greetings, request, files, outside, reading)
         network.begin(signers)
-        await together.done()
+        await queries.done()
         await network.walk_paths()
-        return network.found
+        return network.observations
 
 
 def _with_origin(probe: RouteProbe, origin: str) -> RouteProbe:
-    """Name the node from which a route fails, if it works from another one."""
+    """Add the host of the node at ``origin`` to the reason of a failed probe. A successful probe stays as it is."""
     if isinstance(probe.answer, Seen):
         return probe
-    detail = f"{probe.answer.detail} from {parse(origin)[0].host}".strip()
-    failure = replace(probe.answer, detail=detail)
+    ssh_host, _ = parse(origin)
+    failure = replace(probe.answer, detail=f"{probe.answer.detail} from {ssh_host.host}".strip())
     return RouteProbe(probe.address, failure, failure)
 
 
+def _readable_configs(files: Iterable[NodeFiles]) -> list[NatsConfig]:
+    return [node.nats_config.value for node in files if isinstance(node.nats_config, Seen)]
+
+
+def _has_only_plain_routes(configs: Sequence[NatsConfig]) -> bool:
+    """Tell whether the nodes are clustered without TLS. Symphony applies the TLS of the client port to routes too."""
+    clusters = [config.cluster for config in configs if config.cluster is not None]
+    has_tls = any(cluster.has_tls for cluster in clusters) or any(config.has_client_tls for config in configs)
+    return bool(clusters) and not has_tls
+
+
+def _may_have_more_nodes(configs: Sequence[NatsConfig]) -> bool:
+    """Tell whether the cluster may have nodes whose files were not read. A node with N routes can have N peers."""
+    route_counts = [len(config.cluster.routes) for config in configs if config.cluster is not None]
+    return len(configs) <= max(route_counts, default=0)
+
+
 class _Network:
+    """The network queries of one sample. Each runs as a task, and adds its result to ``observations``."""
+
     def __init__(
         self,
-        together: TaskGroup,
+        queries: TaskGroup,
         greetings: TaskGroup,
         request: Request,
         files: Sequence[NodeFiles],
-        outside: AddressMap,
+        address_map: AddressMap,
         reading: Reading,
     ) -> None:
-        self._tasks = together
+        """Derive the TLS settings and the routes from the nodes' ``files``. No query starts yet.
+
+        The reads of NATS greetings run in the task group ``greetings``, and all other work in ``queries``.
+        """
+        self._tasks = queries
         self._request = request
         self._files = files
-        self._outside = outside
+        self._address_map = address_map
         self._reading = reading
-        self._do = reading.control.do
-        self._configs = [each.nats_config.value for each in files if isinstance(each.nats_config, Seen)]
-        # the directory of a container can be on this machine too
-        local_configs = [each.nats_config for each in files if "://" not in each.directory]
-        self._tls = request.tls.with_nodes(config.value for config in local_configs if isinstance(config, Seen))
+        self._with_progress = reading.control.do
+        self._configs = _readable_configs(files)
+        # only the certificate files of this machine can be loaded; the directory of a container can be here too
+        local_nodes = [node for node in files if "://" not in node.directory]
+        self._tls = request.tls.with_nodes(_readable_configs(local_nodes))
         greeter = Greetings(greetings, request.seconds, self._tls)
-        self._finder = ServerFinder(together, greeter, reading.control, request.seconds)
-        self._routes = route_addresses(files, outside)
-        blocks = [each.cluster for each in self._configs if each.cluster is not None]
-        # Symphony applies the TLS of the client port to routes
-        has_tls = any(block.has_tls for block in blocks) or any(config.has_client_tls for config in self._configs)
-        self._has_plain_routes = bool(blocks) and not has_tls
-        most = max((len(each.routes) for each in blocks), default=0)
-        self._lacks_nodes = len(self._configs) <= most or not self._configs
+        self._finder = ServerFinder(queries, greeter, reading.control, request.seconds)
+        self._routes = route_addresses(files, address_map)
+        self._has_plain_routes = _has_only_plain_routes(self._configs)
+        self._may_lack_nodes = _may_have_more_nodes(self._configs)
         self._users: list[tuple[Credentials, Means]] = []
-        self.found: list[Observation] = []
+        self.observations: list[Observation] = []
 
     def begin(self, signers: Signers) -> None:
-        """Start the queries to all addresses that are known so far."""
+        """Start the queries to all known client, route, UI and WebSocket ports, without waiting for them.
+
+        If the files of some nodes may be missing, also search for those nodes. ``signers`` make the users for a login.
+        """
         files = self._files
-        addresses = unique(given_first(self._request.servers, client_addresses(files, self._outside)))
-        hosts = {address.directory: address.host for address in addresses if address.directory is not None}
-        for each in addresses:
-            self._finder.ask(each)
-        for each in default_addresses(files, self._outside):
-            self._finder.follow(each)
+        clients = unique(given_first(self._request.servers, client_addresses(files, self._address_map)))
+        for address in clients:
+            self._finder.ask(address)
+        for guessed_address in default_addresses(files, self._address_map):
+            self._finder.follow(guessed_address)
+
         for route in self._routes:
-            self._tasks.begin(("route", route), self._route(*route))
-            if self._lacks_nodes:
-                self._finder.search(("peer", route), partial(self._peer, *route))
-        if self._lacks_nodes and self._request.credentials is None and signers.system is None:
-            self._follow_advertised(addresses or default_addresses(files, self._outside))
-        self._tasks.begin("servers", self._servers(signers))
-        for address in given_first(self._request.uis, ui_addresses(files, self._outside)):
-            if address.directory is not None or address.client is not None:
-                self._tasks.begin(("ui", address), self._ui(address))
-        if self._lacks_nodes:
+            self._tasks.begin(("route", route), self._probe_route(*route))
+            if self._may_lack_nodes:
+                self._finder.search(("peer", route), partial(self._find_peer_client_port, *route))
+        # the system account reaches every server through the routes, so it needs no further addresses
+        may_have_system_account = self._request.credentials is not None or signers.system is not None
+        if self._may_lack_nodes and not may_have_system_account:
+            self._follow_advertised(clients or default_addresses(files, self._address_map))
+        self._tasks.begin("servers", self._query_servers(signers))
+
+        for address in given_first(self._request.uis, ui_addresses(files, self._address_map)):
+            belongs_to_node = address.directory is not None or address.client is not None
+            if belongs_to_node:
+                self._tasks.begin(("ui", address), self._query_ui(address))
+        if self._may_lack_nodes:
             self._tasks.begin("UI ports of peers", self._find_peer_uis())
-        for port in (
-            *ports.websockets_of_files(files, hosts, self._outside),
-            *ports.interfaces(files, hosts, self._outside),
-        ):
-            self._port(port)
+
+        host_by_directory = {address.directory: address.host for address in clients if address.directory is not None}
+        websocket_ports = ports.websockets_of_files(files, host_by_directory, self._address_map)
+        ui_ports = ports.interfaces(files, host_by_directory, self._address_map)
+        for port in (*websocket_ports, *ui_ports):
+            self._start_certificate_query(port)
 
     async def walk_paths(self) -> None:
-        """Connect as clients do. This comes last: it needs the nodes, their ports, and a user that they accept."""
+        """Connect to the cluster's addresses as its clients do, if the request asks for that, and record the results.
+
+        This comes after all other queries, because it needs the nodes, their ports, and a user that they accept.
+        """
         request = self._request
         if request.outline is None or not request.walks_paths:
             return
@@ -144,66 +179,80 @@ class _Network:
         from symphony_doctor.sources.host.proxy_processes import served_here  # noqa: PLC0415
         from symphony_doctor.sources.path_targets import find_targets  # noqa: PLC0415
 
-        cluster = request.outline([*self._files, *self.found])
-        targets = find_targets(cluster, request.urls, self._outside, served_here(items_of(cluster.load_balancers)))
-        accepted = {
-            (each.source, each.means) for each in self.found if isinstance(each, UsedAccess) and not each.failure
-        }
-        user = next((each for each, means in self._users if (each.label, means) in accepted), None)
-        walk = partial(Walker(cluster, self._tls, user, request.seconds).walk_all, targets)
-        servers = {each.server_id for each in self.found if isinstance(each, ServerAnswers)}
+        cluster = request.outline([*self._files, *self.observations])
+        local_balancers = served_here(items_of(cluster.load_balancers))
+        targets = find_targets(cluster, request.urls, self._address_map, local_balancers)
+        walker = Walker(cluster, self._tls, self._accepted_user(), request.seconds)
+        server_ids = {answers.server_id for answers in self.observations if isinstance(answers, ServerAnswers)}
 
-        async def paths() -> WalkedPaths:
-            found = await (request.session.paths(servers, walk) if request.session else walk())
-            return WalkedPaths(Seen(found, "connections"))
+        async def walk() -> WalkedPaths:
+            if request.session:
+                # repeated diagnoses of the same servers can reuse the results
+                paths = await request.session.paths(server_ids, partial(walker.walk_all, targets))
+            else:
+                paths = await walker.walk_all(targets)
+            return WalkedPaths(Seen(paths, "connections"))
 
-        self.found.append(await self._do("clients", "connecting", request.seconds, paths, WalkedPaths))
+        self.observations.append(await self._with_progress("clients", "connecting", request.seconds, walk, WalkedPaths))
+
+    def _accepted_user(self) -> Credentials | None:
+        """Return the first user whose login has worked in this sample; ``None`` without one."""
+        accesses = [access for access in self.observations if isinstance(access, UsedAccess)]
+        accepted = {(access.source, access.means) for access in accesses if not access.failure}
+        return next((user for user, means in self._users if (user.label, means) in accepted), None)
 
     def _deadline(self) -> Deadline:
         return Deadline.after(self._request.seconds)
 
-    def _port(self, port: ports.Asked) -> None:
+    def _start_certificate_query(self, port: ports.Asked) -> None:
         # several nodes may be configured with the same UI port, and each needs a result
         key = (port.kind, port.host, port.port, port.directory if port.kind is Port.UI else None)
-        self._tasks.begin(key, self._certificate(port))
+        self._tasks.begin(key, self._read_certificate(port))
 
-    async def _certificate(self, port: ports.Asked) -> None:
-        seeing = partial(ports.certificate_of, port, self._deadline())
-        what = f"reading the certificate of {format_address(port.host, port.port)}"
-        found = await self._do("ports", what, self._request.seconds, seeing, lambda _: None)
-        self.found += [found] if found is not None else []
+    async def _read_certificate(self, port: ports.Asked) -> None:
+        read = partial(ports.certificate_of, port, self._deadline())
+        activity = f"reading the certificate of {format_address(port.host, port.port)}"
+        probe = await self._with_progress("ports", activity, self._request.seconds, read, lambda _: None)
+        if probe is not None:
+            self.observations.append(probe)
 
-    async def _route(self, host: str, port: int, *, is_plain: bool = False) -> RouteGreeting | None:
-        """Connect to a route address and read its greeting. Send no NATS command.
+    async def _probe_route(self, host: str, port: int, *, is_plain: bool = False) -> RouteGreeting | None:
+        """Read the greeting of a route address, and record the result. Return the greeting; ``None`` without one.
 
-        An address in a container network is reached at its published port, but reported as the route names it.
+        No NATS command is sent. With SSH tunnels, the address is tested from each node that has this route. An address
+        in a container network is reached at its published port, but reported as the route names it. ``is_plain``
+        means that the port is known to have no TLS.
         """
-        place = self._outside.route(host, port)
-        if not isinstance(place, tuple):
-            self.found.append(RouteProbe(format_address(host, port), place))
-            return None
-        # a host on which SSH has timed out gets only a short timeout
-        is_silent = any(
-            each.host == host and each.nats_config.reason is Reason.TIMED_OUT
-            for each in self._files
-            if isinstance(each.nats_config, Missing)
-        )
-        seconds = brief(self._request.seconds) if is_silent else self._request.seconds
-        is_plain = is_plain or self._has_plain_routes
         address = format_address(host, port)
-        greeting = partial(info.greet_route, *place, Deadline.after(seconds), is_plain=is_plain)
+        reachable_at = self._address_map.route(host, port)
+        if isinstance(reachable_at, Missing):
+            self.observations.append(RouteProbe(address, reachable_at))
+            return None
+        # a host that has already cost one timeout gets only a short one
+        seconds = brief(self._request.seconds) if self._has_timed_out(host) else self._request.seconds
+        is_plain = is_plain or self._has_plain_routes
+        greet = partial(info.greet_route, *reachable_at, Deadline.after(seconds), is_plain=is_plain)
 
-        async def greet_from(origin: str) -> RouteProbe | None:
+        async def probe_from(origin: str) -> RouteProbe | None:
             with as_route_of(origin):
-                answer = await self._do("routes", f"connecting to {address}", seconds, greeting, lambda _: None)
+                answer = await self._with_progress("routes", f"connecting to {address}", seconds, greet, lambda _: None)
             return None if answer is None else RouteProbe(address, answer.greeting, answer.certificate)
 
         origins = self._origins_of_route(host, port)
-        results = await asyncio.gather(*map(greet_from, origins))
+        results = await asyncio.gather(*map(probe_from, origins))
         probes = {origin: probe for origin, probe in zip(origins, results, strict=True) if probe is not None}
         greetings = [probe.answer.value for probe in probes.values() if isinstance(probe.answer, Seen)]
-        self.found += [_with_origin(probe, origin) if greetings else probe for origin, probe in probes.items()]
-        return greetings[0] if greetings else None
+        if not greetings:
+            self.observations += probes.values()
+            return None
+        # the route works from some node, so each failure must name the node that it comes from
+        self.observations += [_with_origin(probe, origin) for origin, probe in probes.items()]
+        return greetings[0]
+
+    def _has_timed_out(self, host: str) -> bool:
+        """Tell whether reading the nats.config of a node on this host has timed out."""
+        configs = [node.nats_config for node in self._files if node.host == host]
+        return any(isinstance(config, Missing) and config.reason is Reason.TIMED_OUT for config in configs)
 
     def _origins_of_route(self, host: str, port: int) -> list[str]:
         """Return the places of the nodes from which a route is tested. An empty one is any node, or this machine."""
@@ -211,110 +260,151 @@ class _Network:
         if tunnels is None:
             return [""]
         reached = [node for node in self._files if tunnels.reaches(node.directory)]
-        origins = [node.directory for node in reached if (host, port) in route_addresses([node], self._outside)]
+        origins = [node.directory for node in reached if (host, port) in route_addresses([node], self._address_map)]
         return origins or [""]
 
-    async def _peer(self, host: str, port: int) -> None:
-        """Greet the client port of the server at a route address: the one that it advertises, else this node's."""
-        if self._outside.route(host, port) != (host, port):
-            return
-        probe = self._tasks.begin(("route", (host, port)), self._route(host, port))
-        usual = [each.client.port for each in self._configs[:1] if each.client is not None]
+    async def _find_peer_client_port(self, host: str, port: int) -> None:
+        """Find the client port of the server at a route address, and pass it to the server finder.
+
+        The route's greeting advertises that port. Without it, the guess is the client port of the first known node.
+        """
+        if self._address_map.route(host, port) != (host, port):
+            return  # the address is in the container network of a node that is already known
+        probe = self._tasks.begin(("route", (host, port)), self._probe_route(host, port))
+        guessed_ports = [config.client.port for config in self._configs[:1] if config.client is not None]
         done, _ = await asyncio.wait({probe}, timeout=brief(self._request.seconds))
-        if not (done and probe.result()) and host not in LOOPBACK_HOSTS:
+        has_greeted = bool(done) and probe.result() is not None
+        if not has_greeted and host not in LOOPBACK_HOSTS:
             # a firewall may block the route port alone
-            for number in usual:
-                self._finder.follow(Address(host, number))
-        if (greeting := await asyncio.shield(probe)) is not None:
-            advertised = [found[1] for url in greeting.connect_urls if (found := route_address(url)) is not None]
-            for number in advertised[:1] or usual:
-                self._finder.follow(Address(host, number), greeting.server_id)
+            for client_port in guessed_ports:
+                self._finder.follow(Address(host, client_port))
+
+        greeting = await asyncio.shield(probe)
+        if greeting is None:
+            return
+        advertised = filter(None, map(route_address, greeting.connect_urls))
+        advertised_ports = [client_port for _, client_port in advertised]
+        for client_port in advertised_ports[:1] or guessed_ports:
+            self._finder.follow(Address(host, client_port), greeting.server_id)
 
     def _follow_advertised(self, addresses: Iterable[Address]) -> None:
-        """Greet the addresses that servers give to their clients. The system account needs none: it uses the routes."""
+        """Start to search for more servers, among the addresses that the servers at ``addresses`` give to clients."""
+        for address in addresses:
+            self._finder.search(("advertised", address.text), partial(self._follow_advertised_by, address))
 
-        async def follow(address: Address) -> None:
-            asking = partial(self._finder.greetings.of, address)
-            greeted = await self._do(
-                address.who, "connecting", self._request.seconds, asking, partial(unreachable_address, address)
-            )
-            probes = [self._tasks.begin(("route", each), self._route(*each)) for each in self._routes]
-            # the names in routes are better: certificates contain them
-            done, _ = await asyncio.wait(probes, timeout=_ROUTES_FIRST) if probes else (set(), set())
-            owned = {url for each in done if (found := each.result()) is not None for url in found.connect_urls}
-            for url in greeted.greeting.value.connect_urls if isinstance(greeted.greeting, Seen) else ():
-                if url not in owned and (parsed := route_address(url)) is not None:
-                    self._finder.follow(Address(*parsed))
+    async def _follow_advertised_by(self, address: Address) -> None:
+        """Pass the addresses in one server's greeting to the server finder, except those that a route leads to.
 
-        for each in addresses:
-            self._finder.search(("advertised", each.text), partial(follow, each))
+        A server behind a route is greeted under the host name in the route, because certificates contain that name.
+        """
+        greet = partial(self._finder.greetings.of, address)
+        if_interrupted = partial(unreachable_address, address)
+        answers = await self._with_progress(address.who, "connecting", self._request.seconds, greet, if_interrupted)
+        urls_behind_routes = await self._client_urls_behind_routes()
+        if not isinstance(answers.greeting, Seen):
+            return
+        for url in answers.greeting.value.connect_urls:
+            if url not in urls_behind_routes and (host_and_port := route_address(url)) is not None:
+                self._finder.follow(Address(*host_and_port))
+
+    async def _client_urls_behind_routes(self) -> set[str]:
+        """Return the client addresses in the greetings of those route ports that respond quickly."""
+        probes = [self._tasks.begin(("route", route), self._probe_route(*route)) for route in self._routes]
+        if not probes:
+            return set()
+        done, _ = await asyncio.wait(probes, timeout=_ROUTE_WAIT_SECONDS)
+        urls: set[str] = set()
+        for probe in done:
+            if (greeting := probe.result()) is not None:
+                urls.update(greeting.connect_urls)
+        return urls
 
     def _known_greeting(self, address: Address) -> Awaitable[ServerAnswers] | None:
         return self._finder.greetings.of(address) if self._tasks.has(("greet", address.text)) else None
 
-    async def _ui(self, address: Address) -> None:
-        asking = partial(http.ask, address, self._reading.fingerprint, self._deadline(), self._known_greeting)
-        what = f"reading the health from {address.text}"
-        ui = await self._do("UI ports", what, self._request.seconds, asking, lambda why: why)
-        self.found.append(UiAnswers(address.directory or "", ui, address.client or ""))
+    async def _query_ui(self, address: Address) -> None:
+        query = partial(http.ask, address, self._reading.fingerprint, self._deadline(), self._known_greeting)
+        activity = f"reading the health from {address.text}"
+        ui = await self._with_progress("UI ports", activity, self._request.seconds, query, lambda why: why)
+        self.observations.append(UiAnswers(address.directory or "", ui, address.client or ""))
 
     async def _find_peer_uis(self) -> None:
-        """Ask the UI ports of nodes without files. Hosts with equal client ports probably have equal UI ports too."""
-        own = {
-            config.value.client.port: each.symphony_config.value.ui_port or DEFAULT_UI_PORT
-            for each in self._files
-            if isinstance(config := each.nats_config, Seen) and config.value.client is not None
-            if isinstance(each.symphony_config, Seen)
-        }
-        given = {each.client for each in self._request.uis}
-        async for greeted, _ in self._finder.servers():
-            host, port = route_address(greeted.address) or ("", 0)
-            if greeted.is_found and port in own and host not in LOOPBACK_HOSTS and greeted.address not in given:
-                address = Address(host, own[port], client=greeted.address)
-                self._tasks.begin(("ui", address), self._peer_ui(address))
+        """Query the probable UI port of each discovered server whose files were not read.
 
-    async def _peer_ui(self, address: Address) -> None:
-        asking = partial(http.ask_peer, address, self._reading.fingerprint, self._deadline(), self._known_greeting)
-        what = f"reading the version from {address.text}"
-        ui = await self._do("UI ports", what, self._request.seconds, asking, lambda _: None)
-        self.found += [UiAnswers("", ui, address.client or "")] if ui is not None else []
+        A server with the same client port as a known node probably has the same UI port too.
+        """
+        ui_port_by_client_port = {}
+        for node in self._files:
+            client = node.nats_config.value.client if isinstance(node.nats_config, Seen) else None
+            if client is not None and isinstance(node.symphony_config, Seen):
+                ui_port_by_client_port[client.port] = node.symphony_config.value.ui_port or DEFAULT_UI_PORT
+        servers_with_given_ui = {ui.client for ui in self._request.uis}
+        async for server, _ in self._finder.servers():
+            host, client_port = route_address(server.address) or ("", 0)
+            is_remote_peer = server.is_found and host not in LOOPBACK_HOSTS
+            needs_guess = is_remote_peer and server.address not in servers_with_given_ui
+            if needs_guess and client_port in ui_port_by_client_port:
+                address = Address(host, ui_port_by_client_port[client_port], client=server.address)
+                self._tasks.begin(("ui", address), self._query_peer_ui(address))
 
-    async def _servers(self, signers: Signers) -> None:
+    async def _query_peer_ui(self, address: Address) -> None:
+        query = partial(http.ask_peer, address, self._reading.fingerprint, self._deadline(), self._known_greeting)
+        activity = f"reading the version from {address.text}"
+        ui = await self._with_progress("UI ports", activity, self._request.seconds, query, lambda _: None)
+        if ui is not None:
+            self.observations.append(UiAnswers("", ui, address.client or ""))
+
+    async def _query_servers(self, signers: Signers) -> None:
+        """Query the servers with every available access, and record their responses.
+
+        The accesses are the given credentials, users that ``signers`` make from seeds, and HTTP monitoring ports.
+        Without any of them, only the greetings are recorded.
+        """
         request = self._request
-        given = tuple(filter(None, (request.credentials, *request.further_credentials)))
-        owners = request.repair_credentials
-        if (
-            not given
-            and not owners
-            and signers == Signers()
-            and not any(each.has_monitoring_port for each in self._files)
-        ):
-            self.found += [each async for each in self._finder.results()]
+        given_users = tuple(filter(None, (request.credentials, *request.further_credentials)))
+        has_login = bool(given_users or request.repair_credentials) or signers != Signers()
+        if not has_login and not any(node.has_monitoring_port for node in self._files):
+            greetings = [answers async for answers in self._finder.results()]
+            self.observations += greetings
             return
-        from symphony_doctor.sources.nats.access import ServerQuery, Users  # noqa: PLC0415 - it imports the client
+        from symphony_doctor.sources.nats.access import ServerQuery  # noqa: PLC0415 - it imports the client
 
-        def verified(user: Credentials) -> Credentials:
-            return replace(user, tls=self._tls)
-
-        # pauses make a diagnosis of a large cluster long
-        system, symphony = (
-            each and verified(each) for each in signers.users(LIFETIME * (8 if request.is_gentle else 1))
-        )
-        made = ((system, Means.SYSTEM_SEED), (symphony, Means.SYMPHONY_SEED))
-        self._users = [(each, Means.SYSTEM_CREDENTIALS) for each in given] + [(each, by) for each, by in made if each]
+        users = self._prepare_users(given_users, signers)
         query = ServerQuery(
             self._finder,
             self._files,
-            self._outside,
+            self._address_map,
             self._tls,
             self._reading,
             request.seconds,
             self._on_answers,
             request.judging.extensions,
         )
-        self.found += await query.run(
-            Users(tuple(map(verified, given)), system, symphony, tuple(map(verified, owners)))
-        )
+        responses = await query.run(users)
+        self.observations += responses
+
+    def _prepare_users(self, given_users: Sequence[Credentials], signers: Signers) -> Users:
+        """Return the given users and those made from seeds, all with the TLS settings of the nodes.
+
+        Also remember them, so that the test of the client paths can log in with one that the servers have accepted.
+        """
+        from symphony_doctor.sources.nats.access import Users  # noqa: PLC0415 - it imports the client
+
+        def with_tls(user: Credentials) -> Credentials:
+            return replace(user, tls=self._tls)
+
+        # pauses make a gentle diagnosis of a large cluster long
+        lifetime = 8 * LIFETIME if self._request.is_gentle else LIFETIME
+        system_user, symphony_user = signers.users(lifetime)
+        self._users = [(user, Means.SYSTEM_CREDENTIALS) for user in given_users]
+        if system_user is not None:
+            system_user = with_tls(system_user)
+            self._users.append((system_user, Means.SYSTEM_SEED))
+        if symphony_user is not None:
+            symphony_user = with_tls(symphony_user)
+            self._users.append((symphony_user, Means.SYMPHONY_SEED))
+        repair_users = tuple(map(with_tls, self._request.repair_credentials))
+        return Users(tuple(map(with_tls, given_users)), system_user, symphony_user, repair_users)
 
     def _on_answers(self, answers: ServerAnswers) -> None:
         """Probe the addresses in a server's VARZ: routes that no file named, and a WebSocket port with TLS."""
@@ -324,7 +414,7 @@ class _Network:
             for url in answers.server.value.cluster_routes:
                 route = route_address(url)
                 if route is not None:
-                    self._tasks.begin(("route", route), self._route(*route, is_plain=is_plain))
-        port = ports.websocket_of_server(answers, self._outside)
+                    self._tasks.begin(("route", route), self._probe_route(*route, is_plain=is_plain))
+        port = ports.websocket_of_server(answers, self._address_map)
         if port is not None:
-            self._port(port)
+            self._start_certificate_query(port)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT, route_address
@@ -17,39 +17,41 @@ _LOOPBACK: Final = "127.0.0.1"
 
 def given_first(given: Iterable[Address], derived: Iterable[Address]) -> list[Address]:
     """Return the specified addresses, then the derived addresses of the other nodes."""
-    first = list(given)
-    named = {each.directory for each in first if each.directory is not None}
-    return [*first, *(each for each in derived if each.directory not in named)]
+    given = list(given)
+    given_directories = {address.directory for address in given if address.directory is not None}
+    return [*given, *(address for address in derived if address.directory not in given_directories)]
 
 
 def unique(addresses: Iterable[Address]) -> tuple[Address, ...]:
     """Remove duplicate addresses. Prefer the entry that has a node directory."""
     by_text: dict[str, Address] = {}
     for address in addresses:
-        known = by_text.get(address.text)
-        if known is None or known.directory is None:
+        earlier = by_text.get(address.text)
+        if earlier is None or earlier.directory is None:
             by_text[address.text] = address
     return tuple(by_text.values())
 
 
 def client_addresses(files: Iterable[NodeFiles], outside: AddressMap) -> list[Address]:
     """Return the client address of every node whose configuration has one."""
-    every = list(files)
-    found = []
-    for each in every:
-        if isinstance(each.nats_config, Seen) and (client := each.nats_config.value.client) is not None:
-            place = outside.place(each.directory, _client_host(each, every, outside), client.port)
-            if place is not None and client.port > 0:
-                found.append(Address(*place, each.directory))
-    return found
+    nodes = list(files)
+    addresses = []
+    for node in nodes:
+        client = node.nats_config.value.client if isinstance(node.nats_config, Seen) else None
+        if client is None:
+            continue
+        reachable_at = outside.place(node.directory, _client_host(node, nodes, outside), client.port)
+        if reachable_at is not None and client.port > 0:
+            addresses.append(Address(*reachable_at, node.directory))
+    return addresses
 
 
 def default_addresses(files: Iterable[NodeFiles], outside: AddressMap) -> list[Address]:
     """Return the default client port for a node of this machine whose nats.config cannot be read."""
     return [
-        Address(_LOOPBACK, DEFAULT_CLIENT_PORT, each.directory)
-        for each in files
-        if each.host and is_here(each, outside) and not isinstance(each.nats_config, Seen)
+        Address(_LOOPBACK, DEFAULT_CLIENT_PORT, node.directory)
+        for node in files
+        if node.host and is_here(node, outside) and not isinstance(node.nats_config, Seen)
     ]
 
 
@@ -59,34 +61,47 @@ def is_here(node: NodeFiles, outside: AddressMap) -> bool:
 
 
 def _client_host(node: NodeFiles, files: list[NodeFiles], outside: AddressMap) -> str | None:
-    """Return the host of a node's ports. If the files of two machines lead to one host, SSH knows better."""
-    claimed = _claimed_host(node, files, outside)
-    machine = outside.hosts.get(node.directory)
-    if machine is None or machine in LOOPBACK_HOSTS or claimed in LOOPBACK_HOSTS:
-        return claimed
-    elsewhere = (other for other in files if outside.hosts.get(other.directory) != machine)
-    return machine if any(_claimed_host(other, files, outside) == claimed for other in elsewhere) else claimed
+    """Return the host of a node's ports; ``None`` if it is unknown.
+
+    If the files of two machines lead to the same host, one of them is wrong, so the address from SSH is used instead.
+    """
+    host = _host_from_files(node, files, outside)
+    ssh_address = outside.hosts.get(node.directory)
+    if ssh_address is None or ssh_address in LOOPBACK_HOSTS or host in LOOPBACK_HOSTS:
+        return host
+    on_other_machines = (other for other in files if outside.hosts.get(other.directory) != ssh_address)
+    is_ambiguous = any(_host_from_files(other, files, outside) == host for other in on_other_machines)
+    return ssh_address if is_ambiguous else host
 
 
-def _claimed_host(node: NodeFiles, files: list[NodeFiles], outside: AddressMap) -> str | None:
+def _host_from_files(node: NodeFiles, files: list[NodeFiles], outside: AddressMap) -> str | None:
+    """Return the host of a node's client port, according to the files of all nodes; ``None`` if it is unknown.
+
+    The host in nats.config decides. A node that listens on all interfaces has none there. Its host then follows from
+    where its files were read, or from the routes of the other nodes.
+    """
     client = node.nats_config.value.client if isinstance(node.nats_config, Seen) else None
     if client is not None and client.host:
         return client.host
-    if is_here(node, outside) and isinstance(node.instance, Seen) and not node.instance.value.has_own_network:
+    is_local = is_here(node, outside)
+    uses_host_network = isinstance(node.instance, Seen) and not node.instance.value.has_own_network
+    if is_local and uses_host_network:
         return _LOOPBACK
     if node.directory.startswith("ssh://") and _is_in_routes(node.host, files):
         # the files were read there; a name or the routes in them can be a copy of another node's
         return node.host
-    found = _host_of(node, files)
-    if found is None and len(files) == 1 and is_here(node, outside):
+    inferred = _infer_host(node, files)
+    if inferred is None and is_local and len(files) == 1:
         return _LOOPBACK
-    # for a node behind SSH, a loopback or unknown host means the SSH host
-    return outside.hosts.get(node.directory, found) if found is None or found in LOOPBACK_HOSTS else found
+    if inferred is None or inferred in LOOPBACK_HOSTS:
+        # for a node behind SSH, a loopback or unknown host means the SSH host
+        return outside.hosts.get(node.directory, inferred)
+    return inferred
 
 
 def _is_in_routes(host: str, files: list[NodeFiles]) -> bool:
     """Tell whether the nodes use this host name for their routes."""
-    routed_hosts = {route.host.lower() for node in files for route in _routes(node)}
+    routed_hosts = {route.host.lower() for route in _all_routes(files)}
     return host not in LOOPBACK_HOSTS and host.lower() in routed_hosts
 
 
@@ -96,64 +111,74 @@ def ui_addresses(files: Iterable[NodeFiles], outside: AddressMap) -> list[Addres
     A node without nats.config may still show the setup wizard. It counts as local only if all routes use loopback, or
     if it is the only node.
     """
-    every = list(files)
-    hosts = {route.host for each in every for route in _routes(each)}
-    here = "127.0.0.1" if hosts and hosts <= LOOPBACK_HOSTS else None
-    found = []
-    for each in every:
-        is_host_known = isinstance(each.nats_config, Seen) or len(every) == 1
-        host = _client_host(each, every, outside) if is_host_known else here
-        if isinstance(each.symphony_config, Seen):
-            place = outside.place(each.directory, host, each.symphony_config.value.ui_port or DEFAULT_UI_PORT)
-            if place is not None:
-                found.append(Address(*place, each.directory))
-    return found
+    nodes = list(files)
+    route_hosts = {route.host for route in _all_routes(nodes)}
+    fallback_host = _LOOPBACK if _are_all_loopback(route_hosts) else None
+    addresses = []
+    for node in nodes:
+        if not isinstance(node.symphony_config, Seen):
+            continue  # its UI port is unknown
+        can_infer_host = isinstance(node.nats_config, Seen) or len(nodes) == 1
+        host = _client_host(node, nodes, outside) if can_infer_host else fallback_host
+        port = node.symphony_config.value.ui_port or DEFAULT_UI_PORT
+        reachable_at = outside.place(node.directory, host, port)
+        if reachable_at is not None:
+            addresses.append(Address(*reachable_at, node.directory))
+    return addresses
 
 
-def _host_of(node: NodeFiles, files: list[NodeFiles]) -> str | None:
-    """Infer the host of a node that listens on all interfaces from the routes of the other nodes.
+def _infer_host(node: NodeFiles, files: list[NodeFiles]) -> str | None:
+    """Infer the host of a node that listens on all interfaces. Return ``None`` if it is ambiguous.
 
-    ``cluster.advertise`` decides if it is set. Otherwise, the candidates are the hosts in routes with this node's route
-    port. Choose the one with the node's name, else the one that the node's routes omit: a node does not list itself.
-    A name that two nodes have is not used.
+    A node without a cluster is on loopback. Otherwise ``cluster.advertise`` decides. Without that, the host is among
+    those in the other nodes' routes: the one with this node's name, else the one that this node's own routes omit,
+    because a node does not list itself.
     """
-    config = node.nats_config.value if isinstance(node.nats_config, Seen) else None
-    if config is None or config.cluster is None:
-        return "127.0.0.1" if config is None or config.lacking("cluster") is None else None
-    if config.cluster.advertise is not None:
-        advertised = route_address(config.cluster.advertise.value)
-        if advertised is not None:
-            return advertised[0]
-    own = {(route.host, route.port) for route in config.cluster.routes}
-    port = config.cluster.listen.port if config.cluster.listen else None
-    elsewhere = {
-        (route.host, route.port)
-        for other in files
-        for route in _routes(other)
-        if other is not node and port in {None, route.port}
-    }
-    is_shared = any(other is not node and other.server_name == node.server_name for other in files)
-    name = config.server_name.value.lower() if config.server_name and not is_shared else None
-    named = {host for host, _ in elsewhere if name is not None and host.partition(".")[0].lower() == name}
-    # a route that is unknown may lead to any of them
-    left = {host for host, at in elsewhere if (host, at) not in own and config.lacking("cluster.routes") is None}
-    for hosts in (named, left):
-        if len(hosts) == 1:
-            return next(iter(hosts))
-    every = {host for host, _ in own | elsewhere}
-    return "127.0.0.1" if every and every <= LOOPBACK_HOSTS else None
+    if not isinstance(node.nats_config, Seen):
+        return _LOOPBACK
+    config = node.nats_config.value
+    cluster = config.cluster
+    if cluster is None:
+        is_certainly_standalone = config.lacking("cluster") is None
+        return _LOOPBACK if is_certainly_standalone else None
+    advertised = route_address(cluster.advertise.value) if cluster.advertise is not None else None
+    if advertised is not None:
+        advertised_host, _ = advertised
+        return advertised_host
+
+    other_nodes = [other for other in files if other is not node]
+    route_port = cluster.listen.port if cluster.listen else None
+    candidates = {(route.host, route.port) for route in _all_routes(other_nodes) if route_port in {None, route.port}}
+    if config.server_name and all(other.server_name != node.server_name for other in other_nodes):
+        name = config.server_name.value.lower()
+        hosts_with_name = {host for host, _ in candidates if host.partition(".")[0].lower() == name}
+        if len(hosts_with_name) == 1:
+            return hosts_with_name.pop()
+    own_routes = {(route.host, route.port) for route in cluster.routes}
+    omitted_hosts = {host for host, _ in candidates - own_routes}
+    # a route that could not be read may lead to any of the candidates
+    if len(omitted_hosts) == 1 and config.lacking("cluster.routes") is None:
+        return omitted_hosts.pop()
+    all_hosts = {host for host, _ in own_routes | candidates}
+    return _LOOPBACK if _are_all_loopback(all_hosts) else None
+
+
+def _are_all_loopback(hosts: set[str]) -> bool:
+    return bool(hosts) and hosts <= LOOPBACK_HOSTS
 
 
 def route_addresses(files: Iterable[NodeFiles], outside: AddressMap) -> tuple[tuple[str, int], ...]:
     """Return the addresses of all routes, except the loopback addresses of remote nodes."""
-    return tuple(
-        dict.fromkeys(
-            (route.host, route.port)
-            for each in files
-            for route in _routes(each)
-            if not outside.is_for_itself(each.directory, route.host)
-        )
-    )
+    addresses = []
+    for node in files:
+        reachable = [route for route in _routes(node) if not outside.is_for_itself(node.directory, route.host)]
+        addresses += [(route.host, route.port) for route in reachable]
+    return tuple(dict.fromkeys(addresses))
+
+
+def _all_routes(nodes: Iterable[NodeFiles]) -> Iterator[RouteAddress]:
+    for node in nodes:
+        yield from _routes(node)
 
 
 def _routes(node: NodeFiles) -> tuple[RouteAddress, ...]:

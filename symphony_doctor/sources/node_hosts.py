@@ -34,36 +34,41 @@ class NodeHosts:
     """The file system of each node, and the addresses of the hosts that were connected to."""
 
     def __init__(self, environment: Mapping[str, str]) -> None:
+        """Start without connections. Each is opened when a node first needs it; all are kept by the node's place."""
         self.environment = environment
-        self._turns = ReaderQueue()
+        self._reader_queue = ReaderQueue()
         self._positions: dict[str, int] = {}
         self._remote: dict[str, RemoteFiles] = {}
         self._sessions: dict[str, RemoteSession] = {}
         self._pods: dict[str, PodFiles] = {}
         self._kubectl: RememberingKubectl | None = None
         self._debug_pods: dict[str, DebugPod] = {}
-        self._ended: list[RemoteFiles] = []
+        self._lost_connections: list[RemoteFiles] = []
         self.server_ids: dict[str, list[int]] = {}
         """the PIDs that ``instance`` has found behind SSH, by the place of the node"""
         self.decoders = Decoders()
 
     def files(self, node: NodeDirectory) -> FileSystem:
-        """Return the file system that a node's directory is in."""
+        """Return the file system that a node's directory is in: that of this machine, of a remote host, or of a pod."""
         if node.host is None:
             position = self._positions.setdefault(node.place, len(self._positions))
-            return QueuedFiles(FilesAhead(local_files(node.directory), position), self._turns)
+            return QueuedFiles(FilesAhead(local_files(node.directory), position), self._reader_queue)
         remote = self.remote(node, node.host)
-        if not (isinstance(node.host, ContainerHost) and node.host.is_pod):
-            return remote
-        if node.place not in self._pods:
+        if isinstance(node.host, ContainerHost) and node.host.is_pod:
+            return self._pod_files(node.place, node.host, remote)
+        return remote
+
+    def _pod_files(self, place: str, pod: ContainerHost, remote: RemoteFiles) -> PodFiles:
+        """Return the files of a pod, with those of its debug pod if it has one. They are cached until ``forget``."""
+        if place not in self._pods:
             from symphony_doctor.sources.kubernetes.discovery import kubectl_of  # noqa: PLC0415 - only of pods
             from symphony_doctor.sources.kubernetes.pod_files import PodFiles, RememberingKubectl  # noqa: PLC0415
 
             if self._kubectl is None:
                 self._kubectl = RememberingKubectl(kubectl_of(self.environment).program, self.environment)
-            debug = self._debug_pods[node.place].files if node.place in self._debug_pods else None
-            self._pods[node.place] = PodFiles(remote, node.host, self._kubectl, debug)
-        return self._pods[node.place]
+            debug_files = self._debug_pods[place].files if place in self._debug_pods else None
+            self._pods[place] = PodFiles(remote, pod, self._kubectl, debug_files)
+        return self._pods[place]
 
     async def update_debug_pods(self, nodes: Iterable[NodeDirectory], image: str, deadline: Deadline) -> None:
         """Keep a debug pod for each pod that does not run or has no shell. Call it after ``forget``."""
@@ -73,25 +78,29 @@ class NodeHosts:
         for node in nodes:
             if isinstance(node.host, ContainerHost) and node.host.is_pod and node.place not in self._debug_pods:
                 self._debug_pods[node.place] = DebugPod(node.host, node.directory, kubectl_of(self.environment))
-        await asyncio.gather(*(each.update(image, deadline) for each in self._debug_pods.values()))
+        await asyncio.gather(*(pod.update(image, deadline) for pod in self._debug_pods.values()))
 
     def remote(self, node: NodeDirectory, host: RemoteHost) -> RemoteFiles:
-        """Return the connection to the host of a node."""
-        if node.place not in self._remote:
-            from symphony_doctor.sources.remote.files import RemoteFiles  # noqa: PLC0415 - only where there is a host
-            from symphony_doctor.sources.remote.session import RemoteSession  # noqa: PLC0415
+        """Return the files of a node on another host. The first call creates its session, which connects on demand."""
+        if node.place in self._remote:
+            return self._remote[node.place]
+        from symphony_doctor.sources.remote.files import RemoteFiles  # noqa: PLC0415 - only where there is a host
+        from symphony_doctor.sources.remote.session import RemoteSession  # noqa: PLC0415
 
-            session = self._sessions[node.place] = RemoteSession(host, node.place, self.environment)
-            by_root = host.sudo or host.user == "root"
-            if host.program == "docker":
-                from symphony_doctor.sources.remote.docker_files import DockerFiles  # noqa: PLC0415
+        session = RemoteSession(host, node.place, self.environment)
+        self._sessions[node.place] = session
+        if host.program == "docker":
+            from symphony_doctor.sources.remote.docker_files import DockerFiles  # noqa: PLC0415
 
-                self._remote[node.place] = DockerFiles(session, node.directory, node.place)
-            else:
-                self._remote[node.place] = RemoteFiles(session, node.directory, node.place, by_root=by_root)
-            if time.monotonic() < node.failed_until:
-                self._remote[node.place].lost = node.failure
-        return self._remote[node.place]
+            files: RemoteFiles = DockerFiles(session, node.directory, node.place)
+        else:
+            is_root = host.sudo or host.user == "root"
+            files = RemoteFiles(session, node.directory, node.place, by_root=is_root)
+        if time.monotonic() < node.failed_until:
+            # the search for nodes has just failed on this host, which must not cost a second timeout
+            files.lost = node.failure
+        self._remote[node.place] = files
+        return files
 
     def instance(self, node: NodeDirectory, here: LocalMachine) -> Instance | None:
         """Return the unit and the process of a node. Call it in ``settle`` of the node's files."""
@@ -123,26 +132,26 @@ class NodeHosts:
         report = await self._sessions[node.place].processes(deadline)
         if report is not None:
             return Seen(report, node.place)
-        late = Missing.of(Reason.TIMED_OUT, node.place, "while reading the processes of the host")
-        return self._remote[node.place].lost or self._remote[node.place].without_shell or late
+        timeout = Missing.of(Reason.TIMED_OUT, node.place, "while reading the processes of the host")
+        return self._remote[node.place].lost or self._remote[node.place].without_shell or timeout
 
     def forget(self) -> None:
         """Clear the cached files, but keep the connections, so that a hung host costs only one timeout in total."""
         self._pods.clear()
         self._kubectl = None
-        for place, each in tuple(self._remote.items()):
-            each.forget()
-            if each.lost is not None and is_container(place):
+        for place, files in tuple(self._remote.items()):
+            files.forget()
+            if files.lost is not None and is_container(place):
                 # a restart of a container ends its connection, so connect again
-                self._ended.append(self._remote.pop(place))
+                self._lost_connections.append(self._remote.pop(place))
 
     async def reconnect(self, places: Collection[str] = ()) -> None:
         """Close the lost connections and those to some ``places``, so that the next sample connects again."""
         lost = {place: files for place, files in self._remote.items() if files.lost is not None or place in places}
         for place in lost:
             del self._remote[place]
-        await asyncio.gather(*(each.close() for each in (*lost.values(), *self._ended)))
-        self._ended.clear()
+        await asyncio.gather(*(connection.close() for connection in (*lost.values(), *self._lost_connections)))
+        self._lost_connections.clear()
 
     async def abandon_read(self, place: str) -> None:
         """Replace a connection on which a read has timed out, so that other files of the node can still be read."""
@@ -158,15 +167,15 @@ class NodeHosts:
     @property
     def addresses(self) -> dict[str, str]:
         """Return the addresses of the hosts, as they see themselves, by the place of the node."""
-        return {place: each.session.seen_as for place, each in self._remote.items() if each.session.seen_as}
+        return {place: files.session.seen_as for place, files in self._remote.items() if files.session.seen_as}
 
     async def close(self) -> None:
         """End all connections, and delete the debug pods. Drop the cached files, which can have megabytes."""
         for files in self._remote.values():
             files.forget()
         await asyncio.gather(
-            *(each.close() for each in (*self._remote.values(), *self._ended)),
-            *(each.close() for each in self._debug_pods.values()),
+            *(files.close() for files in (*self._remote.values(), *self._lost_connections)),
+            *(pod.close() for pod in self._debug_pods.values()),
         )
 
 

@@ -138,12 +138,12 @@ class ServerAnswers(Struct, frozen=True):
     @property
     def server_name(self) -> str | None:
         """The name of the server that answered."""
-        return next((each.value.server_name for each in self._identities if isinstance(each, Seen)), None)
+        return next((response.value.server_name for response in self._identities if isinstance(response, Seen)), None)
 
     @property
     def server_id(self) -> str | None:
         """The id of the server that answered."""
-        return next((each.value.server_id for each in self._identities if isinstance(each, Seen)), None)
+        return next((response.value.server_id for response in self._identities if isinstance(response, Seen)), None)
 
     @property
     def who(self) -> str:
@@ -173,8 +173,12 @@ class ServerAnswers(Struct, frozen=True):
     @property
     def refusal(self) -> Missing | None:
         """Why a server that greets has rejected a user; ``None`` if it has not."""
-        found = (each for each in (self.server, self.ping) if isinstance(each, Missing) and each.reason in REJECTED)
-        return next(found, None) if isinstance(self.greeting, Seen) else None
+        if not isinstance(self.greeting, Seen):
+            return None
+        for response in (self.server, self.ping):
+            if isinstance(response, Missing) and response.reason in REJECTED:
+                return response
+        return None
 
     @property
     def is_unanswered(self) -> bool:
@@ -285,7 +289,7 @@ class Sample(Struct, frozen=True):
     @classmethod
     def of(cls, observed_at: float, observations: Iterable[Observation]) -> Sample:
         """Return the responses of the servers among some observations."""
-        return cls(observed_at, tuple(each for each in observations if isinstance(each, ServerAnswers)))
+        return cls(observed_at, tuple(answers for answers in observations if isinstance(answers, ServerAnswers)))
 
 
 class Snapshot(Struct, frozen=True):

@@ -28,12 +28,14 @@ _MAX_EXTENSION: Final = 55
 class Pacer:
     """The rounds and deadlines of one diagnosis. Unless it ``is_gentle``, no request waits.
 
-    Without ``jwts``, the user has set the timeout: neither the size of the cluster nor progress adds to it.
+    ``jwts`` counts the JWTs read so far, as a measure of the cluster's size. It is ``None`` if the user has set the
+    timeout: then neither the size of the cluster nor progress adds to it.
     """
 
     def __init__(self, *, is_gentle: bool = False, jwts: Callable[[], int] | None = None) -> None:
+        """Start without rounds and without paused time."""
         self.is_gentle = is_gentle
-        self._jwts = jwts
+        self._count_jwts = jwts
         self.accounts = 0
         """the most that a server has reported"""
         self._rounds: dict[Hashable, asyncio.Event] = {}
@@ -44,24 +46,30 @@ class Pacer:
 
     def deadline(self, seconds: float) -> Deadline:
         """Return a deadline for which pauses do not count, and which moves with progress and by ``extension``."""
-        bound = LONGEST_READ if self._jwts else 0.0
+        bound = LONGEST_READ if self._count_jwts else 0.0
         return Deadline(self._clock() + seconds, seconds, self._clock, lambda: self.extension, bound)
 
     @property
     def extension(self) -> int:
         """Return the seconds that a large cluster gets in addition: 0 unless ``jwts`` counts the JWTs read so far."""
-        return min(_MAX_EXTENSION, max(self.accounts, self._jwts()) // _ACCOUNTS_PER_SECOND) if self._jwts else 0
+        if not self._count_jwts:
+            return 0
+        account_count = max(self.accounts, self._count_jwts())
+        return min(_MAX_EXTENSION, account_count // _ACCOUNTS_PER_SECOND)
 
     @asynccontextmanager
     async def round(self, request: Hashable) -> AsyncIterator[None]:
         """Run the block in the next round of ``request``. A server that hangs does not delay later rounds."""
-        if self.is_gentle:
-            await (self._rounds[request].wait() if request in self._rounds else self._open(request))
+        if self.is_gentle and request in self._rounds:
+            await self._rounds[request].wait()
+        elif self.is_gentle:
+            await self._begin_round(request)
         began = time.monotonic()
         yield
-        self._delay(min(_LONGEST_PAUSE, _PAUSE_FACTOR * (time.monotonic() - began)))
+        self._postpone_next_round(min(_LONGEST_PAUSE, _PAUSE_FACTOR * (time.monotonic() - began)))
 
-    async def _open(self, request: Hashable) -> None:
+    async def _begin_round(self, request: Hashable) -> None:
+        """Wait for the end of the pause, then release all callers that have joined the round of ``request``."""
         self._rounds[request] = asyncio.Event()
         try:
             async with self._queue:
@@ -70,17 +78,19 @@ class Pacer:
             self._rounds.pop(request).set()
 
     async def _pause(self) -> None:
+        """Sleep until the next round is due, and keep that time from counting against deadlines."""
         self._paused_at = began = time.monotonic()
-        self._delay(_SHORTEST_PAUSE)
+        self._postpone_next_round(_SHORTEST_PAUSE)
         try:
-            while (left := self._next_at - time.monotonic()) > 0:  # noqa: ASYNC110 - each response can extend it
-                await asyncio.sleep(left)
+            while (wait := self._next_at - time.monotonic()) > 0:  # noqa: ASYNC110 - each response can extend it
+                await asyncio.sleep(wait)
         finally:
             self._paused_at = None
             self._paused_seconds += time.monotonic() - began
 
-    def _delay(self, seconds: float) -> None:
+    def _postpone_next_round(self, seconds: float) -> None:
         self._next_at = max(self._next_at, time.monotonic() + seconds)
 
     def _clock(self) -> float:
+        """Return the seconds of a monotonic clock that stands still during pauses."""
         return (self._paused_at or time.monotonic()) - self._paused_seconds

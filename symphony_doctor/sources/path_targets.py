@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterator, Sequence
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -16,7 +16,7 @@ from symphony_doctor.model.client_path import Endpoint, PathSource, Protocol
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.model.listeners import ALL_INTERFACES, LOOPBACK_HOSTS
-from symphony_doctor.model.load_balancer import Forwarding, Layer, ProxyListener, Service
+from symphony_doctor.model.load_balancer import Balancing, Forwarding, Layer, ProxyListener, Service
 from symphony_doctor.model.lookup import route_addresses
 from symphony_doctor.sources.discovery.container import AddressMap
 
@@ -45,32 +45,73 @@ class Target(Struct, frozen=True):
     obstacle: Missing | None = None
 
 
+class _Frontend(NamedTuple):
+    """A listener of a load balancer, with the rule by which it forwards to one service of the nodes."""
+
+    service: Service
+    forwarding: Forwarding
+    listener: ProxyListener
+
+
 def find_targets(
     cluster: Cluster, urls: Sequence[Endpoint], outside: AddressMap, served_here: Container[str]
 ) -> list[Target]:
-    """Return all addresses to try. ``served_here`` are the files of load balancers that run on this machine."""
-    listed = list(islice(_listeners(cluster, urls, served_here), _MAX_TARGETS))
+    """Return all addresses to test: the public ones, the WebSocket ports of the nodes, and the advertised ones.
+
+    ``urls`` are the public addresses that the user gave. ``served_here`` are the files of the load balancers that run
+    on this machine. A WebSocket gets the address of the UI page that would open it, for its Origin header.
+    """
+    balancer_targets = list(islice(_balancer_targets(cluster, urls, served_here), _MAX_TARGETS))
+    pages = _ui_pages(urls, balancer_targets)
+    public = [replace(target, page=_page_of(target, pages)) for target in _public_targets(urls, balancer_targets)]
+
+    # the nodes are tested with the same Origin as the public WebSocket, else with that of the first UI page
+    preferred_pages = [*(target.page for target in public if target.page is not None), *pages]
+    page = preferred_pages[0] if preferred_pages else None
+    websockets = (_websocket_target(node, cluster, outside, page) for node in cluster.nodes if _responds(node))
+    return [*public, *filter(None, websockets), *_advertised_targets(cluster, outside)]
+
+
+def _ui_pages(urls: Sequence[Endpoint], balancer_targets: Sequence[Target]) -> list[Endpoint]:
+    """Return the addresses at which users open the UI: the given ones, else the load balancers' HTTPS listeners."""
+    given_pages = [url for url in urls if url.protocol is Protocol.HTTP]
+    if given_pages:
+        return given_pages
     # a listener without TLS is often behind another load balancer, which has the address that users open
-    pages = [each for each in urls if each.protocol is Protocol.HTTP] or [
-        each.endpoint
-        for each in listed
-        if each.endpoint.protocol is Protocol.HTTP and each.endpoint.tls and _has_name(each)
+    return [
+        target.endpoint
+        for target in balancer_targets
+        if target.endpoint.protocol is Protocol.HTTP and target.endpoint.tls and _has_name(target)
     ]
-    public: dict[Endpoint, Target] = {}
-    for target in (*(Target(PathSource.GIVEN, _to_ask(each)) for each in urls), *listed):
-        public[target.endpoint] = replace(public.get(target.endpoint, target), file=target.file)
-    if all(each.protocol is not Protocol.WEBSOCKET for each in urls):
-        paths = [each.endpoint.path for each in listed if each.endpoint.protocol is Protocol.WEBSOCKET]
-        for web in (each.usual_websocket for each in urls if each.protocol is Protocol.HTTP):
-            usual = replace(web, path=paths[0]) if paths and paths[0] != "/" else web
-            public.setdefault(usual, Target(PathSource.USUAL, usual))
-    found = [replace(each, page=_page_of(each, pages)) for each in public.values()]
-    page = next((each.page for each in found if each.page is not None), pages[0] if pages else None)
-    websockets = (_websocket(node, cluster, outside, page) for node in cluster.nodes if _responds(node))
-    return [*found, *filter(None, websockets), *_advertised(cluster, outside)]
 
 
-def _to_ask(endpoint: Endpoint) -> Endpoint:
+def _public_targets(urls: Sequence[Endpoint], balancer_targets: Sequence[Target]) -> list[Target]:
+    """Return the given addresses and those of the load balancers, each endpoint once.
+
+    Unless the user gave a WebSocket address, add the usual one beside each given UI address.
+    """
+    given_targets = [Target(PathSource.GIVEN, _with_ready_path(url)) for url in urls]
+    by_endpoint: dict[Endpoint, Target] = {}
+    for target in (*given_targets, *balancer_targets):
+        # a given address stays a given one, and gains the name of the file that has it too
+        first = by_endpoint.get(target.endpoint, target)
+        by_endpoint[target.endpoint] = replace(first, file=target.file)
+    if any(url.protocol is Protocol.WEBSOCKET for url in urls):
+        return list(by_endpoint.values())
+
+    websockets = (target.endpoint for target in balancer_targets if target.endpoint.protocol is Protocol.WEBSOCKET)
+    forwarded_path = next((websocket.path for websocket in websockets), "/")
+    for url in urls:
+        if url.protocol is Protocol.HTTP:
+            websocket = url.usual_websocket
+            if forwarded_path != "/":
+                websocket = replace(websocket, path=forwarded_path)
+            by_endpoint.setdefault(websocket, Target(PathSource.USUAL, websocket))
+    return list(by_endpoint.values())
+
+
+def _with_ready_path(endpoint: Endpoint) -> Endpoint:
+    """Return the readiness endpoint below a UI address. Any other address stays as it is."""
     is_base = endpoint.protocol is Protocol.HTTP and not endpoint.path.endswith(READY)
     return replace(endpoint, path=endpoint.path + READY) if is_base else endpoint
 
@@ -80,87 +121,138 @@ def _has_name(target: Target) -> bool:
 
 
 def _page_of(target: Target, pages: Sequence[Endpoint]) -> Endpoint | None:
-    """Return the page that opens a WebSocket. A wrong guess would be refused, and logged by the server."""
+    """Return the UI page that opens a WebSocket target, preferably one on the same host.
+
+    Return ``None`` for other targets, and if the page is unknown: the server would refuse and log a wrong guess.
+    """
     endpoint = target.endpoint
     if endpoint.protocol is not Protocol.WEBSOCKET:
         return None
-    is_beside_page = target.source is PathSource.GIVEN and (
-        endpoint.port in _WEB_PORTS or bool(endpoint.path.strip("/"))
-    )
-    same = (each for each in pages if each.host == endpoint.host)
-    return next(same, pages[0] if pages else endpoint if is_beside_page else None)
+    if pages:
+        return next((page for page in pages if page.host == endpoint.host), pages[0])
+    # a given WebSocket on a web port, or below a path, shares its address with the page
+    shares_address_with_page = endpoint.port in _WEB_PORTS or bool(endpoint.path.strip("/"))
+    return endpoint if target.source is PathSource.GIVEN and shares_address_with_page else None
 
 
-def _listeners(cluster: Cluster, urls: Sequence[Endpoint], served_here: Container[str]) -> Iterator[Target]:
-    """Yield one listener of each load balancer for each service that it forwards, one with TLS if there is one."""
-    for balancer in cluster.load_balancers.value if isinstance(cluster.load_balancers, Seen) else ():
-        pools = balancer.content.value.pools if isinstance(balancer.content, Seen) else ()
-        ways = [
-            (pool.service.value, forwarding, listener)
-            for pool in pools
-            if isinstance(pool.service, Seen)
-            for forwarding in pool.used_by
-            for listener in forwarding.listeners
-        ]
-        is_here = balancer.path in served_here
-        ways.sort(key=lambda way: (not way[2].tls, not _names(way[2], is_here=is_here)))
-        # a TCP listener has no names: those of the file lead to its machine
-        names = [
-            *(name for _, _, listener in ways for name in _names(listener, is_here=is_here)),
-            *(each.host for each in urls),
-        ]
-        tcp_ports = {listener.port for _, forwarding, listener in ways if forwarding.layer is Layer.TCP}
-        for service in Service:
-            usable = (
-                _listener(cluster, *way, names, is_here=is_here)
-                for way in ways
-                if way[0] is service and (way[1].layer is Layer.TCP or way[2].port not in tcp_ports)
-            )
-            best = min(filter(None, usable), key=lambda each: each.obstacle is not None, default=None)
-            if best is not None:
-                yield replace(best, file=balancer.path)
+def _balancer_targets(cluster: Cluster, urls: Sequence[Endpoint], served_here: Container[str]) -> Iterator[Target]:
+    """Yield one address of each load balancer for each service that it forwards."""
+    if not isinstance(cluster.load_balancers, Seen):
+        return
+    for balancer in cluster.load_balancers.value:
+        if isinstance(balancer.content, Seen):
+            frontends = list(_frontends(balancer.content.value))
+            for target in _best_targets(cluster, frontends, urls, is_here=balancer.path in served_here):
+                yield replace(target, file=balancer.path)
 
 
-def _names(listener: ProxyListener, *, is_here: bool) -> list[str]:
+def _frontends(balancing: Balancing) -> Iterator[_Frontend]:
+    """Yield the listeners of a load balancer that forward to a known service of the nodes."""
+    for pool in balancing.pools:
+        if isinstance(pool.service, Seen):
+            for forwarding in pool.used_by:
+                for listener in forwarding.listeners:
+                    yield _Frontend(pool.service.value, forwarding, listener)
+
+
+def _best_targets(
+    cluster: Cluster, frontends: Sequence[_Frontend], urls: Sequence[Endpoint], *, is_here: bool
+) -> Iterator[Target]:
+    """Yield the best address of one load balancer for each service. It runs on this machine if ``is_here``.
+
+    Prefer an address that can be tested from here, then one with TLS, then one with a host name.
+    """
+
+    def preference(frontend: _Frontend) -> tuple[bool, bool]:
+        return not frontend.listener.tls, not _usable_names(frontend.listener, is_here=is_here)
+
+    frontends = sorted(frontends, key=preference)
+    # a TCP listener has no names, but the other names in the file lead to the same machine
+    machine_names = []
+    for frontend in frontends:
+        machine_names += _usable_names(frontend.listener, is_here=is_here)
+    machine_names += [url.host for url in urls]
+    tcp_ports = {frontend.listener.port for frontend in frontends if frontend.forwarding.layer is Layer.TCP}
+
+    for service in Service:
+        targets = []
+        for frontend in frontends:
+            is_hidden_by_tcp = frontend.forwarding.layer is not Layer.TCP and frontend.listener.port in tcp_ports
+            if frontend.service is service and not is_hidden_by_tcp:
+                targets.append(_frontend_target(cluster, frontend, machine_names, is_here=is_here))
+        best = min(filter(None, targets), key=lambda target: target.obstacle is not None, default=None)
+        if best is not None:
+            yield best
+
+
+def _usable_names(listener: ProxyListener, *, is_here: bool) -> list[str]:
     """Return the names that lead to a listener from this machine; not those with a wildcard."""
     return [name for name in listener.names if (is_here or name not in LOOPBACK_HOSTS) and parse_endpoint(name)]
 
 
-def _listener(
-    cluster: Cluster,
-    service: Service,
-    forwarding: Forwarding,
-    listener: ProxyListener,
-    names: Sequence[str],
-    *,
-    is_here: bool,
+def _frontend_target(
+    cluster: Cluster, frontend: _Frontend, machine_names: Sequence[str], *, is_here: bool
 ) -> Target | None:
-    """Return the address of a listener; ``None`` if the file does not show how clients use it."""
-    path = "" if service is Service.NATS else "/" if forwarding.layer is Layer.TCP else forwarding.path
-    if listener.port is None or listener.tls is None or listener.expects_proxy_protocol or path is None:
+    """Return the address at which clients use a load balancer's listener; ``None`` if its file does not show that.
+
+    ``is_here`` means that the load balancer runs on this machine. Otherwise, a listener without a name or on loopback
+    cannot be tested, and its target asks for ``--url``.
+    """
+    service, forwarding, listener = frontend
+    path = _path_to_request(service, forwarding)
+    if listener.port is None or listener.tls is None or path is None:
         return None
-    if service is Service.UI and not READY.startswith(path):
+    if listener.expects_proxy_protocol:
+        return None  # only another proxy can connect to it
+    bound_host = "" if listener.host in ALL_INTERFACES else listener.host
+    address = bound_host or ("127.0.0.1" if is_here else "")
+    name = _name_to_request(frontend, machine_names, address, is_here=is_here)
+    if name is None:
         return None
-    bound = "" if listener.host in ALL_INTERFACES else listener.host
-    address = bound or ("127.0.0.1" if is_here else "")
-    own = _names(listener, is_here=is_here)
-    name = next(iter(own or (names if forwarding.layer is Layer.TCP or not address else ())), address)
-    if not own and forwarding.layer is Layer.HTTP and not listener.takes_other_names:
-        return None
-    passes_tls = forwarding.layer is Layer.TCP and service is Service.WEBSOCKET and not forwarding.wrappers
-    tls = listener.tls or (passes_tls and any(map(_has_websocket_tls, cluster.nodes)))
-    endpoint = Endpoint(_PROTOCOLS[service], name, listener.port, tls, READY if service is Service.UI else path)
+
+    passes_tls_through = forwarding.layer is Layer.TCP and service is Service.WEBSOCKET and not forwarding.wrappers
+    has_tls = listener.tls or (passes_tls_through and any(map(_has_websocket_tls, cluster.nodes)))
+    endpoint = Endpoint(_PROTOCOLS[service], name, listener.port, has_tls, path)
     if name and parse_endpoint(endpoint.url) is None:
         return None
-    if not is_here and (not name or (address or name) in LOOPBACK_HOSTS or address.startswith("127.")):
+    is_loopback = (address or name) in LOOPBACK_HOSTS or address.startswith("127.")
+    if not is_here and (not name or is_loopback):
         why = Missing.of(Reason.NOT_GIVEN, detail="public address (--url)")
         return Target(PathSource.PROXY_FILE, endpoint, obstacle=why)
     return Target(PathSource.PROXY_FILE, endpoint, address)
 
 
+def _path_to_request(service: Service, forwarding: Forwarding) -> str | None:
+    """Return the URL path that tests a forwarding rule; ``None`` if no such path is known. NATS has an empty one."""
+    if service is Service.NATS:
+        return ""
+    path = "/" if forwarding.layer is Layer.TCP else forwarding.path
+    if path is None or service is not Service.UI:
+        return path
+    return READY if READY.startswith(path) else None
+
+
+def _name_to_request(frontend: _Frontend, machine_names: Sequence[str], address: str, *, is_here: bool) -> str | None:
+    """Return the host name to request from a listener: its own, else one of its machine, else its ``address``.
+
+    Return ``None`` if an HTTP listener accepts only names that cannot be used from here.
+    """
+    _, forwarding, listener = frontend
+    if listener_names := _usable_names(listener, is_here=is_here):
+        return listener_names[0]
+    if forwarding.layer is Layer.HTTP and not listener.takes_other_names:
+        return None
+    if machine_names and (forwarding.layer is Layer.TCP or not address):
+        return machine_names[0]
+    return address
+
+
 def _has_websocket_tls(node: Node) -> bool:
+    """Tell whether a node's WebSocket port has TLS, according to the running server or else to nats.config."""
     listener = node.server.value.listener(Port.WEBSOCKET) if isinstance(node.server, Seen) else None
-    return listener.tls if listener else isinstance(node.nats_config, Seen) and node.nats_config.value.has_websocket_tls
+    if listener:
+        return listener.tls
+    return isinstance(node.nats_config, Seen) and node.nats_config.value.has_websocket_tls
 
 
 def _responds(node: Node) -> bool:
@@ -171,67 +263,100 @@ def _responds(node: Node) -> bool:
 
 
 def _host(address: str | None) -> str:
-    found = host_port(address) if address else None
-    return found[0] if found else ""
+    host_and_port = host_port(address) if address else None
+    return host_and_port[0] if host_and_port else ""
 
 
 def _route_hosts(node: Node, cluster: Cluster) -> list[str]:
-    return [_host(each) for each in route_addresses(cluster, node.name)]
+    return [_host(address) for address in route_addresses(cluster, node.name)]
 
 
 def _shares_loopback(node: Node, cluster: Cluster) -> bool:
     """Tell whether the loopback of a node is that of the doctor."""
+    route_hosts = set(_route_hosts(node, cluster))
     if node.client_url is not None:
-        return _host(node.client_url) in LOOPBACK_HOSTS and (
-            node.directory is not None or set(_route_hosts(node, cluster)) <= LOOPBACK_HOSTS
-        )
-    hosts = {*_route_hosts(node, cluster), *(_host(each.client_url) for each in cluster.nodes if each.client_url)}
+        is_reached_on_loopback = _host(node.client_url) in LOOPBACK_HOSTS
+        return is_reached_on_loopback and (node.directory is not None or route_hosts <= LOOPBACK_HOSTS)
+    # without an address of its own, the node is local only if the whole cluster appears to be
+    hosts = route_hosts | {_host(other.client_url) for other in cluster.nodes if other.client_url}
     return bool(hosts) and hosts <= LOOPBACK_HOSTS
 
 
-def _websocket(node: Node, cluster: Cluster, outside: AddressMap, page: Endpoint | None) -> Target | None:
-    """Return the WebSocket port of a node, as the running server has it if that is known."""
+def _websocket_target(node: Node, cluster: Cluster, outside: AddressMap, page: Endpoint | None) -> Target | None:
+    """Return the WebSocket port of a node as a target; ``None`` if it has none that this machine can reach.
+
+    The port is the one that the running server reports. Without such a report, it is the one in nats.config.
+    """
     listener = node.server.value.listener(Port.WEBSOCKET) if isinstance(node.server, Seen) else None
     configured = node.nats_config.value.websocket if isinstance(node.nats_config, Seen) else None
     if listener is not None:
-        bound = listener.host
+        bound_host = listener.host
         port = listener.number
     elif configured is not None and isinstance(node.server, Missing):
-        bound = configured.host or ""
+        bound_host = configured.host or ""
         port = configured.port
     else:
         return None
-    # an address that was given for a node without files may be that of a load balancer
-    own = [_host(node.client_url)] if node.directory is not None and node.client_url else []
-    hosts = [*own, *_route_hosts(node, cluster)] if bound in ALL_INTERFACES else [bound]
-    is_contained = node.directory in outside.containers
-    host = next((each for each in hosts if each not in LOOPBACK_HOSTS or _shares_loopback(node, cluster)), None)
-    place = outside.place(node.directory, hosts[0] if is_contained and hosts else host, port)
-    if place is None or port <= 0:
+    host = _websocket_host(node, cluster, outside, bound_host)
+    reachable_at = outside.place(node.directory, host, port)
+    if reachable_at is None or port <= 0:
         return None
-    endpoint = Endpoint(Protocol.WEBSOCKET, *place, _has_websocket_tls(node))
+    endpoint = Endpoint(Protocol.WEBSOCKET, *reachable_at, _has_websocket_tls(node))
     return Target(PathSource.NODE, endpoint, page=page, node=node.name)
 
 
-def _advertised(cluster: Cluster, outside: AddressMap) -> Iterator[Target]:
-    """Yield the addresses in the greetings, each with its node if it is the only address of one."""
-    greetings = (node.greeting.value for node in cluster.nodes if isinstance(node.greeting, Seen))
-    urls = (parse_endpoint(url, "nats") for each in greetings for url in each.connect_urls)
+def _websocket_host(node: Node, cluster: Cluster, outside: AddressMap, bound_host: str) -> str | None:
+    """Return a host that leads to a node's port on ``bound_host``; ``None`` if no such host is known.
+
+    A port on all interfaces is reached at the host of the node's client port, or of a route to the node.
+    """
+    hosts = [bound_host]
+    if bound_host in ALL_INTERFACES:
+        # an address that was given for a node without files may be that of a load balancer
+        client_hosts = [_host(node.client_url)] if node.directory is not None and node.client_url else []
+        hosts = [*client_hosts, *_route_hosts(node, cluster)]
+    is_in_container = node.directory in outside.containers
+    for host in hosts:
+        # the loopback of another machine cannot be reached, but the address of a container is translated later
+        if is_in_container or host not in LOOPBACK_HOSTS or _shares_loopback(node, cluster):
+            return host
+    return None
+
+
+def _advertised_targets(cluster: Cluster, outside: AddressMap) -> Iterator[Target]:
+    """Yield the addresses that servers advertise to clients, each with the node that it is known to belong to.
+
+    The address of a node that does not respond is omitted, so that it costs no second timeout.
+    """
     # an address without an owner may be that of a server that hangs, or be valid only among containers
-    tries_all = all(map(_responds, cluster.nodes)) and not any(each.own_network for each in outside.containers.values())
-    for endpoint in islice(dict.fromkeys(filter(None, urls)), _MAX_TARGETS):
+    has_container_network = any(container.own_network for container in outside.containers.values())
+    may_try_without_owner = all(map(_responds, cluster.nodes)) and not has_container_network
+    for endpoint in _advertised_endpoints(cluster)[:_MAX_TARGETS]:
+        is_loopback = endpoint.host in LOOPBACK_HOSTS
         owners = [node for node in cluster.nodes if _only_address(node) == endpoint]
-        for node in owners:
-            if _responds(node):
-                is_elsewhere = endpoint.host in LOOPBACK_HOSTS and not _shares_loopback(node, cluster)
-                why = Missing.of(Reason.NOT_READ, endpoint.url, "is an address of another machine's loopback")
-                yield Target(PathSource.ADVERTISED, endpoint, node=node.name, obstacle=why if is_elsewhere else None)
-        if tries_all and not owners and endpoint.host not in LOOPBACK_HOSTS:
+        for node in filter(_responds, owners):
+            refusal = None
+            if is_loopback and not _shares_loopback(node, cluster):
+                refusal = Missing.of(Reason.NOT_READ, endpoint.url, "is an address of another machine's loopback")
+            yield Target(PathSource.ADVERTISED, endpoint, node=node.name, obstacle=refusal)
+        if not owners and may_try_without_owner and not is_loopback:
             yield Target(PathSource.ADVERTISED, endpoint)
 
 
+def _advertised_endpoints(cluster: Cluster) -> list[Endpoint]:
+    """Return the valid client addresses in the greetings of all nodes, each once."""
+    endpoints = []
+    for node in cluster.nodes:
+        if isinstance(node.greeting, Seen):
+            endpoints += [parse_endpoint(url, "nats") for url in node.greeting.value.connect_urls]
+    return list(dict.fromkeys(filter(None, endpoints)))
+
+
 def _only_address(node: Node) -> Endpoint | None:
-    """Return the address that a server advertises, unless it advertises those of all its interfaces."""
+    """Return the one client address that a node's server advertises for itself.
+
+    Return ``None`` if that is unknown, or if the server listens on all interfaces and so advertises several.
+    """
     if isinstance(node.server, Seen):
         # VARZ has client_advertise in place of the address that the server listens on
         host = node.server.value.client_host
@@ -242,6 +367,6 @@ def _only_address(node: Node) -> Endpoint | None:
     config = node.nats_config.value
     urls = node.greeting.value.connect_urls
     is_bound = config.client is not None and (config.client.host or "") not in ALL_INTERFACES
-    is_single = is_bound or any(each.path == ("client_advertise",) for each in config.settings)
+    has_one_address = is_bound or any(setting.path == ("client_advertise",) for setting in config.settings)
     # a server lists its own address first
-    return parse_endpoint(urls[0], "nats") if is_single and urls else None
+    return parse_endpoint(urls[0], "nats") if has_one_address and urls else None

@@ -32,21 +32,21 @@ async def certificate_of(asked: Asked, deadline: Deadline) -> PortProbe:
     """Read the certificate of a port."""
     where = format_address(asked.host, asked.port)
     certificate: Evidence[Certificate]
-    plain = await _plain_http(asked.host, asked.port, deadline) if asked.kind is Port.UI else None
-    certificate = plain or await certificate_at(asked.host, asked.port, deadline)
+    why_no_tls = await _rule_out_tls(asked.host, asked.port, deadline) if asked.kind is Port.UI else None
+    certificate = why_no_tls or await certificate_at(asked.host, asked.port, deadline)
     return PortProbe(PortCertificate(asked.kind, where, certificate), asked.directory, asked.server_id)
 
 
 def websockets_of_files(files: Iterable[NodeFiles], hosts: Mapping[str, str], outside: AddressMap) -> Iterator[Asked]:
     """Yield the WebSocket ports with TLS in each nats.config. ``hosts`` has the client host by node directory."""
-    for each in files:
-        config = each.nats_config.value if isinstance(each.nats_config, Seen) else None
+    for node in files:
+        config = node.nats_config.value if isinstance(node.nats_config, Seen) else None
         if config is None or config.websocket is None or not config.has_websocket_tls:
             continue
-        host = config.websocket.host or hosts.get(each.directory)
-        place = outside.place(each.directory, host, config.websocket.port)
-        if place is not None:
-            yield Asked(*place, Port.WEBSOCKET, each.directory)
+        host = config.websocket.host or hosts.get(node.directory)
+        reachable_at = outside.place(node.directory, host, config.websocket.port)
+        if reachable_at is not None:
+            yield Asked(*reachable_at, Port.WEBSOCKET, node.directory)
 
 
 def websocket_of_server(answers: ServerAnswers, outside: AddressMap) -> Asked | None:
@@ -55,24 +55,24 @@ def websocket_of_server(answers: ServerAnswers, outside: AddressMap) -> Asked | 
     listener = server.listener(Port.WEBSOCKET) if server else None
     if server is None or listener is None or not listener.tls:
         return None
-    anywhere = listener.host in {"", "0.0.0.0", "::"}  # noqa: S104 - what a server reports
-    host = answers.address.rpartition(":")[0].strip("[]") if anywhere else listener.host
-    place = outside.place(answers.directory, host or None, listener.number)
-    return Asked(*place, Port.WEBSOCKET, server_id=server.server_id) if place is not None else None
+    is_on_all_interfaces = listener.host in {"", "0.0.0.0", "::"}  # noqa: S104 - what a server reports
+    host = answers.address.rpartition(":")[0].strip("[]") if is_on_all_interfaces else listener.host
+    reachable_at = outside.place(answers.directory, host or None, listener.number)
+    return Asked(*reachable_at, Port.WEBSOCKET, server_id=server.server_id) if reachable_at is not None else None
 
 
 def interfaces(files: Iterable[NodeFiles], hosts: Mapping[str, str], outside: AddressMap) -> Iterator[Asked]:
     """Yield the UI ports, which are on the same hosts as the client ports."""
-    for each in files:
-        config = each.symphony_config.value if isinstance(each.symphony_config, Seen) else None
-        if config is not None and config.ui_port and each.directory in hosts:
-            place = outside.place(each.directory, hosts[each.directory], config.ui_port)
-            if place is not None:
-                yield Asked(*place, Port.UI, each.directory)
+    for node in files:
+        config = node.symphony_config.value if isinstance(node.symphony_config, Seen) else None
+        if config is not None and config.ui_port and node.directory in hosts:
+            reachable_at = outside.place(node.directory, hosts[node.directory], config.ui_port)
+            if reachable_at is not None:
+                yield Asked(*reachable_at, Port.UI, node.directory)
 
 
-async def _plain_http(host: str, port: int, deadline: Deadline) -> Missing | None:
-    """Send a plain HTTP request. Return ``None`` if the port may use TLS, else why it has no certificate."""
+async def _rule_out_tls(host: str, port: int, deadline: Deadline) -> Missing | None:
+    """Send a plain HTTP request to a UI port. Return why it has no certificate, or ``None`` if it may use TLS."""
     where = format_address(host, port)
     try:
         response = await get(host, port, "/api/v1/ping", deadline)

@@ -14,7 +14,7 @@ from symphony_doctor.model.server import Route, Server
 
 T = TypeVar("T")
 
-_LET_GO: Final = 0.3
+_CANCEL_SECONDS: Final = 0.3
 """Seconds that cancelled work gets to close its connections."""
 
 INTERRUPTED: Final = Missing.of(Reason.INTERRUPTED)
@@ -67,17 +67,18 @@ class ProgressControl(Struct, frozen=True):
         work: Callable[[], Awaitable[T]],
         instead: Callable[[Missing], T],
     ) -> T:
-        """Run ``work`` and report its progress. If it is interrupted, return the result of ``instead``.
+        """Run ``work``, and return its result. Meanwhile, show the activity ``what`` for the node or group ``who``.
 
-        ``seconds`` is only displayed; ``work`` must enforce its deadline. ``work`` is a callable, so that skipped work
-        leaves no coroutine to close.
+        After an interrupt, return the result of ``instead``, which receives the reason. ``seconds`` is only
+        displayed; ``work`` must enforce its deadline. ``work`` is a callable, so that skipped work leaves no
+        coroutine to close.
         """
         if self.is_over:
             return instead(INTERRUPTED)
         with self.telling(who, what, seconds):
             if self.stop is None:
                 return await work()
-            return await _first(asyncio.ensure_future(work()), self.stop, instead)
+            return await _result_unless_stopped(asyncio.ensure_future(work()), self.stop, instead)
 
     async def pause(self, seconds: float) -> bool:
         """Sleep for ``seconds`` or until an interrupt. Return whether it was interrupted."""
@@ -91,13 +92,14 @@ class ProgressControl(Struct, frozen=True):
             return False
 
 
-async def _first(task: asyncio.Future[T], stop: asyncio.Event, instead: Callable[[Missing], T]) -> T:
-    halt: asyncio.Future[Any] = asyncio.create_task(stop.wait())
+async def _result_unless_stopped(task: asyncio.Future[T], stop: asyncio.Event, instead: Callable[[Missing], T]) -> T:
+    """Return the result of ``task``. If ``stop`` is set first, cancel the task and return that of ``instead``."""
+    stopping: asyncio.Future[Any] = asyncio.create_task(stop.wait())
     try:
-        await asyncio.wait({task, halt}, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait({task, stopping}, return_when=asyncio.FIRST_COMPLETED)
         return task.result() if task.done() else instead(INTERRUPTED)
     finally:
-        halt.cancel()
+        stopping.cancel()
         if not task.done():
             task.cancel()
-            await asyncio.wait({task}, timeout=_LET_GO)
+            await asyncio.wait({task}, timeout=_CANCEL_SECONDS)

@@ -21,37 +21,50 @@ from symphony_doctor.sources.observation import NodeFiles
 from symphony_doctor.sources.remote.host import SshHost
 from symphony_doctor.sources.remote.tunnels import ReachedNode
 
-_CERTIFICATE_LIMIT: Final = 1024 * 1024
+_MAX_CERTIFICATE_BYTES: Final = 1024 * 1024
 
 
 async def prepare_tunnels(
     nodes: Sequence[NodeDirectory], files: Sequence[NodeFiles], hosts: NodeHosts, seconds: float
 ) -> None:
-    """Give the tunnels of this command the nodes that SSH has reached. From outside the cluster, also start them."""
+    """Prepare this command's SSH tunnels to the nodes on other machines, and read those nodes' certificates.
+
+    If no node is on this machine, most connections need a tunnel, so the tunnels also log in at once.
+    """
     addresses = hosts.addresses
     ssh_hosts = {node.place: node.host for node in nodes if isinstance(node.host, SshHost)}
-    elsewhere = {
+    other_machines = {
         place: host for place, host in ssh_hosts.items() if addresses.get(place, host.host) not in LOOPBACK_HOSTS
     }
-    if not elsewhere:
+    if not other_machines:
         return
-    tunnels = open_tunnels(hosts.environment, is_outside=len(elsewhere) == len(nodes))
+    tunnels = open_tunnels(hosts.environment, is_outside=len(other_machines) == len(nodes))
     if tunnels is None:
-        return
-    client_hosts = {found.directory: found.host for found in client_addresses(files, AddressMap(hosts=addresses))}
+        return  # this command keeps no SSH connections open
+    reached = _reached_nodes(other_machines, files, hosts)
+    reached_places = {node.place for node in reached}
+    tunnels.update(reached, other_machines.keys() - reached_places, seconds)
+
+    # a node needs the CA files of its peers too, because its own may be the damaged one
+    readable_nodes = [node for node in nodes if node.place in reached_places]
+    work = [read_certificates(readable_nodes, files, hosts, seconds)]
+    if tunnels.is_outside:
+        work.append(tunnels.start())
+    await asyncio.gather(*work)
+
+
+def _reached_nodes(ssh_hosts: Mapping[str, SshHost], files: Sequence[NodeFiles], hosts: NodeHosts) -> list[ReachedNode]:
+    """Return the nodes whose SSH connection works, each with the names of its machine and its loopback ports."""
+    addresses = hosts.addresses
+    client_hosts = {client.directory: client.host for client in client_addresses(files, AddressMap(hosts=addresses))}
     files_by_place = {node_files.directory: node_files for node_files in files}
     reached = []
-    for place, host in elsewhere.items():
+    for place, host in ssh_hosts.items():
         if place in addresses and hosts.is_connected(place):
             names = {host.host, addresses[place], client_hosts.get(place, host.host)}
             loopback_ports = _loopback_ports(files_by_place[place])
             reached.append(ReachedNode(place, host, frozenset(map(str.lower, names)), loopback_ports))
-    tunnels.update(reached, elsewhere.keys() - {node.place for node in reached}, seconds)
-
-    # a node needs the CA files of its peers too, because its own may be the damaged one
-    places = {node.place for node in reached}
-    reading = read_certificates([node for node in nodes if node.place in places], files, hosts, seconds)
-    await asyncio.gather(reading, *([tunnels.start()] if tunnels.is_outside else []))
+    return reached
 
 
 async def read_certificates(
@@ -87,8 +100,10 @@ async def _certificates(node: NodeFiles, files: FileSystem, deadline: Deadline) 
         return b""
     paths = [Path(path) for path in (tls.certificate, tls.authorities) if path]
     try:
-        found = await files.settle(lambda: [files.read_file(path, _CERTIFICATE_LIMIT) for path in paths], deadline)
+        contents = await files.settle(
+            lambda: [files.read_file(path, _MAX_CERTIFICATE_BYTES) for path in paths], deadline
+        )
     except (UnreachedError, TimeoutError):
         return b""
     # one block that is cut short would make the TLS library refuse the others
-    return b"\n".join(complete_certificates(content.value) for content in found if isinstance(content, Seen))
+    return b"\n".join(complete_certificates(content.value) for content in contents if isinstance(content, Seen))

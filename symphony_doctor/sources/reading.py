@@ -40,6 +40,9 @@ class Reading(Struct, frozen=True):
 
     def earlier_streams(self, server_id: str) -> tuple[StreamState, ...]:
         """Return the streams that a server reported in the earlier sample."""
-        every = self.earlier.observations if self.earlier is not None else ()
-        found = (each.jetstream for each in every if each.server_id == server_id)
-        return next((each.value.streams for each in found if isinstance(each, Seen)), ())
+        if self.earlier is None:
+            return ()
+        for answers in self.earlier.observations:
+            if answers.server_id == server_id and isinstance(answers.jetstream, Seen):
+                return answers.jetstream.value.streams
+        return ()

@@ -16,40 +16,47 @@ _LAST_RETRY: Final = 60.0
 
 
 class SlowReads:
-    """The timeouts of one command's reads, by the place of each node. ``tell`` prints a line about a retry."""
+    """The timeouts of one command's reads, by the place of each node. ``report`` prints a line about a retry."""
 
-    def __init__(self, tell: Callable[[str], None]) -> None:
-        self._tell = tell
-        self._granted: dict[str, float] = {}
-        self._given_up: dict[str, float] = {}
+    def __init__(self, report: Callable[[str], None]) -> None:
+        self._report = report
+        self._extended_timeouts: dict[str, float] = {}
+        self._failed_timeouts: dict[str, float] = {}
         """the longest timeout that was not enough"""
         self._answered: set[str] = set()
 
     def seconds(self, place: str, usual: float) -> float:
         """Return the timeout for the files of a node. More time that has helped once stays for the whole command."""
-        return max(usual, self._granted.get(place, 0.0))
+        return max(usual, self._extended_timeouts.get(place, 0.0))
 
     def note_success(self, place: str) -> None:
         """Record that a node was read, so that its next timeout gets both retries."""
         self._answered.add(place)
-        self._given_up.pop(place, None)
+        self._failed_timeouts.pop(place, None)
 
     def extend(self, place: str, usual: float, reason: Missing, *, has_answered: bool = False) -> bool:
-        """Give a node more time after a timeout, and return true. Return false if it has had all retries."""
-        had = self.seconds(place, usual)
-        limits = [max(_FIRST_RETRY, 2 * usual)]
+        """Give a node a longer timeout after one has expired, and return true. Return false if it has had all retries.
+
+        ``usual`` is the normal timeout in seconds. Every node gets one retry; only a host that has answered at some
+        time gets a second, longer one. ``reason`` is printed when the doctor gives up.
+        """
+        expired_timeout = self.seconds(place, usual)
+        retry_timeouts = [max(_FIRST_RETRY, 2 * usual)]
         if has_answered:
             self._answered.add(place)
         if place in self._answered:
-            limits.append(max(_LAST_RETRY, 4 * usual))
-        longer = next((limit for limit in limits if limit > max(had, self._given_up.get(place, 0.0))), None)
-        if longer is not None:
-            self._granted[place] = longer
-            self._tell(f"Could not read {place} within {had:g} s. Trying again for {longer:g} s")
-            return True
-        if self._granted.pop(place, None) is not None:
-            self._given_up[place] = had
-            self._tell(f"Gave up after {had:g} s: {reason.why}")
+            retry_timeouts.append(max(_LAST_RETRY, 4 * usual))
+        longest_tried = max(expired_timeout, self._failed_timeouts.get(place, 0.0))
+        for timeout in retry_timeouts:
+            if timeout > longest_tried:
+                self._extended_timeouts[place] = timeout
+                self._report(f"Could not read {place} within {expired_timeout:g} s. Trying again for {timeout:g} s")
+                return True
+        if place in self._extended_timeouts:
+            # more time has not helped, so later reads get the usual timeout again
+            del self._extended_timeouts[place]
+            self._failed_timeouts[place] = expired_timeout
+            self._report(f"Gave up after {expired_timeout:g} s: {reason.why}")
         return False
 
 

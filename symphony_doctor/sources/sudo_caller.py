@@ -61,7 +61,7 @@ def is_started_by_sudo(environment: Mapping[str, str]) -> bool:
         return False
     name = Path(program).name
     if name in _SHELLS:
-        return any(not word.startswith("-") for word in arguments)
+        return any(not argument.startswith("-") for argument in arguments)
     return name not in _SESSION_PROGRAMS or "-c" in arguments
 
 
@@ -81,26 +81,28 @@ def give_to_sudo_caller(descriptor: int, directory: Path) -> None:
 @cache
 def sudo_process() -> SudoProcess | None:
     """Return the nearest sudo among the ancestors of the doctor; ``None`` without one, or without Linux's /proc."""
-    number = os.getppid()
+    pid = os.getppid()
     for _ in range(_MAX_ANCESTORS):
-        folder = Path("/proc", str(number))
+        folder = Path("/proc", str(pid))
         try:
-            head, _, fields = (folder / "stat").read_bytes().rpartition(b") ")
-            if head.endswith((b"(sudo", b"(sudo-rs")):
-                return SudoProcess(_words(folder / "cmdline")[1:], _variables(folder / "environ"))
+            # the file begins with "PID (NAME) STATE PARENT_PID"
+            pid_and_name, _, fields = (folder / "stat").read_bytes().rpartition(b") ")
+            if pid_and_name.endswith((b"(sudo", b"(sudo-rs")):
+                arguments = _nul_separated_strings(folder / "cmdline")[1:]
+                return SudoProcess(arguments, _variables(folder / "environ"))
         except OSError:
             return None
-        number = int(fields.split()[1])
+        pid = int(fields.split()[1])
     return None
 
 
-def _words(path: Path) -> tuple[str, ...]:
+def _nul_separated_strings(path: Path) -> tuple[str, ...]:
     return tuple(os.fsdecode(path.read_bytes()).split("\0")[:-1])
 
 
 def _variables(path: Path) -> dict[str, str]:
     try:
-        assignments = [word.partition("=") for word in _words(path)]
+        assignments = [word.partition("=") for word in _nul_separated_strings(path)]
     except OSError:
         # root in a container may lack the capability
         return {}
