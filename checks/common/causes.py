@@ -8,10 +8,11 @@ from symphony_doctor.api import Because, Same, Severity
 
 
 def _causes(same: Same, *codes: str, kind: str | None = None, severity: Severity | None = None) -> tuple[Because, ...]:
+    """Return a cause for each check code. ``same`` is what a finding of that check must share with its symptom."""
     return tuple(Because(code, same, kind, severity) for code in codes)
 
 
-# each takes codes of checks, and is named after what a cause must share with the finding
+# These functions take codes of checks. Their names say what a cause must share with the finding that it explains.
 anywhere = partial(_causes, Same.CLUSTER)
 on_same_node = partial(_causes, Same.NODES)
 of_same_account = partial(_causes, Same.ACCOUNT)

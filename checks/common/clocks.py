@@ -17,7 +17,10 @@ def is_young(cluster: Cluster, name: str, seconds: float) -> bool:
 
 
 def electing(cluster: Cluster, seconds: float) -> Iterator[Gap]:
-    """Give the nodes of which it cannot be said yet whether they lack a leader; none where a node is down."""
+    """Yield a gap for each server that started less than ``seconds`` ago, because it may still elect a leader.
+
+    Yield nothing if a node is down.
+    """
     if any(node.is_down for node in cluster.nodes):
         return
     why = Missing(
@@ -39,22 +42,34 @@ class Clock(Struct, frozen=True):
     uncertainty: float
 
 
-def odd_clocks(clocks: Mapping[str, Clock], most: float) -> tuple[tuple[str, ...], float]:
-    """Return the names of the clocks outside the largest group that agrees, and the group's offset.
+def odd_clocks(clocks: Mapping[str, Clock], max_seconds: float) -> tuple[tuple[str, ...], float]:
+    """Return the names of the wrong clocks, and the median offset of the right ones.
 
-    Of groups of one size the one that this machine agrees with is right. ``THIS_MACHINE`` is in the group or
-    not; it is returned, alone, where it is the only one outside.
+    The right clocks are the largest group of servers that agree within ``max_seconds``. Between groups of one size,
+    the doctor's own clock decides. Its name, ``THIS_MACHINE``, is returned only if no server's clock is wrong.
     """
-    every = {**clocks, THIS_MACHINE: Clock(0.0, 0.0)}
-    windows = [
-        [name for name, clock in every.items() if clock.offset >= first.offset and not _differ(first, clock, most)]
-        for first in every.values()
+    all_clocks = {**clocks, THIS_MACHINE: Clock(0.0, 0.0)}
+    groups = [_group_from(slowest, all_clocks, max_seconds) for slowest in all_clocks.values()]
+    right_names = max(groups, key=_rank_of_group)
+    wrong_names = all_clocks.keys() - set(right_names)
+    wrong_servers = tuple(sorted(wrong_names - {THIS_MACHINE}))
+    right_offsets = sorted(all_clocks[name].offset for name in right_names)
+    return wrong_servers or tuple(wrong_names), right_offsets[len(right_offsets) // 2]
+
+
+def _group_from(slowest: Clock, clocks: Mapping[str, Clock], max_seconds: float) -> list[str]:
+    """Return the names of the clocks that are not behind ``slowest``, and at most ``max_seconds`` ahead of it."""
+    return [
+        name
+        for name, clock in clocks.items()
+        if clock.offset >= slowest.offset and not _differ(slowest, clock, max_seconds)
     ]
-    right = max(windows, key=lambda names: (len(set(names) - {THIS_MACHINE}), THIS_MACHINE in names, sorted(names)))
-    odd = every.keys() - set(right)
-    servers = tuple(sorted(odd - {THIS_MACHINE}))
-    return servers or tuple(odd), sorted(every[name].offset for name in right)[len(right) // 2]
 
 
-def _differ(one: Clock, other: Clock, most: float) -> bool:
-    return abs(one.offset - other.offset) - one.uncertainty - other.uncertainty > most
+def _rank_of_group(names: list[str]) -> tuple[int, bool, list[str]]:
+    """Rank a group of clocks by its number of servers, then by whether this machine agrees, then by its names."""
+    return len(set(names) - {THIS_MACHINE}), THIS_MACHINE in names, sorted(names)
+
+
+def _differ(first: Clock, second: Clock, max_seconds: float) -> bool:
+    return abs(first.offset - second.offset) - first.uncertainty - second.uncertainty > max_seconds

@@ -33,9 +33,13 @@ class ConsumerCount(Struct, frozen=True):
 
 
 def consumer_counts(cluster: Cluster, account: Account, streams: Sequence[Stream]) -> list[ConsumerCount]:
-    """Return a count for each stream and each limited tier that a new consumer of the stream can select."""
+    """Count the consumers of each stream against each limited tier that a new consumer of the stream can select.
+
+    A consumer belongs to the tier of its own number of replicas, which is at most that of its stream. Some versions
+    of the server count all consumers of the stream against every tier.
+    """
     counts_all_tiers = _counts_all_tiers(cluster)
-    listed = Counter(
+    by_stream_and_replicas = Counter(
         (consumer.stream, len(consumer.followers) + 1)
         for _, consumer in led_consumers(cluster)
         if consumer.account == account.key
@@ -44,14 +48,21 @@ def consumer_counts(cluster: Cluster, account: Account, streams: Sequence[Stream
     for stream in streams:
         if stream.state is None:
             continue
-        own = stream.config.num_replicas
-        smaller = {replicas: listed[stream.name, replicas] for replicas in range(1, own)}
+        stream_replicas = stream.config.num_replicas
+        in_lower_tiers = {
+            replicas: by_stream_and_replicas[stream.name, replicas] for replicas in range(1, stream_replicas)
+        }
         for tier in account.token.tiers:
-            if tier.max_consumers <= 0 or tier.replicas > own:
+            is_unlimited = tier.max_consumers <= 0
+            if is_unlimited or tier.replicas > stream_replicas:
                 continue
-            used = stream.state.consumers
-            if tier.replicas and not counts_all_tiers:
-                used = used - sum(smaller.values()) if tier.replicas == own else smaller[tier.replicas]
+            account_has_tiers = bool(tier.replicas)
+            if counts_all_tiers or not account_has_tiers:
+                used = stream.state.consumers
+            elif tier.replicas == stream_replicas:
+                used = stream.state.consumers - sum(in_lower_tiers.values())
+            else:
+                used = in_lower_tiers[tier.replicas]
             counts.append(ConsumerCount(stream, tier.replicas, used, tier.max_consumers, counts_all_tiers))
     return counts
 

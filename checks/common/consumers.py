@@ -22,7 +22,7 @@ from symphony_doctor.internal_api import reported_at, require, retention
 from ..remedies.commands import show
 from .samples import earlier_sample
 
-_ACTIVE = 5.0
+_ACTIVE_SECONDS = 5.0
 """Seconds since its last delivery within which a consumer counts as active."""
 
 
@@ -37,7 +37,7 @@ class Reader(Struct, frozen=True):
 
 
 def consumer_gaps(cluster: Cluster) -> Iterator[Gap]:
-    """Yield the servers of which not all consumers are known."""
+    """Yield a gap for each server whose list of consumers is unknown or incomplete."""
     servers = yield from require(cluster, lambda node: node.jetstream)
     yield from (
         Gap(node, seen.value.consumers_lacking)
@@ -47,20 +47,21 @@ def consumer_gaps(cluster: Cluster) -> Iterator[Gap]:
 
 
 def led_consumers(cluster: Cluster) -> Iterator[tuple[str, Consumer]]:
-    """Yield each consumer once; without a leader every server of its group reports it."""
-    return ((node, each) for node, each in reported_consumers(cluster) if each.leader or cluster.size == 1)
+    """Yield each consumer that has a leader, with that node. Without a leader, all servers of its group report it."""
+    return ((node, consumer) for node, consumer in reported_consumers(cluster) if consumer.leader or cluster.size == 1)
 
 
 def reported_consumers(cluster: Cluster) -> Iterator[tuple[str, Consumer]]:
-    """Yield each consumer with the node that leads it."""
+    """Yield each consumer with the node that reports it. That is its leader, if it has one."""
     for node in cluster.nodes:
-        for each in node.jetstream.value.consumers if isinstance(node.jetstream, Seen) else ():
-            yield node.name, each
+        if isinstance(node.jetstream, Seen):
+            for consumer in node.jetstream.value.consumers:
+                yield node.name, consumer
 
 
 def is_active(cluster: Cluster, consumer: Consumer) -> bool:
     """Tell whether a consumer is delivering messages, so that a second sample can show its progress."""
-    return reported_at(cluster, consumer.leader) - consumer.active_at <= _ACTIVE
+    return reported_at(cluster, consumer.leader) - consumer.active_at <= _ACTIVE_SECONDS
 
 
 def consumer_key(consumer: Consumer) -> tuple[str, str, str]:
@@ -81,24 +82,27 @@ def consumer_info(consumer: Consumer) -> AnyStep:
 
 
 def delivery_gaps(cluster: Cluster) -> Iterator[Gap]:
-    """Yield the servers of which not all consumers are known with their filters and positions."""
+    """Yield a gap for each server whose consumers are not all known with their filters and positions."""
     yield from consumer_gaps(cluster)
-    for node in sorted({node for node, each in reported_consumers(cluster) if each.delivery is None}):
+    for node in sorted({node for node, consumer in reported_consumers(cluster) if consumer.delivery is None}):
         yield Gap(node, Missing(State.NOT_ASKED, "the bundle has no filters and positions of consumers"))
 
 
 def deliveries(cluster: Cluster) -> Iterator[Reader]:
     """Yield each consumer of which the position and the stream are known."""
-    for node, each in led_consumers(cluster):
-        stream = cluster.stream(each.account, each.stream)
-        if each.delivery is not None and stream is not None and (state := retention.led_state(stream)) is not None:
-            yield Reader(node, each, each.delivery, stream, state)
+    for node, consumer in led_consumers(cluster):
+        stream = cluster.stream(consumer.account, consumer.stream)
+        if consumer.delivery is None or stream is None:
+            continue
+        state = retention.led_state(stream)
+        if state is not None:
+            yield Reader(node, consumer, consumer.delivery, stream, state)
 
 
 def earlier_deliveries(cluster: Cluster) -> dict[tuple[str, str, str], Delivery]:
     """Return the position of each consumer in the earlier sample."""
-    every = led_consumers(earlier_sample(cluster))
-    return {consumer_key(each): each.delivery for _, each in every if each.delivery is not None}
+    consumers = led_consumers(earlier_sample(cluster))
+    return {consumer_key(consumer): consumer.delivery for _, consumer in consumers if consumer.delivery is not None}
 
 
 def progress(now: Delivery | None, before: Delivery | None) -> tuple[int, int]:

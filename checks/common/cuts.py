@@ -12,15 +12,15 @@ from msgspec import Struct
 from symphony_doctor.api import ClientConnection, Ending
 from symphony_doctor.internal_api import by_key, timing
 
-_SHORTEST_IDLE = 3.0
-_SHORTEST_LIFETIME = 10.0
+_MIN_IDLE_TIMEOUT_SECONDS = 3.0
+_MIN_LIFETIME_LIMIT_SECONDS = 10.0
 _RECONNECT_SECONDS = 5.0
 _MIN_SHARE = 0.8
 """The share of comparable connections that must agree."""
-_SAME_MOMENT = 0.1
+_SAME_MOMENT_SECONDS = 0.1
 _MANY_USERS = 3
 _ABOVE_CHANCE = 6
-_ROUND = 5
+_ROUND_SECONDS = 5
 """People set timeouts to multiples of so many seconds."""
 
 
@@ -43,129 +43,184 @@ class Cut(Struct, frozen=True):
     @property
     def last_at(self) -> float:
         """Return the end of the last connection."""
-        return max(each.ended_at for each in self.connections)
+        return max(connection.ended_at for connection in self.connections)
 
 
-def find_cut(connections: Iterable[ClientConnection], ping_interval: float, least: float) -> Cut | None:
-    """Return the limit that ends at least ``least`` of the connections of one address and port, if one does."""
-    every = [each for each in connections if each.program and not each.is_doctor]
-    left = [each for each in every if each.ending is Ending.LEFT]
-    return _idle(every, left, ping_interval, least) or _lifetime(every, left, least) or _silent(every, least)
+def find_cut(connections: Iterable[ClientConnection], ping_interval: float, min_count: float) -> Cut | None:
+    """Return the limit that has ended at least ``min_count`` connections of one address and port, or ``None``.
+
+    Only clients that logged in count, and the doctor's own connections do not.
+    """
+    clients = [connection for connection in connections if connection.program and not connection.is_doctor]
+    closed_remotely = [connection for connection in clients if connection.ending is Ending.LEFT]
+    return (
+        _find_idle_timeout(clients, closed_remotely, ping_interval, min_count)
+        or _find_lifetime_limit(clients, closed_remotely, min_count)
+        or _find_silent_timeout(clients, min_count)
+    )
 
 
-def _idle(
-    every: list[ClientConnection], left: list[ClientConnection], ping_interval: float, least: float
+def _find_idle_timeout(
+    clients: list[ClientConnection], closed_remotely: list[ClientConnection], ping_interval: float, min_count: float
 ) -> Cut | None:
+    """Return the connections that were closed after the same idle time, unless the clients' own timers explain it."""
     # a longer silence contains a ping
-    possible = [each for each in left if _SHORTEST_IDLE - 1 <= _silence(each) <= ping_interval + _margin(ping_interval)]
-    for group in _peaks(possible, _silence, least):
+    max_silence = ping_interval + _margin(ping_interval)
+    min_silence = _MIN_IDLE_TIMEOUT_SECONDS - 1
+    candidates = [connection for connection in closed_remotely if min_silence <= _silence(connection) <= max_silence]
+    for group in _peaks(candidates, _silence, min_count):
         seconds = median(map(_silence, group))
         # another program may send its own pings
-        programs = {each.program for each in group}
-        comparable = [each for each in every if each.program in programs]
-        is_proven = _follows_first_ping(group, least) or _follows_last_message(group, seconds)
-        if is_proven and _is_limit(group, comparable, _silence):
+        programs = {connection.program for connection in group}
+        comparable = [connection for connection in clients if connection.program in programs]
+        is_not_client_timer = _follows_first_ping(group, min_count) or _follows_last_message(group, seconds)
+        if is_not_client_timer and _is_limit(group, comparable, _silence):
             return Cut(Limit.IDLE, seconds, tuple(group))
     return None
 
 
-def _follows_first_ping(group: list[ClientConnection], least: float) -> bool:
-    """Tell whether the ends have the random delay of the server's first ping, which no timer of a client has."""
-    quiet = [each for each in group if each.lifetime - each.idle < timing.FIRST_PING]
-    if len(quiet) < least:
+def _follows_first_ping(group: list[ClientConnection], min_count: float) -> bool:
+    """Tell whether connections were closed a fixed time after the server's first ping.
+
+    A server sends its first ping after a fixed delay plus a random jitter. The idle timer of a proxy restarts at that
+    ping, so the lifetimes show the jitter. No timer of a client has it.
+    """
+    # on these connections, the first ping was the last traffic
+    quiet = [connection for connection in group if connection.lifetime - connection.idle < timing.FIRST_PING]
+    if len(quiet) < min_count:
         return False
-    times = [each.lifetime - timing.FIRST_PING for each in quiet]
-    timeout = round(median(times) - timing.FIRST_PING_JITTER / 2)
-    late = median(times) - timeout
+    seconds_after_ping = [connection.lifetime - timing.FIRST_PING for connection in quiet]
+    timeout = round(median(seconds_after_ping) - timing.FIRST_PING_JITTER / 2)
+    jitter = median(seconds_after_ping) - timeout
     # 62 s is more likely a minute after the ping than the choice of a client
-    if timeout % _ROUND == 0 and timeout > 0 and 0 <= late <= 2 * timing.FIRST_PING_JITTER:
+    is_round_timeout = timeout % _ROUND_SECONDS == 0 and timeout > 0
+    if is_round_timeout and 0 <= jitter <= 2 * timing.FIRST_PING_JITTER:
         return True
-    # a client's own timer starts at its last request
-    after_request = sorted(each.idle - timing.FIRST_PING - timeout for each in quiet)
-    is_scattered = after_request[-2] - after_request[0] >= _SAME_MOMENT and median(after_request) >= _SAME_MOMENT / 2
-    return (
-        is_scattered
-        and 0 <= late <= timing.FIRST_PING_JITTER + _SAME_MOMENT
-        and max(times) - min(times) <= 2 * timing.FIRST_PING_JITTER
-    )
+    # A client's own timer starts at its last request, so it would end all connections after exactly the same idle time.
+    excess_idle = sorted(connection.idle - timing.FIRST_PING - timeout for connection in quiet)
+    spread_without_outlier = excess_idle[-2] - excess_idle[0]
+    idle_times_vary = spread_without_outlier >= _SAME_MOMENT_SECONDS and median(excess_idle) >= _SAME_MOMENT_SECONDS / 2
+    is_jitter_plausible = 0 <= jitter <= timing.FIRST_PING_JITTER + _SAME_MOMENT_SECONDS
+    lifetimes_agree = max(seconds_after_ping) - min(seconds_after_ping) <= 2 * timing.FIRST_PING_JITTER
+    return idle_times_vary and is_jitter_plausible and lifetimes_agree
 
 
 def _follows_last_message(group: list[ClientConnection], seconds: float) -> bool:
     """Tell whether connections of different lengths end after the same silence, for more than one program."""
-    lifetimes = [each.lifetime for each in group]
-    differ = max(lifetimes) - min(lifetimes) > 4 * _margin(seconds)
-    return differ and (group[0].is_websocket or len({each.program for each in group}) > 1)
+    lifetimes = [connection.lifetime for connection in group]
+    lifetimes_differ = max(lifetimes) - min(lifetimes) > 4 * _margin(seconds)
+    return lifetimes_differ and (group[0].is_websocket or len({connection.program for connection in group}) > 1)
 
 
-def _lifetime(every: list[ClientConnection], left: list[ClientConnection], least: float) -> Cut | None:
-    for group in _peaks([each for each in left if each.lifetime >= _SHORTEST_LIFETIME - 1], _age, least):
-        users = {each.user for each in group}
-        are_different = len(users) > 1 or len({each.program for each in group}) > 1
-        is_unwanted = _reconnect(group, every) or (group[0].is_websocket and len(users) >= _MANY_USERS)
-        if are_different and is_unwanted and _is_limit(group, every, _age):
+def _find_lifetime_limit(
+    clients: list[ClientConnection], closed_remotely: list[ClientConnection], min_count: float
+) -> Cut | None:
+    """Return the connections of different clients that were closed at the same age, against the clients' will.
+
+    If they were mostly idle, an idle timeout fits as well. The limit with the rounder number of seconds is chosen.
+    """
+    candidates = [
+        connection for connection in closed_remotely if connection.lifetime >= _MIN_LIFETIME_LIMIT_SECONDS - 1
+    ]
+    for group in _peaks(candidates, _age, min_count):
+        users = {connection.user for connection in group}
+        programs = {connection.program for connection in group}
+        are_different_clients = len(users) > 1 or len(programs) > 1
+        are_many_browsers = group[0].is_websocket and len(users) >= _MANY_USERS
+        is_unwanted = _most_reconnected(group, clients) or are_many_browsers
+        if are_different_clients and is_unwanted and _is_limit(group, clients, _age):
             age = median(map(_age, group))
             silence = median(map(_silence, group))
-            # if the connections were mostly idle, both limits fit
-            is_idle = 2 * silence > age and abs(remainder(silence, _ROUND)) < abs(remainder(age, _ROUND))
-            return Cut(Limit.IDLE, silence, tuple(group)) if is_idle else Cut(Limit.LIFETIME, age, tuple(group))
+            were_mostly_idle = 2 * silence > age
+            is_silence_rounder = abs(remainder(silence, _ROUND_SECONDS)) < abs(remainder(age, _ROUND_SECONDS))
+            if were_mostly_idle and is_silence_rounder:
+                return Cut(Limit.IDLE, silence, tuple(group))
+            return Cut(Limit.LIFETIME, age, tuple(group))
     return None
 
 
-def _silent(every: list[ClientConnection], least: float) -> Cut | None:
-    for group in _peaks([each for each in every if each.ending is Ending.STALE], _silence, least):
+def _find_silent_timeout(clients: list[ClientConnection], min_count: float) -> Cut | None:
+    """Return the connections of different clients that stopped responding to pings after the same idle time."""
+    stale = [connection for connection in clients if connection.ending is Ending.STALE]
+    for group in _peaks(stale, _silence, min_count):
         # one program that hangs, or laptops that sleep, lose their connections in the same way
-        if len({(each.program, each.user) for each in group}) > 1 and _is_limit(group, every, _silence):
+        are_different_clients = len({(connection.program, connection.user) for connection in group}) > 1
+        if are_different_clients and _is_limit(group, clients, _silence):
             return Cut(Limit.SILENT, median(map(_silence, group)), tuple(group))
     return None
 
 
-def _reconnect(group: list[ClientConnection], every: list[ClientConnection]) -> bool:
-    """Tell whether most clients came back at once. Open connections have no known user."""
-    starts = by_key(sorted(((each.program, each.user), each.started_at) for each in every))
+def _most_reconnected(group: list[ClientConnection], clients: list[ClientConnection]) -> bool:
+    """Tell whether most clients of a group connected again right after their connection had ended."""
+    starts_by_client = by_key(sorted(((client.program, client.user), client.started_at) for client in clients))
+    unknown_user = 0  # as for a connection that is still open
 
-    def came_back(gone: ClientConnection, user: int) -> bool:
-        times = starts.get((gone.program, user), [])
+    def came_back(closed: ClientConnection, user: int) -> bool:
+        starts = starts_by_client.get((closed.program, user), [])
         # the clocks of the nodes differ a little
-        return bisect_left(times, gone.ended_at - 1) < bisect_right(times, gone.ended_at + _RECONNECT_SECONDS)
+        return bisect_left(starts, closed.ended_at - 1) < bisect_right(starts, closed.ended_at + _RECONNECT_SECONDS)
 
-    return 2 * sum(came_back(each, each.user) or came_back(each, 0) for each in group) > len(group)
+    reconnected_count = sum(came_back(closed, closed.user) or came_back(closed, unknown_user) for closed in group)
+    return 2 * reconnected_count > len(group)
 
 
 _Measure = Callable[[ClientConnection], float]
 
 
-def _peaks(connections: list[ClientConnection], measure: _Measure, least: float) -> list[list[ClientConnection]]:
-    """Return groups with almost the same measure that outnumber slightly shorter connections, the largest first."""
+def _peaks(connections: list[ClientConnection], measure: _Measure, min_count: float) -> list[list[ClientConnection]]:
+    """Return the groups of connections for which ``measure`` gives almost the same seconds, the largest first.
+
+    A group is a peak of the histogram: it must be clearly larger than the slightly shorter connections would suggest.
+    No connection is in two groups.
+    """
     ordered = sorted(connections, key=measure)
-    values = [measure(each) for each in ordered]
-    ends = [bisect_right(values, value + 2 * _margin(value)) for value in values]
+    seconds = [measure(connection) for connection in ordered]
+    # a window begins at each connection, and is as wide as a timer may be off in both directions
+    window_ends = [bisect_right(seconds, value + 2 * _margin(value)) for value in seconds]
+    fullest_first = sorted(range(len(seconds)), key=lambda start: start - window_ends[start])
     groups = []
-    taken = [False] * len(values)
-    for start in sorted(range(len(values)), key=lambda at: at - ends[at]):
-        end = ends[start]
-        if end - start < max(least, 2) or taken[start] or taken[end - 1]:
+    is_taken = [False] * len(seconds)
+    for start in fullest_first:
+        end = window_ends[start]
+        size = end - start
+        overlaps_fuller_window = is_taken[start] or is_taken[end - 1]
+        if size < max(min_count, 2) or overlaps_fuller_window:
             continue
-        taken[start:end] = [True] * (end - start)
-        width = 2 * _margin(values[start])
-        below = max(4 * width, values[start] / 4)
-        by_chance = (start - bisect_left(values, values[start] - below)) * width / below
-        if end - start >= least + _ABOVE_CHANCE * by_chance:
+        is_taken[start:end] = [True] * size
+        if size >= min_count + _ABOVE_CHANCE * _size_by_chance(seconds, start):
             groups.append(ordered[start:end])
     return groups
 
 
+def _size_by_chance(seconds: list[float], start: int) -> float:
+    """Estimate how many of the sorted values fall into the window at ``start`` by chance, from the range below it."""
+    window_width = 2 * _margin(seconds[start])
+    range_width = max(4 * window_width, seconds[start] / 4)
+    count_in_range = start - bisect_left(seconds, seconds[start] - range_width)
+    return count_in_range * window_width / range_width
+
+
 def _is_limit(group: Sequence[ClientConnection], comparable: list[ClientConnection], measure: _Measure) -> bool:
-    """Tell whether hardly any connection got further, none did so lately, and the group did not end in one event."""
-    ends = [each.ended_at for each in group]
+    """Tell whether a limit that still applies has ended a group of connections.
+
+    Then hardly any comparable connection outlasted the group's ``measure``, and none did so after the group's last end.
+    Connections that all ended at one moment show a single event, and not a limit.
+    """
+    first_end = min(connection.ended_at for connection in group)
+    last_end = max(connection.ended_at for connection in group)
     longest = max(map(measure, group))
-    bound = longest + 2 * _margin(longest)
-    # the time at which each survivor reached the limit; older ones are from before the limit existed
-    passed = [each.ended_at - measure(each) + bound for each in comparable if measure(each) > bound]
-    meanwhile = [at for at in passed if at >= min(ends)]
-    is_over = any(at > max(ends) + _margin(longest) for at in meanwhile)
-    still_open = sum(each.ending is Ending.OPEN and measure(each) > bound for each in comparable)
-    survivors = max(len(meanwhile), still_open)
-    return max(ends) - min(ends) >= _SAME_MOMENT and not is_over and len(group) >= _MIN_SHARE * (len(group) + survivors)
+    limit_seconds = longest + 2 * _margin(longest)
+    survivors = [connection for connection in comparable if measure(connection) > limit_seconds]
+    passed_limit_at = [survivor.ended_at - measure(survivor) + limit_seconds for survivor in survivors]
+    # earlier survivors are from before the limit existed
+    passed_meanwhile = [time for time in passed_limit_at if time >= first_end]
+    open_count = sum(survivor.ending is Ending.OPEN for survivor in survivors)
+    survivor_count = max(len(passed_meanwhile), open_count)
+
+    is_single_event = last_end - first_end < _SAME_MOMENT_SECONDS
+    is_lifted = any(time > last_end + _margin(longest) for time in passed_meanwhile)
+    affects_most = len(group) >= _MIN_SHARE * (len(group) + survivor_count)
+    return affects_most and not is_single_event and not is_lifted
 
 
 def _margin(seconds: float) -> float:

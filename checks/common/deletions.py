@@ -24,33 +24,43 @@ class Deletion(Struct, frozen=True):
 
 
 def partial_deletions(cluster: Cluster) -> Iterator[Deletion]:
-    """Yield each deletion that some node has missed. If all nodes have its sign, a JWT was pushed on purpose."""
-    tokens: dict[str, Token] = {}
-    signs: dict[str, dict[str, str]] = {}
+    """Yield each deletion of an account that some node has missed.
+
+    A deletion does not count if the account has a newer JWT, or if the deleted JWT has expired anyway. Neither does it
+    count if all nodes show it: the JWT was then pushed again on purpose.
+    """
+    deleted_tokens: dict[str, Token] = {}
+    signs_by_account: dict[str, dict[str, str]] = {}
     for node in cluster.nodes:
-        for token, where in _signs(node):
-            tokens[token.subject] = max(token, tokens.get(token.subject, token), key=lambda each: each.issued_at or 0)
-            signs.setdefault(token.subject, {})[node.name] = where
-    for key, token in sorted(tokens.items()):
-        newest = cluster.account(key)
-        is_reissued = newest is not None and (newest.token.issued_at or 0) > (token.issued_at or 0)
+        for token, where in _signs_of_deletions(node):
+            earlier_token = deleted_tokens.get(token.subject, token)
+            deleted_tokens[token.subject] = max(token, earlier_token, key=lambda jwt: jwt.issued_at or 0)
+            signs_by_account.setdefault(token.subject, {})[node.name] = where
+    for key, token in sorted(deleted_tokens.items()):
+        signs = signs_by_account[key]
+        nodes_with_sign = tuple(node for node in cluster.nodes if node.name in signs)
+        nodes_with_jwt = tuple(
+            node for node in cluster.nodes if isinstance(node.accounts, Seen) and key in node.accounts.value
+        )
+        deletion = Deletion(token, signs, nodes_with_sign, nodes_with_jwt)
+        account = cluster.account(key)
+        is_reissued = account is not None and (account.token.issued_at or 0) > (token.issued_at or 0)
         is_expired = token.expires_at is not None and token.expires_at <= cluster.observed_at
-        deletion = Deletion(
-            token,
-            signs[key],
-            tuple(node for node in cluster.nodes if node.name in signs[key]),
-            tuple(node for node in cluster.nodes if isinstance(node.accounts, Seen) and key in node.accounts.value),
-        )
-        # after such a push, only the files of a node show its sign
-        is_back = (
-            signs[key].keys() <= {node.name for node in deletion.holders} and "ACCOUNTZ" not in signs[key].values()
-        )
-        is_missed = any(not is_back or isinstance(node.store, Seen) for node in deletion.origins)
-        if is_missed and not is_reissued and not is_expired:
+        if _is_missed(deletion, nodes_with_jwt) and not is_reissued and not is_expired:
             yield deletion
 
 
-def _signs(node: Node) -> Iterator[tuple[Token, str]]:
+def _is_missed(deletion: Deletion, nodes_with_jwt: tuple[Node, ...]) -> bool:
+    """Tell whether some node is known to have the JWT of an account without any sign of its deletion."""
+    is_jwt_back = deletion.signs.keys() <= {node.name for node in nodes_with_jwt}
+    if is_jwt_back and "ACCOUNTZ" not in deletion.signs.values():
+        # The JWT was pushed again. After that, only the files of a node show the deletion, so they must have been read.
+        return any(isinstance(node.store, Seen) for node in deletion.origins)
+    return bool(deletion.origins)
+
+
+def _signs_of_deletions(node: Node) -> Iterator[tuple[Token, str]]:
+    """Yield the JWT of each account that a node has deleted, with the request or the file that shows it."""
     if isinstance(node.server, Seen):
         yield from ((token, "ACCOUNTZ") for token in node.server.value.deleted_accounts or ())
     if isinstance(node.store, Seen):

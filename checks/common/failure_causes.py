@@ -8,7 +8,7 @@ from symphony_doctor.internal_api import QUOTA, failed_path, hangs, items_of
 from .ongoing_complaints import events_of
 
 NEARLY_FULL = 90.0
-"""Percent from which on a disk or a limit is nearly full."""
+"""The percentage at which a disk or a limit counts as nearly full."""
 
 _ENOUGH_BYTES = 2**30
 _ENOUGH_FILES = 10_000
@@ -36,43 +36,48 @@ def is_store_usable(node: Node, reason: FatalReason, text: str) -> bool:
 
 
 def _last_fatal_line(node: Node) -> FatalLine | None:
-    found = [log.fatal for log in items_of(node.log) if log.fatal is not None]
-    last = max(found, key=lambda fatal: fatal.at or 0.0, default=None)
-    # the process that was started after the line still runs
-    return None if last is not None and last.is_starting and (hangs(node) or node.loading) else last
+    """Return the latest fatal line in the logs of a node; ``None`` if a process that started after it still runs."""
+    fatal_lines = [log.fatal for log in items_of(node.log) if log.fatal is not None]
+    last = max(fatal_lines, key=lambda fatal: fatal.at or 0.0, default=None)
+    if last is None:
+        return None
+    is_next_process_running = last.is_starting and (hangs(node) or node.loading)
+    return None if is_next_process_running else last
 
 
 def _is_outdated(node: Node, fatal: FatalLine) -> bool:
+    """Tell whether the cause of a fatal line is gone: it was corrected, the disk has room, or the port is free."""
     if fatal.is_corrected:
         return True
     if fatal.reason is FatalReason.DISK:
         return _has_room_again(node, fatal.text)
     # what hangs is another process; where nothing listens, the port is free again
-    return fatal.reason is FatalReason.ADDRESS_IN_USE and not hangs(node) and _probed_port(node, fatal)
+    return fatal.reason is FatalReason.ADDRESS_IN_USE and not hangs(node) and _names_probed_port(node, fatal)
 
 
-def _probed_port(node: Node, fatal: FatalLine) -> bool:
-    """Return whether a fatal line names the client port or the route port, which the doctor has tried."""
-    config = node.nats_config.value if isinstance(node.nats_config, Seen) else None
-    listens = (config.client, config.cluster.listen if config.cluster else None) if config is not None else ()
+def _names_probed_port(node: Node, fatal: FatalLine) -> bool:
+    """Tell whether a fatal line names the client port or the route port, and the doctor has tried these ports."""
     is_tried = isinstance(node.running, Seen) and isinstance(node.greeting, Missing) and not node.greeting.is_absence
-    return is_tried and fatal.port is not None and any(each is not None and each.port == fatal.port for each in listens)
+    if not is_tried or fatal.port is None or not isinstance(node.nats_config, Seen):
+        return False
+    config = node.nats_config.value
+    route_address = config.cluster.listen if config.cluster else None
+    return any(address is not None and address.port == fatal.port for address in (config.client, route_address))
 
 
 def _has_room_again(node: Node, error: str) -> bool:
     """Tell whether the disk that an error calls full has free space and free inodes now."""
     store = node.store.value if isinstance(node.store, Seen) else None
+    if store is None or store.disk is None:
+        return False
     # df shows no quota, and the disk of a copied directory is another one
-    if store is None or store.disk is None or QUOTA in error or not _is_on_its_host(node):
+    if QUOTA in error or not _is_on_its_host(node):
         return False
     path = failed_path(error)
+    is_in_store = path.startswith(store.path.removesuffix("/jetstream")) or "/jetstream/" in path
+    if path.startswith("/") and not is_in_store:
+        return False  # only the disk of the store was measured
     disk = store.disk
-    if (
-        path.startswith("/")
-        and not path.startswith(store.path.removesuffix("/jetstream"))
-        and "/jetstream/" not in path
-    ):
-        return False
     has_bytes = disk.used_percent < NEARLY_FULL or disk.free >= _ENOUGH_BYTES
     has_files = disk.used_files_percent < NEARLY_FULL or disk.free_files >= _ENOUGH_FILES
     return has_bytes and has_files

@@ -11,39 +11,43 @@ from .route_targets import host_of
 
 
 def former_name(cluster: Cluster, name: str) -> str | None:
-    """Return the server name that a node had: the meta group still counts a peer that no server is.
+    """Return the server name that the node ``name`` had before, from a peer of the meta group that no server matches.
 
-    ``None`` if no such peer exists, or if it could be another node.
+    Return ``None`` if no such peer exists, or if the peer could also be another node.
     """
-    borne = {node.server_name.value for node in cluster.nodes if isinstance(node.server_name, Seen)}
-    left = {peer: known for peer, known in meta_peers(cluster).items() if peer not in set(map(peer_id, borne))}
-    if peer_id(name) in left:
+    server_names = {node.server_name.value for node in cluster.nodes if isinstance(node.server_name, Seen)}
+    present_peers = set(map(peer_id, server_names))
+    stale_peers = {peer: peer_name for peer, peer_name in meta_peers(cluster).items() if peer not in present_peers}
+    if peer_id(name) in stale_peers:
         return name
-    # a node of which no name is known may be that peer
-    nameless = [node.name for node in cluster.nodes if not isinstance(node.server_name, Seen) and node.name != name]
-    if len(left) != 1 or nameless:
+    other_nodes = (node for node in cluster.nodes if node.name != name)
+    could_be_other_node = any(not isinstance(node.server_name, Seen) for node in other_nodes)
+    if len(stale_peers) != 1 or could_be_other_node:
         return None
-    peer, known = left.popitem()
-    return known or name_of_peer(peer, (*borne, *(node.name for node in cluster.nodes)))
+    peer, peer_name = stale_peers.popitem()
+    candidate_names = (*server_names, *(node.name for node in cluster.nodes))
+    return peer_name or name_of_peer(peer, candidate_names)
 
 
 def renamed_nodes(cluster: Cluster, shared_name: str, nodes: Sequence[str]) -> list[str]:
-    """Return those ``nodes`` with one name that the stores, the logs or the routes show to have had another.
+    """Return those of ``nodes``, which all use ``shared_name``, that had another server name before.
 
-    The evidence decides only if the result has all nodes but one.
+    The stores, the logs and the hosts in the routes are the evidence. It is conclusive only if the result contains all
+    nodes but one: the rightful owner of the name.
     """
     former_names = {node: former_name(cluster, node) for node in nodes}
     candidates = {node: former for node, former in former_names.items() if former and former != shared_name}
-    suspects: set[str] = set()
-    for is_suspect in (_has_single_copy_of, _has_logged_name, _has_host_named):
-        found = {node for node, former in candidates.items() if is_suspect(cluster, node, former)}
+    renamed: set[str] = set()
+    for shows_former_name in (_has_single_copy_of, _has_logged_name, _has_host_named):
+        matching_nodes = {node for node, former in candidates.items() if shows_former_name(cluster, node, former)}
         # evidence that fits all nodes does not distinguish them
-        if len(found) < len(nodes):
-            suspects |= found
+        if len(matching_nodes) < len(nodes):
+            renamed |= matching_nodes
     owners = {node for node in nodes if _has_single_copy_of(cluster, node, shared_name)}
-    if suspects and len(owners) == 1:
-        suspects |= {*nodes} - owners
-    return sorted(suspects)
+    if renamed and len(owners) == 1:
+        # only one node stores the streams of the shared name, so all others took that name later
+        renamed |= {*nodes} - owners
+    return sorted(renamed)
 
 
 def _has_single_copy_of(cluster: Cluster, node: str, server_name: str) -> bool:

@@ -69,9 +69,10 @@ _CAUSES = {
 
 
 def handshake_cause(complaints: Iterable[Complaint]) -> tuple[HandshakeCause, list[Complaint]] | None:
-    """Return the first cause that some complaints state, with those complaints."""
-    every = list(complaints)
-    for word, cause in _CAUSES.items():
-        if stating := [each for each in every if each.event.about == f"{TLS} {word}"]:
-            return cause, stating
+    """Return the most specific cause that some complaints state, with those complaints; ``None`` if they state none."""
+    all_complaints = list(complaints)
+    for keyword, cause in _CAUSES.items():
+        matching = [complaint for complaint in all_complaints if complaint.event.about == f"{TLS} {keyword}"]
+        if matching:
+            return cause, matching
     return None

@@ -25,22 +25,22 @@ from symphony_doctor.internal_api import last_start, read_at, timing
 from .wording import time_words
 
 FEWEST = 3
-"""Lines that make a complaint more than a coincidence."""
+"""The number of lines that make a complaint more than a coincidence."""
 
 REPEATED = 5
-"""Lines that do so where the log has no times."""
+"""The number of lines that make a complaint ongoing in a log without times."""
 
 AFTER_START = 10.0
 """Seconds after the start of a server in which the others still complain that it was away."""
 
 UNREACHABLE = "unreachable"
-_SHORTEST_SILENCE = 30.0
-_LONGEST_SILENCE = 3600.0
-_LONGEST_COPY = 7 * 86_400.0
-_MISSED = 3
-_FLOOD = 100
-_POOL = 2
-_SETTLED = 5.0
+_MIN_SILENCE_SECONDS = 30.0
+_MAX_SILENCE_SECONDS = 3600.0
+_MAX_COPY_AGE_SECONDS = 7 * 86_400.0
+_MISSED_INTERVALS = 3
+_FLOOD_LINES = 100
+_RECONNECTED_ROUTES = 2
+_SETTLED_SECONDS = 5.0
 
 
 class Complaint(Struct, frozen=True):
@@ -68,31 +68,34 @@ def current_logs(cluster: Cluster) -> tuple[dict[str, Seen[tuple[Log, ...]]], tu
     A copied log describes the moment of the copy. It is excluded if the server is up and has written since, or if the
     log ended more than a week ago.
     """
-    found, gaps = known(cluster, lambda node: node.log)
+    all_logs, gaps = known(cluster, lambda node: node.log)
     logs: dict[str, Seen[tuple[Log, ...]]] = {}
-    ended: list[Gap] = []
-    for name, seen in found.items():
+    gaps_of_old_logs: list[Gap] = []
+    for name, seen in all_logs.items():
         current = tuple(log for log in seen.value if not _is_history(cluster, name, log))
         if current or not seen.value:
             logs[name] = Seen(current, seen.where, read_at=seen.read_at)
         else:
-            last = max(log.last_at or 0.0 for log in seen.value)
-            why = f"its log ends at {time_words(last)}, so it does not show the current state"
-            ended.append(Gap(name, Missing(State.NOT_ASKED, why, seen.where)))
-    return logs, (*gaps, *ended)
+            last_at = max(log.last_at or 0.0 for log in seen.value)
+            why = f"its log ends at {time_words(last_at)}, so it does not show the current state"
+            gaps_of_old_logs.append(Gap(name, Missing(State.NOT_ASKED, why, seen.where)))
+    return logs, (*gaps, *gaps_of_old_logs)
 
 
 def _is_history(cluster: Cluster, name: str, log: Log) -> bool:
+    """Tell whether a log ended too long ago to show the current state of the node ``name``."""
     node = cluster.node(name)
     if log.last_at is None or node is None or (log.is_original and node.is_up):
         return False
-    longest = _LONGEST_SILENCE if isinstance(node.server, Seen) and not _is_of_server(node, log) else _LONGEST_COPY
-    return cluster.observed_at - log.last_at > longest
+    is_of_earlier_process = isinstance(node.server, Seen) and not _is_of_server(node, log)
+    max_age = _MAX_SILENCE_SECONDS if is_of_earlier_process else _MAX_COPY_AGE_SECONDS
+    return cluster.observed_at - log.last_at > max_age
 
 
 def events_of(logs: Iterable[Log], kind: LogKind) -> Iterator[LogEvent]:
     """Yield the events of one kind that still count."""
-    return (event for log in logs for event in log.events if event.kind is kind and event.count)
+    for log in logs:
+        yield from (event for event in log.events if event.kind is kind and event.count)
 
 
 def recent_events(
@@ -121,12 +124,16 @@ def ongoing_complaints(
     lasts_seconds: float,
     silent_seconds: float,
 ) -> Iterator[Complaint]:
-    """Give the complaints of one kind that still go on, node by node."""
+    """Yield the log complaints of one kind that still continue, node by node.
+
+    A complaint must have lasted ``lasts_seconds``, and its last line must be at most ``silent_seconds`` before the
+    end of its log. It does not count if another node has started since, because that start may have repaired it.
+    """
     starts = [last_start(node) for node in cluster.nodes if node.is_up]
-    for each, end in _complaints(cluster, logs, kind):
-        goes_on = _goes_on(each.log, each.event, end, lasts_seconds, silent_seconds)
-        if goes_on and not _precedes_start(each, end, starts):
-            yield each
+    for complaint, log_end in _complaints(cluster, logs, kind):
+        is_ongoing = _is_ongoing(complaint.log, complaint.event, log_end, lasts_seconds, silent_seconds)
+        if is_ongoing and not _precedes_start(complaint, log_end, starts):
+            yield complaint
 
 
 def _precedes_start(complaint: Complaint, end: float | None, starts: Iterable[float]) -> bool:
@@ -145,9 +152,11 @@ def complaints_of_missing_routes(cluster: Cluster) -> Iterator[Complaint]:
 
     Routes that the log shows as open do not end an error here: they may have been refused since the log was read.
     """
-    for each, end in _complaints(cluster, current_logs(cluster)[0], LogKind.ROUTE):
-        if _goes_on(each.log, replace(each.event, routes_since=0), end, lasts=0, silent=60):
-            yield each
+    logs, _ = current_logs(cluster)
+    for complaint, log_end in _complaints(cluster, logs, LogKind.ROUTE):
+        event = replace(complaint.event, routes_since=0)
+        if _is_ongoing(complaint.log, event, log_end, lasts_seconds=0, silent_seconds=60):
+            yield complaint
 
 
 def _complaints(
@@ -155,43 +164,49 @@ def _complaints(
 ) -> Iterator[tuple[Complaint, float | None]]:
     """Yield all complaints of one kind, each with the end of its log."""
     for node in cluster.nodes:
-        for log in logs[node.name].value if node.name in logs else ():
-            end = end_of(cluster, node, log)
-            yield from ((Complaint(node.name, log, event), end) for event in log.events if event.kind is kind)
+        if node.name not in logs:
+            continue
+        for log in logs[node.name].value:
+            log_end = end_of(cluster, node, log)
+            yield from ((Complaint(node.name, log, event), log_end) for event in log.events if event.kind is kind)
 
 
-def _goes_on(log: Log, event: LogEvent, end: float | None, lasts: float, silent: float) -> bool:
-    """Judge by the log's own end: the log may be a copy that is days old.
+def _is_ongoing(log: Log, event: LogEvent, log_end: float | None, lasts_seconds: float, silent_seconds: float) -> bool:
+    """Tell whether a complaint continues at the end of its log. The log may be a copy that is days old.
 
-    What is over has no line for three times its usual interval. What did not last was a start or an
-    election. An orderly stop ends everything, and so do routes that were made after the last line and stand.
+    A complaint that lasted less than ``lasts_seconds`` was a start or an election. A complaint is over after a silence
+    of three times its usual interval, and at the latest after ``silent_seconds``. An orderly stop ends it too, and so
+    do routes that opened after its last line and are still open.
     """
     if log.stopped or event.count < FEWEST:
         return False
-    if event.first_at is None or event.last_at is None or end is None:
-        return event.count >= REPEATED and event.routes_since < _POOL
-    since = end - event.last_at
+    has_reconnected = event.routes_since >= _RECONNECTED_ROUTES
+    if event.first_at is None or event.last_at is None or log_end is None:
+        return event.count >= REPEATED and not has_reconnected
+    silence = log_end - event.last_at
     # a route that was opened can still be refused, but its address does respond
-    has_settled = since >= _SETTLED or event.about == UNREACHABLE
-    if event.routes_since >= _POOL and has_settled:
+    has_settled = silence >= _SETTLED_SECONDS or event.about == UNREACHABLE
+    if has_reconnected and has_settled:
         return False
     lasted = event.last_at - event.first_at
-    interval = lasted / (event.count - 1)
-    has_lasted = lasted >= lasts or _fills_the_tail(log, event)
-    return has_lasted and since <= min(silent, max(_SHORTEST_SILENCE, _MISSED * interval))
+    has_lasted = lasted >= lasts_seconds or _fills_the_tail(log, event)
+    usual_interval = lasted / (event.count - 1)
+    max_silence = min(silent_seconds, max(_MIN_SILENCE_SECONDS, _MISSED_INTERVALS * usual_interval))
+    return has_lasted and silence <= max_silence
 
 
 def _fills_the_tail(log: Log, event: LogEvent) -> bool:
     """Tell whether a complaint floods its log, so that it began before the part that was read."""
     if not log.truncated or log.first_at is None or event.first_at is None:
         return False
-    return event.count >= _FLOOD and event.first_at - log.first_at < 1.0
+    return event.count >= _FLOOD_LINES and event.first_at - log.first_at < 1.0
 
 
 def end_of(cluster: Cluster, node: Node, log: Log) -> float | None:
-    """Return until when the log is known to be complete: until it was read if its server runs, else its end.
+    """Return the time until which a log is known to be complete; ``None`` if it has no times.
 
-    It is that server's if it was read on its host, or if both started at the same moment.
+    The log of a running server is complete until it was read, and any other log until its last line. A log is that
+    of the running server if it was read on its host, or if both started at the same moment.
     """
     if log.last_at is not None and (_is_of_server(node, log) or (log.is_original and _has_running_server(node))):
         return max(log.last_at, read_at(cluster, node.log))
@@ -205,6 +220,7 @@ def _has_running_server(node: Node) -> bool:
 
 
 def _is_of_server(node: Node, log: Log) -> bool:
+    """Tell whether a log is that of the running server: both started at the same moment."""
     return (
         log.started_at is not None
         and isinstance(node.server, Seen)

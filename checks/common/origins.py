@@ -8,7 +8,7 @@ from msgspec import Struct
 from symphony_doctor.api import Cluster, Iterator, Stream, StreamState
 from symphony_doctor.internal_api import retention, stored_subjects, texts, timing
 
-_DEEPEST = 4
+_MAX_MIRROR_DEPTH = 4
 """Mirrors of mirrors that are followed; a configuration can have a circle."""
 
 
@@ -55,7 +55,7 @@ class Links:
     def of(self, stream: Stream) -> Iterator[Link]:
         """Yield the links of one stream."""
         config = stream.config
-        names = {"mirror": config.mirror} | {f"sources.{at}": each for at, each in enumerate(config.sources)}
+        names = {"mirror": config.mirror} | {f"sources.{index}": source for index, source in enumerate(config.sources)}
         for path, name in names.items():
             if name is not None and (origin := self._origin(stream, path, name)) is not None:
                 yield Link(stream, path, origin)
@@ -63,17 +63,17 @@ class Links:
     def namesakes(self) -> Iterator[tuple[str, StreamState]]:
         """Yield the name and the state of each stream that can be the origin of a mirror, judged by its name alone.
 
-        A mirror that is in order with all of its origin's name needs no link. That is most of a large cluster.
+        A mirror that agrees with all streams of its origin's name needs no link. That is most of a large cluster.
         """
-        names = {each.config.mirror for each in self._cluster.streams}
-        for each in self._cluster.streams:
-            name = each.config.name
-            if name in names and each.config.mirror != name and each.state is not None:
-                yield name, each.state
+        mirrored_names = {stream.config.mirror for stream in self._cluster.streams}
+        for stream in self._cluster.streams:
+            name = stream.config.name
+            if name in mirrored_names and stream.config.mirror != name and stream.state is not None:
+                yield name, stream.state
 
     def subjects(self, stream: Stream) -> tuple[str, ...] | None:
         """Return patterns for all subjects that new messages of a stream can have; ``None`` if they are unknown."""
-        for _ in range(_DEEPEST):
+        for _ in range(_MAX_MIRROR_DEPTH):
             link = next(self.of(stream), None) if stream.config.mirror is not None else None
             if link is None or texts(stream.config, r".*transform.*\.dest"):
                 return stored_subjects(stream.config)
@@ -81,20 +81,22 @@ class Links:
         return None
 
     def _origin(self, stream: Stream, path: str, name: str) -> Stream | None:
-        api = retention.setting(stream.config, f"{path}.external.api")
-        if api.startswith("$JS."):
-            return None
-        is_external = bool(api) or name == stream.name
-        accounts = self._exporters(stream.account) if is_external else (stream.account,)
-        found = [each for account in accounts if (each := self._stream(account, name)) is not None]
-        return found[0] if len(found) == 1 else None
+        """Return the stream ``name`` that the mirror or source at ``path`` copies; ``None`` unless exactly one fits."""
+        api_prefix = retention.setting(stream.config, f"{path}.external.api")
+        if api_prefix.startswith("$JS."):
+            return None  # the origin is in another JetStream domain
+        is_in_other_account = bool(api_prefix) or name == stream.name
+        accounts = self._exporters(stream.account) if is_in_other_account else (stream.account,)
+        lookups = (self._stream(account, name) for account in accounts)
+        candidates = [origin for origin in lookups if origin is not None]
+        return candidates[0] if len(candidates) == 1 else None
 
     def _exporters_to(self, key: str) -> frozenset[str]:
         """Return the accounts from which one imports; the Symphony account if that is unknown or if there are none."""
         account = self._cluster.account(key)
         imports = account.token.imports if account is not None else None
-        found = {each for each, _ in imports or ()} or {self._cluster.symphony_account or key}
-        return frozenset(found - {key})
+        exporters = {exporter for exporter, _ in imports or ()} or {self._cluster.symphony_account or key}
+        return frozenset(exporters - {key})
 
 
 def is_replaced(mirror: StreamState, origin: StreamState) -> bool:

@@ -44,10 +44,13 @@ def allows(directive: PolicyDirective, target: Target) -> bool | None:
 
 def any_of(answers: list[bool | None]) -> bool | None:
     """Tell whether one answer is true; ``None`` if only an unknown one can be."""
-    return True if any(answers) else None if None in answers else False
+    if any(answers):
+        return True
+    return None if None in answers else False
 
 
 def _matches(source: str, target: Target) -> bool | None:
+    """Tell whether one source, such as ``wss:`` or ``*.example.com``, allows a target; ``None`` if that is unknown."""
     if source == "*":
         return True
     if source.endswith(":"):
@@ -57,7 +60,9 @@ def _matches(source: str, target: Target) -> bool | None:
     if not _is_scheme(scheme or "http", target):
         return False
     answers = (_is_host(host, target), _is_port(port, target), _is_path(path, target))
-    return False if False in answers else None if None in answers else True
+    if False in answers:
+        return False
+    return None if None in answers else True
 
 
 def _is_scheme(scheme: str, target: Target) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from itertools import combinations
+from itertools import chain, combinations
 
 from msgspec import Struct
 from symphony_doctor.api import Cluster, Evidence, Iterator, Missing, Node, Reason, Route, Seen, Server
@@ -25,33 +25,44 @@ def counted_routes(node: Node) -> Evidence[tuple[Route, ...]]:
 
 
 def route_ends(cluster: Cluster) -> Iterator[tuple[RouteEnd, RouteEnd]]:
-    """Yield both ends of each route. Servers with different identities refuse some connections, and are left out."""
-    ends = {
-        (node.server.value.server_id, route.remote_id): RouteEnd(node, node.server.value, route)
-        for node in cluster.nodes
-        if isinstance(node.server, Seen) and isinstance(routes := counted_routes(node), Seen)
-        for route in routes.value
-    }
+    """Yield both ends of each route that both of its servers report.
+
+    Servers with different system accounts are left out, because they refuse some connections of a route.
+    """
+    ends_by_server_ids: dict[tuple[str, str], RouteEnd] = {}
+    for node in cluster.nodes:
+        routes = counted_routes(node)
+        if isinstance(node.server, Seen) and isinstance(routes, Seen):
+            server = node.server.value
+            for route in routes.value:
+                ends_by_server_ids[server.server_id, route.remote_id] = RouteEnd(node, server, route)
     servers = [node.server.value for node in cluster.nodes if isinstance(node.server, Seen)]
-    for one, other in combinations(servers, 2):
-        there = ends.get((one.server_id, other.server_id))
-        back = ends.get((other.server_id, one.server_id))
-        if there is not None and back is not None and one.system_account == other.system_account:
-            yield there, back
+    for first, second in combinations(servers, 2):
+        first_end = ends_by_server_ids.get((first.server_id, second.server_id))
+        second_end = ends_by_server_ids.get((second.server_id, first.server_id))
+        if first_end is not None and second_end is not None and first.system_account == second.system_account:
+            yield first_end, second_end
 
 
 def expected_connections(cluster: Cluster, pair: tuple[RouteEnd, RouteEnd]) -> tuple[frozenset[str], int]:
-    """Return the pinned accounts of a route and the size of its pool (nats-server, route.go: addRoute)."""
-    sizes = [end.server.route_pool_size for end in pair]
-    if any(size is not None and size < 0 for size in sizes):
+    """Return the pinned accounts of a route and the size of its pool (nats-server, route.go: addRoute).
+
+    Each pinned account has a connection of its own besides the pool. With a pool, the system account is always pinned.
+    """
+    pool_sizes = [end.server.route_pool_size for end in pair]
+    is_pooling_off = any(size is not None and size < 0 for size in pool_sizes)
+    if is_pooling_off:
         return frozenset(), 1
-    routes = [route for end in pair for route in end.node.routes.get()]
-    pinned = frozenset(account for route in routes for account in route.accounts)
-    if None in sizes:
-        # a bundle of an earlier release: the other routes are the measure
-        every = (route for node in cluster.nodes for route in items_of(node.routes))
-        return pinned, max(route.connections - len(route.accounts) for route in every)
-    return pinned | ({end.server.system_account or "" for end in pair} - {""}), max(filter(None, sizes), default=1)
+    pinned_accounts: frozenset[str] = frozenset()
+    for end in pair:
+        for route in end.node.routes.get():
+            pinned_accounts = pinned_accounts.union(route.accounts)
+    if None in pool_sizes:
+        # a bundle of an earlier release lacks the setting, so the largest pool in the cluster stands for it
+        all_routes = chain.from_iterable(items_of(node.routes) for node in cluster.nodes)
+        return pinned_accounts, max(route.connections - len(route.accounts) for route in all_routes)
+    system_accounts = {end.server.system_account for end in pair if end.server.system_account}
+    return pinned_accounts | system_accounts, max(filter(None, pool_sizes), default=1)
 
 
 def lacks_connections(cluster: Cluster, pair: tuple[RouteEnd, RouteEnd]) -> bool:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from itertools import permutations
+from collections.abc import Collection, Iterable
+from itertools import chain, permutations
 
 from symphony_doctor.api import (
     LOOPBACK_HOSTS,
@@ -13,6 +13,8 @@ from symphony_doctor.api import (
     Missing,
     Node,
     Reason,
+    Route,
+    RouteConnection,
     Seen,
     is_address,
     pod_of,
@@ -27,35 +29,56 @@ from symphony_doctor.internal_api import (
     routes_between,
 )
 
-_REFUSED_WITHIN = 2.0
+_REFUSED_WITHIN_SECONDS = 2.0
 """Seconds in which a busy server reads that its route was refused."""
 
 
+def all_configured_routes(cluster: Cluster) -> Iterator[ConfiguredRoute]:
+    """Yield the configured routes of all nodes, as far as they are known."""
+    for node in cluster.nodes:
+        yield from items_of(node.configured_routes)
+
+
+def targets_of(routes: Iterable[ConfiguredRoute]) -> set[str]:
+    """Return the names of the nodes that some configured routes lead to."""
+    return set(chain.from_iterable(route.targets for route in routes))
+
+
+def connections_of(routes: Iterable[Route]) -> Iterator[RouteConnection]:
+    """Yield the single connections of some open routes."""
+    for route in routes:
+        yield from route.details
+
+
 def wrong_routes(cluster: Cluster, node: Node) -> tuple[list[ConfiguredRoute], list[str]]:
-    """Return a node's routes that lead to no node, and the nodes that it has no route to."""
+    """Return a node's configured routes that lead to no node, and the names of the nodes that it has no route to.
+
+    Routes into another cluster are not included. Both lists are empty if the configured routes are unknown.
+    """
     routes = node.configured_routes
     if not isinstance(routes, Seen):
         return [], []
-    targets = {target for route in routes.value for target in route.targets}
-    # of several servers with one name one is enough: that they have one name is a problem of its own
-    reached = {other.peer_name for other in cluster.nodes if other.name in targets or other.name == node.name}
-    lacking = [
-        other.name
-        for other in cluster.nodes
-        if other.name not in targets and other.name != node.name and other.peer_name not in reached
-    ]
-    return [route for route in routes.value if not route.targets and not route.is_foreign], lacking
+    covered_nodes = {node.name, *targets_of(routes.value)}
+    # A route to one of several servers with the same name is enough: the shared name is a problem of its own.
+    covered_peers = {other.peer_name for other in cluster.nodes if other.name in covered_nodes}
+    nodes_without_route = [other.name for other in cluster.nodes if other.peer_name not in covered_peers]
+    stray_routes = [route for route in routes.value if not route.targets and not route.is_foreign]
+    return stray_routes, nodes_without_route
 
 
 def former_address(cluster: Cluster, node: Node) -> tuple[ConfiguredRoute, str] | None:
-    """Return the only route of a node without a target, and the only node that it lacks a route to, which has moved."""
-    unaimed, lacking = wrong_routes(cluster, node)
-    silent = [route for route in unaimed if isinstance(route.probe, Missing)]
-    if len(silent) != 1 or len(unaimed) != 1 or len(lacking) != 1:
+    """Return a node's route to the former address of another node, and the name of that node; else ``None``.
+
+    A node has moved if it is the only one without a route, while the only route that leads to no node is
+    unreachable.
+    """
+    stray_routes, nodes_without_route = wrong_routes(cluster, node)
+    unreachable_routes = [route for route in stray_routes if isinstance(route.probe, Missing)]
+    if len(unreachable_routes) != 1 or len(stray_routes) != 1 or len(nodes_without_route) != 1:
         return None
-    moved = node_of(cluster, lacking[0])
+    moved = node_of(cluster, nodes_without_route[0])
     # a node whose own address is not known may be at this one
-    return (silent[0], moved.name) if route_port(moved) is not None else None
+    return (unreachable_routes[0], moved.name) if route_port(moved) is not None else None
 
 
 def route_port(node: Node) -> int | None:
@@ -71,19 +94,21 @@ def address_of(cluster: Cluster, name: str) -> str | None:
 
 
 def listen_address(cluster: Cluster, name: str) -> str | None:
-    """Return the address on which a node listens for routes, if all routes of the cluster use such addresses.
+    """Return the address on which a node listens for routes, as the address for a new route to that node.
 
-    Otherwise a name, a NAT or a certificate can demand another address.
+    Return ``None`` if a route has that address already. Also return ``None`` unless all routes of the cluster use
+    listen addresses, because a name, a NAT or a certificate can demand another address.
     """
     addresses = {node.name: _listen_address(node) for node in cluster.nodes}
-    routes = [route for node in cluster.nodes for route in items_of(node.configured_routes)]
-    used = {route.address for route in routes}
-    if not used or not used <= set(addresses.values()) or addresses[name] in used:
+    route_addresses_in_use = {route.address for route in all_configured_routes(cluster)}
+    are_listen_addresses = bool(route_addresses_in_use) and route_addresses_in_use <= set(addresses.values())
+    if not are_listen_addresses or addresses[name] in route_addresses_in_use:
         return None
     return addresses[name]
 
 
 def _listen_address(node: Node) -> str | None:
+    """Return cluster.listen of a node; ``None`` if the node advertises another address or peers cannot dial it."""
     block = node.nats_config.value.cluster if isinstance(node.nats_config, Seen) else None
     if block is None or block.listen is None or block.advertise is not None:
         return None
@@ -95,9 +120,9 @@ def _listen_address(node: Node) -> str | None:
     return format_address(host, block.listen.port)
 
 
-def are_connected(one: Node, other: Node) -> bool:
+def are_connected(node: Node, other: Node) -> bool:
     """Return whether either server reports a route to the other, and the other has not refused it."""
-    return _has_route(one, other) or _has_route(other, one)
+    return _has_route(node, other) or _has_route(other, node)
 
 
 def is_connected(cluster: Cluster, node: Node) -> bool:
@@ -106,52 +131,56 @@ def is_connected(cluster: Cluster, node: Node) -> bool:
 
 
 def nodes_apart(cluster: Cluster, names: Collection[str]) -> tuple[str, ...]:
-    """Return both ends of each route that is missing between a named node and another running one."""
-    ends = {
-        each.name
-        for one, other in permutations((node for node in cluster.nodes if node.is_up), 2)
-        if one.name in names and isinstance(one.routes, Seen) and not are_connected(one, other)
-        # RT002 reports nodes that know each other only from a third node
-        if other.name not in wrong_routes(cluster, one)[1]
-        for each in (one, other)
-    }
-    return tuple(sorted(ends))
+    """Return the names of both nodes of each configured route that is not open, from ``names`` to a running node."""
+    disconnected: set[str] = set()
+    running = [node for node in cluster.nodes if node.is_up]
+    for node, other in permutations(running, 2):
+        if node.name in names and isinstance(node.routes, Seen) and not are_connected(node, other):
+            _, nodes_without_route = wrong_routes(cluster, node)
+            # RT002 reports nodes that know each other only from a third node
+            if other.name not in nodes_without_route:
+                disconnected |= {node.name, other.name}
+    return tuple(sorted(disconnected))
 
 
-def _has_route(one: Node, other: Node) -> bool:
+def _has_route(node: Node, other: Node) -> bool:
+    """Tell whether a server lists a route to another one that is not about to be refused."""
     # a server lists a route from the greeting on, also while the other end's refusal of its login is on the way
-    may_be_refused = isinstance(other.routes, Seen) and not routes_between(other, one)
-    return any(
-        not may_be_refused or not route.details or any(each.age >= _REFUSED_WITHIN for each in route.details)
-        for route in routes_between(one, other)
-    )
+    may_be_refused = isinstance(other.routes, Seen) and not routes_between(other, node)
+    for route in routes_between(node, other):
+        if not may_be_refused or not route.details:
+            return True
+        if any(connection.age >= _REFUSED_WITHIN_SECONDS for connection in route.details):
+            return True
+    return False
 
 
-def is_dialled(one: Node, other: Node) -> bool:
+def is_dialled(node: Node, other: Node) -> bool:
     """Return whether a server has connected to another one by itself (ROUTEZ, ``is_configured``)."""
-    return any(route.configured for route in routes_between(one, other))
+    return any(route.configured for route in routes_between(node, other))
 
 
 def is_open(cluster: Cluster, name: str, route: ConfiguredRoute) -> bool:
-    """Return whether the servers say that they are connected; of one that is down they notice it late."""
+    """Tell whether the servers report that a configured route is connected. A route to a node that is down is not."""
     return any(are_connected(node, other) for node, other in _ends(cluster, name, route))
 
 
 def is_misspelt(cluster: Cluster, name: str, route: ConfiguredRoute) -> bool:
-    """Return whether a name does not resolve while its node answers at another address that nodes have for it.
+    """Tell whether the host in a route of the node ``name`` is a typing error, and not just unknown to the doctor.
 
-    Where the server itself made the route as it is configured, the name is known there. That does not hold for a file
-    on the doctor's own host that was edited since, because all nodes can have the same typing error.
+    The host does not resolve, while its node responds at the address in another route. If the server has opened this
+    route itself, the host does resolve on that node. A file on the doctor's own host that was edited since the start
+    needs no such comparison, because all nodes can have the same typing error.
     """
-    if not isinstance(route.probe, Missing) or route.probe.reason is not Reason.UNRESOLVED or not route.targets:
+    is_unresolved = isinstance(route.probe, Missing) and route.probe.reason is Reason.UNRESOLVED
+    if not is_unresolved or not route.targets:
         return False
     if _is_edited_on_this_host(cluster, node_of(cluster, name)):
         return True
-    every = (each for node in cluster.nodes for each in items_of(node.configured_routes))
-    answering = {target for each in every if isinstance(each.probe, Seen) for target in each.targets}
-    return answering.issuperset(route.targets) and not any(
-        is_dialled(node, other) for node, other in _ends(cluster, name, route)
-    )
+    responding_nodes = targets_of(other for other in all_configured_routes(cluster) if isinstance(other.probe, Seen))
+    if not responding_nodes.issuperset(route.targets):
+        return False
+    return not any(is_dialled(node, other) for node, other in _ends(cluster, name, route))
 
 
 def _is_edited_on_this_host(cluster: Cluster, node: Node) -> bool:
@@ -163,7 +192,7 @@ def _is_edited_on_this_host(cluster: Cluster, node: Node) -> bool:
 
 
 def _ends(cluster: Cluster, name: str, route: ConfiguredRoute) -> Iterator[tuple[Node, Node]]:
-    """Give the node with each that is up at the other end of its route."""
+    """Pair the node ``name`` with each target of its route that is not down."""
     node = node_of(cluster, name)
     return ((node, other) for other in cluster.nodes if other.name in route.targets and not other.is_down)
 

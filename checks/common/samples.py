@@ -25,19 +25,19 @@ def states_before(cluster: Cluster) -> dict[tuple[str, str], StreamState]:
 
 
 def replica_before(state: StreamState | None, replica: Replica) -> Replica | None:
-    """Return the same replica as the leader of then saw it, where it was one and had been heard."""
-    every = state.replicas if state is not None else ()
-    return next((each for each in every if each.label == replica.label and each.active > 0), None)
+    """Return the same replica in an earlier ``state``; ``None`` if it is missing there or had no contact yet."""
+    replicas = state.replicas if state is not None else ()
+    return next((earlier for earlier in replicas if earlier.label == replica.label and earlier.active > 0), None)
 
 
 def upstream_before(state: StreamState | None, upstream: UpstreamState) -> UpstreamState | None:
-    """Return the same mirror or source as it was then, where it had been heard."""
-    every = state.upstreams if state is not None else ()
-    return next((each for each in every if each.name == upstream.name and each.active >= 0), None)
+    """Return the same mirror or source in an earlier ``state``; ``None`` if it is missing or had no contact yet."""
+    upstreams = state.upstreams if state is not None else ()
+    return next((earlier for earlier in upstreams if earlier.name == upstream.name and earlier.active >= 0), None)
 
 
 def trend(before: int | None, now: int, seconds: float) -> str:
-    """Say how a lag has changed, to be appended to it; nothing where it was not known before."""
+    """Describe how a lag has changed, as a clause to append to it; empty if the earlier lag is unknown."""
     if before is None:
         return ""
     if now == before:

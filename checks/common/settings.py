@@ -9,7 +9,7 @@ def setting_of(node: Node, key: str) -> Setting | None:
     """Return a setting of a node's nats.config, such as ``websocket.port``; ``None`` if it is not set or unknown."""
     settings = node.nats_config.value.settings if isinstance(node.nats_config, Seen) else ()
     path = tuple(key.split("."))
-    return next((each for each in settings if each.path == path), None)
+    return next((setting for setting in settings if setting.path == path), None)
 
 
 def is_on(node: Node, key: str) -> bool:

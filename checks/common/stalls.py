@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from symphony_doctor.api import Cluster, Node, Seen
+from itertools import chain
+from typing import NamedTuple
+
+from symphony_doctor.api import Cluster, Log, Node, Seen
 from symphony_doctor.internal_api import EntryKind, items_of, last_start, node_of, routes_between, timing
 
+from .route_targets import all_configured_routes, connections_of
 from .samples import earlier_sample
 
 _ELECTED = (EntryKind.STREAM_LEADER, EntryKind.META_LEADER)
-_AT_ONCE = 0.1
+_AT_ONCE_SECONDS = 0.1
 """Seconds that a running server waits at least before it begins an election (raft.go, minCampaignTimeout)."""
 _SHUTDOWN_SECONDS = 3.0
 """The time from the handover of a stopping server's streams to the end of its routes."""
@@ -16,53 +20,94 @@ _ROUTES_OF_A_PEER = 3
 """The default size of a route pool. Fewer connections that end can be probes that have waited during a stall."""
 
 
+class _Stalls(NamedTuple):
+    """The stalls of a server that one log shows. With ``is_long``, one of them surely lasted 10 s."""
+
+    end_times: list[float]
+    is_long: bool
+
+
 def logged_stalls(cluster: Cluster, node: Node, seconds: float) -> tuple[list[float], bool]:
-    """Return when the recent stalls of a server ended, and whether one surely lasted 10 s.
+    """Return when the stalls of a server in the last ``seconds`` ended, and whether one surely lasted 10 s.
 
-    All its timers expire together: after a silence, it loses its streams and wins others at once. A peer that has
-    just taken over streams loses some too, and may name the server as the new meta leader.
-
-    A peer that shuts down hands over its streams, which looks the same. But its routes close right afterwards.
+    The log of any node can show them. Clocks differ, so the stalls in several logs are not added: the log with the
+    most stalls counts.
     """
-    found: list[tuple[list[float], bool]] = []
-    for owner, history in ((each, log.history) for each in cluster.nodes for log in items_of(each.log) if log.history):
-        closed = (each.at for each in history.entries if each.peer == node.peer_name)  # as by a restart
-        ends = [max(last_start(node), last_start(owner), *closed)]
-        closings = [entry for entry in history.entries if entry.kind is EntryKind.ROUTE_CLOSED]
-        route_losses = [entry.at for entry in closings if entry.count >= _ROUTES_OF_A_PEER]
-        is_long = False
-        for loss in (each for each in history.entries if each.kind is EntryKind.STALLED):
-            # whole seconds do not show who was first
-            if loss.at < ends[-1] + timing.HEARTBEAT or abs(cluster.observed_at - loss.at) > seconds or not loss.at % 1:
-                continue
-            if any(0 < at - loss.at < _SHUTDOWN_SECONDS for at in route_losses):
-                continue
-            near = [each for each in history.entries if each.until > loss.at - timing.ELECTION_TIMEOUT_MAX]
-            before = [each for each in near if each.at < loss.at - timing.HEARTBEAT]
-            won = [each for each in near if each.kind in _ELECTED and abs(each.at - loss.at) < _AT_ONCE]
-            is_own = owner is node and not before and len(won) > 1 and any(each.stream for each in won)
-            if is_own or (any(each.stream for each in before) and any(each.about == node.peer_name for each in won)):
-                ends.append(loss.at)
-                is_long |= is_own
-        found.append((ends[1:], is_long))
-    # clocks differ, so the stalls in several logs are not added
-    return max(found, key=lambda each: (len(each[0]), each[1]), default=([], False))
+    best = _Stalls([], is_long=False)
+    for log_node in cluster.nodes:
+        for log in items_of(log_node.log):
+            stalls = _stalls_in_log(cluster, node, log_node, log, seconds)
+            best = max(best, stalls, key=lambda candidate: (len(candidate.end_times), candidate.is_long))
+    return best.end_times, best.is_long
+
+
+def _stalls_in_log(
+    cluster: Cluster,
+    node: Node,
+    log_node: Node,
+    log: Log,
+    seconds: float,
+) -> _Stalls:
+    """Find the recent stalls of ``node`` in a log of ``log_node``, which can be the same node.
+
+    When a stall ends, all timers of the server expire together. So its own log shows a silence, and then that it loses
+    streams and wins others at once. A peer that has just taken over streams loses some too, and may name the server as
+    the new meta leader.
+    """
+    if not log.history:
+        return _Stalls([], is_long=False)
+    entries = log.history.entries
+    disconnected_at = (entry.at for entry in entries if entry.peer == node.peer_name)  # as by a restart
+    counted_until = max(last_start(node), last_start(log_node), *disconnected_at)
+    closings = [entry for entry in entries if entry.kind is EntryKind.ROUTE_CLOSED]
+    peers_left_at = [closing.at for closing in closings if closing.count >= _ROUTES_OF_A_PEER]
+    end_times = []
+    is_long = False
+    for lost_at in (entry.at for entry in entries if entry.kind is EntryKind.STALLED):
+        is_old = lost_at < counted_until + timing.HEARTBEAT or abs(cluster.observed_at - lost_at) > seconds
+        is_whole_second = not lost_at % 1  # such times do not show which line was first
+        if is_old or is_whole_second:
+            continue
+        # A peer that shuts down hands over its streams, which looks the same. But its routes close right afterwards.
+        if any(0 < left_at - lost_at < _SHUTDOWN_SECONDS for left_at in peers_left_at):
+            continue
+        nearby = [entry for entry in entries if entry.until > lost_at - timing.ELECTION_TIMEOUT_MAX]
+        just_before = [entry for entry in nearby if entry.at < lost_at - timing.HEARTBEAT]
+        elections = [entry for entry in nearby if entry.kind in _ELECTED and abs(entry.at - lost_at) < _AT_ONCE_SECONDS]
+        won_several = len(elections) > 1 and any(election.stream for election in elections)
+        is_seen_by_itself = log_node is node and not just_before and won_several
+        took_over_streams = any(entry.stream for entry in just_before)
+        is_seen_by_peer = took_over_streams and any(election.about == node.peer_name for election in elections)
+        if is_seen_by_itself or is_seen_by_peer:
+            end_times.append(lost_at)
+            counted_until = lost_at
+            is_long |= is_seen_by_itself
+    return _Stalls(end_times, is_long)
 
 
 def delays(cluster: Cluster, node: Node) -> tuple[float, float]:
-    """Return the seconds by which a server responded late in the first sample, if at least 1, and in the second."""
-    first = earlier_sample(cluster) if isinstance(cluster.earlier, Seen) else cluster
-    then = node_of(first, node.name)
-    # a slow network delays the pings in both directions
-    theirs = (each.round_trip for peer in first.nodes for to in routes_between(peer, then) for each in to.details)
-    own = (each.round_trip for route in items_of(then.routes) for each in route.details)
-    delay = max(min(theirs, default=0.0) - max(own, default=0.0), _greeting_delay(first, node.name))
-    return delay if delay >= 1 else 0.0, 0.0 if first is cluster else _greeting_delay(cluster, node.name)
+    """Return the seconds by which a server responded later than the others, in the first and in the second sample.
+
+    The first value is 0 if it is less than a second. The second value is 0 if there is only one sample.
+    """
+    first_sample = earlier_sample(cluster) if isinstance(cluster.earlier, Seen) else cluster
+    node_then = node_of(first_sample, node.name)
+    routes_to_node = chain.from_iterable(routes_between(peer, node_then) for peer in first_sample.nodes)
+    inbound_trips = (connection.round_trip for connection in connections_of(routes_to_node))
+    outbound_trips = (connection.round_trip for connection in connections_of(items_of(node_then.routes)))
+    # a slow network delays the pings in both directions, so only the difference is the server's own delay
+    ping_delay = min(inbound_trips, default=0.0) - max(outbound_trips, default=0.0)
+    first_delay = max(ping_delay, _greeting_delay(first_sample, node.name))
+    second_delay = 0.0 if first_sample is cluster else _greeting_delay(cluster, node.name)
+    return first_delay if first_delay >= 1 else 0.0, second_delay
 
 
 def _greeting_delay(cluster: Cluster, name: str) -> float:
     """Return how much longer the doctor waited for a port of this node than for those of the others."""
-    probes = ((name in to.targets, to.probe) for each in cluster.nodes for to in items_of(each.configured_routes))
-    ports = (*probes, *((each.name == name, each.greeting) for each in cluster.nodes))
-    waits = [(is_own, seen.value.delay) for is_own, seen in ports if isinstance(seen, Seen)]
-    return max((wait for _, wait in waits), default=0.0) - max((wait for own, wait in waits if not own), default=0.0)
+    route_ports = [(name in route.targets, route.probe) for route in all_configured_routes(cluster)]
+    client_ports = [(node.name == name, node.greeting) for node in cluster.nodes]
+    greetings = (*route_ports, *client_ports)
+    waits = [(is_own, greeting.value.delay) for is_own, greeting in greetings if isinstance(greeting, Seen)]
+    longest_wait = max((wait for _, wait in waits), default=0.0)
+    longest_wait_for_others = max((wait for is_own, wait in waits if not is_own), default=0.0)
+    return longest_wait - longest_wait_for_others

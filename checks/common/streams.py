@@ -17,20 +17,19 @@ def subject_of(stream: Stream) -> Subject:
 
 
 def largest_reservations(jetstream: JetStream, *, is_file: bool) -> str:
-    """Name the streams that reserve the most on a server, which is their max_bytes; nothing where none does."""
-    reserved = sorted(
-        (
-            (size, each.config.name)
-            for each in jetstream.streams
-            if each.config.is_file is is_file and (size := retention.number(each.config, "max_bytes")) > 0
-        ),
-        reverse=True,
-    )
-    return listing(f"{name} reserves {size_words(size)}" for size, name in reserved[:3])
+    """Name the three streams of one storage type with the largest max_bytes on a server; empty if none has one."""
+    reservations = []
+    for stream in jetstream.streams:
+        if stream.config.is_file is is_file:
+            size = retention.number(stream.config, "max_bytes")
+            if size > 0:
+                reservations.append((size, stream.config.name))
+    reservations.sort(reverse=True)
+    return listing(f"{name} reserves {size_words(size)}" for size, name in reservations[:3])
 
 
 def members_of(cluster: Cluster, stream: Stream) -> tuple[str, ...]:
-    """Return the nodes that the stream is assigned to, by its leader; empty where no leader told."""
+    """Return the nodes that a stream is assigned to, as its leader reports them; empty if no leader has reported."""
     if stream.state is None or not stream.by_leader:
         return ()
     nodes = by_server_name(cluster)

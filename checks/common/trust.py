@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import chain
 
 from symphony_doctor.api import (
     Certificate,
@@ -25,9 +26,9 @@ from .wording import listing, span_words
 
 
 def renew(certificate: Certificate, nodes: tuple[str, ...]) -> Remedy:
-    """Replace a certificate on some nodes."""
+    """Return the remedy that reissues a certificate for the same names, and installs it on some nodes."""
     names = listing(certificate.names or ())
-    reissue = f"Reissue the certificate{f' for {names}' if names else ''}"
+    reissue = f"Reissue the certificate for {names}" if names else "Reissue the certificate"
     order = ", one node at a time" if len(nodes) > 1 else ""
     return Remedy(
         f"{reissue}, and install it on {listing(nodes)} at the path in nats.config",
@@ -42,7 +43,10 @@ BAD_SIGNATURE = "has an invalid signature, because it was changed after signing"
 
 
 def validity(begins: float | None, ends: float | None, now: float, soon_days: int) -> tuple[Severity, str] | None:
-    """Say how something is out of its time or soon will be, and how bad that is; times in Unix seconds."""
+    """Judge the dates of a certificate or a JWT, in Unix seconds; ``None`` if it stays valid beyond ``soon_days``.
+
+    Otherwise return a severity and the end of a sentence, such as ``expires in 3 days``.
+    """
     if ends is not None and ends <= now:
         return Severity.ERROR, f"expired {_time(now - ends)} ago"
     if begins is not None and begins > now:
@@ -62,7 +66,7 @@ def _unreadable(flaw: Flaw) -> str:
 
 
 def operator_flaw(token: Token | Flaw) -> str | None:
-    """Say what is wrong with an operator JWT; it signs itself, or one of its signing keys does."""
+    """Describe what is wrong with an operator JWT, or return ``None``. Its own key or a signing key must sign it."""
     if isinstance(token, Flaw):
         return _unreadable(token)
     if token.kind != "operator":
@@ -75,9 +79,10 @@ def operator_flaw(token: Token | Flaw) -> str | None:
 
 
 def account_flaw(token: Token | Flaw, key: str | None, operator: OperatorIdentity | None) -> str | None:
-    """Say what is wrong with an account JWT that should be that of ``key`` under ``operator``.
+    """Describe what is wrong with the JWT of the account ``key``, as the end of a sentence; ``None`` if it is valid.
 
-    The server's own check (verifyAccountClaims): the issuer is a trusted operator key or signing key.
+    As in the server (verifyAccountClaims), the issuer must be a key or a signing key of ``operator``. If ``key`` or
+    ``operator`` is ``None``, that comparison is left out.
     """
     if isinstance(token, Flaw):
         return _unreadable(token)
@@ -94,30 +99,34 @@ def account_flaw(token: Token | Flaw, key: str | None, operator: OperatorIdentit
 
 def is_trusted(issuer: str, operator: OperatorIdentity) -> bool:
     """Return whether accounts may be signed by a key; true where the keys of the operator are not known."""
-    trusted = set(operator.keys)
-    for each in operator.tokens:
-        trusted |= set(each.signing_keys)
-        if each.strict_signing:
-            trusted.discard(each.subject)
+    trusted_keys = set(operator.keys)
+    for token in operator.tokens:
+        trusted_keys |= set(token.signing_keys)
+        if token.strict_signing:
+            trusted_keys.discard(token.subject)
     # without the operator's own JWT its signing keys are not known, and nothing can be said of the issuer
-    return not operator.tokens or issuer in trusted
+    return not operator.tokens or issuer in trusted_keys
 
 
 def accounts_with_streams(cluster: Cluster) -> frozenset[str] | None:
     """Return the accounts that have streams on a server or on disk; ``None`` where no disk was looked at."""
-    stored = [node.stream_directories.value for node in cluster.nodes if isinstance(node.stream_directories, Seen)]
-    found = {each.account for directories in stored for each in directories}
-    return frozenset(found | {stream.account for stream in cluster.streams}) if stored else None
+    listings = [node.stream_directories.value for node in cluster.nodes if isinstance(node.stream_directories, Seen)]
+    if not listings:
+        return None
+    on_disk = {directory.account for directory in chain.from_iterable(listings)}
+    return frozenset(on_disk | {stream.account for stream in cluster.streams})
 
 
 def account_holders(cluster: Cluster, keys: Iterable[str]) -> dict[str, tuple[str, ...]]:
-    """Return the nodes that have a JWT of each of some accounts."""
-    holders: dict[str, dict[str, None]] = {key: {} for key in keys}
-    for node in cluster.nodes if holders else ():
-        for each in items_of(node.account_claims):
-            if each.key in holders:
-                holders[each.key][node.name] = None
-    return {key: tuple(nodes) for key, nodes in holders.items()}
+    """Return, for each account key, the nodes that have a JWT of that account."""
+    nodes_by_key: dict[str, dict[str, None]] = {key: {} for key in keys}
+    if not nodes_by_key:
+        return {}
+    for node in cluster.nodes:
+        for account in items_of(node.account_claims):
+            if account.key in nodes_by_key:
+                nodes_by_key[account.key][node.name] = None
+    return {key: tuple(nodes) for key, nodes in nodes_by_key.items()}
 
 
 def account_issuers(cluster: Cluster) -> dict[str, set[str]]:
@@ -133,20 +142,31 @@ def account_issuers(cluster: Cluster) -> dict[str, set[str]]:
 def untrusted_issuers(cluster: Cluster, issuers: Iterable[str]) -> set[str]:
     """Return those of some keys that no node's operator trusts; none if no operator is known."""
     operators = {node.operator.value for node in cluster.nodes if isinstance(node.operator, Seen)}
-    return {issuer for issuer in issuers if operators and not any(is_trusted(issuer, each) for each in operators)}
+
+    def is_untrusted(issuer: str) -> bool:
+        return not any(is_trusted(issuer, operator) for operator in operators)
+
+    return {issuer for issuer in issuers if operators and is_untrusted(issuer)}
 
 
 def retired_keys(cluster: Cluster) -> dict[str, tuple[str, ...]]:
-    """Return keys that the operator does not list, each with the accounts whose every JWT it signed.
+    """Return the signing keys that the operator does not list, each with its accounts that have no trusted JWT.
 
-    Keys whose accounts have no streams are ignored, such as the key of a discarded operator.
+    A key is ignored if none of these accounts has a stream, as with the key of a discarded operator.
     """
-    issuers = account_issuers(cluster)
-    unlisted = untrusted_issuers(cluster, issuers)
-    listed = frozenset[str]().union(*(keys for issuer, keys in issuers.items() if issuer not in unlisted))
-    used = accounts_with_streams(cluster)
-    accounts = {issuer: issuers[issuer] - listed for issuer in sorted(unlisted)}
-    return {issuer: tuple(sorted(keys)) for issuer, keys in accounts.items() if (keys if used is None else keys & used)}
+    accounts_by_issuer = account_issuers(cluster)
+    unlisted_issuers = untrusted_issuers(cluster, accounts_by_issuer)
+    trusted_accounts: set[str] = set()
+    for issuer in accounts_by_issuer.keys() - unlisted_issuers:
+        trusted_accounts |= accounts_by_issuer[issuer]
+    used_accounts = accounts_with_streams(cluster)
+    retired = {}
+    for issuer in sorted(unlisted_issuers):
+        accounts = accounts_by_issuer[issuer] - trusted_accounts
+        may_have_streams = used_accounts is None or not accounts.isdisjoint(used_accounts)
+        if accounts and may_have_streams:
+            retired[issuer] = tuple(sorted(accounts))
+    return retired
 
 
 def partly_listed_keys(cluster: Cluster) -> dict[str, tuple[tuple[str, ...], tuple[str, ...]]]:
@@ -154,9 +174,9 @@ def partly_listed_keys(cluster: Cluster) -> dict[str, tuple[tuple[str, ...], tup
     operators = {node.name: node.operator.value for node in cluster.nodes if isinstance(node.operator, Seen)}
     if len({frozenset(operator.keys) for operator in operators.values()}) != 1:
         return {}
-    found = {}
+    partly_listed = {}
     for issuer in sorted(account_issuers(cluster)):
-        listing = tuple(node for node, operator in operators.items() if is_trusted(issuer, operator))
-        if listing and len(listing) < len(operators):
-            found[issuer] = tuple(node for node in operators if node not in listing), listing
-    return found
+        nodes_with_key = tuple(node for node, operator in operators.items() if is_trusted(issuer, operator))
+        if nodes_with_key and len(nodes_with_key) < len(operators):
+            partly_listed[issuer] = tuple(node for node in operators if node not in nodes_with_key), nodes_with_key
+    return partly_listed

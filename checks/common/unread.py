@@ -25,14 +25,16 @@ def find_out(cluster: Cluster, names: Collection[str], question: str) -> Remedy:
     places = [node.directory for node in cluster.nodes if node.directory is not None]
     if all(node_of(cluster, name).directory is not None for name in names):
         return _read_again(cluster, names, question)
-    if not places or any("://" in each for each in places):
+    if not places or any("://" in place for place in places):
         return Remedy(f"Read the files of {listing(names)} with --node, to see {question}", ())
     return Remedy(f"Read the files of {listing(names)}, to see {question}", (READ_ALL,))
 
 
 def _read_again(cluster: Cluster, names: Collection[str], question: str) -> Remedy:
-    """Return the remedy for nodes whose directories were given, with the reason why the first was not read."""
-    reasons = [reason for name in names for reason in _failures(node_of(cluster, name))]
+    """Return the remedy that reads nodes again whose directories were given. It states why the first read failed."""
+    reasons: list[Missing] = []
+    for name in names:
+        reasons += _failures(node_of(cluster, name))
     if not reasons:
         return Remedy(f"Find out why the files of {listing(names)} cannot be read: they show {question}", ())
     why = reasons[0].why.rstrip(".")
@@ -55,13 +57,19 @@ def read_first(cluster: Cluster, kind: Kind, question: str, among: Collection[st
     return (find_out(cluster, names, question),) if names and any(node.directory for node in cluster.nodes) else ()
 
 
-def if_outvoted(cluster: Cluster, kind: Kind, odd: Collection[str], *remedies: Remedy) -> tuple[Remedy, ...]:
-    """Return the remedies that change the ``odd`` nodes, unless the unread nodes could show that these are right."""
-    names = unread(cluster, kind)
-    if not names and cluster.size - len(odd) < cluster.majority:
-        # without a majority, the data decides
+def if_outvoted(
+    cluster: Cluster, kind: Kind, differing_nodes: Collection[str], *remedies: Remedy
+) -> tuple[Remedy, ...]:
+    """Return ``remedies``, which change ``differing_nodes``, if a majority of the nodes is known to disagree with them.
+
+    If unread nodes could still show that the differing nodes are right, return the remedy that reads them instead.
+    """
+    unread_nodes = unread(cluster, kind)
+    if not unread_nodes and cluster.size - len(differing_nodes) < cluster.majority:
+        # without a majority, the data decides, so the stores must be readable
         gaps = gaps_of(cluster, Kind.STORE, Kind.ACCOUNT_FILES)
-        names = tuple(sorted({each.node for each in gaps if each.node and each.missing.state is State.DENIED}))
-    if odd and names and cluster.size - len({*odd, *names}) < cluster.majority:
-        return (find_out(cluster, names, "which node must change"),)
+        unread_nodes = tuple(sorted({gap.node for gap in gaps if gap.node and gap.missing.state is State.DENIED}))
+    agreeing_count = cluster.size - len({*differing_nodes, *unread_nodes})
+    if differing_nodes and unread_nodes and agreeing_count < cluster.majority:
+        return (find_out(cluster, unread_nodes, "which node must change"),)
     return remedies

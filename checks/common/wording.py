@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Generator, Iterable, Mapping
 from datetime import UTC, datetime
+from itertools import chain
 from typing import TypeVar
 
 from msgspec.structs import replace
@@ -29,24 +30,28 @@ Settings = dict[str, tuple[Setting, ...]]
 
 
 def comparable_secrets(settings: Settings, keys: Mapping[str, str]) -> Generator[Gap, None, Settings]:
-    """Return the settings with comparable secrets, and yield a gap for each node whose secrets cannot be compared.
+    """Return the settings of all nodes in a form that can be compared, although they contain secrets.
 
-    ``keys`` name the key of each node's fingerprints. Where there are several, a key of settings that is secret
-    on any node is taken for the same on all that have it, and every node that has such a one has a gap.
+    A secret is stored as a fingerprint, and ``keys`` names the key of each node's fingerprints. Fingerprints of
+    different keys cannot be compared. Then each setting that is secret on any node gets the same placeholder on all
+    nodes, and a gap is yielded for each node that has a secret.
     """
     if len(set(keys.values())) < 2:  # noqa: PLR2004 - one key: all can be compared
         return settings
-    secret = {each.path for found in settings.values() for each in found if each.secret}
-    blanked = {
-        node: tuple(replace(each, shown=NOT_COMPARABLE) if each.path in secret else each for each in found)
-        for node, found in settings.items()
-    }
+    secret_paths = {setting.path for setting in chain.from_iterable(settings.values()) if setting.secret}
+
+    def blank(setting: Setting) -> Setting:
+        return replace(setting, shown=NOT_COMPARABLE) if setting.path in secret_paths else setting
+
+    blanked = {node: tuple(map(blank, node_settings)) for node, node_settings in settings.items()}
     why = Missing(
         State.UNREADABLE,
         "its secrets cannot be compared, because the bundles were made without a common operator seed in "
         "symphony.config",
     )
-    yield from (Gap(node, why) for node, found in settings.items() if any(each.secret for each in found))
+    for node, node_settings in settings.items():
+        if any(setting.secret for setting in node_settings):
+            yield Gap(node, why)
     return blanked
 
 
@@ -66,8 +71,8 @@ T = TypeVar("T")
 
 def listing(names: Iterable[str], most: int = 6) -> str:
     """Join names as a sentence does: ``a, b and c``; of many, the first few and how many more."""
-    every = list(names)
-    return first_few(every, most) if len(every) > most else join_names(every)
+    all_names = list(names)
+    return first_few(all_names, most) if len(all_names) > most else join_names(all_names)
 
 
 def minute_words(seconds: float) -> str:
@@ -96,30 +101,31 @@ def size_setting(size: int) -> str:
     return str(size)
 
 
-def verb(count: int, one: str, many: str) -> str:
+def verb(count: int, singular: str, plural_form: str) -> str:
     """Choose the verb that agrees with a count."""
-    return one if count == 1 else many
+    return singular if count == 1 else plural_form
 
 
 def differing(grouped: list[tuple[str, ...]]) -> tuple[str, ...]:
     """Return the nodes outside the largest group; all of them where no group is the largest."""
-    if len(grouped) > 1 and len(grouped[0]) == len(grouped[1]):
-        return tuple(sorted(node for group in grouped for node in group))
-    return tuple(sorted(node for group in grouped[1:] for node in group))
+    is_tie = len(grouped) > 1 and len(grouped[0]) == len(grouped[1])
+    differing_groups = grouped if is_tie else grouped[1:]
+    return tuple(sorted(chain.from_iterable(differing_groups)))
 
 
 def related_nodes(keys_of: dict[str, frozenset[str]]) -> list[tuple[str, ...]]:
-    """Group nodes that share any key, directly or through another node."""
-    related: list[tuple[set[str], set[str]]] = []
-    for node, found in keys_of.items():
-        nodes = {node}
-        keys = set(found)
-        for group in [group for group in related if group[1] & keys]:
-            related.remove(group)
-            nodes |= group[0]
-            keys |= group[1]
-        related.append((nodes, keys))
-    return sorted((tuple(sorted(nodes)) for nodes, _ in related), key=lambda nodes: (-len(nodes), nodes))
+    """Group nodes that share any key, directly or through another node. The largest group comes first."""
+    keys_by_group: dict[frozenset[str], set[str]] = {}
+    for node, node_keys in keys_of.items():
+        merged_nodes = {node}
+        merged_keys = set(node_keys)
+        overlapping_groups = [group for group, group_keys in keys_by_group.items() if group_keys & node_keys]
+        for group in overlapping_groups:
+            merged_nodes |= group
+            merged_keys |= keys_by_group.pop(group)
+        keys_by_group[frozenset(merged_nodes)] = merged_keys
+    groups = [tuple(sorted(group)) for group in keys_by_group]
+    return sorted(groups, key=lambda nodes: (-len(nodes), nodes))
 
 
 def side_by_side(values: Mapping[str, Seen[T]], shown: Mapping[str, str], expected: str) -> tuple[EvidenceEntry, ...]:
@@ -157,6 +163,9 @@ def login(cluster: Cluster, key: str) -> str:
 
 def release_order(version: str) -> tuple[list[int], bool, list[int], str]:
     """Return the key that sorts versions. A pre-release comes before its release."""
-    release, _, rest = version.partition("-")
-    numbers = [[int(each) for each in re.findall(r"[0-9]{1,9}", part)] for part in (release, rest)]
-    return numbers[0], not rest, numbers[1], rest
+    release, _, pre_release = version.partition("-")
+    return _numbers_in(release), not pre_release, _numbers_in(pre_release), pre_release
+
+
+def _numbers_in(text: str) -> list[int]:
+    return [int(digits) for digits in re.findall(r"[0-9]{1,9}", text)]
