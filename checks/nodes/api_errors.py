@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from symphony_doctor.api import (
     Cluster,
     EvidenceEntry,
@@ -28,6 +30,14 @@ from ..remedies.commands import show
 
 _STILL_REFUSED = 2
 """Refusals between two samples that show a client which still retries."""
+
+
+class _ApiCounters(NamedTuple):
+    """The refused and the total JetStream API requests of an account, and the node that reported these numbers."""
+
+    errors: int
+    total: int
+    node: str
 
 
 @check(
@@ -69,50 +79,68 @@ def api_requests_refused(
 
     Verify: the number of errors in `nats account info` no longer grows.
     """
-    values = yield from require(cluster, lambda node: node.jetstream)
-    for name, seen in values.items():
+    jetstreams = yield from require(cluster, lambda node: node.jetstream)
+    for name, seen in jetstreams.items():
         if seen.value.enabled and seen.value.api is None:
             yield Gap(name, Missing(State.NOT_ASKED, "an earlier release did not read the API counters", seen.where))
-    before = _counters(cluster.earlier.value) if isinstance(cluster.earlier, Seen) else None
-    for account, (errors, total, node) in sorted(_counters(cluster).items()):
-        if errors < least_errors or 100 * errors <= most_percent * total:
+    earlier_counters = _counters(cluster.earlier.value) if isinstance(cluster.earlier, Seen) else None
+    for account, counters in sorted(_counters(cluster).items()):
+        is_mostly_refused = counters.errors >= least_errors and 100 * counters.errors > most_percent * counters.total
+        if not is_mostly_refused:
             continue
-        counted = [f"{errors:,} of {total:,} refused since the servers started"]
-        if before is not None:
-            errors_before, total_before, _ = before.get(account, (errors, total, node))
-            refused = errors - errors_before
-            requests = total - total_before
-            if refused < _STILL_REFUSED or 100 * refused <= most_percent * requests:
+        measurements = [f"{counters.errors:,} of {counters.total:,} refused since the servers started"]
+        if earlier_counters is not None:
+            earlier = earlier_counters.get(account, counters)
+            refused = counters.errors - earlier.errors
+            requests = counters.total - earlier.total
+            is_still_refused = refused >= _STILL_REFUSED and 100 * refused > most_percent * requests
+            if not is_still_refused:
                 continue
-            counted.append(f"{refused:,} of {requests:,} refused in the last {seconds_between(cluster):.0f} s")
-        bucket = _indirect_bucket(cluster, account)
-        name = account_words(cluster, account)
-        yield cluster_finding(
-            title=f"The servers refuse {100 * errors // max(total, errors)} % of the JetStream API requests of account "
-            f"{name}",
-            detail=f"These can be reads of missing keys, which count as errors in {bucket}."
-            if bucket
-            else f"A client retries a request that fails: {counted[-1]}.",
-            subject=Subject("account", account),
-            evidence=(EvidenceEntry(node, "JSZ", f"at most {most_percent:g} % refused", each) for each in counted),
-            remedies=Remedy(
-                f"Show the next requests with their clients and errors, with credentials of account {name}",
-                (show("sub", "--count", "10", "--wait", "30s", "--raw", "$JS.EVENT.ADVISORY.API"),),
-            ),
-            severity=Severity.INFO if bucket else None,
-        )
+            measurements.append(f"{refused:,} of {requests:,} refused in the last {seconds_between(cluster):.0f} s")
+        yield _refusals_finding(cluster, account, counters, measurements, most_percent)
 
 
-def _counters(cluster: Cluster) -> dict[str, tuple[int, int, str]]:
-    """Return the errors and requests of each account, and the node with these numbers.
+def _refusals_finding(
+    cluster: Cluster, account: str, counters: _ApiCounters, measurements: list[str], most_percent: float
+) -> Finding:
+    """Return the finding for an account whose requests are mostly refused. The last measurement is the most recent.
+
+    It is only information if the account has a bucket without direct reads, where a missing key counts as an error.
+    """
+    name = account_words(cluster, account)
+    refused_percent = 100 * counters.errors // max(counters.total, counters.errors)
+    bucket = _indirect_bucket(cluster, account)
+    if bucket:
+        detail = f"These can be reads of missing keys, which count as errors in {bucket}."
+    else:
+        detail = f"A client retries a request that fails: {measurements[-1]}."
+    return cluster_finding(
+        title=f"The servers refuse {refused_percent} % of the JetStream API requests of account {name}",
+        detail=detail,
+        subject=Subject("account", account),
+        evidence=(
+            EvidenceEntry(counters.node, "JSZ", f"at most {most_percent:g} % refused", text) for text in measurements
+        ),
+        remedies=Remedy(
+            f"Show the next requests with their clients and errors, with credentials of account {name}",
+            (show("sub", "--count", "10", "--wait", "30s", "--raw", "$JS.EVENT.ADVISORY.API"),),
+        ),
+        severity=Severity.INFO if bucket else None,
+    )
+
+
+def _counters(cluster: Cluster) -> dict[str, _ApiCounters]:
+    """Return the API counters of each account.
 
     Each server reports the sum over all servers, with some delay, so the highest one is the newest.
     """
-    found: dict[str, tuple[int, int, str]] = {}
-    for node, seen in known(cluster, lambda node: node.jetstream)[0].items():
-        for each in seen.value.account_api:
-            found[each.account] = max(found.get(each.account, (0, 0, "")), (each.errors, each.total, node))
-    return found
+    jetstreams, _ = known(cluster, lambda node: node.jetstream)
+    highest: dict[str, _ApiCounters] = {}
+    for node, seen in jetstreams.items():
+        for usage in seen.value.account_api:
+            counters = _ApiCounters(usage.errors, usage.total, node)
+            highest[usage.account] = max(highest.get(usage.account, counters), counters)
+    return highest
 
 
 def _indirect_bucket(cluster: Cluster, account: str) -> str:

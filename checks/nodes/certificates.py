@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from symphony_doctor.api import (
     Certificate,
     Cluster,
@@ -30,6 +32,16 @@ from ..common.trust import renew, validity
 from ..common.unread import read_first
 from ..common.wording import listing, verb
 from ..remedies.commands import restart
+
+_Certificates = dict[str, Seen[tuple[PortCertificate, ...]]]
+"""The certificates of the ports and files of each node."""
+
+
+class _CertificateUse(NamedTuple):
+    """A certificate, and each node with the port or the file in which the certificate was seen."""
+
+    certificate: Certificate
+    places: list[tuple[str, PortCertificate]]
 
 
 @check(
@@ -61,94 +73,128 @@ def tls_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | G
     Verify: `openssl x509 -noout -dates -in FILE` for the file, and `symphony-doctor run` for the ports. (`openssl
     s_client` sees route, WebSocket and UI ports; a client port sends a greeting before TLS.)
     """
-    values = yield from require(cluster, lambda node: node.certificates)
-    found: dict[tuple[str, str], tuple[Certificate, list[tuple[str, PortCertificate]]]] = {}
-    for name, seen in sorted(values.items()):
+    certificates = yield from require(cluster, lambda node: node.certificates)
+    uses: dict[tuple[str, str], _CertificateUse] = {}
+    for name, seen in sorted(certificates.items()):
         for entry in seen.value:
             if isinstance(entry.certificate, Seen):
                 certificate = entry.certificate.value
-                # of one that only VARZ tells of, nothing is known that would tell it from another
+                # VARZ reports only an expiry date, so such a certificate is identified by its node and port
                 key = ("certificate", certificate.digest) if certificate.digest else ("node", f"{name}/{entry.port}")
-                found.setdefault(key, (certificate, []))[1].append((name, entry))
+                uses.setdefault(key, _CertificateUse(certificate, [])).places.append((name, entry))
             elif not entry.certificate.is_absence:
                 yield Gap(name, entry.certificate)
-    yield from _expired_issuers(cluster, values, soon_days)
-    for (kind, identity), (certificate, entries) in sorted(found.items()):
-        said = validity(certificate.not_before, certificate.not_after, cluster.observed_at, soon_days)
-        if said is None:
-            continue
-        severity, words = said
-        nodes = tuple(sorted({name for name, _ in entries}))
-        ports = [PORT_NAMES[port] for port in Port if any(entry.port is port for _, entry in entries)]
-        renewed = sorted(
-            {entry.where for name in nodes for entry in values[name].value if _replaces(entry, certificate, entries)}
-        )
-        yield node_finding(
-            title=f"The certificate of {listing(nodes)} {words}",
-            detail=f"The {listing(ports)} {verb(len(ports), 'port uses', 'ports use')} it"
-            + (f" ({certificate.subject}, issued by {certificate.issuer})." if certificate.subject else ".")
-            + (f" {listing(renewed)} contains a newer one, which is not loaded yet." if renewed else ""),
-            subject=Subject(kind, identity),
-            evidence=(
-                EvidenceEntry(
-                    name, entry.where, f"valid for at least {soon_days} days", f"{PORT_NAMES[entry.port]} port: {words}"
-                )
-                for name, entry in entries
-            ),
-            remedies=read_first(cluster, Kind.NATS_CONFIG, "whether it was renewed already", nodes)
-            or (
-                restart(nodes, "it then loads the renewed certificate")
-                if all(any(_replaces(each, certificate, entries) for each in values[name].value) for name in nodes)
-                else renew(certificate, nodes)
-            ),
-            severity=severity,
-        )
+    yield from _expired_issuers(cluster, certificates, soon_days)
+    for (subject_kind, subject_name), use in sorted(uses.items()):
+        problem = validity(use.certificate.not_before, use.certificate.not_after, cluster.observed_at, soon_days)
+        if problem is not None:
+            yield _expiry_finding(cluster, certificates, use, Subject(subject_kind, subject_name), problem, soon_days)
 
 
-def _expired_issuers(
-    cluster: Cluster, values: dict[str, Seen[tuple[PortCertificate, ...]]], soon_days: int
-) -> Iterator[Finding]:
+def _expiry_finding(
+    cluster: Cluster,
+    certificates: _Certificates,
+    use: _CertificateUse,
+    subject: Subject,
+    problem: tuple[Severity, str],
+    soon_days: int,
+) -> Finding:
+    """Return the finding for a certificate with a problem of its dates.
+
+    If every affected node has a renewed certificate in its file already, the remedy is only a restart.
+    """
+    severity, state = problem
+    certificate = use.certificate
+    nodes = tuple(sorted({node for node, _ in use.places}))
+    used_ports = {entry.port for _, entry in use.places}
+    ports = [PORT_NAMES[port] for port in Port if port in used_ports]
+    renewed_files: set[str] = set()
+    is_renewed_everywhere = True
+    for node in nodes:
+        files = [entry.where for entry in certificates[node].value if _is_renewal(entry, use)]
+        renewed_files.update(files)
+        is_renewed_everywhere &= bool(files)
+
+    detail = f"The {listing(ports)} {verb(len(ports), 'port uses', 'ports use')} it"
+    detail += f" ({certificate.subject}, issued by {certificate.issuer})." if certificate.subject else "."
+    if renewed_files:
+        detail += f" {listing(sorted(renewed_files))} contains a newer one, which is not loaded yet."
+    repair = (
+        restart(nodes, "it then loads the renewed certificate") if is_renewed_everywhere else renew(certificate, nodes)
+    )
+    expected = f"valid for at least {soon_days} days"
+    return node_finding(
+        title=f"The certificate of {listing(nodes)} {state}",
+        detail=detail,
+        subject=subject,
+        evidence=(
+            EvidenceEntry(node, entry.where, expected, f"{PORT_NAMES[entry.port]} port: {state}")
+            for node, entry in use.places
+        ),
+        remedies=read_first(cluster, Kind.NATS_CONFIG, "whether it was renewed already", nodes) or repair,
+        severity=severity,
+    )
+
+
+def _expired_issuers(cluster: Cluster, certificates: _Certificates, soon_days: int) -> Iterator[Finding]:
     """Report intermediate certificates that expire before the nodes' own, and expired CAs that the doctor trusts."""
-    found: dict[tuple[Signer, bool], dict[str, str]] = {}
-    for name, seen in sorted(values.items()):
+    # RT007 reports the CA certificates of the routes
+    route_authorities: set[Signer] = set()
+    for node in cluster.nodes:
+        if isinstance(node.nats_config, Seen) and node.nats_config.value.route_trust:
+            route_authorities.update(node.nats_config.value.route_trust.accepted)
+    for (signer, is_trusted_ca), places in _short_lived_issuers(certificates, cluster.observed_at).items():
+        problem = validity(None, signer.not_after, cluster.observed_at, soon_days)
+        if problem is None or signer in route_authorities:
+            continue
+        severity, state = problem
+        if is_trusted_ca:
+            yield _expired_trust(signer, places, state)
+        else:
+            yield _expired_intermediate(signer, places, severity, state)
+
+
+def _short_lived_issuers(certificates: _Certificates, now: float) -> dict[tuple[Signer, bool], dict[str, str]]:
+    """Return the issuers that expire before a certificate which depends on them, with its place on each node.
+
+    The flag beside an issuer is true for a CA that the doctor trusts, and false for an intermediate certificate.
+    """
+    places_by_issuer: dict[tuple[Signer, bool], dict[str, str]] = {}
+    for node, seen in sorted(certificates.items()):
         for entry in seen.value:
             certificate = entry.certificate.value if isinstance(entry.certificate, Seen) else None
             if certificate is None or certificate.chain is None:
                 continue
             issuer = certificate.chain.signers[0]
-            trusted = certificate.chain.trusted
-            is_needed = issuer.is_root is False and not (trusted and trusted.matches(issuer))
-            if is_needed and (issuer.not_after or 0.0) < certificate.not_after:
-                found.setdefault((issuer, False), {})[name] = entry.where
-            if trusted and (trusted.not_after or 0.0) < cluster.observed_at < certificate.not_after:
-                found.setdefault((trusted, True), {})[name] = entry.where
-    # RT007 reports the CA certificates of the nodes
-    configs = (node.nats_config.value for node in cluster.nodes if isinstance(node.nats_config, Seen))
-    of_routes = {each for config in configs if config.route_trust for each in config.route_trust.accepted}
-    for (signer, is_trusted), places in found.items():
-        state = validity(None, signer.not_after, cluster.observed_at, soon_days)
-        if state is not None and signer not in of_routes:
-            yield (_expired_trust if is_trusted else _expired_intermediate)(signer, places, *state)
+            trusted_ca = certificate.chain.trusted
+            is_needed_intermediate = issuer.is_root is False and not (trusted_ca and trusted_ca.matches(issuer))
+            if is_needed_intermediate and (issuer.not_after or 0.0) < certificate.not_after:
+                places_by_issuer.setdefault((issuer, False), {})[node] = entry.where
+            if trusted_ca and (trusted_ca.not_after or 0.0) < now < certificate.not_after:
+                places_by_issuer.setdefault((trusted_ca, True), {})[node] = entry.where
+    return places_by_issuer
 
 
-def _expired_trust(signer: Signer, places: dict[str, str], _: Severity, words: str) -> Finding:
+def _expired_trust(signer: Signer, places: dict[str, str], state: str) -> Finding:
+    """Return the warning for an expired CA certificate of the doctor. ``places`` are the certificates by node."""
     return cluster_finding(
-        title=f"The CA certificate that the doctor trusts {words}",
+        title=f"The CA certificate that the doctor trusts {state}",
         detail=f"It is {signer.name}, from --tlsca or the system. The certificates of the nodes have not expired, but "
         "every client with this CA certificate will refuse them.",
         subject=Subject("certificate", f"trusted {signer.name}"),
-        evidence=(EvidenceEntry(node, where, "a valid CA certificate", words) for node, where in places.items()),
+        evidence=(EvidenceEntry(node, where, "a valid CA certificate", state) for node, where in places.items()),
         remedies=Remedy("Replace that CA file with the renewed CA certificate, here and on the clients", ()),
         severity=Severity.WARNING,
     )
 
 
-def _expired_intermediate(signer: Signer, places: dict[str, str], severity: Severity, words: str) -> Finding:
+def _expired_intermediate(signer: Signer, places: dict[str, str], severity: Severity, state: str) -> Finding:
+    """Return the finding for an intermediate certificate whose ``state`` is, for example, ``expires in 3 days``."""
     return node_finding(
-        title=f"The intermediate certificate of {listing(places)} {words}",
+        title=f"The intermediate certificate of {listing(places)} {state}",
         detail=f"It is {signer.name}. Clients and servers refuse a chain with an expired certificate.",
         subject=Subject("certificate", f"intermediate {signer.name}"),
-        evidence=(EvidenceEntry(node, where, "a valid chain", words) for node, where in places.items()),
+        evidence=(EvidenceEntry(node, where, "a valid chain", state) for node, where in places.items()),
         remedies=Remedy(
             f"Replace the intermediate certificate in cert_file on {listing(places)} with the renewed one, or "
             "reissue the certificate",
@@ -160,13 +206,13 @@ def _expired_intermediate(signer: Signer, places: dict[str, str], severity: Seve
     )
 
 
-def _replaces(entry: PortCertificate, old: Certificate, of: list[tuple[str, PortCertificate]]) -> bool:
-    """Return whether a file holds a later certificate for a port that shows ``old``."""
+def _is_renewal(entry: PortCertificate, old: _CertificateUse) -> bool:
+    """Tell whether ``entry`` is a file with a later certificate for a port that still presents the old one."""
     return (
         not entry.live
         and isinstance(entry.certificate, Seen)
-        and entry.certificate.value.not_after > old.not_after
-        and any(each.port is entry.port and each.live for _, each in of)
+        and entry.certificate.value.not_after > old.certificate.not_after
+        and any(place.port is entry.port and place.live for _, place in old.places)
     )
 
 
@@ -196,12 +242,13 @@ def tls_chain(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `grep -c 'BEGIN CERTIFICATE' FILE` counts at least 2, and `symphony-doctor run` logs in on that node.
     """
-    values = yield from require(cluster, lambda node: node.certificates)
-    for name, seen in sorted(values.items()):
-        yield from gaps_in(name, *(each.certificate for each in seen.value if each.port is not Port.ROUTE))
-    for chains in by_issuer(each for each in incomplete_chains(cluster) if not each.on_routes):
-        ports = [PORT_NAMES[port] for port in Port if any(each.entry.port is port for each in chains)]
-        when = "" if any(each.entry.live for each in chains) else " after the next start"
-        yield chain_finding(
-            cluster, chains, f"Clients may refuse the {listing(ports)} {verb(len(ports), 'port', 'ports')}{when}."
-        )
+    certificates = yield from require(cluster, lambda node: node.certificates)
+    for name, seen in sorted(certificates.items()):
+        yield from gaps_in(name, *(entry.certificate for entry in seen.value if entry.port is not Port.ROUTE))
+    for chains in by_issuer(chain for chain in incomplete_chains(cluster) if not chain.on_routes):
+        affected_ports = {chain.entry.port for chain in chains}
+        ports = [PORT_NAMES[port] for port in Port if port in affected_ports]
+        is_loaded = any(chain.entry.live for chain in chains)
+        when = "" if is_loaded else " after the next start"
+        consequence = f"Clients may refuse the {listing(ports)} {verb(len(ports), 'port', 'ports')}{when}."
+        yield chain_finding(cluster, chains, consequence)

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Collection, Iterable
+from itertools import chain
+from typing import NamedTuple
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
+    Certificate,
     Cluster,
     EvidenceEntry,
     Finding,
@@ -22,6 +26,7 @@ from symphony_doctor.api import (
     Remedy,
     RequestEffect,
     Seen,
+    Server,
     Severity,
     Subject,
     check,
@@ -33,7 +38,6 @@ from symphony_doctor.internal_api import (
     NEW_CREDENTIALS,
     SLOW_CLIENT,
     ClientLoad,
-    by_key,
     items_of,
     login_fault,
     node_finding,
@@ -90,48 +94,55 @@ def clients_refused(
 
     Verify: the client works, and the number of its closed connections no longer grows.
     """
-    found = yield from require(cluster, lambda node: node.lost_clients)
-    causes: dict[_Cause, list[tuple[str, LostClient]]] = {}
-    for node, seen in sorted(found.items()):
+    lost_clients = yield from require(cluster, lambda node: node.lost_clients)
+    clients_by_cause: dict[_Cause, list[tuple[str, LostClient]]] = {}
+    for node, seen in sorted(lost_clients.items()):
         for client in seen.value:
             if client.count >= least_attempts and cluster.observed_at - client.last_at <= recent_seconds:
-                causes.setdefault(_cause(cluster, client), []).append((node, client))
-    for cause, lost in sorted(causes.items()):
-        yield _lost(cause, lost)
+                clients_by_cause.setdefault(_cause(cluster, client), []).append((node, client))
+    for cause, clients in sorted(clients_by_cause.items()):
+        yield _refused_clients_finding(cause, clients)
 
 
-_Cause = tuple[str, str, str]
-"""A sentence with the names of clients: what comes before them, what comes after, and what to change."""
+class _Cause(NamedTuple):
+    """Why clients are refused: the parts of the title before and after their names, and the change that helps."""
+
+    before_names: str
+    after_names: str
+    change: str
 
 
 def _cause(cluster: Cluster, client: LostClient) -> _Cause:
-    user = client.user
+    """Return why a server closes the connections of a client: a limit, or a fault of its credentials."""
     if client.reason in _LIMITS:
-        what, claim, setting = _LIMITS[client.reason]
+        what_exceeds, claim, setting = _LIMITS[client.reason]
         limits = f"{claim} in the JWT of the user or of its account, or {setting} in nats.config"
-        return what, " exceed their limit", f"Change what these clients send, or raise the smallest limit: {limits}"
-    if user is None:
-        return "The servers refuse ", ": no valid credentials", NEW_CREDENTIALS
-    return login_fault(cluster, user, client.last_at) or ("The servers refuse the credentials of ", "", NEW_CREDENTIALS)
+        change = f"Change what these clients send, or raise the smallest limit: {limits}"
+        return _Cause(what_exceeds, " exceed their limit", change)
+    if client.user is None:
+        return _Cause("The servers refuse ", ": no valid credentials", NEW_CREDENTIALS)
+    if fault := login_fault(cluster, client.user, client.last_at):
+        return _Cause(*fault)
+    return _Cause("The servers refuse the credentials of ", "", NEW_CREDENTIALS)
 
 
-def _lost(cause: _Cause, lost: list[tuple[str, LostClient]]) -> Finding:
-    before, after, change = cause
-    names = listing(dict.fromkeys(_name(client) for _, client in lost), 3)
-    hosts = listing(dict.fromkeys(client.host for _, client in lost), 3)
-    nodes = tuple(dict.fromkeys(node for node, _ in lost))
-    is_limit = lost[0][1].reason in _LIMITS
-    what = "The servers disconnect them again and again" if is_limit else "Their recent logins failed"
+def _refused_clients_finding(cause: _Cause, clients: list[tuple[str, LostClient]]) -> Finding:
+    """Return the finding for clients that lose their connections for one cause. Each client is paired with its node."""
+    names = listing(dict.fromkeys(_name(client) for _, client in clients), 3)
+    hosts = listing(dict.fromkeys(client.host for _, client in clients), 3)
+    _, first_client = clients[0]
+    exceed_limit = first_client.reason in _LIMITS
+    effect = "The servers disconnect them again and again" if exceed_limit else "Their recent logins failed"
     return node_finding(
-        title=f"{before}{names}{after}",
-        detail=f"{what}. These clients are at {hosts}.",
-        subject=Subject("setting", f"{before}{names}"),
-        nodes=nodes,
+        title=f"{cause.before_names}{names}{cause.after_names}",
+        detail=f"{effect}. These clients are at {hosts}.",
+        subject=Subject("setting", f"{cause.before_names}{names}"),
+        nodes=dict.fromkeys(node for node, _ in clients),
         evidence=(
             EvidenceEntry(node, "CONNZ", "clients that stay connected", f"{_name(client)}: {client.reason}")
-            for node, client in lost[:10]
+            for node, client in clients[:10]
         ),
-        remedies=Remedy(change, (_CLOSED,)),
+        remedies=Remedy(cause.change, (_CLOSED,)),
     )
 
 
@@ -210,47 +221,62 @@ def client_tls(cluster: Cluster, *, least_attempts: float = 3, recent_seconds: f
     Verify: the clients work, and the log contains no further handshake errors.
     """
     logs = yield from require(cluster, lambda node: node.log)
-    failed: dict[str, dict[str, list[LogEvent]]] = {}
+    events_by_reason: dict[str, dict[str, list[LogEvent]]] = {}
     for node, event in recent_events(cluster, logs, LogKind.CLIENT_TLS, recent_seconds):
-        failed.setdefault(event.about, {}).setdefault(node, []).append(event)
-    for reason, nodes in sorted(failed.items()):
-        often = {node: events for node, events in nodes.items() if sum(each.count for each in events) >= least_attempts}
-        if often and reason in _HANDSHAKES:
-            yield _handshakes(cluster, reason, often)
+        events_by_reason.setdefault(event.about, {}).setdefault(node, []).append(event)
+    for reason, events_by_node in sorted(events_by_reason.items()):
+        frequent = {node: events for node, events in events_by_node.items() if _line_count(events) >= least_attempts}
+        if frequent and reason in _HANDSHAKES:
+            yield _handshakes_finding(cluster, reason, frequent)
 
 
-def _handshakes(cluster: Cluster, reason: str, failed: dict[str, list[LogEvent]]) -> Finding:
+def _line_count(events: Iterable[LogEvent]) -> int:
+    return sum(event.count for event in events)
+
+
+def _handshakes_finding(cluster: Cluster, reason: str, events_by_node: dict[str, list[LogEvent]]) -> Finding:
+    """Return the finding for TLS handshakes of clients that fail for one reason, which is a key of ``_HANDSHAKES``.
+
+    If the clients do not trust a certificate, the finding names its issuer. The cause can then also be a missing
+    intermediate certificate.
+    """
     title, change = _HANDSHAKES[reason]
-    nodes = tuple(failed)
-    hosts = listing(dict.fromkeys(event.peer for events in failed.values() for event in events), 3)
-    certificates = [
-        found.certificate.value
-        for node in cluster.nodes
-        if node.name in failed
-        for found in items_of(node.certificates)
-        if found.port is Port.CLIENT and isinstance(found.certificate, Seen)
-    ]
-    issuers = dict.fromkeys(each.issuer for each in certificates)
-    remedies = [Remedy(change, (_CLOSED,))]
-    if reason == "untrusted" and any(each.chain and each.chain.may_lack_intermediate for each in certificates):
-        remedies = [_APPEND, replace(remedies[0], is_alternative=True)]
-    signed = f" {listing(issuers)} signed the certificate." if reason == "untrusted" and issuers else ""
+    hosts = listing(dict.fromkeys(event.peer for event in chain.from_iterable(events_by_node.values())), 3)
+    detail = f"Their recent TLS handshakes failed. These clients are at {hosts}."
+    remedy = Remedy(change, (_CLOSED,))
+    remedies = [remedy]
+    if reason == "untrusted":
+        certificates = list(_client_port_certificates(cluster, events_by_node))
+        if any(certificate.chain and certificate.chain.may_lack_intermediate for certificate in certificates):
+            remedies = [_APPEND, replace(remedy, is_alternative=True)]
+        if issuers := dict.fromkeys(certificate.issuer for certificate in certificates):
+            detail += f" {listing(issuers)} signed the certificate."
+    evidence: list[EvidenceEntry] = []
+    for node, events in events_by_node.items():
+        evidence += (
+            EvidenceEntry(node, event.where, "a TLS handshake that succeeds", event.text) for event in events[:3]
+        )
     return node_finding(
-        title=title.format(listing(nodes)),
-        detail=f"Their recent TLS handshakes failed. These clients are at {hosts}.{signed}",
+        title=title.format(listing(events_by_node)),
+        detail=detail,
         subject=Subject("setting", f"nats.config/tls: {reason}"),
-        evidence=(
-            EvidenceEntry(node, event.where, "a TLS handshake that succeeds", event.text)
-            for node, events in failed.items()
-            for event in events[:3]
-        ),
+        evidence=evidence,
         remedies=remedies,
     )
 
 
-_KEY = 56
+def _client_port_certificates(cluster: Cluster, names: Collection[str]) -> Iterator[Certificate]:
+    """Yield the known certificates of the client ports of some nodes."""
+    for node in cluster.nodes:
+        if node.name in names:
+            for entry in items_of(node.certificates):
+                if entry.port is Port.CLIENT and isinstance(entry.certificate, Seen):
+                    yield entry.certificate.value
+
+
+_PUBLIC_KEY_LENGTH = 56
 """Characters of a public key, by which older servers name a client."""
-_OPERATORS = ("publish to $SYS.", "subscribe to $SYS.")
+_MONITORING_REQUESTS = ("publish to $SYS.", "subscribe to $SYS.")
 """Requests of monitoring tools such as symphony-doctor, which are also run without system-account credentials."""
 
 
@@ -281,23 +307,28 @@ def client_permissions(
     Verify: the client works, and the log contains no further violation.
     """
     logs = yield from require(cluster, lambda node: node.log)
-    denied: dict[str, dict[str, list[tuple[str, LogEvent]]]] = {}
+    violations_by_client: dict[str, dict[str, list[tuple[str, LogEvent]]]] = {}
     for node, event in recent_events(cluster, logs, LogKind.CLIENT_DENIED, recent_seconds):
-        if event.about and not event.about.startswith(_OPERATORS):
-            denied.setdefault(event.peer, {}).setdefault(event.about, []).append((node, event))
-    for client, subjects in sorted(denied.items()):
-        often = {
-            what: events for what, events in subjects.items() if sum(each.count for _, each in events) >= least_attempts
-        }
-        if often:
-            yield _denied(client, often)
+        client = event.peer
+        request = event.about  # such as "publish to orders.new"
+        if request and not request.startswith(_MONITORING_REQUESTS):
+            violations_by_client.setdefault(client, {}).setdefault(request, []).append((node, event))
+    for client, by_request in sorted(violations_by_client.items()):
+        frequent = {}
+        for request, violations in by_request.items():
+            attempts = _line_count(event for _, event in violations)
+            if attempts >= least_attempts:
+                frequent[request] = violations
+        if frequent:
+            yield _permissions_finding(client, frequent)
 
 
-def _denied(client: str, subjects: dict[str, list[tuple[str, LogEvent]]]) -> Finding:
-    events = [each for found in subjects.values() for each in found]
-    name = (short_key(client) if len(client) == _KEY else client) or "A client"
+def _permissions_finding(client: str, events_by_request: dict[str, list[tuple[str, LogEvent]]]) -> Finding:
+    """Return the finding for a client that lacks permissions. Each log event of a request is paired with its node."""
+    events = list(chain.from_iterable(events_by_request.values()))
+    name = (short_key(client) if len(client) == _PUBLIC_KEY_LENGTH else client) or "A client"
     return node_finding(
-        title=f"{name} lacks the permission to {listing(subjects, 2)}",
+        title=f"{name} lacks the permission to {listing(events_by_request, 2)}",
         detail="It is connected, but the servers discard these messages and subscriptions.",
         subject=Subject("setting", f"permissions of {client}"),
         nodes=dict.fromkeys(node for node, _ in events),
@@ -336,63 +367,102 @@ def slow_consumers(cluster: Cluster, *, most_per_day: float = 2.0) -> Iterator[F
     Verify: the column Slow of `nats server list` does not increase.
     """
     servers = yield from require(cluster, lambda node: node.server)
-    drops = _drops(cluster)
+    drops_by_node = _dropped_clients(cluster)
+    # a client reconnects to any node, so its drops are added over all of them
+    total_drops = sum((drops.counts for drops in drops_by_node.values()), Counter[str]())
+    often_dropped = {client for client, count in total_drops.items() if count > most_per_day}
+    for node, drops in drops_by_node.items():
+        server = servers.get(node)
+        if server is not None and _has_many_slow_consumers(cluster, server.value, most_per_day):
+            yield _slow_consumers_finding(cluster, node, drops, server, most_per_day)
+        elif often_dropped & drops.counts.keys():
+            yield _slow_consumers_finding(cluster, node, drops, None, most_per_day)
+    yield from _backlogs(cluster, often_dropped)
+
+
+class _Drops(NamedTuple):
+    """How often a server disconnected each slow client in the last day. ``source`` is ``CONNZ`` or ``log``."""
+
+    source: str
+    counts: Counter[str]
+
+
+def _has_many_slow_consumers(cluster: Cluster, server: Server, most_per_day: float) -> bool:
+    """Tell whether a server has counted more than ``most_per_day`` slow consumers a day since its start."""
+    uptime_days = (cluster.observed_at - server.started_at) / _DAY
+    return server.slow_consumers > most_per_day * max(1.0, uptime_days)
+
+
+def _slow_consumers_finding(
+    cluster: Cluster, node: str, drops: _Drops, server: Seen[Server] | None, most_per_day: float
+) -> Finding:
+    """Return the finding for a node that disconnects slow clients.
+
+    ``server`` is given if its own counter of slow consumers is too high. The finding then states that number.
+    """
     expected = f"at most {most_per_day:g} a day"
-    total = sum((own for _, own in drops.values()), Counter[str]())  # a client reconnects to any node
-    frequent = {who for who, count in total.items() if count > most_per_day}
-    for node, (where, own) in drops.items():
-        evidence = [EvidenceEntry(node, where, expected, f"{count}: {who}") for who, count in own.most_common(10)]
-        what = "slow consumers" if frequent & own.keys() else ""
-        routes = ""
-        if seen := servers.get(node):
-            count = seen.value.slow_consumers
-            slow = seen.value.slow_routes
-            age = cluster.observed_at - seen.value.started_at
-            if count > most_per_day * max(1.0, age / _DAY):
-                what = f"{plural(count, 'slow consumer')} in the {span_words(age)} since its start"
-                routes = f", including {plural(slow, 'route')} to other servers" if slow else ""
-                evidence.insert(0, EvidenceEntry(node, seen.where, expected, f"{count}{routes}"))
-        if what:
-            advice = _FASTER if own else "Identify the slow clients in the log"
-            yield node_finding(
-                title=f"{node} had {what}" + (f": {listing(dict(own.most_common()), 2)}" if own else ""),
-                detail=f"The server disconnected them because they read too slowly{routes}.",
-                evidence=evidence,
-                remedies=Remedy(advice, (ReadLog(grep=("Slow Consumer",), node=node),)),
-            )
-    yield from _backlogs(cluster, frequent)
+    evidence = [
+        EvidenceEntry(node, drops.source, expected, f"{count}: {client}")
+        for client, count in drops.counts.most_common(10)
+    ]
+    title = f"{node} had slow consumers"
+    including_routes = ""
+    if server is not None:
+        count = server.value.slow_consumers
+        uptime = cluster.observed_at - server.value.started_at
+        title = f"{node} had {plural(count, 'slow consumer')} in the {span_words(uptime)} since its start"
+        if server.value.slow_routes:
+            including_routes = f", including {plural(server.value.slow_routes, 'route')} to other servers"
+        evidence.insert(0, EvidenceEntry(node, server.where, expected, f"{count}{including_routes}"))
+    if drops.counts:
+        title += f": {listing(dict(drops.counts.most_common()), 2)}"
+    advice = _FASTER if drops.counts else "Identify the slow clients in the log"
+    return node_finding(
+        title=title,
+        detail=f"The server disconnected them because they read too slowly{including_routes}.",
+        evidence=evidence,
+        remedies=Remedy(advice, (ReadLog(grep=("Slow Consumer",), node=node),)),
+    )
 
 
-def _drops(cluster: Cluster) -> dict[str, tuple[str, Counter[str]]]:
-    """Count the slow clients of each node in the last day, by the source that remembers more of them."""
-    found = {node.name: {"CONNZ": Counter[str](), "log": Counter[str]()} for node in cluster.nodes}
-    for node, each in _loads(cluster):
-        if each.dropped_at and cluster.observed_at - each.dropped_at <= _DAY:
-            found[node]["CONNZ"][_who(cluster, each.host, each.account, each.name)] += 1
-    for node, event in recent_events(cluster, current_logs(cluster)[0], LogKind.OTHER, _DAY):
+def _dropped_clients(cluster: Cluster) -> dict[str, _Drops]:
+    """Count the slow clients of each node in the last day, from CONNZ or from the log, whichever remembers more."""
+    from_connz = {node.name: _Drops("CONNZ", Counter()) for node in cluster.nodes}
+    for node, load in _client_loads(cluster):
+        if load.dropped_at and cluster.observed_at - load.dropped_at <= _DAY:
+            from_connz[node].counts[_describe_client(cluster, load.host, load.account, load.name)] += 1
+    from_log = {node.name: _Drops("log", Counter()) for node in cluster.nodes}
+    logs, _ = current_logs(cluster)
+    for node, event in recent_events(cluster, logs, LogKind.OTHER, _DAY):
         if event.about == SLOW_CLIENT and event.peer:
-            found[node]["log"][_who(cluster, *event.peer.split(",", 2))] += event.count
-    return {node: max(sources.items(), key=lambda each: each[1].total()) for node, sources in found.items()}
+            host_account_and_name = event.peer.split(",", 2)
+            from_log[node].counts[_describe_client(cluster, *host_account_and_name)] += event.count
+    return {node: max(from_connz[node], from_log[node], key=lambda drops: drops.counts.total()) for node in from_connz}
 
 
-def _backlogs(cluster: Cluster, reported: set[str]) -> Iterator[Finding | Gap]:
-    """Report the backlogs that have not shrunk, and still contain messages of the earlier sample."""
-    earlier = {(node, each.number): each for node, each in _loads(earlier_sample(cluster)) if each.pending_bytes}
-    found = {}
-    for node, now in _loads(cluster):
-        who = _who(cluster, now.host, now.account, now.name)
-        old = earlier.get((node, now.number))
-        if now.pending_bytes and isinstance(cluster.earlier, Missing):
-            yield Gap(None, Missing.of(Reason.UNCONFIRMED, detail=f"{who} has a backlog"))
-        elif old and now.pending_bytes >= max(old.pending_bytes, now.sent_bytes - old.sent_bytes):
-            found[who] = node_finding(
-                title=f"{node} has a backlog of {size_words(now.pending_bytes)} for {who}",
+def _backlogs(cluster: Cluster, reported_clients: set[str]) -> Iterator[Finding | Gap]:
+    """Report clients whose backlog has not shrunk, and still contains messages of the earlier sample.
+
+    With a single sample, a backlog is only a gap. ``reported_clients`` have a finding already, and get no second one.
+    """
+    earlier_loads = _client_loads(earlier_sample(cluster))
+    earlier_backlogs = {(node, load.number): load for node, load in earlier_loads if load.pending_bytes}
+    findings_by_client = {}
+    for node, load in _client_loads(cluster):
+        client = _describe_client(cluster, load.host, load.account, load.name)
+        earlier = earlier_backlogs.get((node, load.number))
+        if load.pending_bytes and isinstance(cluster.earlier, Missing):
+            yield Gap(None, Missing.of(Reason.UNCONFIRMED, detail=f"{client} has a backlog"))
+        elif earlier and load.pending_bytes >= max(earlier.pending_bytes, load.sent_bytes - earlier.sent_bytes):
+            name = load.name or "a client"
+            findings_by_client[client] = node_finding(
+                title=f"{node} has a backlog of {size_words(load.pending_bytes)} for {client}",
                 detail="The client reads too slowly. Its messages are late, and the server may disconnect it.",
-                subject=Subject("setting", f"backlog of {now.name or 'a client'} at {now.host}", now.account or None),
-                evidence=EvidenceEntry(node, "CONNZ", "no backlog", f"{now.pending_bytes:,} pending bytes"),
+                subject=Subject("setting", f"backlog of {name} at {load.host}", load.account or None),
+                evidence=EvidenceEntry(node, "CONNZ", "no backlog", f"{load.pending_bytes:,} pending bytes"),
                 remedies=Remedy(_FASTER, ()),
             )
-    yield from (each for who, each in found.items() if who not in reported)
+    yield from (finding for client, finding in findings_by_client.items() if client not in reported_clients)
 
 
 @check(
@@ -417,28 +487,41 @@ def subscription_leak(cluster: Cluster, *, most_subscriptions: float = 10_000) -
 
     Verify: the column Subs of `nats server list` no longer grows.
     """
-    for node, seen in (yield from require(cluster, lambda node: node.server)).items():
+    servers = yield from require(cluster, lambda node: node.server)
+    for node, seen in servers.items():
         if seen.value.client_loads is None:
             yield Gap(node, Missing.of(Reason.UNKNOWN, detail="the load of each client"))
-    programs = by_key(((it.account, it.name or it.host), (node, it)) for node, it in _loads(cluster))
-    for (account, name), own in sorted(programs.items()):
-        count = sum(it.subscriptions for _, it in own)
-        hosts = listing(sorted({it.host for _, it in own}), 3)
-        if count > most_subscriptions * (10 * cluster.size if account == cluster.symphony_account else 1):
+    connections_by_client: dict[tuple[str, str], list[tuple[str, ClientLoad]]] = {}
+    for node, load in _client_loads(cluster):
+        connections_by_client.setdefault((load.account, load.name or load.host), []).append((node, load))
+    for (account, name_or_host), connections in sorted(connections_by_client.items()):
+        loads = [load for _, load in connections]
+        count = sum(load.subscriptions for load in loads)
+        is_symphony = account == cluster.symphony_account
+        limit = most_subscriptions * (10 * cluster.size) if is_symphony else most_subscriptions
+        if count > limit:
+            hosts = listing(sorted({load.host for load in loads}), 3)
             yield node_finding(
-                title=f"The {_who(cluster, hosts, account, own[0][1].name)} has {count:,} subscriptions",
+                title=f"The {_describe_client(cluster, hosts, account, loads[0].name)} has {count:,} subscriptions",
                 detail="It probably never unsubscribes. Each subscription uses memory on every server.",
-                subject=Subject("setting", f"subscriptions of {name}", account or None),
-                evidence=(EvidenceEntry(node, "CONNZ", "fewer", f"{it.subscriptions:,}") for node, it in own),
+                subject=Subject("setting", f"subscriptions of {name_or_host}", account or None),
+                evidence=(
+                    EvidenceEntry(node, "CONNZ", "fewer", f"{load.subscriptions:,}") for node, load in connections
+                ),
                 remedies=Remedy("Restart the client to free them, and correct it so that it unsubscribes", ()),
             )
 
 
-def _loads(cluster: Cluster) -> list[tuple[str, ClientLoad]]:
-    servers = known(cluster, lambda node: node.server)[0]
-    return [(node, each) for node, seen in servers.items() for each in seen.value.client_loads or ()]
+def _client_loads(cluster: Cluster) -> Iterator[tuple[str, ClientLoad]]:
+    """Yield each client connection whose load a server reports, with the name of that node."""
+    servers, _ = known(cluster, lambda node: node.server)
+    for node, seen in servers.items():
+        for load in seen.value.client_loads or ():
+            yield node, load
 
 
-def _who(cluster: Cluster, host: str, account: str = "", name: str = "") -> str:
-    owner = account and f" of account {account_words(cluster, account)}"
-    return f"client {name or 'without a name'}{owner}{host and f' at {host}'}"
+def _describe_client(cluster: Cluster, host: str, account: str = "", name: str = "") -> str:
+    """Return ``client NAME of account ACCOUNT at HOST``, without the parts that are unknown."""
+    of_account = f" of account {account_words(cluster, account)}" if account else ""
+    at_host = f" at {host}" if host else ""
+    return f"client {name or 'without a name'}{of_account}{at_host}"

@@ -53,7 +53,8 @@ def _kind(pod: Pod) -> str:
     return "pod" if pod.namespace else "container"
 
 
-def _logs(pod: Pod) -> AnyStep:
+def _show_log(pod: Pod) -> AnyStep:
+    """Return the command that shows the log of the container that ended."""
     name = container_name(pod.name)
     if not pod.namespace:
         return Inspect(("docker", "logs", "--tail=50", *name))
@@ -123,50 +124,66 @@ def pod_restarting(
     Verify: `kubectl get pods` shows the pod as ready, and its restarts do not increase.
     """
     pods = yield from require(cluster, lambda node: node.pod)
-    for node, seen in pods.items():
+    for name, seen in pods.items():
+        node = node_of(cluster, name)
         pod = seen.value
-        last = seen.value.last_exit
-        recent = last is not None and last.at is not None and cluster.observed_at - last.at <= recent_seconds
-        killed = ran_out_of_memory(cluster, pod, recent_seconds)
-        is_corrected = _is_corrected(cluster, node_of(cluster, node), last)
-        is_unstable = recent and pod.restarts >= most_restarts and not is_corrected
-        if not pod.waiting and not killed and not is_unstable:
-            continue
-        exited = f"{last.reason or 'ended'}, exit status {last.status}" if last is not None else "no container ran"
-        what = _kind(pod).capitalize()
-        found = ", ".join(filter(None, (pod.waiting, f"{pod.restarts} restarts", exited)))
-        if pod.namespace and pod.is_stopped:
-            title = f"Pod {pod.name} is stopped for a repair"
-            condition = "no repair is still at work on it"
-            remedy = Remedy("Start the pod", (Start(node=node),), Risk.DISRUPTIVE, condition=condition)
-        elif killed:
-            limit = f" of {pod.memory_limit}" if pod.memory_limit else ""
-            title = f"{what} {pod.name} was killed because it used more memory than its limit{limit}"
-            remedy = Remedy("Raise the memory limit of the container", (describe_container(pod),))
-        elif pod.waiting and last is None:
-            title = f"{what} {pod.name} does not run: {pod.waiting}"
-            remedy = Remedy("Find out why the container does not start", (describe_container(pod),))
-        elif pod.waiting == "exited" and not pod.namespace and fatal_line(node_of(cluster, node)) is None:
-            # Docker does not start it again by itself
-            title = f"{what} {pod.name} does not run: exited"
-            remedy = Remedy(f"Start Symphony on {node} and check its log", (Start(node=node), _logs(pod)))
-        elif pod.namespace and pod.waiting == "CrashLoopBackOff" and is_corrected:
-            # the kubelet waits up to five minutes before its next attempt
-            title = f"Pod {pod.name} does not run: {pod.waiting}"
-            remedy = Remedy(f"Start Symphony on {node}: its files have changed since it ended", (Start(node=node),))
-        else:
-            state = f"does not run: {pod.waiting}" if pod.waiting else f"restarted {pod.restarts} times"
-            title = f"{what} {pod.name} {state}"
-            remedy = Remedy("Find out why the container ended", (_logs(pod), describe_container(pod)))
-        fatal = fatal_line(node_of(cluster, node)) if pod.waiting and not pod.is_stopped else None
-        yield node_finding(
-            title=title,
-            detail="The node is missing from the cluster whenever its container does not run."
-            + (f" Its log ends with: {fatal.text}" if fatal is not None else ""),
-            evidence=EvidenceEntry(node, seen.where, "a running container", found),
-            remedies=remedy,
-            severity=Severity.ERROR if pod.waiting else Severity.WARNING,
-        )
+        exited_at = pod.last_exit.at if pod.last_exit is not None else None
+        exited_recently = exited_at is not None and cluster.observed_at - exited_at <= recent_seconds
+        is_out_of_memory = ran_out_of_memory(cluster, pod, recent_seconds)
+        is_corrected = _is_corrected(cluster, node, pod.last_exit)
+        is_unstable = exited_recently and pod.restarts >= most_restarts and not is_corrected
+        if pod.waiting or is_out_of_memory or is_unstable:
+            title, remedy = _title_and_remedy(node, pod, is_out_of_memory=is_out_of_memory, is_corrected=is_corrected)
+            yield _restarting_finding(node, seen, title, remedy)
+
+
+def _title_and_remedy(node: Node, pod: Pod, *, is_out_of_memory: bool, is_corrected: bool) -> tuple[str, Remedy]:
+    """Return the title and the remedy for the most specific reason why a container fails.
+
+    With ``is_corrected``, the files of the node were repaired after the container's last exit.
+    """
+    label = f"{_kind(pod).capitalize()} {pod.name}"
+    is_kubernetes = bool(pod.namespace)
+    start = Start(node=node.name)
+    if is_kubernetes and pod.is_stopped:
+        remedy = Remedy("Start the pod", (start,), Risk.DISRUPTIVE, condition="no repair is still at work on it")
+        return f"{label} is stopped for a repair", remedy
+    if is_out_of_memory:
+        limit = f" of {pod.memory_limit}" if pod.memory_limit else ""
+        remedy = Remedy("Raise the memory limit of the container", (describe_container(pod),))
+        return f"{label} was killed because it used more memory than its limit{limit}", remedy
+    if pod.waiting and pod.last_exit is None:
+        remedy = Remedy("Find out why the container does not start", (describe_container(pod),))
+    elif pod.waiting == "exited" and not is_kubernetes and fatal_line(node) is None:
+        # Docker does not start it again by itself
+        remedy = Remedy(f"Start Symphony on {node.name} and check its log", (start, _show_log(pod)))
+    elif is_kubernetes and pod.waiting == "CrashLoopBackOff" and is_corrected:
+        # the kubelet waits up to five minutes before its next attempt
+        remedy = Remedy(f"Start Symphony on {node.name}: its files have changed since it ended", (start,))
+    else:
+        remedy = Remedy("Find out why the container ended", (_show_log(pod), describe_container(pod)))
+    state = f"does not run: {pod.waiting}" if pod.waiting else f"restarted {pod.restarts} times"
+    return f"{label} {state}", remedy
+
+
+def _restarting_finding(node: Node, seen: Seen[Pod], title: str, remedy: Remedy) -> Finding:
+    """Return the finding for a failing container. It is an error while the container does not run, else a warning."""
+    pod = seen.value
+    last_exit = "no container ran"
+    if pod.last_exit is not None:
+        last_exit = f"{pod.last_exit.reason or 'ended'}, exit status {pod.last_exit.status}"
+    actual = ", ".join(filter(None, (pod.waiting, f"{pod.restarts} restarts", last_exit)))
+    detail = "The node is missing from the cluster whenever its container does not run."
+    fatal = fatal_line(node) if pod.waiting and not pod.is_stopped else None
+    if fatal is not None:
+        detail += f" Its log ends with: {fatal.text}"
+    return node_finding(
+        title=title,
+        detail=detail,
+        evidence=EvidenceEntry(node.name, seen.where, "a running container", actual),
+        remedies=remedy,
+        severity=Severity.ERROR if pod.waiting else Severity.WARNING,
+    )
 
 
 @one_sample("only an operator changes a setting")
@@ -194,27 +211,29 @@ def pod_volume_not_persistent(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `kubectl get pvc` lists a bound volume for each pod, or `docker volume ls` the volume.
     """
-    for each in cluster.nodes:
-        config = each.nats_config
-        is_used = isinstance(config, Seen) and config.value.jetstream is not None and config.value.jetstream.enabled
-        if is_used and isinstance(each.store, Missing) and each.store.reason is Reason.NOT_MOUNTED:
-            yield _store_not_mounted(each.name, each.store.where)
+    for node in cluster.nodes:
+        config = node.nats_config
+        has_jetstream = (
+            isinstance(config, Seen) and config.value.jetstream is not None and config.value.jetstream.enabled
+        )
+        if has_jetstream and isinstance(node.store, Missing) and node.store.reason is Reason.NOT_MOUNTED:
+            yield _store_not_mounted(node.name, node.store.where)
     pods = yield from require(cluster, lambda node: node.pod)
     stores, gaps = known(cluster, lambda node: node.store)
     yield from (gap for gap in gaps if gap.missing.reason is not Reason.NOT_MOUNTED)
-    for node, store in stores.items():
-        if node not in pods:
+    for name, store in stores.items():
+        if name not in pods:
             continue
-        pod = pods[node].value
+        pod = pods[name].value
         path = store.value.real_path or store.value.path
         mount = pod.mount(path)
         if mount is not None and (mount.is_persistent or mount.deleted_claim):
             continue  # K8016 reports a deleted claim
-        found = f"volume {mount.name} ({mount.kind})" if mount is not None else "the file system of the container"
+        actual = f"volume {mount.name} ({mount.kind})" if mount is not None else "the file system of the container"
         yield node_finding(
-            title=f"The JetStream store of {node} is not on a persistent volume",
+            title=f"The JetStream store of {name} is not on a persistent volume",
             detail=f"If {_kind(pod)} {pod.name} is deleted, the node will lose all its data.",
-            evidence=EvidenceEntry(node, path, "a persistent volume", found),
+            evidence=EvidenceEntry(name, path, "a persistent volume", actual),
             remedies=Remedy(
                 "Keep the store on a volume (in a Helm chart: persistence)",
                 (report("jetstream"), describe_container(pod)),
@@ -224,6 +243,7 @@ def pod_volume_not_persistent(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 
 def _store_not_mounted(node: str, path: str) -> Finding:
+    """Return the finding for a store that no volume in the Compose file contains."""
     return node_finding(
         title=f"The JetStream store of {node} is not on a persistent volume",
         detail="If its container is deleted, for example by `docker compose down`, the node will lose all its data.",
@@ -263,27 +283,29 @@ def pods_on_one_machine(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `kubectl get pods -o wide` shows different machines.
     """
     pods = yield from require(cluster, lambda node: node.pod)
-    places: dict[tuple[str, str], list[str]] = {}
+    nodes_by_place: dict[tuple[str, str], list[str]] = {}
     for node, seen in pods.items():
         zone = seen.value.zone
-        places.setdefault(("machine", seen.value.machine), []).append(node)
+        nodes_by_place.setdefault(("machine", seen.value.machine), []).append(node)
         if isinstance(zone, Seen):
-            places.setdefault(("zone", zone.value), []).append(node)
+            nodes_by_place.setdefault(("zone", zone.value), []).append(node)
         elif not zone.is_absence:
             yield Gap(None, zone)
-    # a machine is more specific than its zone
-    for (kind, name), nodes in sorted(places.items()):
-        if not name or len(nodes) == 1 or cluster.size - len(nodes) >= cluster.majority:
+    # Only the first place is reported. Machines sort before zones, and a machine is more specific than its zone.
+    for (kind, name), nodes in sorted(nodes_by_place.items()):
+        costs_quorum = len(nodes) > 1 and cluster.size - len(nodes) < cluster.majority
+        if not name or not costs_quorum:
             continue
-        is_zone = kind == "zone"
+        preposition = "in" if kind == "zone" else "on"
+        zone_column = ("-L", "topology.kubernetes.io/zone") if kind == "zone" else ()
         yield node_finding(
-            title=f"{len(nodes)} of {cluster.size} nodes run {'in' if is_zone else 'on'} {kind} {name}",
+            title=f"{len(nodes)} of {cluster.size} nodes run {preposition} {kind} {name}",
             detail=f"If this {kind} fails or is drained, the cluster will lose its quorum.",
             subject=Subject("cluster", name),
             evidence=(EvidenceEntry(node, pods[node].where, f"another {kind}", name) for node in nodes),
             remedies=Remedy(
                 f"Spread the pods over {kind}s: set topologySpreadConstraints or podAntiAffinity in the Helm chart",
-                (Inspect(("kubectl", "get", "nodes", *(("-L", "topology.kubernetes.io/zone") if is_zone else ()))),),
+                (Inspect(("kubectl", "get", "nodes", *zone_column)),),
             ),
         )
         return
@@ -311,20 +333,23 @@ def no_disruption_budget(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `kubectl get pdb` lists it with one allowed disruption.
     """
     pods = yield from require(cluster, lambda node: node.pod)
-    open_pods = {}
+    unprotected_pods = {}
     for node, seen in pods.items():
         if isinstance(seen.value.budgets, Missing):
             yield Gap(node, seen.value.budgets)
         elif not seen.value.budgets.value:
-            open_pods[node] = seen
-    if len(open_pods) < 2 or cluster.size <= 2:  # noqa: PLR2004 - one eviction costs no quorum of three
+            unprotected_pods[node] = seen
+    if len(unprotected_pods) < 2 or cluster.size <= 2:  # noqa: PLR2004 - one eviction costs no quorum of three
         return
-    namespace = next(iter(open_pods.values())).value.namespace
+    first_pod = next(iter(unprotected_pods.values())).value
+    namespace = first_pod.namespace
     yield node_finding(
-        title=f"No PodDisruptionBudget protects {listing([*open_pods])}",
+        title=f"No PodDisruptionBudget protects {listing([*unprotected_pods])}",
         detail="An upgrade of the machines can evict several pods at once, which would cost the quorum.",
         subject=Subject("cluster", namespace),
-        evidence=(EvidenceEntry(node, seen.where, "a PodDisruptionBudget", "none") for node, seen in open_pods.items()),
+        evidence=(
+            EvidenceEntry(node, seen.where, "a PodDisruptionBudget", "none") for node, seen in unprotected_pods.items()
+        ),
         remedies=Remedy(
             "Create a PodDisruptionBudget with maxUnavailable: 1 for the labels of these pods",
             (Inspect(("kubectl", "-n", namespace, "get", "pods", "--show-labels")),),
@@ -396,19 +421,19 @@ def service_not_sticky(cluster: Cluster) -> Iterator[Finding | Gap]:
     listeners = yield from require(cluster, lambda node: node.listeners)
     ports = {node: seen.value.websocket for node, seen in listeners.items()}
     yield from (Gap(node, port) for node, port in ports.items() if isinstance(port, Missing) and not port.is_absence)
-    websockets = {node: port.value for node, port in ports.items() if isinstance(port, Seen)}
-    reached: dict[str, list[str]] = {}
+    websocket_ports = {node: port.value for node, port in ports.items() if isinstance(port, Seen)}
+    nodes_by_service: dict[str, list[str]] = {}
     for node, seen in pods.items():
         if isinstance(seen.value.services, Missing):
             yield Gap(node, seen.value.services)
             continue
-        port = websockets.get(node)
+        port = websocket_ports.get(node)
         for service in seen.value.services.value:
             if port is not None and port in service.ports and not service.has_affinity:
-                reached.setdefault(service.name, []).append(node)
-    for name, nodes in reached.items():
+                nodes_by_service.setdefault(service.name, []).append(node)
+    for name, nodes in nodes_by_service.items():
         if len(nodes) == 1:
-            continue
+            continue  # all its connections reach the same node
         namespace = pods[nodes[0]].value.namespace
         yield node_finding(
             title=f"Service {name} spreads WebSocket connections without session affinity",
@@ -445,21 +470,27 @@ def pod_name_not_stable(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats server list` shows the same names after a restart.
     """
     pods = yield from require(cluster, lambda node: node.pod)
-    replaced = {node: seen for node, seen in pods.items() if seen.value.workload and not keeps_name(seen.value)}
-    names, gaps = known(cluster, lambda node: node.server_name)
-    yield from (gap for gap in gaps if gap.node in replaced)
-    found = {node: seen for node, seen in replaced.items() if node in names and names[node].value == seen.value.name}
-    if not found or cluster.size == 1:
+    unstable_pods = {node: seen for node, seen in pods.items() if seen.value.workload and not keeps_name(seen.value)}
+    server_names, gaps = known(cluster, lambda node: node.server_name)
+    yield from (gap for gap in gaps if gap.node in unstable_pods)
+    named_after_pod = {
+        node: seen
+        for node, seen in unstable_pods.items()
+        if node in server_names and server_names[node].value == seen.value.name
+    }
+    if not named_after_pod or cluster.size == 1:
         return
-    namespace = next(iter(found.values())).value.namespace
+    first_pod = next(iter(named_after_pod.values())).value
+    namespace = first_pod.namespace
     yield node_finding(
-        title=f"{listing([*found])} {verb(len(found), 'gets', 'get')} a new server name with each restart",
+        title=f"{listing([*named_after_pod])} {verb(len(named_after_pod), 'gets', 'get')} a new server name "
+        "with each restart",
         detail="The servers have the names of their pods, and only the pods of a StatefulSet keep their names. Do not "
         "restart several nodes.",
         subject=Subject("cluster", namespace),
         evidence=(
             EvidenceEntry(node, seen.where, "a pod of a StatefulSet", seen.value.workload)
-            for node, seen in found.items()
+            for node, seen in named_after_pod.items()
         ),
         remedies=Remedy(
             "Run the nodes in a StatefulSet, or set a fixed server_name in the nats.config of each node",
@@ -487,34 +518,38 @@ def ingress_backend(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     pods = yield from require(cluster, lambda node: node.pod)
     yield from gaps_of(cluster, Kind.LISTENERS)
-    found: dict[tuple[IngressRoute, str, str], list[str]] = {}
-    for node in (each for each in cluster.nodes if each.name in pods):
+    nodes_by_fault: dict[tuple[IngressRoute, str, str], list[str]] = {}
+    for node in cluster.nodes:
+        if node.name not in pods:
+            continue
         routes = pods[node.name].value.ingress_routes
         yield from gaps_in(node.name, routes)
         for route in items_of(routes):
-            if (fault := _ingress_fault(node, route)) is not None:
-                found.setdefault((route, *fault), []).append(node.name)
-    for (route, what, change), nodes in found.items():
+            fault = _ingress_fault(node, route)
+            if fault is not None:
+                symptom, change = fault
+                nodes_by_fault.setdefault((route, symptom, change), []).append(node.name)
+    for (route, symptom, change), nodes in nodes_by_fault.items():
         namespace = pods[nodes[0]].value.namespace
         backend = f"{route.service}:{route.service_port}"
-        show = Inspect(("kubectl", "-n", namespace, "describe", "ingress", *container_name(route.ingress)))
+        describe_ingress = Inspect(("kubectl", "-n", namespace, "describe", "ingress", *container_name(route.ingress)))
         yield node_finding(
-            title=f"Ingress {route.ingress} {what}",
+            title=f"Ingress {route.ingress} {symptom}",
             detail="Connections through this rule will fail.",
             subject=Subject("cluster", f"{route.ingress}/{backend}"),
             nodes=nodes,
             evidence=EvidenceEntry(
                 nodes[0], f"ingress {namespace}/{route.ingress}", "a matching port and protocol", backend
             ),
-            remedies=Remedy(change, (show,)),
+            remedies=Remedy(change, (describe_ingress,)),
         )
 
 
 def _ingress_fault(node: Node, route: IngressRoute) -> tuple[str, str] | None:
-    """Return the fault of a rule and the change that repairs it."""
+    """Return the fault of an Ingress rule as the end of a title, and its repair; ``None`` if no fault is known."""
     if route.port is None:
-        what = f"uses port {route.service_port}, which Service {route.service} does not forward"
-        return what, "Use a port of the Service in the Ingress, or correct the targetPort of the Service"
+        symptom = f"uses port {route.service_port}, which Service {route.service} does not forward"
+        return symptom, "Use a port of the Service in the Ingress, or correct the targetPort of the Service"
     if isinstance(node.listeners, Missing) or route.is_passthrough:
         return None
     client = node.listeners.value.client
@@ -522,8 +557,8 @@ def _ingress_fault(node: Node, route: IngressRoute) -> tuple[str, str] | None:
     if isinstance(client, Seen) and client.value == route.port:
         change = "Use the WebSocket port in this rule, and a Service of type LoadBalancer for NATS clients"
         return "forwards HTTP to the NATS client port", change
-    is_plain = isinstance(node.nats_config, Seen) and not node.nats_config.value.has_websocket_tls
-    if route.uses_tls and is_plain and isinstance(websocket, Seen) and websocket.value == route.port:
+    lacks_websocket_tls = isinstance(node.nats_config, Seen) and not node.nats_config.value.has_websocket_tls
+    if route.uses_tls and lacks_websocket_tls and isinstance(websocket, Seen) and websocket.value == route.port:
         return (
             "uses HTTPS for a WebSocket port without TLS",
             "Move this rule to an Ingress without the annotation backend-protocol",

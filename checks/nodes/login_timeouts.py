@@ -64,46 +64,67 @@ def login_timeouts(
     """
     addresses, _, gaps = client_addresses(cluster)
     yield from gaps
-    since = cluster.observed_at - recent_seconds
-    found = [(each, late) for each in addresses if len(late := _timed_out(each, since)) >= least_attempts]
-    if not found:
-        return
-    counts = Counter(address.nodes[each] for address, late in found for each in late)
-    seconds = max(1, round(median(each.lifetime for _, late in found for each in late)))
-    hosts = listing(dict.fromkeys(address.host for address, _ in found), 3)
-    who = "Browsers" if all(address.is_websocket for address, _ in found) else "Clients"
+    timeouts_by_address: list[tuple[ClientAddress, list[ClientConnection]]] = []
+    for address in addresses:
+        timeouts = _timed_out_logins(address, since=cluster.observed_at - recent_seconds)
+        if len(timeouts) >= least_attempts:
+            timeouts_by_address.append((address, timeouts))
+    if timeouts_by_address:
+        yield _timeouts_finding(cluster, timeouts_by_address)
+
+
+def _timeouts_finding(
+    cluster: Cluster, timeouts_by_address: list[tuple[ClientAddress, list[ClientConnection]]]
+) -> Finding:
+    """Return one finding for all logins that timed out. Its remedy sets five times the observed timeout."""
+    count_by_node: Counter[str] = Counter()
+    lifetimes: list[float] = []
+    for address, connections in timeouts_by_address:
+        count_by_node.update(address.nodes[connection] for connection in connections)
+        lifetimes += (connection.lifetime for connection in connections)
+    timeout = max(1, round(median(lifetimes)))
+    new_timeout = 5 * timeout
+    hosts = listing(dict.fromkeys(address.host for address, _ in timeouts_by_address), 3)
+    clients = "Browsers" if all(address.is_websocket for address, _ in timeouts_by_address) else "Clients"
     block = "authorization block (also in websocket.authorization, if that has a timeout)"
-    changes = {node.name: [*_timeouts(node, 5 * seconds)] for node in cluster.nodes}
-    yield node_finding(
-        title=f"Logins from {hosts} time out after {seconds} s",
-        detail=f"{who} get 'Authentication Timeout', and may need several attempts to connect.",
+    changes = {node.name: [*_timeout_changes(node, new_timeout)] for node in cluster.nodes}
+    return node_finding(
+        title=f"Logins from {hosts} time out after {timeout} s",
+        detail=f"{clients} get 'Authentication Timeout', and may need several attempts to connect.",
         subject=Subject("setting", "authorization.timeout"),
         evidence=(
             EvidenceEntry(node, "CONNZ", "logins in time", f"{count} ended with Authentication Timeout")
-            for node, count in sorted(counts.items())
+            for node, count in sorted(count_by_node.items())
         ),
-        remedies=edit("nats.config", changes, f"set timeout: {5 * seconds} in the {block}", setting=changes),
+        remedies=edit("nats.config", changes, f"set timeout: {new_timeout} in the {block}", setting=changes),
     )
 
 
-def _timed_out(address: ClientAddress, since: float) -> list[ClientConnection]:
-    """Return the recent logins from an address that timed out, if clients made them."""
-    recent = sorted((each for each in address.nodes if each.ended_at >= since), key=lambda each: each.started_at)
-    late = [each for each in recent if each.ending is Ending.LOGIN_TIMEOUT]
-    logins = [
-        each for each in recent if each.program and each.ending is not Ending.LOGIN_TIMEOUT and not each.is_doctor
+def _timed_out_logins(address: ClientAddress, since: float) -> list[ClientConnection]:
+    """Return the logins from an address that have timed out since a time, oldest first.
+
+    Return none if they are rare among its logins, or if they do not come from real clients.
+    """
+    recent = [connection for connection in address.nodes if connection.ended_at >= since]
+    recent.sort(key=lambda connection: connection.started_at)
+    timed_out = [connection for connection in recent if connection.ending is Ending.LOGIN_TIMEOUT]
+    logged_in = [
+        connection
+        for connection in recent
+        if connection.program and connection.ending is not Ending.LOGIN_TIMEOUT and not connection.is_doctor
     ]
     if address.is_websocket:
         # health checks and port scans do not open a WebSocket, but the doctor on a busy node does
-        are_clients = bool(logins) or not is_loopback(address.host)
+        are_clients = bool(logged_in) or not is_loopback(address.host)
     else:
-        are_clients = bool(logins) and not is_health_check(address, late)
-    is_common = len(late) >= _LEAST_SHARE * (len(late) + len(logins))
-    return late if are_clients and is_common else []
+        are_clients = bool(logged_in) and not is_health_check(address, timed_out)
+    is_common = len(timed_out) >= _LEAST_SHARE * (len(timed_out) + len(logged_in))
+    return timed_out if are_clients and is_common else []
 
 
-def _timeouts(node: Node, seconds: int) -> Iterator[SettingChange]:
-    keys = [each.key for each in node.nats_config.value.settings] if isinstance(node.nats_config, Seen) else []
+def _timeout_changes(node: Node, seconds: int) -> Iterator[SettingChange]:
+    """Yield the changes of a node's nats.config that set the login timeout, also that of WebSockets if it has one."""
+    keys = [setting.key for setting in node.nats_config.value.settings] if isinstance(node.nats_config, Seen) else []
     if keys and not any(key.startswith("authorization.") for key in keys):
         yield SettingChange("authorization", "set", f"{{ timeout: {seconds} }}")
     else:

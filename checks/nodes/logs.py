@@ -71,21 +71,21 @@ def log_quorum_wait(
 
     Verify: the log contains 'Cluster ready', and no such line after it.
     """
-    found = yield from _ongoing(cluster, LogKind.QUORUM, lasts_seconds, silent_seconds)
-    if not found:
+    complaints = yield from _require_complaints(cluster, LogKind.QUORUM, lasts_seconds, silent_seconds)
+    if not complaints:
         return
-    nodes = _nodes(found)
-    reached = [each.node for each in found if each.log.quorum_at is not None]
+    nodes = _nodes(complaints)
+    had_quorum = _nodes(complaint for complaint in complaints if complaint.log.quorum_at is not None)
+    if had_quorum:
+        detail = f"{listing(had_quorum)} had a quorum before, so this is not a normal start."
+    else:
+        detail = "The log shows no quorum since the last start."
     yield node_finding(
         title=f"{_logs_still_report(nodes)} that JetStream has no quorum",
-        detail=(
-            f"{listing(sorted(set(reached)))} had a quorum before, so this is not a normal start."
-            if reached
-            else "The log shows no quorum since the last start."
-        ),
+        detail=detail,
         subject=Subject("cluster", "quorum in the log"),
         nodes=nodes,
-        evidence=(each.entry("no such lines after the quorum is reached") for each in found),
+        evidence=(complaint.entry("no such lines after the quorum is reached") for complaint in complaints),
         remedies=(CHECK_SERVERS, check_log(nodes, 500)),
     )
 
@@ -121,10 +121,10 @@ def log_account_jetstream(
 
     Verify: the operation succeeds, and the log shows no new lines of this kind.
     """
-    every = yield from _ongoing(cluster, LogKind.ACCOUNT, lasts_seconds, silent_seconds)
-    by_account = by_key((_account_key(cluster, each.event.about), each) for each in every)
-    for account, found in sorted(by_account.items()):
-        nodes = _nodes(found)
+    all_complaints = yield from _require_complaints(cluster, LogKind.ACCOUNT, lasts_seconds, silent_seconds)
+    by_account = by_key((_account_key(cluster, complaint.event.about), complaint) for complaint in all_complaints)
+    for account, complaints in sorted(by_account.items()):
+        nodes = _nodes(complaints)
         name = f"account {account_words(cluster, account)}" if account else "an unnamed account"
         file = f"accounts/{account}.jwt" if is_account_key(account) else "accounts"
         yield node_finding(
@@ -132,7 +132,7 @@ def log_account_jetstream(
             detail="This takes longer than the account resolvers need to synchronise, so retries will not help.",
             subject=Subject("account", account or "not named in the log"),
             nodes=nodes,
-            evidence=(each.entry("no such lines after the JWT has arrived") for each in found),
+            evidence=(complaint.entry("no such lines after the JWT has arrived") for complaint in complaints),
             remedies=(
                 Remedy(
                     "Compare the account's JWT on every node, in the node's Symphony directory",
@@ -153,9 +153,9 @@ def log_account_jetstream(
 
 
 def _find_refusal(refusal: str, bucket: str) -> tuple[str, AnyStep]:
-    """Return why the servers refuse to create a bucket, and the command that shows it.
+    """Explain why the servers refuse to create a bucket, and return the command that shows the cause.
 
-    The reason is empty where the line contains no error that a retry cannot repair.
+    ``refusal`` is the keyword of a log event. The explanation is empty if the line names no permanent error.
     """
     streams = show("stream", "ls", "-a")
     account = show("account", "info")
@@ -197,32 +197,37 @@ def log_kv_create_failed(
 
     Verify: `nats stream info KV_<bucket>` shows the stream with its replicas.
     """
-    every = yield from _ongoing(cluster, LogKind.BUCKET, lasts_seconds, silent_seconds)
-    by_bucket = by_key((each.event.about, each) for each in every)
-    for bucket, found in sorted(by_bucket.items()):
-        nodes = _nodes(found)
-        stream = f"KV_{bucket}" if bucket else "a bucket that the line does not name"
-        reason, inspection = _find_refusal(found[-1].event.refusal, bucket)
-        remedies = (
-            (Remedy("Check what prevents it, with credentials of the bucket's account", (inspection,)),)
-            if reason
-            else (
-                Remedy("Check that every node reports its peers, with system-account credentials", (LIST_SERVERS,)),
-                Remedy("Check whether the bucket exists now, with credentials of its account", (inspection,)),
-            )
-        )
-        yield node_finding(
-            title=f"{listing(nodes)} still {verb(len(nodes), 'fails', 'fail')} to create "
-            + (stream if bucket else "a bucket")
-            + (f": {reason}" if reason else ""),
-            detail="Retries will not help."
-            if reason
-            else "The log reports repeated failures since the cluster last reached its quorum.",
-            subject=Subject("stream", stream),
-            nodes=nodes,
-            evidence=(each.entry("the bucket is created") for each in found),
-            remedies=(*remedies, check_log(nodes, 500)),
-        )
+    all_complaints = yield from _require_complaints(cluster, LogKind.BUCKET, lasts_seconds, silent_seconds)
+    by_bucket = by_key((complaint.event.about, complaint) for complaint in all_complaints)
+    for bucket, complaints in sorted(by_bucket.items()):
+        yield _bucket_finding(bucket, complaints)
+
+
+def _bucket_finding(bucket: str, complaints: list[Complaint]) -> Finding:
+    """Return the finding for a bucket that cannot be created. ``bucket`` is empty if the log does not name it."""
+    nodes = _nodes(complaints)
+    stream = f"KV_{bucket}" if bucket else "a bucket that the line does not name"
+    title = f"{listing(nodes)} still {verb(len(nodes), 'fails', 'fail')} to create "
+    title += stream if bucket else "a bucket"
+    permanent_cause, inspection = _find_refusal(complaints[-1].event.refusal, bucket)
+    if permanent_cause:
+        title += f": {permanent_cause}"
+        detail = "Retries will not help."
+        remedies = [Remedy("Check what prevents it, with credentials of the bucket's account", (inspection,))]
+    else:
+        detail = "The log reports repeated failures since the cluster last reached its quorum."
+        remedies = [
+            Remedy("Check that every node reports its peers, with system-account credentials", (LIST_SERVERS,)),
+            Remedy("Check whether the bucket exists now, with credentials of its account", (inspection,)),
+        ]
+    return node_finding(
+        title=title,
+        detail=detail,
+        subject=Subject("stream", stream),
+        nodes=nodes,
+        evidence=(complaint.entry("the bucket is created") for complaint in complaints),
+        remedies=(*remedies, check_log(nodes, 500)),
+    )
 
 
 @check(
@@ -263,53 +268,85 @@ def log_route_errors(
 
     Verify: `nats server list` shows the same number of routes for every server.
     """
-    every = yield from _ongoing(cluster, LogKind.ROUTE, lasts_seconds, silent_seconds)
-    by_reason = by_key((TLS if each.event.about.startswith(TLS) else each.event.about, each) for each in every)
-    for reason, found in sorted(by_reason.items()):
-        nodes = _nodes(found)
-        cause, stating = handshake_cause(found) or (None, found)
-        peers = sorted({each.event.peer for each in stating if each.event.peer})
-        dialled = (each for each in found if reason == UNREACHABLE and each.event.peer)
-        dials = dict(dial_failure(cluster, each.node, each.event.peer, each.event.error) for each in dialled)
-        exact_errors = filter(None, (exact_error(each.event.text) for each in found))
-        known = None if cause or dials else next(exact_errors, None)
-        remote = "The log does not name the remote peer."
-        if peers:
-            remote = f"{verb(len(peers), 'The remote peer is', 'The remote peers are')} {listing(peers)}."
-        yield node_finding(
-            title=f"{_logs_still_report(nodes)} route errors: "
-            + (cause.words if cause else ", ".join(dials) or _REASONS.get(reason, reason)),
-            detail=f"{known.cause}. {remote}" if known else remote,
-            subject=Subject("route", f"{reason} in the log"),
-            nodes=nodes,
-            evidence=(each.entry("stable routes") for each in found),
-            remedies=(
-                *(follow_moved_node(cluster) if dials else ()),
-                *(_end_stale_dials(cluster, found) if reason == "account" else ()),
-                *((cause.remedy,) if cause else dials.values()),
-                *((advised(known.advice),) if known else ()),
-                Remedy("List the routes of each server, with system-account credentials", (LIST_SERVERS,)),
-                check_log(nodes, 500),
-            ),
-        )
+    all_complaints = yield from _require_complaints(cluster, LogKind.ROUTE, lasts_seconds, silent_seconds)
+    by_reason: dict[str, list[Complaint]] = {}
+    for complaint in all_complaints:
+        # all failed handshakes are one finding, whatever cause their lines state
+        reason = TLS if complaint.event.about.startswith(TLS) else complaint.event.about
+        by_reason.setdefault(reason, []).append(complaint)
+    for reason, complaints in sorted(by_reason.items()):
+        yield _route_errors_finding(cluster, reason, complaints)
 
 
-def _end_stale_dials(cluster: Cluster, found: Sequence[Complaint]) -> Iterator[Remedy]:
-    """Yield the restart of servers that dial a route for an account that no node gives a route of its own.
+def _route_errors_finding(cluster: Cluster, reason: str, complaints: list[Complaint]) -> Finding:
+    """Return the finding for the route errors with one reason, with the most specific cause that the lines show.
+
+    That is the cause of a failed TLS handshake, else that of a failed dial, else an entry in the table of known errors.
+    """
+    nodes = _nodes(complaints)
+    tls_cause, telling_complaints = handshake_cause(complaints) or (None, complaints)
+    dial_remedies = _dial_remedies(cluster, complaints) if reason == UNREACHABLE else {}
+    detail = _name_remote_peers(telling_complaints)
+    remedies: list[Remedy] = []
+    if reason == "account":
+        remedies += _end_stale_dials(cluster, complaints)
+    if tls_cause:
+        cause = tls_cause.words
+        remedies.append(tls_cause.remedy)
+    elif dial_remedies:
+        cause = ", ".join(dial_remedies) or _REASONS[UNREACHABLE]
+        remedies += (*follow_moved_node(cluster), *dial_remedies.values())
+    else:
+        cause = _REASONS.get(reason, reason)
+        known_errors = filter(None, (exact_error(complaint.event.text) for complaint in complaints))
+        if known_error := next(known_errors, None):
+            detail = f"{known_error.cause}. {detail}"
+            remedies.append(advised(known_error.advice))
+    list_routes = Remedy("List the routes of each server, with system-account credentials", (LIST_SERVERS,))
+    return node_finding(
+        title=f"{_logs_still_report(nodes)} route errors: {cause}",
+        detail=detail,
+        subject=Subject("route", f"{reason} in the log"),
+        nodes=nodes,
+        evidence=(complaint.entry("stable routes") for complaint in complaints),
+        remedies=(*remedies, list_routes, check_log(nodes, 500)),
+    )
+
+
+def _dial_remedies(cluster: Cluster, complaints: Iterable[Complaint]) -> dict[str, Remedy]:
+    """Return each cause for which the servers cannot reach a logged address, with its remedy."""
+    with_address = (complaint for complaint in complaints if complaint.event.peer)
+    return dict(dial_failure(cluster, dial.node, dial.event.peer, dial.event.error) for dial in with_address)
+
+
+def _name_remote_peers(complaints: Iterable[Complaint]) -> str:
+    """Return the sentence that names the other ends of the failing routes."""
+    peers = sorted({complaint.event.peer for complaint in complaints if complaint.event.peer})
+    if not peers:
+        return "The log does not name the remote peer."
+    return f"{verb(len(peers), 'The remote peer is', 'The remote peers are')} {listing(peers)}."
+
+
+def _end_stale_dials(cluster: Cluster, complaints: Sequence[Complaint]) -> Iterator[Remedy]:
+    """Yield the restart of servers that keep dialling a route for an account that no node pins to a route any more.
 
     A server that had another identity has announced the route of its system account. The others dial it among
     themselves, without a pause and without an end (route.go, processImplicitRoute).
     """
-    accounts = {match[1] for complaint in found if (match := _LOOKED_UP.search(complaint.event.text))}
-    routed_accounts = []
+    matches = (_LOOKED_UP.search(complaint.event.text) for complaint in complaints)
+    dialled_accounts = {match[1] for match in matches if match}
+    pinned_accounts = []
     for node in cluster.nodes:
         if not isinstance(node.nats_config, Seen) or not isinstance(node.system_account, Seen):
-            return
-        routed_accounts.append(node.system_account.value)
+            return  # this node may pin the account
+        pinned_accounts.append(node.system_account.value)
         settings = node.nats_config.value.settings
-        routed_accounts += [setting.shown for setting in settings if setting.key.startswith("cluster.accounts")]
-    if accounts and not any(account in " ".join(routed_accounts) for account in accounts):
-        yield restart(_nodes(found), "no node has a route for that account any more, but the servers keep dialling one")
+        pinned_accounts += [setting.shown for setting in settings if setting.key.startswith("cluster.accounts")]
+    is_any_pinned = any(account in " ".join(pinned_accounts) for account in dialled_accounts)
+    if dialled_accounts and not is_any_pinned:
+        yield restart(
+            _nodes(complaints), "no node has a route for that account any more, but the servers keep dialling one"
+        )
 
 
 _LOOKED_UP = re.compile(r"Unable to lookup account \W*(\w+)")
@@ -326,20 +363,23 @@ _REASONS = {
 }
 
 
-def _ongoing(cluster: Cluster, kind: LogKind, lasts: float, silent: float) -> Generator[Gap, None, list[Complaint]]:
+def _require_complaints(
+    cluster: Cluster, kind: LogKind, lasts: float, silent: float
+) -> Generator[Gap, None, list[Complaint]]:
+    """Return the log complaints of one kind that still continue, and yield a gap for each log that is missing."""
     logs, gaps = current_logs(cluster)
     yield from gaps
     return list(ongoing_complaints(cluster, logs, kind, lasts_seconds=lasts, silent_seconds=silent))
 
 
-def _nodes(found: Iterable[Complaint]) -> tuple[str, ...]:
-    return tuple(sorted({each.node for each in found}))
+def _nodes(complaints: Iterable[Complaint]) -> tuple[str, ...]:
+    return tuple(sorted({complaint.node for complaint in complaints}))
 
 
-def _account_key(cluster: Cluster, named: str) -> str:
+def _account_key(cluster: Cluster, name: str) -> str:
     """Return the key of an account that a log calls by its name, where just one has that name."""
-    keys = [account.key for account in cluster.accounts if account.name == named]
-    return keys[0] if len(keys) == 1 else named
+    keys = [account.key for account in cluster.accounts if account.name == name]
+    return keys[0] if len(keys) == 1 else name
 
 
 def _logs_still_report(nodes: tuple[str, ...]) -> str:

@@ -8,8 +8,10 @@ from symphony_doctor.api import (
     Claim,
     ClaimKind,
     Cluster,
+    ConfiguredRoute,
     Doctor,
     EvidenceEntry,
+    FatalLine,
     Finding,
     Gap,
     Iterator,
@@ -47,7 +49,7 @@ from ..remedies.starting import bring_up, list_loading
 _CANNOT_START = on_same_node("JS037", "CF006", "CF007", "CF001", "CF015", "ID005", "RT004", "K8001", "SV008")
 """A node whose configuration or pod keeps its server from starting."""
 
-_EXPLAINED = (*(each for each in AT_RISK if each.code != "DL003"), *_CANNOT_START)
+_EXPLAINED = (*(cause for cause in AT_RISK if cause.code != "DL003"), *_CANNOT_START)
 """Nodes that must not be started yet, or cannot be."""
 
 
@@ -82,35 +84,48 @@ def quorum_lost(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server list` shows a majority, and `nats server report jetstream` a leader.
     """
-    values = yield from require(cluster, lambda node: node.running)
-    down = _down(values)
+    running = yield from require(cluster, lambda node: node.running)
+    down = _down_nodes(running)
     quorum = quorum_of(cluster)
-    up = quorum.votes(quorum.members - {*down})
-    if down and up < quorum.needed:
-        counted = "nodes" if quorum.size == cluster.size else "peers"
-        removed = [peer.name for peer in quorum.removed]
-        is_exact = quorum.members <= values.keys()
-        noun, count = ("node", "counts as a peer") if len(removed) == 1 else ("nodes", "count as peers")
-        still = f" Removed or renamed {noun} {listing(removed)} still {count}." if removed else ""
-        yield _finding(
-            cluster,
-            values,
-            down,
-            f"Quorum is lost: {'' if is_exact else 'at most '}{up} of {quorum.size} {counted} "
-            f"{verb(up, 'is', 'are')} up, {quorum.needed} {verb(quorum.needed, 'is', 'are')} needed",
-            f"{_state(cluster, down)}.{still} Replicated streams need a quorum for writes.",
-            *(_without_quorum(cluster, up) if up and is_exact and not quorum.remote else ()),
-        )
+    up_count = quorum.votes(quorum.members - {*down})
+    if not down or up_count >= quorum.needed:
+        return
+    # a node whose state is unknown was counted as up
+    is_count_exact = quorum.members <= running.keys()
+    at_most = "" if is_count_exact else "at most "
+    voters = "nodes" if quorum.size == cluster.size else "peers"
+    title = (
+        f"Quorum is lost: {at_most}{up_count} of {quorum.size} {voters} "
+        f"{verb(up_count, 'is', 'are')} up, {quorum.needed} {verb(quorum.needed, 'is', 'are')} needed"
+    )
+    removed_peers = _mention_removed_peers([peer.name for peer in quorum.removed])
+    detail = f"{_describe_down(cluster, down)}.{removed_peers} Replicated streams need a quorum for writes."
+    can_go_on_without = up_count > 0 and is_count_exact and not quorum.remote
+    last_resorts = _without_quorum(cluster, up_count) if can_go_on_without else ()
+    yield _outage_finding(cluster, running, down, title, detail, *last_resorts)
 
 
-def _without_quorum(cluster: Cluster, up: int) -> tuple[Remedy, ...]:
-    """Return what to do if the nodes that are down never come: a new cluster can form without them."""
-    there = [node for node in cluster.nodes if node.known_from != ("routes",)]
-    unseen = [node.name for node in cluster.nodes if node not in there]
-    if not unseen or not has_no_stream(cluster, there):
-        return rescue(cluster, up // 2 + 1)
-    condition = f"{listing(unseen)} {verb(len(unseen), 'does', 'do')} not exist"
-    return (replace(form_again(there), condition=condition),)
+def _mention_removed_peers(names: list[str]) -> str:
+    """Return a sentence, with a leading space, on former nodes that still count as peers; empty without any."""
+    if not names:
+        return ""
+    if len(names) == 1:
+        return f" Removed or renamed node {listing(names)} still counts as a peer."
+    return f" Removed or renamed nodes {listing(names)} still count as peers."
+
+
+def _without_quorum(cluster: Cluster, up_count: int) -> tuple[Remedy, ...]:
+    """Return the remedies for the case that the nodes which are down never return.
+
+    If those nodes are known only from routes and no stream exists yet, a new cluster can form without them. Otherwise
+    the remaining nodes must be rescued with a smaller quorum.
+    """
+    existing = [node for node in cluster.nodes if node.known_from != ("routes",)]
+    only_in_routes = [node.name for node in cluster.nodes if node not in existing]
+    if not only_in_routes or not has_no_stream(cluster, existing):
+        return rescue(cluster, up_count // 2 + 1)
+    condition = f"{listing(only_in_routes)} {verb(len(only_in_routes), 'does', 'do')} not exist"
+    return (replace(form_again(existing), condition=condition),)
 
 
 @check(
@@ -136,18 +151,19 @@ def quorum_at_risk(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server list` shows every node.
     """
-    values, gaps = known(cluster, lambda node: node.running)
+    running, gaps = known(cluster, lambda node: node.running)
     yield from gaps
-    down = _down(values)
+    down = _down_nodes(running)
     quorum = quorum_of(cluster)
-    if down and not gaps and quorum.votes(quorum.members - {*down}) == quorum.needed:
-        counted = "nodes" if quorum.size == cluster.size else "peers"
-        yield _finding(
+    up_count = quorum.votes(quorum.members - {*down})
+    if down and not gaps and up_count == quorum.needed:
+        voters = "nodes" if quorum.size == cluster.size else "peers"
+        yield _outage_finding(
             cluster,
-            values,
+            running,
             down,
-            f"{_state(cluster, down)}: the quorum is at risk",
-            f"{quorum.needed} of {quorum.size} {counted} are up, the minimum for a quorum. "
+            title=f"{_describe_down(cluster, down)}: the quorum is at risk",
+            detail=f"{quorum.needed} of {quorum.size} {voters} are up, the minimum for a quorum. "
             "If one more node fails, writes will stop.",
         )
 
@@ -176,20 +192,23 @@ def node_down(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server list` shows every node.
     """
-    values, gaps = known(cluster, lambda node: node.running)
+    running, gaps = known(cluster, lambda node: node.running)
     yield from gaps
-    down = _down(values)
+    down = _down_nodes(running)
     quorum = quorum_of(cluster)
-    up = quorum.votes(quorum.members - {*down})
-    if down and (up > quorum.needed or (gaps and up == quorum.needed)):
+    not_down = quorum.votes(quorum.members - {*down})
+    has_spare_node = not_down > quorum.needed
+    # QU002 reports a bare majority only if the state of every node is known
+    is_unproven_majority = bool(gaps) and not_down == quorum.needed
+    if down and (has_spare_node or is_unproven_majority):
         unknown = f", the state of {len(gaps)} is unknown" if gaps else ""
-        counted = "nodes" if quorum.size == cluster.size else "peers"
-        yield _finding(
+        voters = "nodes" if quorum.size == cluster.size else "peers"
+        yield _outage_finding(
             cluster,
-            values,
+            running,
             down,
-            _state(cluster, down),
-            f"{up - len(gaps)} of {quorum.size} {counted} are up{unknown}; {quorum.needed} are needed.",
+            title=_describe_down(cluster, down),
+            detail=f"{not_down - len(gaps)} of {quorum.size} {voters} are up{unknown}; {quorum.needed} are needed.",
         )
 
 
@@ -198,33 +217,38 @@ def _is_unread(node: Node) -> bool:
     return node.directory is None and not has_no_pod(node)
 
 
-def _down(values: dict[str, Seen[Running]]) -> tuple[str, ...]:
-    return tuple(sorted(node for node, seen in values.items() if not seen.value.up))
+def _down_nodes(running: dict[str, Seen[Running]]) -> tuple[str, ...]:
+    return tuple(sorted(node for node, seen in running.items() if not seen.value.up))
 
 
-def _state(cluster: Cluster, down: tuple[str, ...]) -> str:
+def _describe_down(cluster: Cluster, down: tuple[str, ...]) -> str:
     nodes = [node for node in cluster.nodes if node.name in down]
     state = "still loading" if all(node.loading for node in nodes) else "down"
     return f"{listing(down)} {verb(len(down), 'is', 'are')} {state}"
 
 
-def _unavailable(cluster: Cluster, keys: tuple[StreamKey, ...]) -> str:
+def _name_streams(cluster: Cluster, keys: tuple[StreamKey, ...]) -> str:
     """Name streams with their accounts. Users' mirrors have the names of the system buckets, so they are counted."""
-    assigned = Prediction(cluster).assignments or {}
-    mirrors = {each for each in keys if each in assigned and assigned[each].is_mirror and each.name in SYSTEM_BUCKETS}
-    names = [
-        f"{each.name} of account {account.name}"
-        if (account := cluster.account(each.account)) and account.name
-        else each.name
-        for each in keys
-        if each not in mirrors
-    ]
-    counted = f"{plural(len(mirrors), 'mirror')} of system buckets in users' accounts" if mirrors else ""
-    return "; ".join(filter(None, (listing(names, most=4) if names else "", counted)))
+    assignments = Prediction(cluster).assignments or {}
+    mirrors = {key for key in keys if key in assignments and assignments[key].is_mirror and key.name in SYSTEM_BUCKETS}
+    names = []
+    for key in keys:
+        if key not in mirrors:
+            account = cluster.account(key.account)
+            names.append(f"{key.name} of account {account.name}" if account and account.name else key.name)
+    parts = []
+    if names:
+        parts.append(listing(names, most=4))
+    if mirrors:
+        parts.append(f"{plural(len(mirrors), 'mirror')} of system buckets in users' accounts")
+    return "; ".join(filter(None, parts))
 
 
 def _blocks_streams(cluster: Cluster, down: tuple[str, ...], unavailable: tuple[StreamKey, ...]) -> bool:
-    """Tell whether streams wait for nodes that show no sign of life. Symphony creates its users' mirrors again."""
+    """Tell whether streams that matter are unavailable, and the nodes that they need show no sign of returning.
+
+    The mirrors of system buckets in users' accounts do not matter, because Symphony creates them again.
+    """
     if any(node.loading or node.has_process for node in cluster.nodes if node.name in down):
         return False
     if any(name in Prediction(cluster).emptied for name in down):
@@ -237,66 +261,108 @@ def _blocks_streams(cluster: Cluster, down: tuple[str, ...], unavailable: tuple[
     )
 
 
-def _finding(
+def _outage_finding(
     cluster: Cluster,
-    values: dict[str, Seen[Running]],
+    running: dict[str, Seen[Running]],
     down: tuple[str, ...],
     title: str,
     detail: str,
-    *further: Remedy,
+    *last_resorts: Remedy,
 ) -> Finding:
-    ends = {node.name: fatal for node in cluster.nodes if node.name in down and (fatal := fatal_line(node)) is not None}
-    logs = {name: items_of(node_of(cluster, name).log) for name in down if name not in ends}
-    stopped = [name for name, own in logs.items() if own and all(log.stopped for log in own)]
-    words = [f"The log of {node} ends with: {fatal.text}." for node, fatal in ends.items()]
-    outdated = {name: outdated_fatal_line(node_of(cluster, name)) for name in logs}
-    words += (
-        f"{name} stopped with: {line.text}. The cause seems to be gone." for name, line in outdated.items() if line
-    )
+    """Return the finding for nodes that are down, with what their logs show and the streams that wait for them.
+
+    The remedies replace lost machines and start the nodes. If a quorum is left and streams wait for nodes that may
+    never return, one more remedy gives these nodes up.
+    """
     quorum = quorum_of(cluster)
     has_quorum = quorum.votes(quorum.members - {*down}) >= quorum.needed
-    lacking = Prediction(cluster).unavailable_without(down) if has_quorum else ()
-    unavailable = tuple((key.account, key.name) for key in lacking)
-    if lacking:
-        streams = _unavailable(cluster, lacking)
-        words.insert(0, f"Unavailable until {listing(down)} {verb(len(down), 'is', 'are')} up: {streams}.")
-    words += (f"{name} is loading {list_loading(its)}." for name in down if (its := node_of(cluster, name).loading))
-    if stopped:
-        ending = verb(len(stopped), f"log of {listing(stopped)} ends", f"logs of {listing(stopped)} end")
-        words.append(f"The {ending} with a clean shutdown.")
-    replacing = replace_machines(cluster)
-    remedies = (*replacing, *bring_up(cluster, down), *further)
-    if has_quorum and remedies and _blocks_streams(cluster, down, lacking):
-        way_out = give_up_nodes(cluster, down)
-        if replacing and not any(
-            isinstance(step, Doctor) and step.command == "remove-node" for step in way_out.commands
-        ):
-            words.append(f"A replacement {removal_loss(cluster, down)}.")
+    unavailable = Prediction(cluster).unavailable_without(down) if has_quorum else ()
+    fatal_lines = _fatal_lines(cluster, down)
+    sentences = [detail]
+    if unavailable:
+        streams = _name_streams(cluster, unavailable)
+        sentences.append(f"Unavailable until {listing(down)} {verb(len(down), 'is', 'are')} up: {streams}.")
+    sentences += _describe_logs(cluster, down, fatal_lines)
+
+    replacements = replace_machines(cluster)
+    remedies = (*replacements, *bring_up(cluster, down), *last_resorts)
+    if has_quorum and remedies and _blocks_streams(cluster, down, unavailable):
+        giving_up = give_up_nodes(cluster, down)
+        removes_nodes = any(isinstance(step, Doctor) and step.command == "remove-node" for step in giving_up.commands)
+        if replacements and not removes_nodes:
+            sentences.append(f"A replacement {removal_loss(cluster, down)}.")
         else:
-            remedies += (way_out,)
-    # nodes that were neither read nor found may be up
-    unread = {(name,) for name in down if _is_unread(node_of(cluster, name))}
-    routes = ((node.name, to) for node in cluster.nodes for to in items_of(node.configured_routes))
-    lost = [(name, to) for name, to in routes if isinstance(to.probe, Missing) and to.probe.reason is Reason.UNRESOLVED]
-    if lost and len(unread & {to.targets for _, to in lost}) == cluster.size - 1:
+            remedies += (giving_up,)
+    if resolve_names := _remedy_for_unresolved_names(cluster, down):
         title = f"Quorum is lost: the host names of {listing(down)} do not resolve"
-        remedies = (dial_failure(cluster, lost[0][0], host_of(lost[0][1].address))[1], *bring_up(cluster, down))
+        remedies = (resolve_names, *bring_up(cluster, down))
+
+    streams_without_writes = tuple((key.account, key.name) for key in unavailable)
     finding = node_finding(
         title=title,
-        detail=" ".join((detail, *words)),
+        detail=" ".join(sentences),
         subject=Subject("cluster", "quorum"),
         nodes=down,
-        evidence=(
-            *(
-                EvidenceEntry(node, seen.where, "up", f"{'up' if seen.value.up else 'down'}: {seen.value.how}")
-                for node, seen in sorted(values.items())
-            ),
-            *(EvidenceEntry(node, fatal.where, "no fatal line", fatal.text) for node, fatal in ends.items()),
-        ),
+        evidence=_outage_evidence(running, fatal_lines),
         remedies=remedies,
-        claims=(Claim(ClaimKind.WRITE_FAILS, streams=unavailable),) if unavailable else (),
+        claims=(Claim(ClaimKind.WRITE_FAILS, streams=streams_without_writes),) if unavailable else (),
     )
     return replace(finding, needs_cause_on_each_node=len(finding.nodes) > 1)
+
+
+def _fatal_lines(cluster: Cluster, names: tuple[str, ...]) -> dict[str, FatalLine]:
+    """Return the fatal line of each of some nodes whose log ends with one that still applies."""
+    lines = {node.name: fatal_line(node) for node in cluster.nodes if node.name in names}
+    return {name: line for name, line in lines.items() if line is not None}
+
+
+def _describe_logs(cluster: Cluster, down: tuple[str, ...], fatal_lines: dict[str, FatalLine]) -> list[str]:
+    """Return sentences on how the logs of the nodes that are down end: with a fatal line, loading, or a shutdown."""
+    sentences = [f"The log of {name} ends with: {line.text}." for name, line in fatal_lines.items()]
+    down_nodes = [node_of(cluster, name) for name in down]
+    shut_down = []
+    for node in down_nodes:
+        if node.name in fatal_lines:
+            continue
+        if outdated_line := outdated_fatal_line(node):
+            sentences.append(f"{node.name} stopped with: {outdated_line.text}. The cause seems to be gone.")
+        logs = items_of(node.log)
+        if logs and all(log.stopped for log in logs):
+            shut_down.append(node.name)
+    sentences += (f"{node.name} is loading {list_loading(node.loading)}." for node in down_nodes if node.loading)
+    if shut_down:
+        logs_end = verb(len(shut_down), f"log of {listing(shut_down)} ends", f"logs of {listing(shut_down)} end")
+        sentences.append(f"The {logs_end} with a clean shutdown.")
+    return sentences
+
+
+def _remedy_for_unresolved_names(cluster: Cluster, down: tuple[str, ...]) -> Remedy | None:
+    """Return the remedy for name resolution if all nodes but one count as down only because their names do not resolve.
+
+    Such nodes were neither read nor reached, so they may be up. In any other case, return ``None``.
+    """
+    unresolved: list[tuple[str, ConfiguredRoute]] = []
+    for node in cluster.nodes:
+        for route in items_of(node.configured_routes):
+            is_unresolved = isinstance(route.probe, Missing) and route.probe.reason is Reason.UNRESOLVED
+            if is_unresolved:
+                unresolved.append((node.name, route))
+    unresolved_nodes = {route.targets[0] for _, route in unresolved if len(route.targets) == 1}
+    unread_nodes = {name for name in down if _is_unread(node_of(cluster, name))}
+    if not unresolved or len(unread_nodes & unresolved_nodes) != cluster.size - 1:
+        return None
+    dialling_node, route = unresolved[0]
+    _, remedy = dial_failure(cluster, dialling_node, host_of(route.address))
+    return remedy
+
+
+def _outage_evidence(running: dict[str, Seen[Running]], fatal_lines: dict[str, FatalLine]) -> Iterator[EvidenceEntry]:
+    """Yield how each node was seen to be up or down, and then the fatal lines."""
+    for node, seen in sorted(running.items()):
+        state = "up" if seen.value.up else "down"
+        yield EvidenceEntry(node, seen.where, "up", f"{state}: {seen.value.how}")
+    for node, line in fatal_lines.items():
+        yield EvidenceEntry(node, line.where, "no fatal line", line.text)
 
 
 @check(
@@ -326,26 +392,25 @@ def even_cluster(cluster: Cluster) -> Iterator[Finding | Gap]:
     size = cluster.size
     if size % 2:
         return
-    if not any(isinstance(it, Seen) for node in cluster.nodes for it in (node.nats_config, node.server)):
+    if not any(isinstance(node.nats_config, Seen) or isinstance(node.server, Seen) for node in cluster.nodes):
         # only configured routes name a node that is down or cut off
         yield Gap(None, Missing.of(Reason.UNKNOWN, detail="the number of nodes"))
         return
-    tolerates = size - cluster.majority
+    tolerated_failures = size - cluster.majority
+    if size == PAIR:
+        detail = "If one of the two nodes fails, the quorum will be lost, and writes will stop."
+    else:
+        detail = f"{size} nodes tolerate {plural(tolerated_failures, 'failed node')}, the same as {size - 1} nodes."
+    resize = f"Add or remove a node, so that the cluster has {size - 1} or {size + 1}"
+    if tolerated_failures:
+        resize += ", with symphony-doctor join or remove-node"
     yield node_finding(
         title=f"The cluster has {size} nodes: an even number adds no fault tolerance",
-        detail=(
-            "If one of the two nodes fails, the quorum will be lost, and writes will stop."
-            if size == 2  # noqa: PLR2004 - a special case
-            else f"{size} nodes tolerate {plural(tolerates, 'failed node')}, the same as {size - 1} nodes."
-        ),
+        detail=detail,
         subject=Subject("cluster", "size"),
         evidence=(
             EvidenceEntry(node.name, "", "an odd number of nodes", f"found in: {', '.join(node.known_from)}")
             for node in cluster.nodes
         ),
-        remedies=Remedy(
-            f"Add or remove a node, so that the cluster has {size - 1} or {size + 1}"
-            + (", with symphony-doctor join or remove-node" if tolerates else ""),
-            (LIST_SERVERS,),
-        ),
+        remedies=Remedy(resize, (LIST_SERVERS,)),
     )

@@ -69,13 +69,14 @@ def login_refused(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `symphony-doctor run` can log in to every node.
     """
     yield from gaps_of(cluster, Kind.GREETING)
-    evident = [(node, login) for node, login in _refusals(cluster) if _is_evidence(cluster, node, login)]
-    by_error = by_key((_subject_name(login), (node, login)) for node, login in evident)
-    for name, same in sorted(by_error.items()):
-        yield _finding(cluster, Subject("cluster", name), same)
+    refusals = [(node, login) for node, login in _refusals(cluster) if _is_evidence(cluster, node, login)]
+    by_error = by_key((_subject_name(login), (node, login)) for node, login in refusals)
+    for name, same_error in sorted(by_error.items()):
+        yield _refusal_finding(cluster, Subject("cluster", name), same_error)
 
 
 def _refusals(cluster: Cluster) -> Iterator[tuple[Node, RefusedLogin]]:
+    """Yield each login of the doctor that a server refused, also at its greeting, with the node of that server."""
     nodes = by_server_name(cluster)
     for login in cluster.refused_logins:
         if login.server_name in nodes:
@@ -90,7 +91,11 @@ def _is_account_limit(login: RefusedLogin) -> bool:
 
 
 def _is_evidence(cluster: Cluster, node: Node, login: RefusedLogin) -> bool:
-    """Tell whether a refusal shows something that no other check can see."""
+    """Tell whether a refused login shows a fault that no other check can see.
+
+    A limit of connections counts only if the doctor could not read the numbers of connections, from which SV006 and
+    AC007 report it. A refused identity counts only if no other server accepted it.
+    """
     if _is_account_limit(login):
         servers = [member.server.value for member in cluster.nodes if isinstance(member.server, Seen)]
         is_counted = any(server.account_connections is not None for server in servers)
@@ -109,30 +114,35 @@ def _subject_name(login: RefusedLogin) -> str:
     return login.refusal.detail or "login with a seed"
 
 
-def _finding(cluster: Cluster, subject: Subject, refusals: _Refusals) -> Finding:
+def _refusal_finding(cluster: Cluster, subject: Subject, refusals: _Refusals) -> Finding:
+    """Return the finding for logins that some nodes refused with the same error.
+
+    A limit of connections is an error, because it also keeps other clients out. A refused user that a seed has
+    signed is information, and any other refusal is a warning.
+    """
     by_node = {node.name: login for node, login in refusals}
     names = sorted(by_node)
     login = by_node[names[0]]
-    refuse = f"{listing(names)} {verb(len(names), 'refuses', 'refuse')}"
+    nodes_refuse = f"{listing(names)} {verb(len(names), 'refuses', 'refuse')}"
     error = login.refusal.detail
-    known = exact_error(error)
-    detail = f"{known.cause}." if known else "The doctor does not know the cause of this error."
-    remedies = [advised(known.advice)] if known else []
+    known_error = exact_error(error)
+    detail = f"{known_error.cause}." if known_error else "The doctor does not know the cause of this error."
+    remedies = [advised(known_error.advice)] if known_error else []
     severity = Severity.ERROR
     claims: tuple[Claim, ...] = ()
     if _is_account_limit(login):
         account = f"account {account_words(cluster, login.account)}" if login.account else "the doctor's account"
-        title = f"{refuse} new clients of {account}: {error}"
+        title = f"{nodes_refuse} new clients of {account}: {error}"
     elif login.refusal.reason is Reason.TOO_MANY_CLIENTS:
-        title = f"{refuse} new clients: {error}"
+        title = f"{nodes_refuse} new clients: {error}"
         remedies = list(_make_room(refusals, names))
         claims = (Claim(ClaimKind.LOGIN_FAILS, tuple(names)),)
     elif login.refusal.reason is Reason.IDENTITY_REFUSED:
-        title = f"{refuse} a user that a seed in symphony.config has signed"
+        title = f"{nodes_refuse} a user that a seed in symphony.config has signed"
         detail = "The servers may use another JWT of its account than the files contain, or an auth callout."
         severity = Severity.INFO
     else:
-        title = f"{refuse} the login of the doctor: {error}"
+        title = f"{nodes_refuse} the login of the doctor: {error}"
         severity = Severity.WARNING
     return node_finding(
         title=title,

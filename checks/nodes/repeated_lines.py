@@ -41,20 +41,20 @@ _OUTAGES = ("QU001", "JS006", "JS019", "CF002", "DL002", "DL007", "RT001", "RT00
 
 _OF_NODE = ("SV004", "SV006", "SV019", "JS016", "JS018", "AC003", "AC010", "CF004", "DL001")
 
-_SETTLING = 10.0
+_SETTLING_SECONDS = 10.0
 """Seconds after a start, an election or a reload in which lines do not count."""
 
 _ROUTINE_SECONDS = 60.0
 _ROUTINE_LINES = 10
 """For how long and how often a server must write a line that is normal for a while."""
 
-_BURST = 20
+_BURST_LINES = 20
 """Lines that are a problem even within a moment."""
 
-_SHORTEST_PAUSE = 10.0
-_LONGEST_PAUSE = 300.0
-_MISSED = 3
-_LONGEST_TITLE = 120
+_MIN_PAUSE_SECONDS = 10.0
+_MAX_PAUSE_SECONDS = 300.0
+_MISSED_INTERVALS = 3
+_MAX_MESSAGE_CHARACTERS = 120
 _MAX_EVIDENCE = 10
 
 
@@ -108,31 +108,25 @@ def log_repeated_complaint(
     """
     logs, gaps = current_logs(cluster)
     yield from gaps
-    every = [(node, log) for node in cluster.nodes if node.name in logs for log in logs[node.name].value]
-    changes = list(_changes(cluster, (log for _, log in every)))
+    node_logs: list[tuple[Node, Log]] = []
+    for node in cluster.nodes:
+        if node.name in logs:
+            node_logs += ((node, log) for log in logs[node.name].value)
+    disturbances = list(_disturbances(cluster, (log for _, log in node_logs)))
     complaints: list[_Complaint] = []
-    for node, log in every:
+    for node, log in node_logs:
         if log.repeated is None:
             yield Gap(node.name, Missing(State.NOT_ASKED, "an earlier release did not count these lines", log.path))
-        if not log.repeated or log.stopped:
+        if log.stopped:
             continue
-        end = end_of(cluster, node, log) or inf
-        calm_at = max((at for at in changes if at <= end + _SETTLING), default=-inf) + _SETTLING
-        found = [
-            complaint
-            for line in log.repeated
-            # SV010 has the server's own list of these clients
-            if not (line.is_refusal and isinstance(node.lost_clients, Seen))
-            and (complaint := _judged(node.name, line, calm_at, end, least_lines, lasts_seconds))
-            and (complaint.pause or 0.0) <= recent_seconds
-        ]
-        named = {each.line.pattern for each in found if _names_object(each.line)}
-        complaints += (each for each in found if _names_object(each.line) or each.line.pattern not in named)
-    for subject, some in _by_subject(cluster, complaints).items():
-        yield _finding(cluster, subject, some)
+        in_log = _complaints_in_log(cluster, node, log, disturbances, least_lines, lasts_seconds)
+        recent = [complaint for complaint in in_log if (complaint.pause or 0.0) <= recent_seconds]
+        complaints += _most_specific(recent)
+    for subject, of_subject in _by_subject(cluster, complaints).items():
+        yield _finding(cluster, subject, of_subject)
 
 
-def _changes(cluster: Cluster, logs: Iterable[Log]) -> Iterator[float]:
+def _disturbances(cluster: Cluster, logs: Iterable[Log]) -> Iterator[float]:
     """Yield the times of events that cause complaints, or that may have ended them."""
     for node in cluster.nodes:
         if isinstance(node.server, Seen):
@@ -141,24 +135,60 @@ def _changes(cluster: Cluster, logs: Iterable[Log]) -> Iterator[float]:
         yield from filter(None, (log.started_at, log.quorum_at, log.routed_at, log.last_at if log.stopped else None))
 
 
-def _judged(node: str, line: RepeatedLine, calm_at: float, end: float, least: float, lasts: float) -> _Complaint | None:
-    """Return a line as a complaint, if the server repeated it often enough after ``calm_at``."""
-    calm_at = -inf if line.request_flaw else calm_at  # no election causes or ends these
+def _complaints_in_log(
+    cluster: Cluster, node: Node, log: Log, disturbances: list[float], least_lines: float, lasts_seconds: float
+) -> Iterator[_Complaint]:
+    """Yield the lines that a log repeats often enough after the cluster had settled from its last disturbance."""
+    if not log.repeated:
+        return
+    log_end = end_of(cluster, node, log) or inf
+    last_disturbance = max((time for time in disturbances if time <= log_end + _SETTLING_SECONDS), default=-inf)
+    for line in log.repeated:
+        if line.is_refusal and isinstance(node.lost_clients, Seen):
+            continue  # SV010 has the server's own list of these clients
+        # no election causes or ends an invalid request
+        calm_at = -inf if line.request_flaw else last_disturbance + _SETTLING_SECONDS
+        if complaint := _as_complaint(node.name, line, calm_at, log_end, least_lines, lasts_seconds):
+            yield complaint
+
+
+def _as_complaint(
+    node: str, line: RepeatedLine, calm_at: float, log_end: float, least_lines: float, lasts_seconds: float
+) -> _Complaint | None:
+    """Return a line as a complaint if the server wrote it at least ``least_lines`` times after ``calm_at``.
+
+    The complaint is ongoing if the line continues until ``log_end``, and has lasted ``lasts_seconds`` or is a burst.
+    A routine line, which healthy servers write for a while, is a complaint only if it has continued for a minute.
+    """
     if not line.times:
-        return _Complaint(node, line, None, is_ongoing=False) if line.count >= least and not line.is_routine else None
-    times = sorted(at for at in line.times if at > calm_at)
-    # only the latest times are known
-    is_cut = len(times) == len(line.times) < line.count
-    count = line.count if is_cut else len(times)
-    if count < max(least, _ROUTINE_LINES if line.is_routine else 1):
+        is_frequent = line.count >= least_lines and not line.is_routine
+        return _Complaint(node, line, None, is_ongoing=False) if is_frequent else None
+    times = sorted(time for time in line.times if time > calm_at)
+    # Only the latest times are stored. If all of them count, the lines before them are taken to count too.
+    has_earlier_lines = len(times) == len(line.times) < line.count
+    count = line.count if has_earlier_lines else len(times)
+    min_count = max(least_lines, _ROUTINE_LINES if line.is_routine else 1)
+    if count < min_count:
         return None
-    lasted = times[-1] - (max(calm_at, line.first_at or times[0]) if is_cut else times[0])
-    interval = max((times[-1] - times[0]) / len(times), 0.0)
-    pause = max(0.0, end - times[-1])
-    continues = pause <= min(_LONGEST_PAUSE, max(_SHORTEST_PAUSE, _MISSED * interval))
+    first_at = max(calm_at, line.first_at or times[0]) if has_earlier_lines else times[0]
+    lasted = times[-1] - first_at
+    usual_interval = (times[-1] - times[0]) / len(times)
+    pause = max(0.0, log_end - times[-1])
+    continues = pause <= min(_MAX_PAUSE_SECONDS, max(_MIN_PAUSE_SECONDS, _MISSED_INTERVALS * usual_interval))
     if line.is_routine:
         return _Complaint(node, line, pause, is_ongoing=True) if continues and lasted >= _ROUTINE_SECONDS else None
-    return _Complaint(node, line, pause, is_ongoing=continues and (lasted >= lasts or count >= _BURST))
+    is_serious = lasted >= lasts_seconds or count >= _BURST_LINES
+    return _Complaint(node, line, pause, is_ongoing=continues and is_serious)
+
+
+def _most_specific(complaints: list[_Complaint]) -> list[_Complaint]:
+    """Leave out the summary of a pattern if another complaint with that pattern names its stream or account."""
+    specific_patterns = {complaint.line.pattern for complaint in complaints if _names_object(complaint.line)}
+    return [
+        complaint
+        for complaint in complaints
+        if _names_object(complaint.line) or complaint.line.pattern not in specific_patterns
+    ]
 
 
 def _names_object(line: RepeatedLine) -> bool:
@@ -166,77 +196,116 @@ def _names_object(line: RepeatedLine) -> bool:
 
 
 def _by_subject(cluster: Cluster, complaints: list[_Complaint]) -> dict[Subject, list[_Complaint]]:
-    """Group complaints by their stream, else by their account, else by their words."""
-    names = {each.line.stream for each in complaints if not each.line.account}
-    groups = {each.line.raft_group for each in complaints} - {""}
-    streams: dict[str, list[Subject]] = {}
-    for stream in cluster.streams if complaints else ():
-        group = stream.state.raft_group if stream.state is not None else ""
-        for key in ({stream.name} & names) | ({group} & groups):
-            streams.setdefault(key, []).append(subject_of(stream))
-    found: dict[Subject, list[_Complaint]] = {}
-    for each in complaints:
-        line = each.line
-        matches = streams.get(line.raft_group or line.stream, [])
+    """Group complaints by their stream, else by their account, else by their pattern."""
+    streams_by_name = _streams_named_in(cluster, complaints)
+    by_subject: dict[Subject, list[_Complaint]] = {}
+    for complaint in complaints:
+        line = complaint.line
+        matching_streams = streams_by_name.get(line.raft_group or line.stream, [])
         if line.account:
             subject = Subject("stream", line.stream, line.account) if line.stream else Subject("account", line.account)
-        elif len(matches) == 1:
-            subject = matches[0]
+        elif len(matching_streams) == 1:
+            subject = matching_streams[0]
         else:
             subject = Subject("stream", line.stream) if line.stream else Subject("cluster", line.pattern)
-        found.setdefault(subject, []).append(each)
-    return found
+        by_subject.setdefault(subject, []).append(complaint)
+    return by_subject
+
+
+def _streams_named_in(cluster: Cluster, complaints: list[_Complaint]) -> dict[str, list[Subject]]:
+    """Return the streams that each Raft group in some lines, and each stream name without an account, can mean."""
+    if not complaints:
+        return {}
+    stream_names = {complaint.line.stream for complaint in complaints if not complaint.line.account}
+    raft_groups = {complaint.line.raft_group for complaint in complaints} - {""}
+    streams_by_name: dict[str, list[Subject]] = {}
+    for stream in cluster.streams:
+        raft_group = stream.state.raft_group if stream.state is not None else ""
+        for name in ({stream.name} & stream_names) | ({raft_group} & raft_groups):
+            streams_by_name.setdefault(name, []).append(subject_of(stream))
+    return streams_by_name
 
 
 def _finding(cluster: Cluster, subject: Subject, complaints: list[_Complaint]) -> Finding:
-    complaints = sorted(complaints, key=lambda each: (not each.is_ongoing, -each.line.count, each.node))
-    first = complaints[0]
-    nodes = tuple(sorted({each.node for each in complaints if each.is_ongoing is first.is_ongoing}))
-    account = account_words(cluster, subject.account or subject.name)
-    about = {"stream": f" with stream {subject.name}", "account": f" with account {account}"}.get(subject.kind, "")
-    message = first.line.message
-    if key := first.line.account:
-        message = message.replace(key, account_words(cluster, key).partition(" (")[0])
-    message = message if len(message) <= _LONGEST_TITLE else f"{message[: _LONGEST_TITLE - 1]}…"
-    reports = verb(len(nodes), "reports", "report") if first.is_ongoing else "reported"
-    remedies = [check_log(nodes, 500, "around these lines")]
-    if subject.account and cluster.stream(subject.account, subject.name) is not None:
-        inspection = show("stream", "info", name=subject.name)
-        remedies.append(Remedy(f"Check the stream, with credentials of account {account}", (inspection,)))
-    flaw = first.line.request_flaw
-    is_accepted = False
-    if flaw:
+    """Return the finding for the repeated lines about one subject. Its title quotes the worst of them.
+
+    That is the most frequent line that still continues. The finding is only information if no line continues, or if the
+    line is about an unknown field of a request, which the servers ignore.
+    """
+    complaints = sorted(
+        complaints, key=lambda complaint: (not complaint.is_ongoing, -complaint.line.count, complaint.node)
+    )
+    worst = complaints[0]
+    nodes = tuple(sorted({complaint.node for complaint in complaints if complaint.is_ongoing is worst.is_ongoing}))
+    request_flaw = worst.line.request_flaw
+    is_field_ignored = request_flaw == "field" and all(
+        _ignores_fields(node) for node in cluster.nodes if node.name in nodes
+    )
+    if request_flaw:
+        effect = "The field is ignored" if is_field_ignored else "The requests fail"
         remedies = [Remedy("Update the client that sends this request, or its NATS library", ())]
-    if flaw == "field" and not (is_accepted := all(_ignores_fields(it) for it in cluster.nodes if it.name in nodes)):
-        change = "set strict: false in the jetstream block to ignore unknown fields"
-        setting = SettingChange("jetstream.strict", "set", "false")
-        remedies.append(edit("nats.config", (node.name for node in cluster.nodes), change, setting=setting))
-    effect = "The field is ignored" if is_accepted else "The requests fail" if flaw else "No other finding explains it"
+        if request_flaw == "field" and not is_field_ignored:
+            remedies.append(_ignore_unknown_fields(cluster))
+    else:
+        effect = "No other finding explains it"
+        remedies = _inspections(cluster, subject, nodes)
     finding = node_finding(
-        title=f"{listing(nodes)} repeatedly {reports} a problem{about}: {message}",
-        detail=f"The log of {first.node} contains this line {_frequency(first)}. {effect}.",
+        title=_title(cluster, subject, nodes, worst),
+        detail=f"The log of {worst.node} contains this line {_frequency(worst)}. {effect}.",
         subject=subject,
         nodes=nodes,
         evidence=(
-            EvidenceEntry(each.node, each.line.where, "no such lines", f"{_frequency(each)}: {each.line.text}")
-            for each in complaints[:_MAX_EVIDENCE]
+            EvidenceEntry(
+                complaint.node, complaint.line.where, "no such lines", f"{_frequency(complaint)}: {complaint.line.text}"
+            )
+            for complaint in complaints[:_MAX_EVIDENCE]
         ),
         remedies=remedies,
-        severity=None if first.is_ongoing and not is_accepted else Severity.INFO,
+        severity=None if worst.is_ongoing and not is_field_ignored else Severity.INFO,
     )
-    return finding if flaw else _with_cause(finding, first)
+    return finding if request_flaw else _with_cause(finding, worst)
+
+
+def _title(cluster: Cluster, subject: Subject, nodes: tuple[str, ...], complaint: _Complaint) -> str:
+    """Return a title that quotes a line. The quote is shortened, and has the name of an account instead of its key."""
+    account = account_words(cluster, subject.account or subject.name)
+    about = {"stream": f" with stream {subject.name}", "account": f" with account {account}"}.get(subject.kind, "")
+    message = complaint.line.message
+    if account_key := complaint.line.account:
+        account_name, _, _ = account_words(cluster, account_key).partition(" (")
+        message = message.replace(account_key, account_name)
+    if len(message) > _MAX_MESSAGE_CHARACTERS:
+        message = f"{message[: _MAX_MESSAGE_CHARACTERS - 1]}…"
+    reports = verb(len(nodes), "reports", "report") if complaint.is_ongoing else "reported"
+    return f"{listing(nodes)} repeatedly {reports} a problem{about}: {message}"
+
+
+def _inspections(cluster: Cluster, subject: Subject, nodes: tuple[str, ...]) -> list[Remedy]:
+    """Return the remedies that show the logs, and the stream if the subject is an existing one."""
+    remedies = [check_log(nodes, 500, "around these lines")]
+    if subject.account and cluster.stream(subject.account, subject.name) is not None:
+        title = f"Check the stream, with credentials of account {account_words(cluster, subject.account)}"
+        remedies.append(Remedy(title, (show("stream", "info", name=subject.name),)))
+    return remedies
+
+
+def _ignore_unknown_fields(cluster: Cluster) -> Remedy:
+    """Return the remedy that lets all servers accept JetStream requests with unknown fields."""
+    change = "set strict: false in the jetstream block to ignore unknown fields"
+    setting = SettingChange("jetstream.strict", "set", "false")
+    return edit("nats.config", (node.name for node in cluster.nodes), change, setting=setting)
 
 
 def _with_cause(finding: Finding, complaint: _Complaint) -> Finding:
     """Add the cause, the remedy and the symptoms of a line that the table of errors has."""
-    known = exact_error(complaint.line.text)
-    if known is None:
+    known_error = exact_error(complaint.line.text)
+    if known_error is None:
         return finding
-    symptoms = known.symptoms if complaint.is_ongoing else ()
+    symptoms = known_error.symptoms if complaint.is_ongoing else ()
     return replace(
         finding,
-        detail=f"{known.cause}. The log of {complaint.node} contains this line {_frequency(complaint)}.",
-        remedies=(advised(known.advice), *finding.remedies),
+        detail=f"{known_error.cause}. The log of {complaint.node} contains this line {_frequency(complaint)}.",
+        remedies=(advised(known_error.advice), *finding.remedies),
         explains=symptoms,
     )
 
@@ -249,6 +318,7 @@ def _ignores_fields(node: Node) -> bool:
 
 
 def _frequency(complaint: _Complaint) -> str:
+    """Say how often and for how long a line was written, and whether it continues."""
     line = complaint.line
     if complaint.pause is None:
         return f"{line.count:,} times"

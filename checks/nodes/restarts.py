@@ -64,41 +64,53 @@ def server_crashing(
     logs = yield from require(cluster, lambda node: node.log)
     for node in cluster.nodes:
         fatal = fatal_line(node)
-        is_second = fatal is not None and fatal.reason is FatalReason.ADDRESS_IN_USE and node.is_up
+        has_second_process = fatal is not None and fatal.reason is FatalReason.ADDRESS_IN_USE and node.is_up
         # a server that cannot start names the reason itself
-        if node.name not in logs or (fatal is not None and not is_second):
+        cannot_start = fatal is not None and not has_second_process
+        if node.name not in logs or cannot_start:
             continue
         for log in logs[node.name].value:
-            interrupted = [at for at in log.interrupted if cluster.observed_at - at <= recent_seconds]
-            if len(interrupted) >= _INTERRUPTED and not node.is_up:
-                yield _interrupted(node, log, len(interrupted))
-                break
-            # in a log of several servers, one start follows another without a shutdown
-            if {*log.former_names} - {log.server_name}:
-                continue
-            if log.fatal is not None and not is_second:
-                continue  # the cause of that line is gone, and the next start shows whether another one is left
-            every = log.crashes if is_second else _without_failed_starts(log)
-            crashes = [at for at in every if cluster.observed_at - at <= recent_seconds]
-            is_running = node.is_up and not is_second
-            if len(crashes) >= most_restarts and _goes_on(log, crashes, cluster.observed_at, is_running=is_running):
-                yield (
-                    _started_twice(node.name, fatal, len(crashes))
-                    if fatal is not None
-                    else _crashing(node.name, log, crashes, cluster.observed_at)
-                )
+            if finding := _judge_log(node, log, fatal, cluster.observed_at, most_restarts, recent_seconds):
+                yield finding
                 break
 
 
-_INTERRUPTED = 2
+def _judge_log(
+    node: Node, log: Log, second_process_line: FatalLine | None, now: float, most_restarts: int, recent_seconds: float
+) -> Finding | None:
+    """Return the finding for the recent interrupted starts or crashes in one log; ``None`` if they are few or over.
+
+    ``second_process_line`` is given if the server runs while a second process of the node fails to open its ports.
+    """
+    interrupted_starts = [time for time in log.interrupted if now - time <= recent_seconds]
+    if len(interrupted_starts) >= _MIN_INTERRUPTED_STARTS and not node.is_up:
+        return _interrupted_starts_finding(node, log, len(interrupted_starts))
+    is_of_several_servers = bool({*log.former_names} - {log.server_name})
+    if is_of_several_servers:
+        return None  # in such a log, one start follows another without a shutdown
+    has_second_process = second_process_line is not None
+    if log.fatal is not None and not has_second_process:
+        return None  # the cause of that line is gone, and the next start shows whether another one is left
+    all_crashes = log.crashes if has_second_process else _without_failed_starts(log)
+    crashes = [time for time in all_crashes if now - time <= recent_seconds]
+    is_running = node.is_up and not has_second_process
+    if len(crashes) < most_restarts or not _may_crash_again(log, crashes, now, is_running=is_running):
+        return None
+    if second_process_line is not None:
+        return _second_process_finding(node.name, second_process_line, len(crashes))
+    return _crashes_finding(node.name, log, crashes, now)
+
+
+_MIN_INTERRUPTED_STARTS = 2
 """Interrupted starts from which on there is a finding. A single one can be a canceled upgrade."""
 
-_SHORTEST_RUN = 60.0
-_SHORTEST_FATAL_RUN = 3.0
+_MIN_RUN_SECONDS = 60.0
+_MIN_FATAL_RUN_SECONDS = 3.0
 """Seconds that a run counts at least. A kill can come at any time; a server that fails at its start does so again."""
 
 
-def _interrupted(node: Node, log: Log, times: int) -> Finding:
+def _interrupted_starts_finding(node: Node, log: Log, times: int) -> Finding:
+    """Return the finding for a server that was stopped several times while it was still loading its streams."""
     streams = f" It is loading {list_loading(log.loading)}." if log.loading else ""
     return node_finding(
         title=f"{node.name} was stopped {times} times before it had loaded its streams",
@@ -131,22 +143,22 @@ def _start_before(log: Log, restart: float) -> float:
 def _without_failed_starts(log: Log) -> list[float]:
     """Return the starts after crashes, but not those after a run that never got ready, if a later run did."""
     ready = _times(log, EntryKind.READY)
-    found = []
+    crashes = []
     for restart in log.crashes:
         began = _start_before(log, restart)
         next_ready = min((time for time in ready if time >= began), default=None)
         if next_ready is None or next_ready < restart:
-            found.append(restart)
-    return found
+            crashes.append(restart)
+    return crashes
 
 
-def _goes_on(log: Log, crashes: list[float], now: float, *, is_running: bool) -> bool:
+def _may_crash_again(log: Log, crashes: list[float], now: float, *, is_running: bool) -> bool:
     """Return whether the crashes may continue. A clean stop ends them, and so does a much longer run."""
     if log.stopped or (log.starts and log.starts[-1] not in log.crashes):
         return False
-    longest = max([_SHORTEST_RUN, *(later - earlier for earlier, later in pairwise(crashes))])
+    longest = max([_MIN_RUN_SECONDS, *(later - earlier for earlier, later in pairwise(crashes))])
     if is_running and (lasted := _longest_fatal_run(log, crashes)) is not None:
-        longest = max(lasted, _SHORTEST_FATAL_RUN)
+        longest = max(lasted, _MIN_FATAL_RUN_SECONDS)
     return now - log.crashes[-1] <= 3 * longest
 
 
@@ -164,7 +176,8 @@ def _longest_fatal_run(log: Log, crashes: list[float]) -> float | None:
     return max(lengths, default=None)
 
 
-def _crashing(node: str, log: Log, crashes: list[float], now: float) -> Finding:
+def _crashes_finding(node: str, log: Log, crashes: list[float], now: float) -> Finding:
+    """Return the finding for a server that has crashed repeatedly. ``crashes`` are the times of the next starts."""
     return node_finding(
         title=f"{node} crashed or was killed {len(crashes)} times in {minute_words(now - crashes[0])}",
         detail="Its log contains no shutdown before these starts. The node was missing after each crash.",
@@ -184,9 +197,10 @@ def _crashing(node: str, log: Log, crashes: list[float], now: float) -> Finding:
     )
 
 
-def _started_twice(node: str, fatal: FatalLine, starts: int) -> Finding:
-    port = fatal.port
-    sockets = Inspect(("ss", "-ltnp", *(("sport", "=", f":{port}") if port else ())), as_root=True, node=node)
+def _second_process_finding(node: str, fatal: FatalLine, starts: int) -> Finding:
+    """Return the finding for a second process of a node, which fails at each start because its ports are in use."""
+    port_filter = ("sport", "=", f":{fatal.port}") if fatal.port else ()
+    sockets = Inspect(("ss", "-ltnp", *port_filter), as_root=True, node=node)
     return node_finding(
         title=f"A second process of {node} is started repeatedly, but its ports are in use",
         detail="Each start also opens the store of the running server, which can damage it.",

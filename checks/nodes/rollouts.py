@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from itertools import chain
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
@@ -104,11 +105,19 @@ def template_fails(cluster: Cluster) -> Iterator[Finding | Gap]:
         yield _memory_too_low(cluster, stateful_set, killed)
         return
     rollout = stateful_set.rollout
-    if rollout is not None and (stuck := [entry for entry in pods if _stops_rollout(cluster, rollout, *entry)]):
+    if rollout is None:
+        return
+    stuck = [(node, pod) for node, pod in pods if _stops_rollout(cluster, rollout, node, pod)]
+    if stuck:
         yield _stuck_rollout(cluster, stateful_set, rollout, stuck)
 
 
 def _memory_too_low(cluster: Cluster, stateful_set: StatefulSet, killed: list[tuple[Node, Pod]]) -> Finding:
+    """Return the finding for pods that were killed at the memory limit of their StatefulSet.
+
+    It is an error that explains the outage if such a pod is down or was killed repeatedly. Otherwise it is a
+    warning.
+    """
     names = [pod.name for _, pod in killed]
     is_any_down = any(pod.waiting or pod.restarts > 1 for _, pod in killed)
     finding = node_finding(
@@ -136,15 +145,16 @@ def _raise_memory_limit(cluster: Cluster, stateful_set: StatefulSet) -> Remedy:
         if rollout is not None and rollout.changed_fields == ("resources",):
             # the pods that the rollout has not reached then keep running
             return _undo(cluster, stateful_set, rollout)
-    words = ("set", "resources", f"statefulset/{stateful_set.name}", "-c", stateful_set.container)
-    return change_template(cluster, stateful_set, f"Raise the limit to {limit}", *words, f"--limits=memory={limit}")
+    arguments = ("set", "resources", f"statefulset/{stateful_set.name}", "-c", stateful_set.container)
+    return change_template(cluster, stateful_set, f"Raise the limit to {limit}", *arguments, f"--limits=memory={limit}")
 
 
 def _undo(cluster: Cluster, stateful_set: StatefulSet, rollout: Rollout) -> Remedy:
-    words = ("rollout", "undo", f"statefulset/{stateful_set.name}", f"--to-revision={rollout.former_revision}")
+    """Return the remedy that rolls a StatefulSet back to its last working revision."""
+    arguments = ("rollout", "undo", f"statefulset/{stateful_set.name}", f"--to-revision={rollout.former_revision}")
     updated = [node for node, pod in pods_of(cluster) if not pod.is_outdated]
     title = "Return to the last revision with which all pods were ready"
-    undo = change_template(cluster, stateful_set, title, *words, nodes=[node.name for node in updated])
+    undo = change_template(cluster, stateful_set, title, *arguments, nodes=[node.name for node in updated])
     if "image" in rollout.changed_fields and any(node.is_up for node in updated):
         return replace(undo, preconditions=("Check that the former image can use the data of the new one",))
     return undo
@@ -152,8 +162,8 @@ def _undo(cluster: Cluster, stateful_set: StatefulSet, rollout: Rollout) -> Reme
 
 def _bytes_of(quantity: str) -> int:
     """Return the bytes of a quantity such as ``512Mi``; 0 if it has another form."""
-    found = re.fullmatch(r"(\d{1,15}(?:\.\d{1,9})?)([kMG]|[KMG]i)?", quantity)
-    return int(float(found[1]) * _UNITS[found[2] or ""]) if found else 0
+    match = re.fullmatch(r"(\d{1,15}(?:\.\d{1,9})?)([kMG]|[KMG]i)?", quantity)
+    return int(float(match[1]) * _UNITS[match[2] or ""]) if match else 0
 
 
 def _stops_rollout(cluster: Cluster, rollout: Rollout, node: Node, pod: Pod) -> bool:
@@ -167,6 +177,11 @@ def _stops_rollout(cluster: Cluster, rollout: Rollout, node: Node, pod: Pod) -> 
 def _stuck_rollout(
     cluster: Cluster, stateful_set: StatefulSet, rollout: Rollout, stuck: list[tuple[Node, Pod]]
 ) -> Finding:
+    """Return the finding for a rollout that waits for pods which fail with the new template.
+
+    It explains the symptoms of these pods. If the rollout has changed their files, it also explains the faults in
+    those.
+    """
     node, pod = stuck[0]
     undo = _undo(cluster, stateful_set, rollout)
     finding = node_finding(
@@ -222,34 +237,50 @@ def pod_outdated(cluster: Cluster) -> Iterator[Finding | Gap]:
     stateful_set = stateful_set_of(cluster)
     if stateful_set is None:
         return
-    stuck = {
-        node.name: (pod, failing)
-        for node, pod in pods_of(cluster)
-        if (failing := _failing_fields(cluster, stateful_set, node, pod))
-    }
-    if not stuck:
-        return
-    fields = list(dict.fromkeys(field for _, own_fields in stuck.values() for field in own_fields))
-    names = [pod.name for pod, _ in stuck.values()]
-    # the others may need the nodes that are down for their quorum
-    in_order = sorted(stuck, key=lambda name: (bool(pod_awaited_before(cluster, name)), node_of(cluster, name).is_up))
+    pod_names = []
+    failing_fields_by_node: dict[str, tuple[str, ...]] = {}
+    for node, pod in pods_of(cluster):
+        if failing_fields := _failing_fields(cluster, stateful_set, node, pod):
+            pod_names.append(pod.name)
+            failing_fields_by_node[node.name] = failing_fields
+    if pod_names:
+        yield _outdated_pods_finding(cluster, stateful_set, pod_names, failing_fields_by_node)
+
+
+def _outdated_pods_finding(
+    cluster: Cluster, stateful_set: StatefulSet, pod_names: list[str], fields_by_node: dict[str, tuple[str, ...]]
+) -> Finding:
+    """Return the finding for pods that fail with the former values of some fields. Its remedy replaces the pods."""
+    fields = list(dict.fromkeys(chain.from_iterable(fields_by_node.values())))
+
+    def replacement_rank(name: str) -> tuple[bool, bool]:
+        waits_for_other_pod = bool(pod_awaited_before(cluster, name))
+        # nodes that are down come first, because the others may need them for their quorum
+        return waits_for_other_pod, node_of(cluster, name).is_up
+
+    count = len(pod_names)
+    restart_in_order = restart(sorted(fields_by_node, key=replacement_rank))
     finding = node_finding(
-        title=f"{verb(len(names), 'Pod', 'Pods')} {listing(names)} still {verb(len(names), 'has', 'have')} an old "
+        title=f"{verb(count, 'Pod', 'Pods')} {listing(pod_names)} still {verb(count, 'has', 'have')} an old "
         f"revision of StatefulSet {stateful_set.name}",
         detail=f"The template has a new value of {listing(fields)}, which only a new pod gets.",
         subject=Subject("setting", f"{stateful_set.name}/revision"),
         evidence=(
-            EvidenceEntry(name, place_of(stateful_set), "the present revision", f"the former {listing(own_fields)}")
-            for name, (_, own_fields) in stuck.items()
+            EvidenceEntry(name, place_of(stateful_set), "the present revision", f"the former {listing(node_fields)}")
+            for name, node_fields in fields_by_node.items()
         ),
-        remedies=replace(restart(in_order), title=f"Replace {verb(len(names), 'the pod', 'the pods, one at a time')}"),
+        remedies=replace(restart_in_order, title=f"Replace {verb(count, 'the pod', 'the pods, one at a time')}"),
     )
-    of_files = () if FILE_FIELDS.isdisjoint(fields) else _UNUSABLE_FILES
-    yield replace(finding, explains=(*_OF_FAILING_POD, *of_files))
+    file_symptoms = () if FILE_FIELDS.isdisjoint(fields) else _UNUSABLE_FILES
+    return replace(finding, explains=(*_OF_FAILING_POD, *file_symptoms))
 
 
 def _failing_fields(cluster: Cluster, stateful_set: StatefulSet, node: Node, pod: Pod) -> tuple[str, ...]:
-    """Return the outdated fields of a pod that can be the reason for its failure; none if it does not fail."""
+    """Return the fields of a pod that differ from the present template and can be the reason for its failure.
+
+    The kind of failure decides which fields can be the reason. Return none if the pod is up to date or does not
+    fail.
+    """
     if not pod.is_outdated:
         return ()
     # without the revisions, the two usual corrections are still known
@@ -258,6 +289,7 @@ def _failing_fields(cluster: Cluster, stateful_set: StatefulSet, node: Node, pod
     if fails_to_run(cluster, node, pod):
         if fatal_line(node) is None:
             return pod.outdated_fields
+        # the server has ended by itself, so limits and probes are not the reason
         return tuple(field for field in pod.outdated_fields if field not in _FIELDS_OF_KUBELET)
     if not fails_probe(cluster, node, pod):
         return ()
@@ -292,14 +324,14 @@ def pod_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     yield from unknown_stateful_sets(cluster)
     stateful_set = stateful_set_of(cluster)
-    missing = [name for name in stateful_set.wanted_pods if name not in stateful_set.pods] if stateful_set else []
-    if stateful_set is None or not missing:
+    missing_pods = [name for name in stateful_set.wanted_pods if name not in stateful_set.pods] if stateful_set else []
+    if stateful_set is None or not missing_pods:
         return
-    nodes = [node.name for node in cluster.nodes if pod_name_of(cluster, node) in missing]
-    title = f"StatefulSet {stateful_set.name} has not created {listing(missing)}"
-    blocking = next(((node, pod) for node, pod in pods_of(cluster) if pod.is_ready is False), None)
-    if stateful_set.starts_in_order and blocking is not None:
-        node, pod = blocking
+    nodes = [node.name for node in cluster.nodes if pod_name_of(cluster, node) in missing_pods]
+    title = f"StatefulSet {stateful_set.name} has not created {listing(missing_pods)}"
+    unready_pod = next(((node, pod) for node, pod in pods_of(cluster) if pod.is_ready is False), None)
+    if stateful_set.starts_in_order and unready_pod is not None:
+        node, pod = unready_pod
         nodes.append(node.name)
         detail = f"Its podManagementPolicy is OrderedReady, so it waits until pod {pod.name} is ready."
         remedy = Remedy(f"Find out why pod {pod.name} is not ready", (describe_container(pod),))
@@ -307,12 +339,13 @@ def pod_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
         detail = f"Its spec.replicas is {stateful_set.replicas}."
         describe = ("kubectl", "-n", stateful_set.namespace, "describe", f"statefulset/{stateful_set.name}")
         remedy = Remedy("Find the reason in the events of the StatefulSet", (Inspect(describe),))
+    first_node = nodes[0] if nodes else missing_pods[0]
     finding = node_finding(
         title=title,
         detail=detail,
         subject=Subject("cluster", f"{stateful_set.name}/pods"),
         nodes=nodes,
-        evidence=EvidenceEntry(next(iter(nodes), missing[0]), place_of(stateful_set), listing(missing), "no such pod"),
+        evidence=EvidenceEntry(first_node, place_of(stateful_set), listing(missing_pods), "no such pod"),
         remedies=remedy,
     )
     yield replace(finding, explains=("QU001", "QU002", "QU004", "RT003", "LG004", "K8017"))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import product
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
@@ -80,10 +81,15 @@ def scaled_down(cluster: Cluster) -> Iterator[Finding | Gap]:
     stateful_set = stateful_set_of(cluster)
     peers = [pod for pod in dropped_pods(cluster) if pod.is_peer]
     if stateful_set is not None and peers:
-        yield replace(_finding(cluster, stateful_set, peers), explains=_SYMPTOMS)
+        yield replace(_scaled_down_finding(cluster, stateful_set, peers), explains=_SYMPTOMS)
 
 
-def _finding(cluster: Cluster, stateful_set: StatefulSet, peers: Sequence[DroppedPod]) -> Finding:
+def _scaled_down_finding(cluster: Cluster, stateful_set: StatefulSet, peers: Sequence[DroppedPod]) -> Finding:
+    """Return the finding for dropped pods that still count as peers.
+
+    The first remedy scales back. Keeping the smaller cluster is offered only with a quorum, which the removal of a
+    peer needs.
+    """
     names = listing(pod.name for pod in peers)
     where = f"statefulset {stateful_set.namespace}/{stateful_set.name}"
     expected = f"spec.replicas: {replicas_with(stateful_set, peers[-1])}"
@@ -107,22 +113,26 @@ def _finding(cluster: Cluster, stateful_set: StatefulSet, peers: Sequence[Droppe
 
 
 def _scale_back(cluster: Cluster, stateful_set: StatefulSet, peers: Sequence[DroppedPod]) -> Remedy:
-    """Return the remedy that brings the pods back. If they are a majority, it requires that their claims exist."""
+    """Return the remedy that brings the dropped pods back.
+
+    If these pods are a majority and start empty, they can outvote the pods with the data. The command then scales
+    only if all their claims still exist.
+    """
     replicas = replicas_with(stateful_set, peers[-1])
     title = f"Scale StatefulSet {stateful_set.name} back to {plural(replicas, 'replica')}"
-    words = scale_words(stateful_set.name, replicas)
-    remedy = change_object(title, stateful_set.namespace, *words)
+    scale_arguments = scale_words(stateful_set.name, replicas)
+    remedy = change_object(title, stateful_set.namespace, *scale_arguments)
     # the pods start by themselves, and leave nothing to `fix`
     remedy = replace(remedy, follow_ups=(f"Run {doctor_command('run', '--wait', '2m')}",))
     if len(peers) < quorum_of(cluster).needed:
         return remedy
-    claims = [f"{template}-{pod.name}" for pod in peers for template in _claim_templates(cluster)]
+    claims = [f"{template}-{pod.name}" for pod, template in product(peers, _claim_templates(cluster))]
     warning = "If a claim is gone, add one pod at a time: empty pods can outvote those with the data"
     if not claims:
         return replace(remedy, preconditions=(warning,))
     kubectl = ("kubectl", "-n", stateful_set.namespace)
     require_claims = Run((*kubectl, "get", "pvc", *claims))
-    scale = Run((*kubectl, *words), is_joined=True)
+    scale = Run((*kubectl, *scale_arguments), is_joined=True)
     return replace(remedy, commands=(require_claims, scale), notes=(warning, *remedy.notes))
 
 
@@ -138,6 +148,7 @@ def _claim_templates(cluster: Cluster) -> list[str]:
 
 
 def _keep_smaller_cluster(cluster: Cluster, stateful_set: StatefulSet, peers: Sequence[DroppedPod]) -> Remedy:
+    """Return the alternative remedy that removes the dropped pods from the cluster for good, with its costs."""
     names = listing(pod.name for pod in peers)
     follow_ups = [f"Delete the {verb(len(peers), 'claim', 'claims')} of {names} before you scale up again"]
     if any(pod.node for pod in peers):

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 from msgspec.structs import replace
 from symphony_doctor.api import (
     AnyStep,
@@ -77,23 +75,27 @@ def server_limit(
     """
     servers = yield from require(cluster, lambda node: node.server)
     logs = yield from require(cluster, lambda node: node.log)
+
+    def is_nearly_reached(used: int, limit: int) -> bool:
+        return limit > 0 and 100 * used >= most_percent * limit
+
     for node, seen in sorted(servers.items()):
-        used = seen.value.connections
-        limit = seen.value.max_connections
-        if limit > 0 and 100 * used >= most_percent * limit:
-            yield _connections(node, seen)
-        used = seen.value.ha_assets
-        limit = seen.value.max_ha_assets
-        if limit > 0 and 100 * used >= most_percent * limit:
-            yield _replicated(node, seen)
-    for kind, finding in ((LogKind.FILES, partial(_files, cluster)), (LogKind.REQUESTS, _requests)):
-        latest = dict(recent_events(cluster, logs, kind, recent_seconds))
-        for node, event in latest.items():
-            if not node_of(cluster, node).is_down:
-                yield finding(node, event)
+        if is_nearly_reached(seen.value.connections, seen.value.max_connections):
+            yield _connections_finding(node, seen)
+        if is_nearly_reached(seen.value.ha_assets, seen.value.max_ha_assets):
+            yield _ha_assets_finding(node, seen)
+    out_of_files = dict(recent_events(cluster, logs, LogKind.FILES, recent_seconds))
+    for node, event in out_of_files.items():
+        if not node_of(cluster, node).is_down:
+            yield _open_files_finding(cluster, node, event)
+    dropping_requests = dict(recent_events(cluster, logs, LogKind.REQUESTS, recent_seconds))
+    for node, event in dropping_requests.items():
+        if not node_of(cluster, node).is_down:
+            yield _dropped_requests_finding(node, event)
 
 
-def _connections(node: str, seen: Seen[Server]) -> Finding:
+def _connections_finding(node: str, seen: Seen[Server]) -> Finding:
+    """Return the finding for a server near max_connections: a warning below the limit, and an error at it."""
     used = seen.value.connections
     limit = seen.value.max_connections
     is_full = used >= limit
@@ -114,7 +116,8 @@ def _connections(node: str, seen: Seen[Server]) -> Finding:
     )
 
 
-def _replicated(node: str, seen: Seen[Server]) -> Finding:
+def _ha_assets_finding(node: str, seen: Seen[Server]) -> Finding:
+    """Return the finding for a server near max_ha_assets: a warning below the limit, and an error at it."""
     used = seen.value.ha_assets
     limit = seen.value.max_ha_assets
     return node_finding(
@@ -129,7 +132,8 @@ def _replicated(node: str, seen: Seen[Server]) -> Finding:
     )
 
 
-def _files(cluster: Cluster, node: str, event: LogEvent) -> Finding:
+def _open_files_finding(cluster: Cluster, node: str, event: LogEvent) -> Finding:
+    """Return the finding for a server without free file descriptors. The remedy differs for a service and a pod."""
     remedy = Remedy(
         f"On {node}, set LimitNOFILE=65536 in section [Service] of the Symphony service, and restart it",
         (
@@ -149,7 +153,8 @@ def _files(cluster: Cluster, node: str, event: LogEvent) -> Finding:
     )
 
 
-def _requests(node: str, event: LogEvent) -> Finding:
+def _dropped_requests_finding(node: str, event: LogEvent) -> Finding:
+    """Return the finding for a server whose queue of JetStream API requests has overflowed."""
     return node_finding(
         title=f"{node} drops requests to the JetStream API",
         detail="Clients send more requests than the server can answer. Requests that are dropped time out.",
@@ -162,7 +167,7 @@ def _requests(node: str, event: LogEvent) -> Finding:
     )
 
 
-_STALLED = 3
+_MIN_STALLED_THREADS = 3
 """Threads that wait for a disk: a single one may be a large file that is being written."""
 
 _NOT_HERE = Missing(State.ABSENT, "no server of the cluster runs where the doctor reads files")
@@ -195,10 +200,10 @@ def disk_stalled(cluster: Cluster, *, least_percent: float = 30.0) -> Iterator[F
 
     Verify: `symphony-doctor run` on the node.
     """
-    values = yield from require(cluster, lambda node: node.disk_waits)
-    if not values:
+    disk_waits = yield from require(cluster, lambda node: node.disk_waits)
+    if not disk_waits:
         yield Gap(None, _NOT_HERE)
-    for name, seen in sorted(values.items()):
+    for name, seen in sorted(disk_waits.items()):
         waits = seen.value
         node = cluster.node(name)
         evidence = []
@@ -223,7 +228,7 @@ def disk_stalled(cluster: Cluster, *, least_percent: float = 30.0) -> Iterator[F
                 f"Check the disk of {name} for errors, a lost network volume or a used-up quota",
                 (Inspect(("journalctl", "-k", "-n", "50", "--no-pager", "--all"), as_root=True, node=name),),
             ),
-            severity=None if waits.waiting >= _STALLED else Severity.WARNING,
+            severity=None if waits.waiting >= _MIN_STALLED_THREADS else Severity.WARNING,
         )
 
 
@@ -265,32 +270,50 @@ def server_stalled(
     Verify: the finding ends recent_seconds after the last stall.
     """
     logs = yield from require(cluster, lambda node: node.log)
-    stalls: dict[str, LogEvent] = {}
-    for node, event in recent_events(cluster, logs, LogKind.STALLED, recent_seconds):
+    slow_lines: dict[str, LogEvent] = {}
+    for name, event in recent_events(cluster, logs, LogKind.STALLED, recent_seconds):
         is_ongoing = event.count >= least_stalls and event.lasted is not None and event.lasted >= least_seconds
-        # a server that stalls as a whole is also slow for each request
-        if is_ongoing and (not event.about or node not in stalls):
-            stalls[node] = event
-    for each in (each for each in cluster.nodes if not each.is_down or each.running.get().hangs):
-        times, is_long = logged_stalls(cluster, each, recent_seconds)
-        first, second = delays(cluster, each)
-        signs = [("log", f"a stall until {time_words(at)}") for at in times[-3:]]
-        signs += [("INFO, ROUTEZ", f"a response after {delay:.1f} s") for delay in (first, second) if delay]
-        is_repeated = len(times) + each.is_down > 1 or bool(first and second)
-        if (line := stalls.get(each.name)) or is_repeated:
-            signs[:0] = [(line.where, line.text)] if line else []
-            yield _stalled(each, signs, throttled_percent, is_whole=is_repeated or not (line and line.about))
-        elif first and not is_long and not each.is_down and isinstance(cluster.earlier, Missing):
-            yield Gap(each.name, Missing.of(Reason.UNCONFIRMED, detail=f"{each.name} responds late"))
-        elif is_long or first or second >= 1:
-            yield replace(
-                _stalled(each, signs, throttled_percent, is_whole=True),
-                title=f"{each.name} stalled {'for 10 s or more' if is_long else 'briefly'} in the last minutes",
-                detail="Writes through it may have timed out. Use --watch to see whether it happens again.",
-                # one stall does not explain what is wrong with the node minutes later
-                subject=Subject("cluster", f"stall of {each.name}"),
-                severity=Severity.WARNING if is_long else Severity.INFO,
-            )
+        # a server that stalls as a whole is also slow for each request, so the line about the whole server wins
+        is_about_whole_server = not event.about
+        if is_ongoing and (is_about_whole_server or name not in slow_lines):
+            slow_lines[name] = event
+    for node in cluster.nodes:
+        if not node.is_down or node.running.get().hangs:
+            yield from _judge_stalls(cluster, node, slow_lines.get(node.name), recent_seconds, throttled_percent)
+
+
+def _judge_stalls(
+    cluster: Cluster, node: Node, slow_line: LogEvent | None, recent_seconds: float, throttled_percent: float
+) -> Iterator[Finding | Gap]:
+    """Report the stalls of one server that is up or hangs. ``slow_line`` is its own repeated complaint, if it has one.
+
+    The other signs are stalls that elections in the logs reveal, and late responses in the two samples. A single stall
+    gets a milder finding. A late response in the only sample is a gap, because nothing confirms it.
+    """
+    stall_times, has_long_stall = logged_stalls(cluster, node, recent_seconds)
+    first_delay, second_delay = delays(cluster, node)
+    signs = [(slow_line.where, slow_line.text)] if slow_line else []
+    signs += [("log", f"a stall until {time_words(time)}") for time in stall_times[-3:]]
+    signs += [("INFO, ROUTEZ", f"a response after {delay:.1f} s") for delay in (first_delay, second_delay) if delay]
+    hangs_now = node.is_down
+    stall_count = len(stall_times) + (1 if hangs_now else 0)
+    is_repeated = stall_count > 1 or bool(first_delay and second_delay)
+    is_unconfirmed = bool(first_delay) and isinstance(cluster.earlier, Missing) and not has_long_stall and not hangs_now
+    if slow_line or is_repeated:
+        names_single_request = bool(slow_line and slow_line.about)
+        yield _stalls_finding(node, signs, throttled_percent, is_whole=is_repeated or not names_single_request)
+    elif is_unconfirmed:
+        yield Gap(node.name, Missing.of(Reason.UNCONFIRMED, detail=f"{node.name} responds late"))
+    elif has_long_stall or first_delay or second_delay >= 1:
+        how_long = "for 10 s or more" if has_long_stall else "briefly"
+        yield replace(
+            _stalls_finding(node, signs, throttled_percent, is_whole=True),
+            title=f"{node.name} stalled {how_long} in the last minutes",
+            detail="Writes through it may have timed out. Use --watch to see whether it happens again.",
+            # one stall does not explain what is wrong with the node minutes later
+            subject=Subject("cluster", f"stall of {node.name}"),
+            severity=Severity.WARNING if has_long_stall else Severity.INFO,
+        )
 
 
 @check(
@@ -337,21 +360,26 @@ def memory_limit(cluster: Cluster, *, most_percent: float = 95.0) -> Iterator[Fi
             ),
             remedies=Remedy(
                 f"Raise the memory limit of {name}, and set GOMEMLIMIT to 90 % of it",
-                (_shown_limit(node, "MemoryMax"),),
+                (_show_limit(node, "MemoryMax"),),
             ),
         )
 
 
-def _shown_limit(node: Node, setting: str) -> AnyStep:
+def _show_limit(node: Node, setting: str) -> AnyStep:
     """Return the command that shows a limit of a node: of its pod, else the setting of its unit."""
     if isinstance(node.pod, Seen):
         return describe_container(node.pod.value)
     return Inspect(("systemctl", "show", Unit(), f"--property={setting}"), node=node.name)
 
 
-def _stalled(node: Node, signs: list[tuple[str, str]], throttled_percent: float, *, is_whole: bool) -> Finding:
+def _stalls_finding(node: Node, signs: list[tuple[str, str]], throttled_percent: float, *, is_whole: bool) -> Finding:
+    """Return the finding for a server that stalls. Each of the ``signs`` is a source and what that source shows.
+
+    With ``is_whole``, the whole server stops, which is an error. Otherwise only single requests are slow. The CPU
+    limit is named as the cause if it throttles the server in at least ``throttled_percent`` of the periods.
+    """
     name = node.name
-    limit = node.cpu_throttling
+    throttling = node.cpu_throttling
     evidence = [EvidenceEntry(name, where, "messages that are processed at once", text) for where, text in signs]
     if not is_whole:
         title = f"{name} takes seconds for single requests"
@@ -359,12 +387,12 @@ def _stalled(node: Node, signs: list[tuple[str, str]], throttled_percent: float,
     else:
         title = f"{name} stalls for seconds at a time"
         detail = "Streams may change their leaders, and clients may time out. A restart does not help."
-    if isinstance(limit, Seen) and limit.value.percent >= throttled_percent:
+    if isinstance(throttling, Seen) and throttling.value.percent >= throttled_percent:
         title += ", because of its CPU limit"
-        stopped = f"the server is stopped in {limit.value.percent:.0f} % of the time periods"
-        evidence.insert(0, EvidenceEntry(name, limit.where, "a sufficient CPU limit", stopped))
-        shown = _shown_limit(node, "CPUQuotaPerSecUSec")
-        remedy = Remedy(f"Raise or remove the CPU limit of {name}", (shown,))
+        stopped = f"the server is stopped in {throttling.value.percent:.0f} % of the time periods"
+        evidence.insert(0, EvidenceEntry(name, throttling.where, "a sufficient CPU limit", stopped))
+        show_limit = _show_limit(node, "CPUQuotaPerSecUSec")
+        remedy = Remedy(f"Raise or remove the CPU limit of {name}", (show_limit,))
     else:
         remedy = Remedy(
             f"Find out whether {name} lacks processor time (cpu), or swaps or has a slow disk (io)",

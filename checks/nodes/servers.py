@@ -1,4 +1,4 @@
-"""Servers: their health by their own word, their versions, their clocks."""
+"""Servers: the health that they report, their versions and their clocks."""
 
 from __future__ import annotations
 
@@ -81,43 +81,51 @@ def server_unhealthy(cluster: Cluster, *, settling_seconds: int = 10) -> Iterato
 
     Verify: `nats server request jetstream-health` returns ok.
     """
-    values = yield from require(cluster, lambda node: node.health)
-    young = {gap.node: gap for gap in electing(cluster, settling_seconds)}
-    earlier = known(earlier_sample(cluster), lambda node: node.health)[0]
-    for node, seen in sorted(values.items()):
-        before = earlier[node].value if node in earlier else None
-        problems = _lasting_problems(seen.value, before)
+    healths = yield from require(cluster, lambda node: node.health)
+    gaps_of_young_servers = {gap.node: gap for gap in electing(cluster, settling_seconds)}
+    earlier_healths, _ = known(earlier_sample(cluster), lambda node: node.health)
+    for node, seen in sorted(healths.items()):
+        earlier = earlier_healths[node].value if node in earlier_healths else None
+        problems = _persistent_problems(seen.value, earlier)
         if not problems:
             continue
-        if node in young:
-            yield from () if before is not None and before.ok else (young[node],)
-            continue
-        # as after a scale-up; JS003 reports a replica that does not get nearer to its leader
-        is_copying = all("catching up" in problem for problem in problems)
-        # a server that did not load a stream at its start does not try again
-        is_unloaded = any("stream not found" in each or "group node missing" in each for each in problems)
-        yield node_finding(
-            title=f"{node} is not healthy: {problems[0]}",
-            detail="Reported by the health check of the server"
-            + (f", with {plural(len(problems) - 1, 'more problem')}." if problems[1:] else ".")
-            + (" The server is copying the stream from its leader." if is_copying else ""),
-            evidence=(EvidenceEntry(node, "HEALTHZ", "ok", problem) for problem in problems[:10]),
-            remedies=(
-                *((restart((node,), "the server then loads the stream"),) if is_unloaded else ()),
-                check_log((node,), 200),
-            ),
-            severity=Severity.INFO if is_copying else None,
-            from_settings=("jetstream.max_file",) if "insufficient storage" in problems[0] else (),
-        )
+        was_healthy = earlier is not None and earlier.ok
+        if node not in gaps_of_young_servers:
+            yield _unhealthy_finding(node, problems)
+        elif not was_healthy:
+            yield gaps_of_young_servers[node]
 
 
-def _lasting_problems(now: Health, before: Health | None) -> tuple[str, ...]:
+def _unhealthy_finding(node: str, problems: tuple[str, ...]) -> Finding:
+    """Return the finding for the problems that a server reports. It is only information if the server just copies."""
+    # as after a scale-up; JS003 reports a replica that does not get nearer to its leader
+    is_copying = all("catching up" in problem for problem in problems)
+    # a server that did not load a stream at its start does not try again
+    is_unloaded = any("stream not found" in problem or "group node missing" in problem for problem in problems)
+    detail = "Reported by the health check of the server"
+    detail += f", with {plural(len(problems) - 1, 'more problem')}." if len(problems) > 1 else "."
+    if is_copying:
+        detail += " The server is copying the stream from its leader."
+    remedies = [check_log((node,), 200)]
+    if is_unloaded:
+        remedies.insert(0, restart((node,), "the server then loads the stream"))
+    return node_finding(
+        title=f"{node} is not healthy: {problems[0]}",
+        detail=detail,
+        evidence=(EvidenceEntry(node, "HEALTHZ", "ok", problem) for problem in problems[:10]),
+        remedies=remedies,
+        severity=Severity.INFO if is_copying else None,
+        from_settings=("jetstream.max_file",) if "insufficient storage" in problems[0] else (),
+    )
+
+
+def _persistent_problems(now: Health, before: Health | None) -> tuple[str, ...]:
     """Return the problems of a server. If it had problems before, those of other objects are left out."""
     problems = () if now.ok else now.problems or ("no reason reported",)
     if before is None or not before.problems:
         return problems
     objects = set(map(_object_of, before.problems))
-    return tuple(each for each in problems if _object_of(each) in objects)
+    return tuple(problem for problem in problems if _object_of(problem) in objects)
 
 
 def _object_of(problem: str) -> str:
@@ -151,8 +159,8 @@ def changes_not_applied(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server request jetstream-health` returns ok.
     """
-    values = yield from require(cluster, lambda node: node.meta_group)
-    for name, seen in sorted(values.items()):
+    meta_groups = yield from require(cluster, lambda node: node.meta_group)
+    for name, seen in sorted(meta_groups.items()):
         if waiting := seen.value.stuck_changes:
             yield node_finding(
                 title=f"{name} no longer applies changes to streams and consumers",
@@ -185,24 +193,24 @@ def version_skew(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server list` shows one version.
     """
-    values = yield from require(cluster, lambda node: node.version)
-    versions = {node: seen.value for node, seen in values.items()}
-    grouped = groups(values, lambda version: version)
-    if len(grouped) < 2:  # noqa: PLR2004 - one version is none too many
+    seen_versions = yield from require(cluster, lambda node: node.version)
+    versions = {node: seen.value for node, seen in seen_versions.items()}
+    nodes_by_version = groups(seen_versions, lambda version: version)
+    if len(nodes_by_version) < 2:  # noqa: PLR2004 - one group is agreement
         return
     newest = max(versions.values(), key=release_order)
-    behind = tuple(sorted(node for node, version in versions.items() if version != newest))
+    older_nodes = tuple(sorted(node for node, version in versions.items() if version != newest))
     yield node_finding(
         title=f"The servers run different versions: {listing(sorted(set(versions.values()), key=release_order))}",
-        detail=f"{listing(behind)} {verb(len(behind), 'runs', 'run')} an older version than the other nodes.",
+        detail=f"{listing(older_nodes)} {verb(len(older_nodes), 'runs', 'run')} an older version than the other nodes.",
         subject=Subject("cluster", "version"),
-        nodes=differing(grouped),
-        evidence=side_by_side(values, versions, newest),
+        nodes=differing(nodes_by_version),
+        evidence=side_by_side(seen_versions, versions, newest),
         remedies=Remedy(
-            f"Upgrade {listing(behind)} to {newest}, one node at a time, and wait for each to be healthy",
+            f"Upgrade {listing(older_nodes)} to {newest}, one node at a time, and wait for each to be healthy",
             (LIST_SERVERS, Wait("", 5)),
             Risk.DISRUPTIVE,
-            restarts_by_hand=behind,
+            restarts_by_hand=older_nodes,
         ),
     )
 
@@ -224,60 +232,63 @@ def clock_skew(cluster: Cluster, *, most_seconds: float = 1.0) -> Iterator[Findi
 
     Verify: `timedatectl` on the node shows 'System clock synchronized: yes'.
     """
-    values = yield from require(cluster, _clock)
-    clocks = {node: Clock(seen.value.clock_offset, seen.value.round_trip / 2) for node, seen in sorted(values.items())}
-    odd, reference = odd_clocks(clocks, most_seconds)
-    if not odd:
+    readings = yield from require(cluster, _clock)
+    clocks = {
+        node: Clock(seen.value.clock_offset, seen.value.round_trip / 2) for node, seen in sorted(readings.items())
+    }
+    wrong_clocks, right_offset = odd_clocks(clocks, most_seconds)
+    if not wrong_clocks:
         return
     detail = "Each server checks JWTs and certificates by its own clock. With a wrong clock, it may refuse valid ones."
     severity = None
-    if THIS_MACHINE not in odd:
-        shown = ", ".join(f"{node} is {_ahead(clocks[node].offset - reference, 'them')}" for node in odd)
-        subject = verb(len(odd), f"clock of {odd[0]} differs", f"clocks of {listing(odd)} differ")
-        title = f"The {subject} from the others: {shown}"
+    if THIS_MACHINE not in wrong_clocks:
+        nodes = wrong_clocks
+        offsets = ", ".join(f"{node} is {_ahead(clocks[node].offset - right_offset, 'them')}" for node in nodes)
+        clocks_differ = verb(len(nodes), f"clock of {nodes[0]} differs", f"clocks of {listing(nodes)} differ")
+        title = f"The {clocks_differ} from the others: {offsets}"
     elif len(clocks) == 1:
-        odd = tuple(clocks)
-        title = f"The clock of {odd[0]} is {_ahead(reference, 'that of this machine')}: one of the two is wrong"
+        nodes = tuple(clocks)
+        title = f"The clock of {nodes[0]} is {_ahead(right_offset, 'that of this machine')}: one of the two is wrong"
     else:
-        odd = ()
+        nodes = ()
         severity = Severity.INFO
-        title = f"The clock of this machine is {_ahead(-reference, 'those of all servers')}"
+        title = f"The clock of this machine is {_ahead(-right_offset, 'those of all servers')}"
         detail = "The doctor checks expiry dates by the clock of this machine."
     yield node_finding(
         title=title,
         detail=detail,
         subject=Subject("cluster", "clocks"),
-        nodes=odd,
+        nodes=nodes,
         evidence=(
             EvidenceEntry(
                 node,
-                values[node].where,
+                readings[node].where,
                 f"clocks within {most_seconds:g} s of each other",
                 f"{_ahead(clock.offset, 'that of this machine')}, give or take {clock.uncertainty:.3f} s",
             )
             for node, clock in clocks.items()
         ),
-        remedies=_check_machines(cluster, odd)
-        or Remedy(
-            f"Check on {listing(odd) or 'this machine'} why the clock is not synchronised",
-            on_each(
-                odd or (THIS_MACHINE,),
-                Inspect(("timedatectl",)),
-                Inspect(("chronyc", "tracking"), heading="chrony"),
-                Inspect(("timedatectl", "timesync-status"), heading="or systemd-timesyncd"),
-            ),
-        ),
+        remedies=_check_synchronisation(cluster, nodes),
         severity=severity,
     )
 
 
-def _check_machines(cluster: Cluster, names: tuple[str, ...]) -> Remedy | None:
-    """Return the remedy for the clocks of pods, which are those of their machines; ``None`` for other nodes."""
+def _check_synchronisation(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
+    """Return the remedy that inspects the time service of some nodes, or of the doctor's machine if none is named."""
     namespace = namespace_of(cluster, names[0]) if names else ""
-    if not namespace:
-        return None
-    show_machines = Inspect(("kubectl", "-n", namespace, "get", "pods", "-o", "wide"))
-    return Remedy(f"Check why the clock is not synchronised on the machine of {listing(names)}", (show_machines,))
+    if namespace:
+        # a pod has the clock of its machine
+        show_machines = Inspect(("kubectl", "-n", namespace, "get", "pods", "-o", "wide"))
+        return Remedy(f"Check why the clock is not synchronised on the machine of {listing(names)}", (show_machines,))
+    return Remedy(
+        f"Check on {listing(names) or 'this machine'} why the clock is not synchronised",
+        on_each(
+            names or (THIS_MACHINE,),
+            Inspect(("timedatectl",)),
+            Inspect(("chronyc", "tracking"), heading="chrony"),
+            Inspect(("timedatectl", "timesync-status"), heading="or systemd-timesyncd"),
+        ),
+    )
 
 
 def _clock(node: Node) -> Evidence[Server | Ping]:
@@ -285,5 +296,8 @@ def _clock(node: Node) -> Evidence[Server | Ping]:
 
 
 def _ahead(seconds: float, other: str) -> str:
+    """Describe an offset against the clock ``other``, such as ``2.5 s behind them``."""
     size = abs(seconds)
-    return f"{span_words(size) if size >= _HOUR else f'{size:.1f} s'} {'ahead of' if seconds > 0 else 'behind'} {other}"
+    amount = span_words(size) if size >= _HOUR else f"{size:.1f} s"
+    direction = "ahead of" if seconds > 0 else "behind"
+    return f"{amount} {direction} {other}"
