@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import chain
+
 from symphony_doctor.api import (
     AnyStep,
     Cluster,
@@ -56,62 +58,68 @@ def foreign_cluster(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats server list` and ROUTEZ show the servers of this cluster only.
     """
     yield from gaps_of(cluster, Kind.ROUTES, Kind.CONFIGURED_ROUTES)
-    foreign = cluster.foreign_servers
-    if not foreign:
+    if not cluster.foreign_servers:
         return
-    names = [server.name for server in foreign]
-    configured = [
-        (node.name, route) for node in cluster.nodes for route in items_of(node.configured_routes) if route.is_foreign
+    outgoing_routes: list[tuple[str, ConfiguredRoute]] = []
+    for node in cluster.nodes:
+        outgoing_routes += ((node.name, route) for route in items_of(node.configured_routes) if route.is_foreign)
+    yield _joined_finding(cluster, outgoing_routes)
+
+
+def _joined_finding(cluster: Cluster, outgoing_routes: list[tuple[str, ConfiguredRoute]]) -> Finding:
+    """Return the finding for foreign servers. ``outgoing_routes`` are the configured routes to them, with their nodes.
+
+    Without such a route, the other cluster has the route, unless it is on a node whose routes were not read.
+    """
+    foreign_names = [server.name for server in cluster.foreign_servers]
+    nodes_with_route = tuple(dict.fromkeys(name for name, _ in outgoing_routes))
+    joined_nodes = tuple(sorted(set(chain.from_iterable(server.routed_by for server in cluster.foreign_servers))))
+    if outgoing_routes:
+        addresses = listing(sorted({route.address for _, route in outgoing_routes}))
+        have = verb(len(nodes_with_route), "has", "have")
+        title = f"{listing(nodes_with_route)} {have} a route to another cluster: {addresses}"
+        remedy = _separate(
+            cluster, outgoing_routes, f"Remove {addresses} from cluster.routes on {listing(nodes_with_route)}"
+        )
+    elif unread_nodes := unread(cluster, Kind.CONFIGURED_ROUTES):
+        title = f"A route joins this cluster to another one: {listing(foreign_names)}"
+        remedy = find_out(cluster, unread_nodes, "which side has the route")
+    else:
+        title = f"Another cluster has a route to this one: {listing(foreign_names)}"
+        remedy = _separate(cluster, outgoing_routes, f"Remove the routes to this cluster on {listing(foreign_names)}")
+    evidence = [
+        EvidenceEntry(name, route.where, "the address of a node", route.address) for name, route in outgoing_routes
     ]
-    addresses = sorted({route.address for _, route in configured})
-    nodes = tuple(dict.fromkeys(name for name, _ in configured))
-    joined = tuple(sorted({name for server in foreign for name in server.routed_by}))
-    suspects = () if configured else unread(cluster, Kind.CONFIGURED_ROUTES)
-    yield node_finding(
-        title=(
-            f"{listing(nodes)} {verb(len(nodes), 'has', 'have')} a route to another cluster: {listing(addresses)}"
-            if configured
-            else f"A route joins this cluster to another one: {listing(names)}"
-            if suspects
-            else f"Another cluster has a route to this one: {listing(names)}"
-        ),
-        detail=(
-            f"{listing(names)} {verb(len(names), 'belongs', 'belong')} to another cluster and "
-            f"{verb(len(names), 'does', 'do')} not share the identity of this one."
-        ),
+    evidence += (
+        EvidenceEntry(", ".join(server.routed_by), "ROUTEZ", "servers of this cluster", f"{server.name}: {server.why}")
+        for server in cluster.foreign_servers
+    )
+    return node_finding(
+        title=title,
+        detail=f"{listing(foreign_names)} {verb(len(foreign_names), 'belongs', 'belong')} to another cluster and "
+        f"{verb(len(foreign_names), 'does', 'do')} not share the identity of this one.",
         subject=Subject("cluster", "foreign servers"),
-        nodes=nodes or joined,
-        evidence=(
-            *(EvidenceEntry(name, route.where, "the address of a node", route.address) for name, route in configured),
-            *(
-                EvidenceEntry(
-                    ", ".join(server.routed_by), "ROUTEZ", "servers of this cluster", f"{server.name}: {server.why}"
-                )
-                for server in foreign
-            ),
-        ),
-        remedies=find_out(cluster, suspects, "which side has the route")
-        if suspects
-        else _separate(cluster, configured, names),
+        nodes=nodes_with_route or joined_nodes,
+        evidence=evidence,
+        remedies=remedy,
     )
 
 
-def _separate(cluster: Cluster, configured: list[tuple[str, ConfiguredRoute]], names: list[str]) -> Remedy:
-    """Remove the routes, and restart all nodes together: one that stays up tells the others of the foreign servers."""
-    everyone = [node.name for node in cluster.nodes]
-    addresses = by_key((name, route.address) for name, route in configured)
+def _separate(cluster: Cluster, outgoing_routes: list[tuple[str, ConfiguredRoute]], title: str) -> Remedy:
+    """Return the remedy that removes the routes into the other cluster, and then restarts all nodes together.
+
+    A node that stayed up would send the addresses of the foreign servers to the others again.
+    """
+    all_nodes = [node.name for node in cluster.nodes]
+    addresses_by_node = by_key((name, route.address) for name, route in outgoing_routes)
     commands: list[AnyStep] = []
-    for name, found in addresses.items():
-        commands += step(
-            f"1. In nats.config, remove {listing(found)} from cluster.routes", *_edits(cluster, name, found), node=name
-        )
-    commands += step("2. Stop all nodes, so that none of them remembers the other cluster", *on_each(everyone, STOP))
-    commands += step("3. Start all nodes", *on_each(everyone, PREPARED_START))
+    for name, addresses in addresses_by_node.items():
+        heading = f"1. In nats.config, remove {listing(addresses)} from cluster.routes"
+        commands += step(heading, *_edits(cluster, name, addresses), node=name)
+    commands += step("2. Stop all nodes, so that none of them remembers the other cluster", *on_each(all_nodes, STOP))
+    commands += step("3. Start all nodes", *on_each(all_nodes, PREPARED_START))
     commands += step("4. Wait until the cluster is healthy", WAIT)
-    every = listing(sorted({route.address for _, route in configured}))
-    own = f"{every} from cluster.routes on {listing(addresses)}"
-    what = own if configured else f"the routes to this cluster on {listing(names)}"
-    return Remedy(f"Remove {what}", tuple(commands), Risk.DISRUPTIVE, follow_ups=("Restart all nodes together",))
+    return Remedy(title, tuple(commands), Risk.DISRUPTIVE, follow_ups=("Restart all nodes together",))
 
 
 def _edits(cluster: Cluster, name: str, addresses: list[str]) -> Iterator[AnyStep]:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from itertools import combinations
+from itertools import chain, combinations
 
 from symphony_doctor.api import (
+    AnyStep,
     Cluster,
     EvidenceEntry,
     Finding,
@@ -27,12 +28,12 @@ from symphony_doctor.internal_api import gaps_in, items_of, node_finding, requir
 
 from ..common.causes import DOWN, ISOLATED, on_same_node
 from ..common.ongoing_complaints import FEWEST, UNREACHABLE
-from ..common.route_targets import are_connected, host_of, is_connected
+from ..common.route_targets import are_connected, connections_of, host_of, is_connected
 from ..common.wording import listing
 from ..remedies.commands import restart
 from ..remedies.network import dial_failure, port_probes
 
-_MOVING = frozenset({State.CONTRADICTORY, State.TIMED_OUT, State.UNREACHABLE, State.INTERRUPTED})
+_STARTING_OR_STOPPING = frozenset({State.CONTRADICTORY, State.TIMED_OUT, State.UNREACHABLE, State.INTERRUPTED})
 
 
 @check(
@@ -62,80 +63,131 @@ def route_mesh_partial(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server list` shows the same number of routes for every server.
     """
-    values = yield from require(cluster, lambda node: node.running)
-    names = yield from require(cluster, lambda node: node.server_name)
-    up = [node for node in cluster.nodes if node.name in values and values[node.name].value.up and node.name in names]
+    running = yield from require(cluster, lambda node: node.running)
+    server_names = yield from require(cluster, lambda node: node.server_name)
+    up = [
+        node
+        for node in cluster.nodes
+        if node.name in running and running[node.name].value.up and node.name in server_names
+    ]
     for node in up:
         yield from gaps_in(node.name, node.routes)
-    # a server that was up and then did not answer may start or stop, so the other end proves nothing
-    steady = (node for node in up if isinstance(node.routes, Seen) or node.routes.state not in _MOVING)
-    apart = [
-        pair
-        for pair in combinations(sorted(steady, key=lambda node: node.name), 2)
-        if any(isinstance(node.routes, Seen) for node in pair) and not are_connected(*pair)
-    ]
+    disconnected_pairs = list(_disconnected_pairs(up))
     # one node that has lost all others is one problem, not one for each of them
-    alone = [node for node in up if len(up) > 2 and sum(node in pair for pair in apart) == len(up) - 1]  # noqa: PLR2004
-    if len(alone) == 1:
-        yield _missing(cluster, alone[0], [node for node in up if node is not alone[0]])
-        apart = [pair for pair in apart if alone[0] not in pair]
-    yield from (_missing(cluster, one, [other]) for one, other in apart)
+    isolated = _only_isolated_node(up, disconnected_pairs)
+    if isolated is not None:
+        yield _missing_routes_finding(cluster, isolated, [node for node in up if node is not isolated])
+        disconnected_pairs = [pair for pair in disconnected_pairs if isolated not in pair]
+    for node, other in disconnected_pairs:
+        yield _missing_routes_finding(cluster, node, [other])
 
 
-def _missing(cluster: Cluster, node: Node, others: list[Node]) -> Finding:
-    """Report a server that has no route to one other server, or to any."""
+def _disconnected_pairs(up: list[Node]) -> Iterator[tuple[Node, Node]]:
+    """Yield the pairs of running nodes that have no route, according to at least one of the two."""
+    # a server that was up and then did not respond may start or stop, so the other end proves nothing
+    steady = [node for node in up if isinstance(node.routes, Seen) or node.routes.state not in _STARTING_OR_STOPPING]
+    for node, other in combinations(sorted(steady, key=lambda node: node.name), 2):
+        are_routes_known = isinstance(node.routes, Seen) or isinstance(other.routes, Seen)
+        if are_routes_known and not are_connected(node, other):
+            yield node, other
+
+
+def _only_isolated_node(up: list[Node], disconnected_pairs: list[tuple[Node, Node]]) -> Node | None:
+    """Return the node that has no route to any other one; ``None`` unless there is exactly one such node."""
+    if len(up) <= 2:  # noqa: PLR2004 - of two nodes, neither is the isolated one
+        return None
+    isolated = []
+    for node in up:
+        missing_count = sum(node in pair for pair in disconnected_pairs)
+        if missing_count == len(up) - 1:
+            isolated.append(node)
+    return isolated[0] if len(isolated) == 1 else None
+
+
+def _missing_routes_finding(cluster: Cluster, node: Node, others: list[Node]) -> Finding:
+    """Return the finding for a node without a route to one other node, or to several ``others``, which are then all.
+
+    If the logs show why the servers cannot connect, the title names these causes, and each has its own remedy.
+    """
     other = others[0]
-    is_alone = len(others) > 1
-    both = f"{node.name} and {'the other nodes' if is_alone else other.name}"
-    ways = [*((node, each) for each in others), *((each, node) for each in others)]
-    lines = [(way[0].name, line) for way in ways if (line := _failed_dial(cluster, *way))]
-    causes = dict(dial_failure(cluster, name, line.peer, line.error) for name, line in reversed(lines))
-    probes = tuple(step for source, target in ways[: len(others) + 1] for step in port_probes(cluster, target, source))
-    remedies = list(causes.values()) or [Remedy(f"Check that {both} can connect to each other's route port", probes)]
+    is_isolated = len(others) > 1
+    failed_dials = _failed_dials(cluster, node, others)
+    remedy_by_cause = dict(dial_failure(cluster, name, dial.peer, dial.error) for name, dial in reversed(failed_dials))
+    if is_isolated:
+        title = f"{node.name} has no route to any other node"
+        detail = "Its server is up, but its streams do not replicate. Writes through it may fail."
+    else:
+        title = f"{node.name} and {other.name} have no route to each other"
+        detail = "Both servers are up, but a stream that one of them leads cannot replicate to the other."
+    if remedy_by_cause:
+        title += f": {', '.join(remedy_by_cause)}"
+    remedies = list(remedy_by_cause.values()) or [_probe_route_ports(cluster, node, others)]
     # If the other end has lost all its peers, the quorum needs this node.
-    may_be_cut_off = not isinstance(other.routes, Seen) and not is_connected(cluster, other)
-    if is_alone or not may_be_cut_off:
+    may_other_be_cut_off = not isinstance(other.routes, Seen) and not is_connected(cluster, other)
+    if is_isolated or not may_other_be_cut_off:
         remedies.append(restart((node.name,), condition="the network works and the route is still missing"))
+    evidence = [EvidenceEntry(name, dial.where, "a connection", dial.text) for name, dial in failed_dials]
+    evidence += _routes_of(node, others)
+    for peer in others:
+        evidence += _routes_of(peer, (node,))
     return node_finding(
-        title=(f"{node.name} has no route to any other node" if is_alone else f"{both} have no route to each other")
-        + (f": {', '.join(causes)}" if causes else ""),
-        detail="Its server is up, but its streams do not replicate. Writes through it may fail."
-        if is_alone
-        else "Both servers are up, but a stream that one of them leads cannot replicate to the other.",
-        subject=Subject("route", node.name) if is_alone else _route(node, other),
-        nodes=(node.name,) if is_alone else (node.name, other.name),
-        evidence=(
-            *(EvidenceEntry(name, line.where, "a connection", line.text) for name, line in lines),
-            *_routes_of(node, others),
-            *(entry for each in others for entry in _routes_of(each, (node,))),
-        ),
+        title=title,
+        detail=detail,
+        subject=Subject("route", node.name) if is_isolated else _route_subject(node, other),
+        nodes=(node.name,) if is_isolated else (node.name, other.name),
+        evidence=evidence,
         remedies=remedies,
-        former_subjects=tuple(_route(node, each) for each in others if is_alone),
+        former_subjects=tuple(_route_subject(node, peer) for peer in others) if is_isolated else (),
     )
 
 
+def _probe_route_ports(cluster: Cluster, node: Node, others: list[Node]) -> Remedy:
+    """Return the remedy that tries the route ports of the other nodes from ``node``, and its own from one of them."""
+    probes: list[AnyStep] = []
+    for other in others:
+        probes += port_probes(cluster, other, node)
+    probes += port_probes(cluster, node, others[0])
+    peers = "the other nodes" if len(others) > 1 else others[0].name
+    return Remedy(f"Check that {node.name} and {peers} can connect to each other's route port", tuple(probes))
+
+
+def _failed_dials(cluster: Cluster, node: Node, others: list[Node]) -> list[tuple[str, LogEvent]]:
+    """Return the last failed dial from ``node`` to each other node and back, each with the node that logged it."""
+    directions = [(node, other) for other in others] + [(other, node) for other in others]
+    dials = ((source.name, _failed_dial(cluster, source, target)) for source, target in directions)
+    return [(name, dial) for name, dial in dials if dial is not None]
+
+
 def _failed_dial(cluster: Cluster, node: Node, other: Node) -> LogEvent | None:
-    """Return the last logged attempt to connect. It can be old: until one succeeds, a server logs only each 3600th."""
+    """Return the last line in the log of ``node`` that says that it cannot reach the route port of ``other``.
+
+    The line can be old: until an attempt succeeds, a server logs only every 3600th. Return ``None`` if there is no such
+    line, or if a later line about that peer or about another route error supersedes it.
+    """
     routes = items_of(node.configured_routes)
-    addresses = [each.address for each in routes if other.name in each.targets]
-    names = {*addresses, *map(host_of, addresses)}
-    ports = tuple(f":{each.rpartition(':')[2]}" for each in addresses)
-    # the log has the IP address of a name: it is that of this node if it cannot be another one's
-    taken = {host_of(to.address) for to in routes} | {each.host for to in items_of(node.routes) for each in to.details}
-    is_sure = all(each.is_up for each in cluster.nodes)
+    addresses = [route.address for route in routes if other.name in route.targets]
+    addresses_and_hosts = {*addresses, *map(host_of, addresses)}
+    port_suffixes = tuple(f":{address.rpartition(':')[2]}" for address in addresses)
+    identified_hosts = {host_of(route.address) for route in routes}
+    identified_hosts |= {connection.host for connection in connections_of(items_of(node.routes))}
+    are_all_up = all(member.is_up for member in cluster.nodes)
 
-    def counts(event: LogEvent) -> bool:
-        if event.about == UNREACHABLE:
-            return event.peer in names or (is_sure and event.peer.endswith(ports) and host_of(event.peer) not in taken)
-        return event.count >= FEWEST if event.kind is LogKind.ROUTE else event.peer == other.peer_name
+    def is_relevant(event: LogEvent) -> bool:
+        if event.about != UNREACHABLE:
+            return event.count >= FEWEST if event.kind is LogKind.ROUTE else event.peer == other.peer_name
+        # The log has the IP address of a host name. It is that of the other node if it cannot belong to a third one.
+        is_resolved_name = (
+            are_all_up and event.peer.endswith(port_suffixes) and host_of(event.peer) not in identified_hosts
+        )
+        return event.peer in addresses_and_hosts or is_resolved_name
 
-    lines = (each for log in items_of(node.log) for each in log.events if counts(each))
-    last = max(lines, key=lambda each: each.last_at or 0.0, default=None)
+    events = chain.from_iterable(log.events for log in items_of(node.log))
+    last = max(filter(is_relevant, events), key=lambda event: event.last_at or 0.0, default=None)
     return last if last and last.about == UNREACHABLE else None
 
 
-def _route(one: Node, other: Node) -> Subject:
-    return Subject("route", " <-> ".join(sorted((one.name, other.name))))
+def _route_subject(node: Node, other: Node) -> Subject:
+    return Subject("route", " <-> ".join(sorted((node.name, other.name))))
 
 
 def _routes_of(node: Node, wanted: Iterable[Node]) -> Iterator[EvidenceEntry]:
@@ -143,4 +195,4 @@ def _routes_of(node: Node, wanted: Iterable[Node]) -> Iterator[EvidenceEntry]:
     if isinstance(node.routes, Seen):
         names = sorted(route.remote_name for route in node.routes.value)
         actual = f"routes to {listing(names)}" if names else "no routes"
-        yield EvidenceEntry(node.name, "ROUTEZ", f"a route to {listing(each.name for each in wanted)}", actual)
+        yield EvidenceEntry(node.name, "ROUTEZ", f"a route to {listing(peer.name for peer in wanted)}", actual)

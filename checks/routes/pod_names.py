@@ -16,6 +16,7 @@ from symphony_doctor.api import (
     Kind,
     Missing,
     Node,
+    Probe,
     Remedy,
     RequestEffect,
     Seen,
@@ -29,7 +30,6 @@ from symphony_doctor.internal_api import (
     StatefulSet,
     gaps_in,
     gaps_of,
-    items_of,
     misnamed_routes,
     node_finding,
     object_with_config,
@@ -41,7 +41,7 @@ from symphony_doctor.internal_api import (
 )
 
 from ..common.pods import OF_MISSING_ROUTES, needs_quorum, place_of, unknown_stateful_sets
-from ..common.route_targets import are_connected
+from ..common.route_targets import all_configured_routes, are_connected
 from ..common.wording import listing, verb
 from ..remedies.charts import change_object, change_probes, json_word, patch_words
 from ..remedies.commands import edit
@@ -73,46 +73,54 @@ def start_needs_quorum(cluster: Cluster) -> Iterator[Finding | Gap]:
         stateful_set = yield from _inferred_from_pods(cluster)
     if stateful_set is None:
         return
-    probes = [probe for probe in stateful_set.ready_probes if any(needs_quorum(node, probe) for node in cluster.nodes)]
-    if not probes:
+    quorum_probes = [probe for probe in stateful_set.ready_probes if _needs_quorum_anywhere(cluster, probe)]
+    if not quorum_probes:
         return
-    waiting = [node for node, pod in pods_of(cluster) if node.is_up and pod.is_ready is False]
-    entries = [
-        EvidenceEntry(node.name, place_of(stateful_set), "a probe that passes without a quorum", probes[0].path)
+    probe_field = quorum_probes[0].field or "probe"
+    waiting_nodes = [node for node, pod in pods_of(cluster) if node.is_up and pod.is_ready is False]
+    evidence = [
+        EvidenceEntry(node.name, place_of(stateful_set), "a probe that passes without a quorum", quorum_probes[0].path)
         for node, _ in pods_of(cluster)
     ]
     if stateful_set.starts_in_order:
         has_too_few_pods = len(stateful_set.pods) <= stateful_set.replicas // 2
         yield _deadlock(
             cluster,
-            Subject("cluster", f"StatefulSet {stateful_set.name}"),
-            f"StatefulSet {stateful_set.name} starts each pod only after the previous one is ready",
-            f"Its podManagementPolicy is OrderedReady, and its {probes[0].field or 'probe'} needs a quorum.",
-            entries,
-            change_probes(cluster, stateful_set, probes),
-            is_deadlocked=bool(waiting) and has_too_few_pods,
+            subject=Subject("cluster", f"StatefulSet {stateful_set.name}"),
+            title=f"StatefulSet {stateful_set.name} starts each pod only after the previous one is ready",
+            cause=f"Its podManagementPolicy is OrderedReady, and its {probe_field} needs a quorum.",
+            evidence=evidence,
+            remedy=change_probes(cluster, stateful_set, quorum_probes),
+            is_deadlocked=bool(waiting_nodes) and has_too_few_pods,
         )
     service = stateful_set.service
     if isinstance(service, Missing):
         yield Gap(None, service)
-    elif (
-        service.value.is_headless and not service.value.publishes_unready_pods and _uses_service(cluster, stateful_set)
-    ):
+        return
+    hides_unready_pods = service.value.is_headless and not service.value.publishes_unready_pods
+    if hides_unready_pods and _uses_service(cluster, stateful_set):
         name = stateful_set.service_name
-        words = patch_words("service", name, {"publishNotReadyAddresses": True})
+        patch = patch_words("service", name, {"publishNotReadyAddresses": True})
         yield _deadlock(
             cluster,
-            Subject("cluster", f"Service {name}"),
-            f"Service {name} hides pods from routes until they are ready",
-            f"It lacks publishNotReadyAddresses, and the {probes[0].field or 'probe'} of the pods needs a quorum.",
-            entries,
-            change_object("Set publishNotReadyAddresses in the Service", stateful_set.namespace, *words),
-            is_deadlocked=service.value.selects_pods and _are_apart(waiting),
+            subject=Subject("cluster", f"Service {name}"),
+            title=f"Service {name} hides pods from routes until they are ready",
+            cause=f"It lacks publishNotReadyAddresses, and the {probe_field} of the pods needs a quorum.",
+            evidence=evidence,
+            remedy=change_object("Set publishNotReadyAddresses in the Service", stateful_set.namespace, *patch),
+            is_deadlocked=service.value.selects_pods and _are_apart(waiting_nodes),
         )
 
 
+def _needs_quorum_anywhere(cluster: Cluster, probe: Probe) -> bool:
+    return any(needs_quorum(node, probe) for node in cluster.nodes)
+
+
 def _inferred_from_pods(cluster: Cluster) -> Generator[Gap, None, StatefulSet | None]:
-    """Return what a pod that needs a quorum shows of its StatefulSet, which an earlier bundle does not contain."""
+    """Reconstruct the StatefulSet from the first pod whose readiness needs a quorum; ``None`` without such a pod.
+
+    A bundle of an earlier release contains the pods, but not their StatefulSet.
+    """
     pods = list(pods_of(cluster))
     for node, pod in pods:
         if pod.ready_probe is None:
@@ -155,19 +163,18 @@ def _deadlock(
     )
     if is_deadlocked:
         return replace(finding, explains=_OF_DEADLOCK)
-    with_pods = tuple(node.name for node, _ in pods_of(cluster))
-    return replace(finding, nodes=with_pods or finding.nodes, severity=Severity.WARNING, is_precaution=True)
+    nodes_with_pods = tuple(node.name for node, _ in pods_of(cluster))
+    return replace(finding, nodes=nodes_with_pods or finding.nodes, severity=Severity.WARNING, is_precaution=True)
 
 
 def _are_apart(nodes: list[Node]) -> bool:
     """Tell whether two of some running nodes are not known to have a route to each other."""
-    return not all(are_connected(one, other) for one, other in combinations(nodes, 2))
+    return not all(are_connected(node, other) for node, other in combinations(nodes, 2))
 
 
 def _uses_service(cluster: Cluster, stateful_set: StatefulSet) -> bool:
     """Tell whether a route names the Service of a StatefulSet."""
-    routes = (route for node in cluster.nodes for route in items_of(node.configured_routes))
-    return any(uses_service(stateful_set, route) for route in routes)
+    return any(uses_service(stateful_set, route) for route in all_configured_routes(cluster))
 
 
 @one_sample("only an operator changes a setting")
@@ -199,52 +206,61 @@ def route_names_other_service(cluster: Cluster) -> Iterator[Finding | Gap]:
     stateful_set = stateful_set_of(cluster)
     if stateful_set is None or not stateful_set.service_name:
         return
-    wrong: dict[str, list[tuple[Node, ConfiguredRoute]]] = {}
+    routes_by_domain: dict[str, list[tuple[Node, ConfiguredRoute]]] = {}
     for node in cluster.nodes:
         if isinstance(node.nats_config, Seen):
             for route, domain in misnamed_routes(stateful_set, node):
-                wrong.setdefault(domain, []).append((node, route))
-    for domain, found in wrong.items():
-        yield _wrong_domain(cluster, stateful_set, domain, found)
+                routes_by_domain.setdefault(domain, []).append((node, route))
+    for domain, routes in routes_by_domain.items():
+        yield _wrong_domain(cluster, stateful_set, domain, routes)
 
 
 def _wrong_domain(
     cluster: Cluster, stateful_set: StatefulSet, domain: str, routes: list[tuple[Node, ConfiguredRoute]]
 ) -> Finding:
-    """Report routes that have ``domain`` in place of the Service, or of the Service and the namespace."""
-    right_labels = (stateful_set.service_name, stateful_set.namespace)
-    right = ".".join(right_labels[: domain.count(".") + 1])
-    nodes = list(dict.fromkeys(node.name for node, _ in routes))
-    changes: dict[str, list[SettingChange]] = {name: [] for name in nodes}
-    for node, route in routes:
-        if object_with_config(node):
-            # a person replaces the text in all routes at once
-            changes[node.name] = [SettingChange("cluster.routes", "replace", right, old=domain)]
-        else:
-            corrected = route.address.replace(domain, right, 1)
-            changes[node.name].append(SettingChange("cluster.routes", "replace", corrected, old=route.address))
-    service, _, namespace = domain.partition(".")
-    mistake = f"Service {service} instead of {stateful_set.service_name}"
+    """Report routes that name pods under a wrong ``domain``, which is ``SERVICE`` or ``SERVICE.NAMESPACE``.
+
+    It is only a warning while the servers are still connected and each has a route that resolves.
+    """
+    service, has_namespace, namespace = domain.partition(".")
+    right_domain = stateful_set.service_name
+    if has_namespace:
+        right_domain += f".{stateful_set.namespace}"
     if service == stateful_set.service_name:
         mistake = f"namespace {namespace} instead of {stateful_set.namespace}"
+    else:
+        mistake = f"Service {service} instead of {stateful_set.service_name}"
     count = len({route.address for _, route in routes})
     is_split = _are_apart([node for node in cluster.nodes if node.is_up])
     consequence = "" if is_split else " The servers are connected now, but may not be after their next start."
     has_no_route = any(why_no_route_resolves(cluster, node) for node, _ in routes)
     finding = node_finding(
         title=f"{verb(count, 'A route', 'The routes')} in nats.config {verb(count, 'names', 'name')} {mistake}",
-        detail=f"The pods of StatefulSet {stateful_set.name} have DNS names only under {right}.{consequence}",
+        detail=f"The pods of StatefulSet {stateful_set.name} have DNS names only under {right_domain}.{consequence}",
         subject=Subject("route", domain),
         nodes=[node.name for node in cluster.nodes],
         evidence=(
-            EvidenceEntry(node.name, route.where, f"a pod under {right}", route.address) for node, route in routes
+            EvidenceEntry(node.name, route.where, f"a pod under {right_domain}", route.address)
+            for node, route in routes
         ),
-        remedies=edit(
-            "nats.config", nodes, f"replace {domain} with {right} in cluster.routes", setting=changes, is_choice=False
-        ),
+        remedies=_replace_domain(routes, domain, right_domain),
         severity=None if is_split or has_no_route else Severity.WARNING,
     )
     return replace(finding, explains=(*OF_MISSING_ROUTES, "CF011"))
+
+
+def _replace_domain(routes: list[tuple[Node, ConfiguredRoute]], wrong: str, right: str) -> Remedy:
+    """Return the remedy that replaces a domain in some routes of nats.config."""
+    changes: dict[str, list[SettingChange]] = {node.name: [] for node, _ in routes}
+    for node, route in routes:
+        if object_with_config(node):
+            # in a Secret or a ConfigMap, a person replaces the text in all routes at once
+            changes[node.name] = [SettingChange("cluster.routes", "replace", right, old=wrong)]
+        else:
+            corrected = route.address.replace(wrong, right, 1)
+            changes[node.name].append(SettingChange("cluster.routes", "replace", corrected, old=route.address))
+    instruction = f"replace {wrong} with {right} in cluster.routes"
+    return edit("nats.config", list(changes), instruction, setting=changes, is_choice=False)
 
 
 @one_sample("only an operator changes a setting")
@@ -306,11 +322,12 @@ def service_gives_no_names(cluster: Cluster) -> Iterator[Finding | Gap]:
 def _correct_selector(stateful_set: StatefulSet) -> Remedy:
     # a merge would keep the wrong labels
     patch = [{"op": "add", "path": "/spec/selector", "value": dict(stateful_set.selector)}]
-    words = ("patch", f"service/{stateful_set.service_name}", "--type=json", "-p", json_word(patch))
-    return change_object("Give the Service the selector of the StatefulSet", stateful_set.namespace, *words)
+    arguments = ("patch", f"service/{stateful_set.service_name}", "--type=json", "-p", json_word(patch))
+    return change_object("Give the Service the selector of the StatefulSet", stateful_set.namespace, *arguments)
 
 
 def _create_service(stateful_set: StatefulSet) -> Remedy:
+    """Return the remedy that creates the headless Service of a StatefulSet, and gives it the right selector."""
     name = stateful_set.service_name
     namespace = stateful_set.namespace
     creation = change_object(

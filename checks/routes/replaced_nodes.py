@@ -68,25 +68,39 @@ def _how_to_stop(cluster: Cluster, node: Node | None, place: str) -> str:
 
 
 def _successors(cluster: Cluster, node: Node) -> list[str]:
-    """Return the nodes that a server does not know, if the other nodes are a whole cluster without it."""
+    """Return the nodes that have probably replaced a running node: those that it has no route to.
+
+    Return none unless the other nodes are a whole cluster without it: an odd number of at least three, which have
+    routes to each other but not to this node, and which have all replicas.
+    """
     others = [other for other in cluster.nodes if other is not node]
-    if not node.is_up or len(others) % 2 == 0 or len(others) == 1:
+    is_cluster_size = len(others) > 1 and len(others) % 2 == 1
+    if not node.is_up or not is_cluster_size:
         return []
     for other in others:
-        if not items_of(other.configured_routes) or wrong_routes(cluster, other) != ([], [node.name]):
+        stray_routes, nodes_without_route = wrong_routes(cluster, other)
+        lacks_only_this_node = not stray_routes and nodes_without_route == [node.name]
+        if not items_of(other.configured_routes) or not lacks_only_this_node:
             return []
-    states = [stream.state for stream in cluster.streams if stream.by_leader and stream.state is not None]
-    holders = {name for state in states for name in (state.leader, *(replica.name for replica in state.replicas))}
-    return wrong_routes(cluster, node)[1] if holders and node.peer_name not in holders else []
+    servers_with_replicas: set[str] = set()
+    for stream in cluster.streams:
+        if stream.by_leader and stream.state is not None:
+            servers_with_replicas.add(stream.state.leader)
+            servers_with_replicas.update(replica.name for replica in stream.state.replicas)
+    if not servers_with_replicas or node.peer_name in servers_with_replicas:
+        return []
+    _, successors = wrong_routes(cluster, node)
+    return successors
 
 
 def _refused_machines(cluster: Cluster) -> Iterator[Finding]:
-    """Report refused logins on the route ports, if they cannot be those of a node."""
+    """Report refused logins on the route ports while all nodes are connected, so that they come from another host."""
     if not all(isinstance(node.routes, Seen) for node in cluster.nodes):
         return
     if not all(are_connected(*pair) for pair in combinations(cluster.nodes, 2)):
         return
-    ongoing = ongoing_complaints(cluster, current_logs(cluster)[0], LogKind.ROUTE, lasts_seconds=10, silent_seconds=10)
+    logs, _ = current_logs(cluster)
+    ongoing = ongoing_complaints(cluster, logs, LogKind.ROUTE, lasts_seconds=10, silent_seconds=10)
     refused = [complaint for complaint in ongoing if complaint.event.about == "authorization"]
     if refused:
         machines = listing(sorted({complaint.event.peer for complaint in refused} - {""})) or "an unknown address"

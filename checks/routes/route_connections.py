@@ -24,6 +24,7 @@ from symphony_doctor.internal_api import gaps_of, items_of, node_finding, node_o
 
 from ..common.causes import DIVIDED, ISOLATED, SLOW_SERVER, on_same_node
 from ..common.route_pools import RouteEnd, counted_routes, expected_connections, lacks_connections, route_ends
+from ..common.route_targets import connections_of
 from ..common.samples import earlier_sample, seconds_between
 from ..common.wording import account_words, listing
 from ..remedies.commands import report, restart
@@ -66,31 +67,36 @@ def route_pool_incomplete(cluster: Cluster, *, settling_seconds: float = 10) -> 
     """
     yield from _gaps(cluster)
     for pair in route_ends(cluster):
-        is_settling = any(each.age < settling_seconds for end in pair for each in end.route.details)
+        connections = connections_of(end.route for end in pair)
+        is_settling = any(connection.age < settling_seconds for connection in connections)
         if lacks_connections(cluster, pair) and not is_settling:
-            yield _incomplete(cluster, pair)
+            yield _incomplete_pool_finding(cluster, pair)
 
 
-def _incomplete(cluster: Cluster, pair: tuple[RouteEnd, RouteEnd]) -> Finding:
-    route = min((end.route for end in pair), key=lambda each: each.connections)
-    pinned, pool = expected_connections(cluster, pair)
-    one, other = (end.node for end in pair)
-    expected = pool + len(pinned)
-    unrouted = sorted(pinned.difference(route.accounts))
-    if pair[0].server.system_account in unrouted:
+def _incomplete_pool_finding(cluster: Cluster, pair: tuple[RouteEnd, RouteEnd]) -> Finding:
+    """Return the finding for a route that lacks connections. Its detail says which accounts lose messages.
+
+    A pinned account has a connection of its own, and all other accounts are spread over the pool.
+    """
+    route = min((end.route for end in pair), key=lambda reported: reported.connections)
+    pinned_accounts, pool_size = expected_connections(cluster, pair)
+    node, other = (end.node for end in pair)
+    expected = pool_size + len(pinned_accounts)
+    unrouted_accounts = sorted(pinned_accounts.difference(route.accounts))
+    if pair[0].server.system_account in unrouted_accounts:
         detail = "The connection of the system account is missing, so streams do not replicate between these nodes."
-    elif unrouted:
-        names = listing(account_words(cluster, each) for each in unrouted)
+    elif unrouted_accounts:
+        names = listing(account_words(cluster, account) for account in unrouted_accounts)
         detail = f"Messages of {names} between these nodes will be dropped without an error."
     else:
         detail = (
-            f"Messages of about {expected - route.connections} in {pool} accounts between these nodes will be dropped "
-            "without an error."
+            f"Messages of about {expected - route.connections} in {pool_size} accounts between these nodes "
+            "will be dropped without an error."
         )
     return node_finding(
-        title=f"The route between {one.name} and {other.name} has {route.connections} of {expected} connections",
+        title=f"The route between {node.name} and {other.name} has {route.connections} of {expected} connections",
         detail=detail,
-        subject=Subject("route", f"{one.name} <-> {other.name}"),
+        subject=Subject("route", f"{node.name} <-> {other.name}"),
         evidence=(
             EvidenceEntry(
                 end.node.name, "ROUTEZ", f"{expected} connections", plural(end.route.connections, "connection")
@@ -99,10 +105,10 @@ def _incomplete(cluster: Cluster, pair: tuple[RouteEnd, RouteEnd]) -> Finding:
         ),
         remedies=(
             Remedy(
-                f"Open the route port between {one.name} and {other.name} for new connections, without a restart",
-                (*port_probes(cluster, other, one), *port_probes(cluster, one, other)),
+                f"Open the route port between {node.name} and {other.name} for new connections, without a restart",
+                (*port_probes(cluster, other, node), *port_probes(cluster, node, other)),
             ),
-            restart((one.name,), condition="both ports are reachable and the connection is still missing"),
+            restart((node.name,), condition="both ports are reachable and the connection is still missing"),
         ),
     )
 
@@ -138,69 +144,100 @@ def route_slow(
     Verify: `nats server report routes` shows short round trips.
     """
     yield from _gaps(cluster)
-    earlier = route_ends(earlier_sample(cluster))
-    before = {(end.node.name, end.route.remote_id): _round_trip(end.route) for pair in earlier for end in pair}
+    earlier_trips: dict[tuple[str, str], float] = {}
+    for pair in route_ends(earlier_sample(cluster)):
+        earlier_trips |= {(end.node.name, end.route.remote_id): _round_trip(end.route) for end in pair}
     for pair in route_ends(cluster):
-        one, other = (end.node.name for end in pair)
-        trips = {end.node.name: _round_trip(end.route) for end in pair}
-        if min(trips.values()) > most_round_trip:
-            expected = f"a round trip of at most {most_round_trip:g} s"
-            is_measured_twice = seconds_between(cluster) >= timing.ROUTE_PING and all(
-                most_round_trip < before.get((end.node.name, end.route.remote_id), 0.0) != trips[end.node.name]
-                for end in pair
+        first, second = pair
+        if all(_round_trip(end.route) > most_round_trip for end in pair):
+            is_confirmed = _is_measured_twice(cluster, pair, earlier_trips, most_round_trip)
+            yield _round_trip_finding(cluster, pair, most_round_trip, is_confirmed=is_confirmed)
+        for sender, receiver in ((first, second), (second, first)):
+            large = (
+                connection for connection in sender.route.details if connection.pending_bytes >= most_pending_bytes
             )
-            yield node_finding(
-                title=f"The route between {one} and {other} has a round trip of {min(trips.values()) * 1000:,.0f} ms",
-                detail="Each write that needs both nodes takes at least this long."
-                + ("" if is_measured_twice else " It was measured once. Confirm it with --samples 2 --interval 35s."),
-                subject=Subject("route", f"{one} <-> {other}"),
-                evidence=(EvidenceEntry(name, "ROUTEZ", expected, f"{trip:g} s") for name, trip in trips.items()),
-                remedies=_check_network(cluster, one, other),
-                severity=None if is_measured_twice else Severity.INFO,
-            )
-        for end, target in zip(pair, (other, one), strict=True):
-            waiting = [
-                each.pending_bytes
-                for each in end.route.details
-                if each.pending_bytes >= most_pending_bytes
-                and _lasts(cluster, end, each, most_pending_bytes, most_wait_seconds)
+            backlogs = [
+                connection.pending_bytes
+                for connection in large
+                if _is_persistent(cluster, sender, connection, most_pending_bytes, most_wait_seconds)
             ]
-            if waiting:
-                yield _backlog(cluster, end.node.name, target, max(waiting), most_pending_bytes)
+            if backlogs:
+                yield _backlog_finding(cluster, sender.node.name, receiver.node.name, max(backlogs), most_pending_bytes)
+
+
+def _is_measured_twice(
+    cluster: Cluster, pair: tuple[RouteEnd, RouteEnd], earlier_trips: dict[tuple[str, str], float], max_seconds: float
+) -> bool:
+    """Tell whether both servers had a round trip above ``max_seconds`` in the earlier sample too, from another ping.
+
+    ``earlier_trips`` are by node and ID of the remote server. An unchanged value is the same measurement.
+    """
+    if seconds_between(cluster) < timing.ROUTE_PING:
+        return False
+    for end in pair:
+        earlier_trip = earlier_trips.get((end.node.name, end.route.remote_id), 0.0)
+        if earlier_trip <= max_seconds or earlier_trip == _round_trip(end.route):
+            return False
+    return True
+
+
+def _round_trip_finding(
+    cluster: Cluster, pair: tuple[RouteEnd, RouteEnd], max_seconds: float, *, is_confirmed: bool
+) -> Finding:
+    """Return the finding for a long round trip. It is only information until a second measurement confirms it."""
+    first, second = (end.node.name for end in pair)
+    trips = {end.node.name: _round_trip(end.route) for end in pair}
+    expected = f"a round trip of at most {max_seconds:g} s"
+    detail = "Each write that needs both nodes takes at least this long."
+    if not is_confirmed:
+        detail += " It was measured once. Confirm it with --samples 2 --interval 35s."
+    return node_finding(
+        title=f"The route between {first} and {second} has a round trip of {min(trips.values()) * 1000:,.0f} ms",
+        detail=detail,
+        subject=Subject("route", f"{first} <-> {second}"),
+        evidence=(EvidenceEntry(name, "ROUTEZ", expected, f"{trip:g} s") for name, trip in trips.items()),
+        remedies=_check_network(cluster, first, second),
+        severity=None if is_confirmed else Severity.INFO,
+    )
 
 
 def _round_trip(route: Route) -> float:
     """Return the shortest round trip of the connections: a busy moment delays single pings, a slow network all."""
-    return min((each.round_trip for each in route.details if each.round_trip), default=0.0)
+    return min((connection.round_trip for connection in route.details if connection.round_trip), default=0.0)
 
 
-def _lasts(cluster: Cluster, end: RouteEnd, now: RouteConnection, least_bytes: int, least_seconds: float) -> bool:
-    """Tell whether a backlog was in the earlier sample too, and drains slowly. One sample alone is a suspicion."""
+def _is_persistent(cluster: Cluster, end: RouteEnd, now: RouteConnection, min_bytes: int, min_seconds: float) -> bool:
+    """Tell whether a connection had a backlog of ``min_bytes`` before too, and needs ``min_seconds`` to send it.
+
+    With a single sample, every backlog counts as a suspicion.
+    """
     if not isinstance(cluster.earlier, Seen):
         return True
-    routes = items_of(node_of(earlier_sample(cluster), end.node.name).routes)
-    same = (each for route in routes if route.remote_id == end.route.remote_id for each in route.details)
-    before = next((each for each in same if each.number == now.number), None)
-    if before is None or before.pending_bytes < least_bytes:
+    earlier_routes = items_of(node_of(earlier_sample(cluster), end.node.name).routes)
+    earlier_connections = connections_of(route for route in earlier_routes if route.remote_id == end.route.remote_id)
+    before = next((connection for connection in earlier_connections if connection.number == now.number), None)
+    if before is None or before.pending_bytes < min_bytes:
         return False
-    added = now.sent_bytes - before.sent_bytes + _MESSAGE_OVERHEAD * (now.sent_messages - before.sent_messages)
-    drained = added + before.pending_bytes - now.pending_bytes
-    return now.pending_bytes * seconds_between(cluster) >= drained * least_seconds
+    queued_bytes = now.sent_bytes - before.sent_bytes + _MESSAGE_OVERHEAD * (now.sent_messages - before.sent_messages)
+    drained_bytes = queued_bytes + before.pending_bytes - now.pending_bytes
+    # the time to send the backlog at the observed rate, without a division by zero
+    return now.pending_bytes * seconds_between(cluster) >= drained_bytes * min_seconds
 
 
-def _backlog(cluster: Cluster, source: str, target: str, size: int, most: int) -> Finding:
+def _backlog_finding(cluster: Cluster, source: str, target: str, size: int, max_bytes: int) -> Finding:
+    """Return the finding for a route on which ``size`` bytes wait to be sent from ``source`` to ``target``."""
     return node_finding(
         title=f"The route from {source} to {target} has a backlog of {size_words(size, is_short=True)}",
         detail=f"Messages reach {target} seconds late. They will be dropped if the server closes the route.",
         subject=Subject("route", f"{source} -> {target}"),
         nodes=(source, target),
-        evidence=EvidenceEntry(source, "ROUTEZ", f"less than {most:,} pending bytes", f"{size:,}"),
+        evidence=EvidenceEntry(source, "ROUTEZ", f"less than {max_bytes:,} pending bytes", f"{size:,}"),
         remedies=_check_network(cluster, source, target),
     )
 
 
-def _check_network(cluster: Cluster, one: str, other: str) -> Remedy:
+def _check_network(cluster: Cluster, node: str, other: str) -> Remedy:
     return Remedy(
-        f"Check the network between {one} and {other} for packet loss, a saturated link or traffic shaping",
-        (*pings(cluster, (one, other)), report("routes")),
+        f"Check the network between {node} and {other} for packet loss, a saturated link or traffic shaping",
+        (*pings(cluster, (node, other)), report("routes")),
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from itertools import combinations, product
+from typing import NamedTuple
 
 from symphony_doctor.api import (
     Cluster,
@@ -22,16 +23,28 @@ from symphony_doctor.api import (
     check,
     groups,
 )
-from symphony_doctor.internal_api import is_refused_login, node_finding, require
+from symphony_doctor.internal_api import is_refused_login, node_finding, node_of, require
 
 from ..common.causes import on_same_node
 from ..common.ongoing_complaints import complaints_of_missing_routes, current_logs, ongoing_complaints
 from ..common.route_targets import are_connected, is_connected, nodes_apart
 from ..common.unread import find_out, if_outvoted, unread
-from ..common.wording import comparable_secrets, differing, listing, model_of, verb
+from ..common.wording import Settings, comparable_secrets, differing, listing, model_of, verb
 from ..remedies.commands import edit
 
 _SECRETS = frozenset({"user", "username", "password", "pass", "token"})
+
+_Credentials = dict[str, Seen[frozenset[str]]]
+"""The fingerprints of users and passwords, by node."""
+
+
+class _Difference(NamedTuple):
+    """A place in nats.config where the nodes have different credentials. ``groups`` are the nodes that agree."""
+
+    place: str
+    verb: str
+    credentials: _Credentials
+    groups: list[tuple[str, ...]]
 
 
 @check(
@@ -62,67 +75,90 @@ def route_authorization(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     configs = yield from require(cluster, lambda node: node.configured("cluster.authorization", "cluster.routes"))
     settings = yield from comparable_secrets(
-        {name: tuple(filter(_concerns, seen.value.settings)) for name, seen in configs.items()},
+        {name: tuple(filter(_is_route_setting, seen.value.settings)) for name, seen in configs.items()},
         {name: seen.value.fingerprints for name, seen in configs.items()},
     )
-    asked = {name: Seen(_asked(found), configs[name].where) for name, found in settings.items()}
-    shown = {name: Seen(_shown(found), configs[name].where) for name, found in settings.items()}
-    for values, key in ((asked, "cluster.authorization"), (shown, "the credentials in cluster.routes")):
-        grouped = groups(values, lambda value: value)
-        if len(grouped) < 2:  # noqa: PLR2004 - one group is agreement
-            continue
-        model = model_of(grouped)
-        odd = differing(grouped)
-        if not any(each.value for each in asked.values()) or _are_linked(cluster, grouped):
-            return
-        refused = _refused(cluster)
-        if not refused and not _contradicts(cluster, asked, shown):
-            # each node may ask for a password of its own, and the others may show it
-            yield from (Gap(node.name, node.log) for node in cluster.nodes if isinstance(node.log, Missing))
-            return
-        yield node_finding(
-            title=f"{listing(odd)} {verb(len(odd), 'uses', 'use')} a different user or password for routes",
-            detail=f"The nodes {'refuse' if refused else 'will refuse'} each other's routes because {key} "
-            f"{'differs' if values is asked else 'differ'}.",
-            subject=Subject("cluster", "cluster.authorization"),
-            nodes=odd,
-            evidence=(
-                *(
-                    EvidenceEntry(
-                        name,
-                        _place(settings[name], configs[name].where),
-                        f"{key} as on {model}" if model else f"the same {key} on all nodes",
-                        "a different user or password" if values[name].value else "no user and password",
-                    )
-                    for name in odd
-                ),
-                *refused,
-            ),
-            remedies=if_outvoted(cluster, Kind.NATS_CONFIG, odd, _share_credentials(odd, model)),
-        )
+    required = {name: Seen(_required_credentials(settings[name]), configs[name].where) for name in settings}
+    presented = {name: Seen(_presented_credentials(settings[name]), configs[name].where) for name in settings}
+    difference = _first_difference(required, presented)
+    if difference is None:
+        has_unread_nodes = len(settings) < len(cluster.nodes)
+        if has_unread_nodes:
+            yield from _findings_from_logs(cluster)
         return
-    if len(settings) < len(cluster.nodes):
-        yield from _logged(cluster)
+    is_login_required = any(credentials.value for credentials in required.values())
+    if not is_login_required or _are_connected_anyway(cluster, difference.groups):
+        return
+    refusals = _logged_refusals(cluster)
+    if refusals or _cannot_satisfy_peers(cluster, required, presented):
+        yield _difference_finding(cluster, difference, settings, refusals)
+    else:
+        # Each node may require a password of its own, and the others may present it. Only the logs can tell.
+        yield from (Gap(node.name, node.log) for node in cluster.nodes if isinstance(node.log, Missing))
 
 
-def _logged(cluster: Cluster) -> Iterator[Finding]:
-    """Report missing routes whose login is refused, according to a log."""
-    every = complaints_of_missing_routes(cluster)
-    refused = [each for each in every if is_refused_login(each.event)]
-    logging = sorted({each.node for each in refused})
-    apart = nodes_apart(cluster, logging)
-    if not apart:
-        return
-    alone = tuple(node.name for node in cluster.nodes if node.name in apart and not is_connected(cluster, node))
-    nodes = alone or apart
-    names = unread(cluster, Kind.NATS_CONFIG)
-    yield node_finding(
-        title=f"The user or password for the routes of {listing(nodes)} is refused",
-        detail=f"The log of {listing(logging)} reports failed logins.",
+def _first_difference(required: _Credentials, presented: _Credentials) -> _Difference | None:
+    """Return how the required credentials differ between nodes, else those in the routes; ``None`` if both agree."""
+    required_groups = groups(required, lambda fingerprints: fingerprints)
+    if len(required_groups) > 1:
+        return _Difference("cluster.authorization", "differs", required, required_groups)
+    presented_groups = groups(presented, lambda fingerprints: fingerprints)
+    if len(presented_groups) > 1:
+        return _Difference("the credentials in cluster.routes", "differ", presented, presented_groups)
+    return None
+
+
+def _difference_finding(
+    cluster: Cluster, difference: _Difference, settings: Settings, refusals: tuple[EvidenceEntry, ...]
+) -> Finding:
+    """Return the finding for the nodes whose credentials differ from those of the largest group.
+
+    ``refusals`` are the log lines of refused logins. Without any, the finding predicts them.
+    """
+    model = model_of(difference.groups)
+    nodes = differing(difference.groups)
+    expected = f"{difference.place} as on {model}" if model else f"the same {difference.place} on all nodes"
+    evidence = []
+    for name in nodes:
+        credentials = difference.credentials[name]
+        actual = "a different user or password" if credentials.value else "no user and password"
+        evidence.append(EvidenceEntry(name, _authorization_place(settings[name], credentials.where), expected, actual))
+    refuse = "refuse" if refusals else "will refuse"
+    return node_finding(
+        title=f"{listing(nodes)} {verb(len(nodes), 'uses', 'use')} a different user or password for routes",
+        detail=f"The nodes {refuse} each other's routes because {difference.place} {difference.verb}.",
         subject=Subject("cluster", "cluster.authorization"),
         nodes=nodes,
-        evidence=(each.entry("accepted routes") for each in refused),
-        remedies=find_out(cluster, names, "which node must change") if names else _share_credentials(nodes, None),
+        evidence=(*evidence, *refusals),
+        remedies=if_outvoted(cluster, Kind.NATS_CONFIG, nodes, _share_credentials(nodes, model)),
+    )
+
+
+def _findings_from_logs(cluster: Cluster) -> Iterator[Finding]:
+    """Report missing routes whose login is refused according to a log, for a cluster whose files are not all known.
+
+    The finding is about the nodes without any route. If there are none, it is about both ends of the missing routes.
+    """
+    refusals = [complaint for complaint in complaints_of_missing_routes(cluster) if is_refused_login(complaint.event)]
+    logging_nodes = sorted({refusal.node for refusal in refusals})
+    disconnected = nodes_apart(cluster, logging_nodes)
+    if not disconnected:
+        return
+    isolated = tuple(
+        node.name for node in cluster.nodes if node.name in disconnected and not is_connected(cluster, node)
+    )
+    nodes = isolated or disconnected
+    if unread_nodes := unread(cluster, Kind.NATS_CONFIG):
+        remedy = find_out(cluster, unread_nodes, "which node must change")
+    else:
+        remedy = _share_credentials(nodes, None)
+    yield node_finding(
+        title=f"The user or password for the routes of {listing(nodes)} is refused",
+        detail=f"The log of {listing(logging_nodes)} reports failed logins.",
+        subject=Subject("cluster", "cluster.authorization"),
+        nodes=nodes,
+        evidence=(refusal.entry("accepted routes") for refusal in refusals),
+        remedies=remedy,
     )
 
 
@@ -136,49 +172,52 @@ def _share_credentials(nodes: tuple[str, ...], model: str | None) -> Remedy:
     return edit("nats.config", nodes, change, setting=setting, is_choice=False)
 
 
-def _concerns(setting: Setting) -> bool:
+def _is_route_setting(setting: Setting) -> bool:
     return setting.path[:2] in {("cluster", "authorization"), ("cluster", "routes")}
 
 
-def _asked(settings: tuple[Setting, ...]) -> frozenset[str]:
+def _required_credentials(settings: tuple[Setting, ...]) -> frozenset[str]:
     """Return the fingerprints of what a server asks its peers for; none where it asks for nothing."""
     return frozenset(
-        f"{each.key} {each.shown}"
-        for each in settings
-        if each.path[1] == "authorization" and _SECRETS.intersection(each.path[2:])
+        f"{setting.key} {setting.shown}"
+        for setting in settings
+        if setting.path[1] == "authorization" and _SECRETS.intersection(setting.path[2:])
     )
 
 
-def _shown(settings: tuple[Setting, ...]) -> frozenset[str]:
+def _presented_credentials(settings: tuple[Setting, ...]) -> frozenset[str]:
     """Return the fingerprints of the credentials in the routes of a node."""
-    urls = (each.shown.partition("://")[2] for each in settings if each.path[1] == "routes")
+    urls = (setting.shown.partition("://")[2] for setting in settings if setting.path[1] == "routes")
     return frozenset(url.rpartition("@")[0] for url in urls if "@" in url)
 
 
-def _place(settings: tuple[Setting, ...], file: str) -> str:
-    return next((each.where for each in settings if each.path[1] == "authorization"), file)
+def _authorization_place(settings: tuple[Setting, ...], file: str) -> str:
+    return next((setting.where for setting in settings if setting.path[1] == "authorization"), file)
 
 
-def _are_linked(cluster: Cluster, grouped: list[tuple[str, ...]]) -> bool:
-    """Return whether the servers say that nodes of different groups are connected all the same."""
-    nodes = [[node for name in group if (node := cluster.node(name)) is not None] for group in grouped]
-    return all(are_connected(one, other) for pair in combinations(nodes, 2) for one, other in product(*pair))
+def _are_connected_anyway(cluster: Cluster, grouped: list[tuple[str, ...]]) -> bool:
+    """Tell whether every node is connected to all nodes of the other groups, despite their different credentials."""
+    for group, other_group in combinations(grouped, 2):
+        for name, other_name in product(group, other_group):
+            if not are_connected(node_of(cluster, name), node_of(cluster, other_name)):
+                return False
+    return True
 
 
-def _refused(cluster: Cluster) -> tuple[EvidenceEntry, ...]:
-    """Return the complaints in the logs that still go on."""
+def _logged_refusals(cluster: Cluster) -> tuple[EvidenceEntry, ...]:
+    """Return the refused route logins that still continue in the logs, as evidence."""
     logs, _ = current_logs(cluster)
-    every = ongoing_complaints(cluster, logs, LogKind.ROUTE, lasts_seconds=10, silent_seconds=300)
-    return tuple(each.entry("accepted routes") for each in every if each.event.about == "authorization")
-
-
-def _contradicts(
-    cluster: Cluster, asked: dict[str, Seen[frozenset[str]]], shown: dict[str, Seen[frozenset[str]]]
-) -> bool:
-    """Return whether a node shows the same credentials to two others that ask for different ones."""
-    return any(
-        len(shown[node.name].value) == 1
-        and len({asked[other].value for other in asked if other != node.name and asked[other].value}) > 1
-        for node in cluster.nodes
-        if node.name in shown
+    complaints = ongoing_complaints(cluster, logs, LogKind.ROUTE, lasts_seconds=10, silent_seconds=300)
+    return tuple(
+        complaint.entry("accepted routes") for complaint in complaints if complaint.event.about == "authorization"
     )
+
+
+def _cannot_satisfy_peers(cluster: Cluster, required: _Credentials, presented: _Credentials) -> bool:
+    """Tell whether some node presents the same credentials to two peers that require different ones."""
+    for node in cluster.nodes:
+        if node.name in presented and len(presented[node.name].value) == 1:
+            required_by_peers = {seen.value for peer, seen in required.items() if peer != node.name and seen.value}
+            if len(required_by_peers) > 1:
+                return True
+    return False

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable
 from itertools import combinations, permutations
+from typing import NamedTuple
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
@@ -45,6 +47,7 @@ from ..common.route_targets import (
     is_misspelt,
     is_open,
     listen_address,
+    targets_of,
     wrong_routes,
 )
 from ..common.unread import read_first
@@ -53,7 +56,7 @@ from ..remedies.commands import edit, probe_address, restart, set_key
 from ..remedies.routes import correct_route
 from ..remedies.starting import bring_up
 
-_UNDECIDED = frozenset({State.INTERRUPTED, State.CONTRADICTORY})
+_INCONCLUSIVE_STATES = frozenset({State.INTERRUPTED, State.CONTRADICTORY})
 
 
 @check(
@@ -80,40 +83,58 @@ def cluster_name_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: the log contains 'Cluster ready', and ROUTEZ of the node lists all others.
     """
-    values = yield from require(cluster, lambda node: node.cluster_name)
+    seen_names = yield from require(cluster, lambda node: node.cluster_name)
     # a file with an empty name lets no server start, which CF001 reports
-    names = {node: seen.value for node, seen in values.items() if seen.value}
-    without = [node for node in cluster.nodes if is_absent(node.cluster_name)]
-    if not names or (len(set(names.values())) == 1 and not without):
-        return
-    counted = Counter(names.values()).most_common()
-    tied = len(counted) > 1 and counted[0][1] == counted[1][1]
-    written = _written(cluster)
-    usual = written or (None if tied else counted[0][0])
-    odd = sorted([*(node for node, name in names.items() if name != usual), *(node.name for node in without)])
-    expected = usual or "the same on all nodes"
-    yield node_finding(
-        title=f"{listing(odd)} {verb(len(odd), 'has', 'have')} "
-        + ("no cluster name" if len(odd) == len(without) else "a different cluster name"),
+    names = {node: seen for node, seen in seen_names.items() if seen.value}
+    nameless_nodes = [node for node in cluster.nodes if is_absent(node.cluster_name)]
+    distinct_names = {seen.value for seen in names.values()}
+    if len(distinct_names) > 1 or (distinct_names and nameless_nodes):
+        yield _cluster_name_finding(cluster, names, nameless_nodes)
+
+
+def _cluster_name_finding(cluster: Cluster, names: dict[str, Seen[str]], nameless_nodes: list[Node]) -> Finding:
+    """Return the finding for the nodes that have a wrong cluster name, or none.
+
+    The right name is the one in the files of all nodes, else the one that most nodes use. In a tie, all nodes differ.
+    """
+    name_in_files = _name_in_all_files(cluster)
+    right_name = name_in_files or _most_common(seen.value for seen in names.values())
+    nameless = [node.name for node in nameless_nodes]
+    misnamed = [node for node, seen in names.items() if seen.value != right_name]
+    nodes = sorted(misnamed + nameless)
+    fault = "a different cluster name" if misnamed else "no cluster name"
+    expected = right_name or "the same on all nodes"
+    if name_in_files is None:
+        repair = _name_cluster(cluster, nodes, right_name)
+    else:
+        repair = restart(nodes, f"nats.config already contains {name_in_files}, but the server still uses the old name")
+    return node_finding(
+        title=f"{listing(nodes)} {verb(len(nodes), 'has', 'have')} {fault}",
         detail="Servers accept routes only from servers with the same cluster name.",
         subject=Subject("cluster", "cluster.name"),
         from_settings=("cluster.name",),
-        nodes=odd,
+        nodes=nodes,
         evidence=(
-            *(EvidenceEntry(node, values[node].where, expected, name) for node, name in sorted(names.items())),
-            *(EvidenceEntry(node.name, node.cluster_name.where, expected, "no cluster name") for node in without),
+            *(EvidenceEntry(node, seen.where, expected, seen.value) for node, seen in sorted(names.items())),
+            *(
+                EvidenceEntry(node.name, node.cluster_name.where, expected, "no cluster name")
+                for node in nameless_nodes
+            ),
         ),
         # a node that runs alone loses its own streams when it joins
-        remedies=read_first(cluster, Kind.STORE, "which data it has", [node.name for node in without])
-        or (
-            _name_cluster(cluster, odd, usual)
-            if written is None
-            else restart(odd, f"nats.config already contains {written}, but the server still uses the old name")
-        ),
+        remedies=read_first(cluster, Kind.STORE, "which data it has", nameless) or repair,
     )
 
 
-def _written(cluster: Cluster) -> str | None:
+def _most_common(names: Iterable[str]) -> str | None:
+    """Return the name that occurs more often than any other one; ``None`` in a tie."""
+    counts = Counter(names)
+    highest_count = max(counts.values())
+    winners = [name for name, count in counts.items() if count == highest_count]
+    return winners[0] if len(winners) == 1 else None
+
+
+def _name_in_all_files(cluster: Cluster) -> str | None:
     """Return the name that stands in the nats.config of every node; ``None`` where there is no such name."""
     blocks = [node.nats_config.value.cluster if isinstance(node.nats_config, Seen) else None for node in cluster.nodes]
     names = {block.name.value if block is not None and block.name is not None else None for block in blocks}
@@ -121,6 +142,7 @@ def _written(cluster: Cluster) -> str | None:
 
 
 def _name_cluster(cluster: Cluster, nodes: list[str], name: str | None) -> Remedy:
+    """Return the remedy that gives some nodes a cluster name. If ``name`` is ``None``, the operator chooses it."""
     configs = (node_of(cluster, node).configured("cluster") for node in nodes)
     if name is not None and all(isinstance(config, Seen) and config.value.cluster is None for config in configs):
         change = f"add the cluster block, with the name {name}, a listen address and a route to each other node"
@@ -159,36 +181,52 @@ def route_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor run` shows no RT002.
     """
-    values, gaps = known(cluster, lambda node: node.configured_routes)
+    routes_by_node, gaps = known(cluster, lambda node: node.configured_routes)
     yield from gaps
-    common = {(route.address, route.targets) for seen in values.values() for route in seen.value}
-    if len(common) == 1 and len(values) > 1 and all(seen.value for seen in values.values()):
-        only, targets = common.pop()
-        if len(targets) != 1:
-            yield _through_balancer(cluster, only, values)
-            return
+    balancer_address = _only_shared_address(routes_by_node)
+    if balancer_address is not None:
+        yield _through_balancer(cluster, balancer_address, routes_by_node)
+        return
     groups = _configured_groups(cluster) if not gaps else []
     for node in cluster.nodes:
-        if node.name not in values:
+        if node.name not in routes_by_node:
             continue
-        for other in wrong_routes(cluster, node)[1]:
+        routes = routes_by_node[node.name]
+        _, nodes_without_route = wrong_routes(cluster, node)
+        for other in nodes_without_route:
             address = address_of(cluster, other) or listen_address(cluster, other)
-            listed = ", ".join(route.address for route in values[node.name].value) or "no routes"
+            listed = ", ".join(route.address for route in routes.value) or "no routes"
             detail, severity = _consequence(cluster, node, node_of(cluster, other), groups)
             yield node_finding(
                 title=f"The configuration of {node.name} lists no route to {other}",
                 detail=f"It is missing in cluster.routes. {detail}",
                 subject=Subject("route", f"{node.name} -> {other}"),
-                evidence=EvidenceEntry(node.name, values[node.name].where, f"a route to {address or other}", listed),
+                evidence=EvidenceEntry(node.name, routes.where, f"a route to {address or other}", listed),
                 remedies=_add_route(node.name, other, address),
                 severity=severity,
             )
 
 
+def _only_shared_address(routes_by_node: dict[str, Seen[tuple[ConfiguredRoute, ...]]]) -> str | None:
+    """Return the only route address of several nodes if it is not that of a single node, as with a load balancer."""
+    distinct_routes: set[tuple[str, tuple[str, ...]]] = set()
+    for routes in routes_by_node.values():
+        distinct_routes.update((route.address, route.targets) for route in routes.value)
+    do_all_have_routes = all(routes.value for routes in routes_by_node.values())
+    if len(distinct_routes) != 1 or len(routes_by_node) == 1 or not do_all_have_routes:
+        return None
+    address, targets = distinct_routes.pop()
+    return address if len(targets) != 1 else None
+
+
 def _consequence(
     cluster: Cluster, node: Node, other: Node, groups: list[tuple[str, ...]]
 ) -> tuple[str, Severity | None]:
-    """Return the detail and the severity of a route that the configuration of ``node`` lacks."""
+    """Return the detail and the severity for a route to ``other`` that the configuration of ``node`` lacks.
+
+    ``groups`` are the nodes that chains of configured routes join. It is an error if the two nodes are in different
+    groups, or fail to connect. Otherwise the severity is ``None``, which is the check's default.
+    """
     if any(node.name in group and other.name not in group for group in groups):
         if are_connected(node, other):
             return "The nodes are connected now, but no chain of configured routes joins them.", Severity.ERROR
@@ -210,7 +248,7 @@ def _consequence(
 def _through_balancer(cluster: Cluster, address: str, routes: dict[str, Seen[tuple[ConfiguredRoute, ...]]]) -> Finding:
     """Report nodes whose only route is one address that is not the address of a single node."""
     reporting = [node for node in cluster.nodes if isinstance(node.routes, Seen)]
-    is_split = not all(are_connected(one, other) for one, other in combinations(reporting, 2))
+    is_split = not all(are_connected(first, second) for first, second in combinations(reporting, 2))
     is_split |= any(lacks_connections(cluster, pair) for pair in route_ends(cluster))
     return node_finding(
         title=f"The configurations list no routes between the nodes, only to {address}",
@@ -225,20 +263,21 @@ def _through_balancer(cluster: Cluster, address: str, routes: dict[str, Seen[tup
             "nats.config", routes, f"replace {address} in cluster.routes with the address of each other node"
         ),
         severity=Severity.ERROR if is_split else None,
-        former_subjects=tuple(Subject("route", f"{one} -> {other}") for one, other in permutations(routes, 2)),
+        former_subjects=tuple(Subject("route", f"{first} -> {second}") for first, second in permutations(routes, 2)),
     )
 
 
 def _never_met(cluster: Cluster, node: Node, name: str) -> bool:
     """Tell whether two servers that are up are not connected, while neither is configured with a route to the other."""
     other = node_of(cluster, name)
+    _, nodes_without_route = wrong_routes(cluster, other)
     return (
         node.is_up
         and other.is_up
         and isinstance(node.routes, Seen)
         and isinstance(other.routes, Seen)
         and not are_connected(node, other)
-        and node.name in wrong_routes(cluster, other)[1]
+        and node.name in nodes_without_route
     )
 
 
@@ -253,11 +292,16 @@ def _add_route(node: str, other: str, address: str | None) -> Remedy:
 def _configured_groups(cluster: Cluster) -> list[tuple[str, ...]]:
     """Return the groups of nodes that chains of configured routes join."""
     names = frozenset(node.name for node in cluster.nodes)
-    ends = {
-        node.name: names & {node.name, *(name for route in items_of(node.configured_routes) for name in route.targets)}
-        for node in cluster.nodes
-    }
+    ends = {node.name: names & {node.name, *targets_of(items_of(node.configured_routes))} for node in cluster.nodes}
     return related_nodes(ends)
+
+
+class _FailingRoute(NamedTuple):
+    """A configured route of ``node``, and why the doctor could not connect to its address."""
+
+    node: str
+    route: ConfiguredRoute
+    failure: Missing
 
 
 @check(
@@ -287,110 +331,175 @@ def route_unreachable(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nc -vz HOST PORT` from each other node, and `symphony-doctor run`.
     """
-    values = yield from require(cluster, lambda node: node.configured_routes)
-    local = {node.name: found for node in cluster.nodes if (found := _listens_locally(cluster, node)) is not None}
-    yield from local.values()
-    failing: dict[str, list[tuple[str, ConfiguredRoute, Missing]]] = {}
+    routes_by_node = yield from require(cluster, lambda node: node.configured_routes)
+    loopback_nodes = set()
     for node in cluster.nodes:
-        unaimed, lacking = wrong_routes(cluster, node)
-        former = former_address(cluster, node)
-        for route in values[node.name].value if node.name in values else ():
+        if finding := _listens_locally(cluster, node):
+            loopback_nodes.add(node.name)
+            yield finding
+    failing_by_address: dict[str, list[_FailingRoute]] = {}
+    for node in cluster.nodes:
+        for route in items_of(node.configured_routes):
             probe = route.probe
-            if isinstance(probe, Seen) or (former is not None and route == former[0]):
-                continue  # RT005 judges the former address of a node
-            if local.keys() & set(route.targets):
+            if isinstance(probe, Seen) or _has_other_finding(cluster, node, route, loopback_nodes):
                 continue
             if probe.state is State.NOT_ASKED:
                 yield Gap(node.name, probe)
-            elif not route.targets and not (route in unaimed and lacking):
-                continue  # a route to no node, while every node has its route: RT005 judges it
-            # a server closes the route to itself: whether it can be reached is of no account
-            elif node.name not in route.targets and (
-                not is_open(cluster, node.name, route) or is_misspelt(cluster, node.name, route)
-            ):
-                if probe.state in _UNDECIDED or _is_overloaded(cluster, route, probe):
-                    yield Gap(node.name, probe)
-                else:
-                    failing.setdefault(route.address, []).append((node.name, route, probe))
-    for address, routes in sorted(failing.items()):
-        targets = routes[0][1].targets
-        listing_nodes = tuple(name for name, _, _ in routes)
-        down = bool(targets) and all(node_of(cluster, target).is_down for target in targets)
+            elif not _is_needed_and_broken(cluster, node, route):
+                continue
+            elif probe.state in _INCONCLUSIVE_STATES or _is_overloaded(cluster, route, probe):
+                yield Gap(node.name, probe)
+            else:
+                failing_by_address.setdefault(route.address, []).append(_FailingRoute(node.name, route, probe))
+    for _, failing_routes in sorted(failing_by_address.items()):
+        yield _unreachable_finding(cluster, failing_routes, has_unread_nodes=len(routes_by_node) < cluster.size)
+
+
+def _has_other_finding(cluster: Cluster, node: Node, route: ConfiguredRoute, loopback_nodes: set[str]) -> bool:
+    """Tell whether a route leads to a node that listens only on loopback, or to a node's former address (RT005)."""
+    former_route, _ = former_address(cluster, node) or (None, None)
+    return route == former_route or not loopback_nodes.isdisjoint(route.targets)
+
+
+def _is_needed_and_broken(cluster: Cluster, node: Node, route: ConfiguredRoute) -> bool:
+    """Tell whether a route that the doctor cannot reach is also a problem for the server of ``node``.
+
+    It is not if the servers are connected all the same, unless its host is misspelt.
+    """
+    if node.name in route.targets:
+        return False  # a server closes the route to itself anyway
+    if not route.targets:
+        stray_routes, nodes_without_route = wrong_routes(cluster, node)
+        may_be_meant_for_a_node = route in stray_routes and bool(nodes_without_route)
+        if not may_be_meant_for_a_node:
+            return False  # RT005 judges a route to no node while every node has its route
+    return not is_open(cluster, node.name, route) or is_misspelt(cluster, node.name, route)
+
+
+def _unreachable_finding(cluster: Cluster, failing_routes: list[_FailingRoute], *, has_unread_nodes: bool) -> Finding:
+    """Return the finding for the routes to one unreachable address. It is a warning if all of them are still open.
+
+    The finding is about the target if that is down or several nodes fail to reach it, else about the dialling node.
+    """
+    first = failing_routes[0]
+    address = first.route.address
+    targets = first.route.targets
+    dialling_nodes = tuple(failing.node for failing in failing_routes)
+    is_target_down = bool(targets) and all(node_of(cluster, target).is_down for target in targets)
+    target_name = " or ".join(targets) or "an unknown node"
+    if is_target_down:
+        title = f"{target_name} is down: its route port at {address} is unreachable"
+        remedies = bring_up(cluster, targets)
+    else:
+        title = f"The route to {target_name} at {address} is unreachable"
+        remedies = _probe_or_correct(cluster, first.route, dialling_nodes)
+    if targets and (is_target_down or len(failing_routes) > 1):
+        nodes = targets
+    elif has_unread_nodes:
         # the same route may fail on the nodes that were not read
-        suspects = targets if len(values) < cluster.size else ()
-        whose = " or ".join(targets) or "an unknown node"
-        yield node_finding(
-            title=(
-                f"{whose} is down: its route port at {address} is unreachable"
-                if down
-                else f"The route to {whose} at {address} is unreachable"
-            ),
-            detail=f"{routes[0][2].why}. {listing(listing_nodes)} {verb(len(routes), 'has', 'have')} this route.",
-            subject=Subject("route", address),
-            nodes=targets if targets and (down or len(routes) > 1) else (*listing_nodes, *suspects),
-            evidence=(
-                EvidenceEntry(name, route.where, "a reachable route port", probe.why) for name, route, probe in routes
-            ),
-            remedies=(bring_up(cluster, targets) if down else _probe_or_correct(cluster, routes[0][1], listing_nodes)),
-            severity=Severity.WARNING if all(is_open(cluster, name, route) for name, route, _ in routes) else None,
-        )
+        nodes = (*dialling_nodes, *targets)
+    else:
+        nodes = dialling_nodes
+    are_all_open = all(is_open(cluster, failing.node, failing.route) for failing in failing_routes)
+    return node_finding(
+        title=title,
+        detail=f"{first.failure.why}. {listing(dialling_nodes)} {verb(len(failing_routes), 'has', 'have')} this route.",
+        subject=Subject("route", address),
+        nodes=nodes,
+        evidence=(
+            EvidenceEntry(name, route.where, "a reachable route port", failure.why)
+            for name, route, failure in failing_routes
+        ),
+        remedies=remedies,
+        severity=Severity.WARNING if are_all_open else None,
+    )
+
+
+class _RouteListener(NamedTuple):
+    """The host and the port on which a server listens for routes. With ``is_name``, the host is a DNS name."""
+
+    host: str
+    port: int | None
+    where: str
+    is_name: bool = False
 
 
 def _listens_locally(cluster: Cluster, node: Node) -> Finding | None:
-    """Report a node whose route port is open to its own machine alone, though others have routes to it."""
-    config = node.nats_config
-    server = node.server
-    block = config.value.cluster if isinstance(config, Seen) else None
-    listen = block.listen if block is not None else None
-    if isinstance(server, Seen):
-        host = server.value.cluster_host
-        port = server.value.cluster_port
-        where = server.where
-    elif listen is not None:
-        host = listen.host or ""
-        port = listen.port
-        where = listen.where
+    """Return the finding for a node whose route port is open only to its own machine, while others dial it."""
+    listener = _possible_loopback_listener(node)
+    if listener is None:
+        return None
+    others = [other for other in cluster.nodes if other is not node]
+    refused_nodes = tuple(dict.fromkeys(other.name for other in others if _is_refused_by(other, node)))
+    if not refused_nodes:
+        return None
+    if listener.is_name and any(is_dialled(other, node) for other in others):
+        return None  # a server has connected, so the name is not a loopback address
+    return _loopback_finding(cluster, node, listener, refused_nodes)
+
+
+def _possible_loopback_listener(node: Node) -> _RouteListener | None:
+    """Return where a node listens for routes if that is a loopback address, or a name that can stand for one.
+
+    Debian gives a machine's own name the address 127.0.1.1. The report of a running server counts before nats.config.
+    """
+    cluster_block = node.nats_config.value.cluster if isinstance(node.nats_config, Seen) else None
+    configured = cluster_block.listen if cluster_block is not None else None
+    if isinstance(node.server, Seen):
+        host = node.server.value.cluster_host
+        is_name = bool(host) and not is_address(host) and not is_loopback(host)
+        listener = _RouteListener(host, node.server.value.cluster_port, node.server.where, is_name)
+    elif configured is not None:
+        listener = _RouteListener(configured.host or "", configured.port, configured.where)
     else:
         return None
-    # a name may stand for another address there: Debian gives a machine's own name the address 127.0.1.1
-    is_name = isinstance(server, Seen) and bool(host) and not is_address(host) and not is_loopback(host)
-    if not is_name and not is_loopback(host):
+    if not listener.is_name and not is_loopback(listener.host):
         return None
+    if configured is None:
+        return listener
     # the server of a container can be seen through a file that is about other addresses
-    if listen is not None and not (listen.host == host if is_name else is_loopback(listen.host or "")):
-        return None
-    others = tuple(
-        dict.fromkeys(
-            other.name
-            for other in cluster.nodes
-            if other is not node
-            for route in items_of(other.configured_routes)
-            if node.name in route.targets
-            and isinstance(route.probe, Missing)
-            # a host that answers, where nothing listens
-            and route.probe.reason is Reason.REFUSED
-            and not is_loopback(host_of(route.address))
-        )
+    does_file_agree = configured.host == listener.host if listener.is_name else is_loopback(configured.host or "")
+    return listener if does_file_agree else None
+
+
+def _is_refused_by(node: Node, target: Node) -> bool:
+    """Tell whether a node has a route to an outside address of ``target``, whose host responds but does not listen."""
+    return any(
+        target.name in route.targets
+        and isinstance(route.probe, Missing)
+        and route.probe.reason is Reason.REFUSED
+        and not is_loopback(host_of(route.address))
+        for route in items_of(node.configured_routes)
     )
-    if not others or (is_name and any(is_dialled(other, node) for other in cluster.nodes if other is not node)):
-        return None
-    connects = is_connected(cluster, node)
-    is_on_host = is_name and not namespace_of(cluster, node.name)
-    has_host = isinstance(config, Seen) and any(each.key == "cluster.host" for each in config.value.settings)
-    key, value = ("cluster.host", "0.0.0.0") if has_host else ("cluster.listen", f"0.0.0.0:{port}")  # noqa: S104 - an advice
-    return node_finding(
-        title=f"{node.name} accepts routes only from its own machine: it listens on {host}",
-        detail=f"{listing(others)} cannot connect to it. "
-        + (
+
+
+def _loopback_finding(
+    cluster: Cluster, node: Node, listener: _RouteListener, refused_nodes: tuple[str, ...]
+) -> Finding:
+    """Return the finding for a route port on loopback. It is a warning if the node has dialled the others itself."""
+    has_routes = is_connected(cluster, node)
+    detail = f"{listing(refused_nodes)} cannot connect to it. "
+    if has_routes:
+        detail += (
             f"It is in the cluster only because it has connected to the others; when they restart, {node.name} can be "
             "missing."
-            if connects
-            else "The cluster will not form if other nodes listen in the same way."
         )
-        + (f" The /etc/hosts of {node.name} probably gives {host} a loopback address." if is_on_host else ""),
-        evidence=EvidenceEntry(node.name, where, "an address that the other nodes can reach", f"{host}:{port}"),
-        remedies=set_key((node.name,), key, value),
-        severity=Severity.WARNING if connects else None,
+    else:
+        detail += "The cluster will not form if other nodes listen in the same way."
+    if listener.is_name and not namespace_of(cluster, node.name):
+        detail += f" The /etc/hosts of {node.name} probably gives {listener.host} a loopback address."
+    settings = node.nats_config.value.settings if isinstance(node.nats_config, Seen) else ()
+    if any(setting.key == "cluster.host" for setting in settings):
+        remedy = set_key((node.name,), "cluster.host", "0.0.0.0")  # noqa: S104 - an advice
+    else:
+        remedy = set_key((node.name,), "cluster.listen", f"0.0.0.0:{listener.port}")
+    actual = f"{listener.host}:{listener.port}"
+    return node_finding(
+        title=f"{node.name} accepts routes only from its own machine: it listens on {listener.host}",
+        detail=detail,
+        evidence=EvidenceEntry(node.name, listener.where, "an address that the other nodes can reach", actual),
+        remedies=remedy,
+        severity=Severity.WARNING if has_routes else None,
     )
 
 
@@ -401,13 +510,13 @@ def _probe_or_correct(cluster: Cluster, route: ConfiguredRoute, nodes: tuple[str
     )
     if correction := correct_route(cluster, route, nodes):
         return correction, inspection
-    first = read_first(cluster, Kind.NATS_CONFIG, "the right address")
-    blocker = "a NetworkPolicy" if namespace_of(cluster, nodes[0]) else "a firewall"
-    return *first, replace(inspection, title=f"{inspection.title}, or {blocker} blocks it")
+    read_files = read_first(cluster, Kind.NATS_CONFIG, "the right address")
+    packet_filter = "a NetworkPolicy" if namespace_of(cluster, nodes[0]) else "a firewall"
+    return *read_files, replace(inspection, title=f"{inspection.title}, or {packet_filter} blocks it")
 
 
 def _is_overloaded(cluster: Cluster, route: ConfiguredRoute, probe: Missing) -> bool:
-    """Return whether a route port is as silent as its server, which is up: whether the route is open is not known."""
+    """Tell whether a route port times out, like all requests to its running server. The route may then be open."""
     targets = [node for node in map(cluster.node, route.targets) if node is not None]
     return (
         probe.reason is Reason.NO_RESPONSE

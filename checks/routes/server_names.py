@@ -57,65 +57,84 @@ def server_name(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server list` shows every name once.
     """
-    values = yield from require(cluster, lambda node: node.server_name)
-    clustered = cluster.size > 1
-    by_name: dict[str, list[str]] = {}
+    server_names = yield from require(cluster, lambda node: node.server_name)
+    is_clustered = cluster.size > 1
+    nodes_by_name: dict[str, list[str]] = {}
     for node in cluster.nodes:
-        seen = values.get(node.name)
+        seen = server_names.get(node.name)
         if seen is not None and not _is_id(node, seen.value):
-            by_name.setdefault(seen.value, []).append(node.name)
-        elif clustered and (seen is not None or is_absent(node.server_name)):
+            nodes_by_name.setdefault(seen.value, []).append(node.name)
+        elif is_clustered and (seen is not None or is_absent(node.server_name)):
             yield node_finding(
                 title=f"{node.name} has no server_name",
                 detail="Without a name in nats.config, the server will not return as the same peer of the meta group.",
                 evidence=EvidenceEntry(node.name, node.server_name.where, "a unique server_name", "none"),
                 remedies=name_server(cluster, node.name),
             )
-    for name, nodes in sorted(by_name.items()):
+    for name, nodes in sorted(nodes_by_name.items()):
         if len(nodes) > 1:
-            yield from _duplicates(cluster, name, tuple(nodes), values)
+            yield from _shared_name_findings(cluster, name, tuple(nodes), server_names)
 
 
 def _is_id(node: Node, name: str) -> bool:
+    """Tell whether a name is the ID of a node's server. A server without a server_name reports its ID instead."""
     return any(
         isinstance(reported, Seen) and reported.value.server_id == name for reported in (node.server, node.greeting)
     )
 
 
-def _duplicates(cluster: Cluster, name: str, nodes: tuple[str, ...], values: dict[str, Seen[str]]) -> Iterator[Finding]:
+def _shared_name_findings(
+    cluster: Cluster, name: str, nodes: tuple[str, ...], server_names: dict[str, Seen[str]]
+) -> Iterator[Finding]:
     """Yield one finding, or one for each renamed node if there are several and each has a former name of its own."""
     renamed = renamed_nodes(cluster, name, nodes)
     former_names = {former_name(cluster, node) for node in renamed}
-    if len(nodes) == _PAIR or not len(former_names) == len(renamed) == len(nodes) - 1:
-        yield _duplicate(name, nodes, values, _apart(cluster, name, nodes))
+    has_each_its_former_name = len(former_names) == len(renamed) == len(nodes) - 1
+    if len(nodes) == _PAIR or not has_each_its_former_name:
+        yield _shared_name_finding(name, nodes, server_names, _resolve_shared_name(cluster, name, nodes))
         return
     (owner,) = set(nodes).difference(renamed)
     for node in renamed:
-        finding = _duplicate(name, tuple(sorted((owner, node))), values, name_server(cluster, node))
+        finding = _shared_name_finding(name, tuple(sorted((owner, node))), server_names, name_server(cluster, node))
         yield replace(finding, subject=Subject("node", f"{name} on {node}"))
 
 
-def _duplicate(name: str, nodes: tuple[str, ...], values: dict[str, Seen[str]], remedy: Remedy) -> Finding:
+def _shared_name_finding(
+    name: str, nodes: tuple[str, ...], server_names: dict[str, Seen[str]], remedy: Remedy
+) -> Finding:
+    """Return the finding for nodes that have the same server name."""
     return node_finding(
         title=f"{listing(nodes)} have the same server_name, {name}",
         detail="Servers that run with one name refuse each other's routes, and count as one peer in every Raft group.",
         subject=Subject("node", name),
         from_settings=("server_name",),
-        evidence=(EvidenceEntry(node, values[node].where, "a unique name", name) for node in nodes),
+        evidence=(EvidenceEntry(node, server_names[node].where, "a unique name", name) for node in nodes),
         remedies=remedy,
     )
 
 
-def _apart(cluster: Cluster, name: str, nodes: tuple[str, ...]) -> Remedy:
-    """Rename the node that had another name, else one without data. If the evidence does not decide, rename none."""
-    suspects = renamed_nodes(cluster, name, nodes)
-    if len(suspects) == 1:
-        return name_server(cluster, suspects[0])
-    if first := read_first(cluster, Kind.STORE, f"which node had the name {name} first"):
-        return first[0]
-    empty = [each for each in nodes if _holds_nothing(node_of(cluster, each))]
-    if empty and not suspects:
-        return name_server(cluster, empty[-1])
+def _resolve_shared_name(cluster: Cluster, name: str, nodes: tuple[str, ...]) -> Remedy:
+    """Return the remedy for nodes with the same server name: rename the one that had another name, else an empty one.
+
+    A wrongly renamed node deletes its streams. So if the evidence does not decide, the remedy renames none.
+    """
+    renamed = renamed_nodes(cluster, name, nodes)
+    if len(renamed) == 1:
+        return name_server(cluster, renamed[0])
+    if read_stores := read_first(cluster, Kind.STORE, f"which node had the name {name} first"):
+        return read_stores[0]
+    empty_nodes = [node for node in nodes if _has_no_streams(node_of(cluster, node))]
+    if empty_nodes and not renamed:
+        return name_server(cluster, empty_nodes[-1])
+    return _let_operator_decide(cluster, name, nodes)
+
+
+def _let_operator_decide(cluster: Cluster, name: str, nodes: tuple[str, ...]) -> Remedy:
+    """Return the remedy that shows the logged names, so that the operator finds the node that must give up ``name``.
+
+    If the meta group misses a server, one of the nodes was that server. Otherwise one node is a copy of the other,
+    probably the one that started last.
+    """
     inspection = on_each(nodes, ReadLog(grep=("Name:",)))
     if missing_name := former_name(cluster, nodes[0]):
         return Remedy(
@@ -125,15 +144,16 @@ def _apart(cluster: Cluster, name: str, nodes: tuple[str, ...]) -> Remedy:
             costs=("With the wrong choice, a node deletes the streams that only it has",),
             restarts_by_hand=nodes,
         )
-    servers = {each: node_of(cluster, each).server for each in nodes}
-    started = {each: server.value.started_at for each, server in servers.items() if isinstance(server, Seen)}
-    if len({*started.values()}) < len(nodes):
+    servers = {node: node_of(cluster, node).server for node in nodes}
+    started_at = {node: server.value.started_at for node, server in servers.items() if isinstance(server, Seen)}
+    is_start_order_known = len({*started_at.values()}) == len(nodes)
+    if not is_start_order_known:
         return Remedy(
             f"Find out which of {listing(nodes)} had the name {name} first",
             inspection,
             follow_ups=("Set up the other one as a new node",),
         )
-    newest = max(started, key=lambda each: started[each])
+    newest = max(started_at, key=lambda node: started_at[node])
     return Remedy(
         f"Stop {newest} and set it up as a new node, with a different server_name and an empty storage/",
         inspection,
@@ -142,7 +162,8 @@ def _apart(cluster: Cluster, name: str, nodes: tuple[str, ...]) -> Remedy:
     )
 
 
-def _holds_nothing(node: Node) -> bool:
+def _has_no_streams(node: Node) -> bool:
+    """Tell whether a node is known to have no streams, from its disk or else from its server."""
     directories = node.stream_directories
     if isinstance(directories, Seen):
         return not directories.value

@@ -49,61 +49,73 @@ def route_stale(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `symphony-doctor run` shows no RT005.
     """
     yield from gaps_of(cluster, Kind.CONFIGURED_ROUTES)
-    yield from _moved(cluster)
-    stale: dict[str, list[EvidenceEntry]] = {}
+    yield from _routes_to_former_addresses(cluster)
+    evidence_by_address: dict[str, list[EvidenceEntry]] = {}
     for node in cluster.nodes:
-        unaimed, lacking = wrong_routes(cluster, node)
-        if not lacking:
-            for route in unaimed:
-                said = route.probe.why if isinstance(route.probe, Missing) else f"{route.address} responds"
-                stale.setdefault(route.address, []).append(
-                    EvidenceEntry(node.name, route.where, "the address of a node", said)
-                )
-    for address, entries in sorted(stale.items()):
-        nodes = tuple(entry.source for entry in entries)
-        is_common = len(nodes) * 2 > cluster.size
-        remove = f"remove {address} from cluster.routes"
-        setting = SettingChange("cluster.routes", "remove", address)
-        yield node_finding(
-            title=f"{listing(nodes)} {verb(len(nodes), 'has', 'have')} a route to {address}, which is not a node",
-            detail=(
-                "All peers of the meta group are up, and none uses this address. Keep the route only if a new node "
-                "will start there, or if a load balancer forwards it to the nodes."
-                if is_common
-                else "Most nodes do not have this route, and no server of the cluster uses this address."
-            ),
-            subject=Subject("route", address),
-            evidence=entries,
-            # what all nodes have may be meant: that is for people to decide
-            remedies=edit("nats.config", nodes, remove, setting=setting, is_choice=is_common),
-            decision=f"Decide whether a node or a load balancer is still needed at {address}" if is_common else "",
+        stray_routes, nodes_without_route = wrong_routes(cluster, node)
+        if nodes_without_route:
+            continue  # a stray route may be meant for one of these nodes
+        for route in stray_routes:
+            actual = route.probe.why if isinstance(route.probe, Missing) else f"{route.address} responds"
+            entry = EvidenceEntry(node.name, route.where, "the address of a node", actual)
+            evidence_by_address.setdefault(route.address, []).append(entry)
+    for address, evidence in sorted(evidence_by_address.items()):
+        yield _stale_route_finding(cluster, address, evidence)
+
+
+def _stale_route_finding(cluster: Cluster, address: str, evidence: list[EvidenceEntry]) -> Finding:
+    """Return the finding for an address that is not a node. ``evidence`` has an entry for each node with that route.
+
+    A route that most nodes have may be intended, so the operator must decide on its removal.
+    """
+    nodes = tuple(entry.source for entry in evidence)
+    is_on_most_nodes = len(nodes) * 2 > cluster.size
+    if is_on_most_nodes:
+        detail = (
+            "All peers of the meta group are up, and none uses this address. Keep the route only if a new node "
+            "will start there, or if a load balancer forwards it to the nodes."
         )
+        decision = f"Decide whether a node or a load balancer is still needed at {address}"
+    else:
+        detail = "Most nodes do not have this route, and no server of the cluster uses this address."
+        decision = ""
+    removal = SettingChange("cluster.routes", "remove", address)
+    return node_finding(
+        title=f"{listing(nodes)} {verb(len(nodes), 'has', 'have')} a route to {address}, which is not a node",
+        detail=detail,
+        subject=Subject("route", address),
+        evidence=evidence,
+        remedies=edit(
+            "nats.config", nodes, f"remove {address} from cluster.routes", setting=removal, is_choice=is_on_most_nodes
+        ),
+        decision=decision,
+    )
 
 
-def _moved(cluster: Cluster) -> Iterator[Finding]:
+def _routes_to_former_addresses(cluster: Cluster) -> Iterator[Finding]:
     """Report routes to the former address of a node, together for all nodes that have them."""
-    stale: dict[tuple[str, str], list[EvidenceEntry]] = {}
-    routes: dict[str, ConfiguredRoute] = {}
+    evidence_by_move: dict[tuple[str, str], list[EvidenceEntry]] = {}
+    route_by_address: dict[str, ConfiguredRoute] = {}
     for node in cluster.nodes:
         former = former_address(cluster, node)
         if former is not None:
-            route, moved = former
-            routes[route.address] = route
-            stale.setdefault((route.address, moved), []).append(
-                EvidenceEntry(node.name, route.where, f"the address of {moved}", route.address)
+            route, target = former
+            route_by_address[route.address] = route
+            evidence_by_move.setdefault((route.address, target), []).append(
+                EvidenceEntry(node.name, route.where, f"the address of {target}", route.address)
             )
-    for (address, moved), entries in sorted(stale.items()):
+    for (address, target), entries in sorted(evidence_by_move.items()):
         nodes = tuple(entry.source for entry in entries)
-        port = route_port(node_of(cluster, moved))
+        port = route_port(node_of(cluster, target))
         yield node_finding(
-            title=f"The route of {listing(nodes)} to {moved} is out of date: {address}",
-            detail=f"{moved} now listens on port {port}. If {moved} restarts alone, the others will not reach it.",
+            title=f"The route of {listing(nodes)} to {target} is out of date: {address}",
+            detail=f"{target} now listens on port {port}. If {target} restarts alone, the others will not reach it.",
             subject=Subject("route", address),
             evidence=entries,
-            remedies=correct_route(cluster, routes[address], nodes)
+            remedies=correct_route(cluster, route_by_address[address], nodes)
             or edit(
                 "nats.config",
                 nodes,
-                f"in cluster.routes, replace {address} with the address of {moved} and port {port}",
+                f"in cluster.routes, replace {address} with the address of {target} and port {port}",
             ),
         )

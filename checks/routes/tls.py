@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from typing import NamedTuple
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
@@ -92,205 +92,248 @@ def route_tls(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `openssl s_client -connect HOST:PORT </dev/null | openssl x509 -noout -ext subjectAltName -dates`.
     """
-    sides = yield from require(cluster, lambda node: node.route_tls)
+    uses_tls = yield from require(cluster, lambda node: node.route_tls)
     routes = yield from require(cluster, lambda node: node.configured_routes)
-    routes = {name: _with_client_certificates(cluster, seen) for name, seen in routes.items()}
-    yield from _unseen(sides, routes)
-    incomplete = [each for each in incomplete_chains(cluster) if each.on_routes and cluster.size > 1]
-    found = [
-        *_one_sided(cluster, sides),
+    routes = {name: _fill_in_pod_certificates(cluster, seen) for name, seen in routes.items()}
+    yield from _unknown_certificates(uses_tls, routes)
+    incomplete = [chain for chain in incomplete_chains(cluster) if chain.on_routes and cluster.size > 1]
+    findings = [
+        *_one_sided(cluster, uses_tls),
         *_wrong_host(cluster, routes),
         *_wrong_host_in_file(cluster, routes),
         *_out_of_time(cluster, routes),
-        *_wrong_usage(cluster, sides),
-        *(chain_finding(cluster, chains, _effect(cluster, nodes_of(chains))) for chains in by_issuer(incomplete)),
-        *_untrusted(cluster, sides, nodes_of(incomplete)),
+        *_wrong_usage(cluster, uses_tls),
+        *(
+            chain_finding(cluster, chains, _effect_of_refusal(cluster, nodes_of(chains)))
+            for chains in by_issuer(incomplete)
+        ),
+        *_untrusted(cluster, uses_tls, nodes_of(incomplete)),
     ]
-    yield from found or _logged(cluster)
+    yield from findings or _findings_from_logs(cluster)
 
 
-def _with_client_certificates(
+def _fill_in_pod_certificates(
     cluster: Cluster, seen: Seen[tuple[ConfiguredRoute, ...]]
 ) -> Seen[tuple[ConfiguredRoute, ...]]:
-    """Give each route that only containers can reach the certificate of its target's client port, if it uses that."""
+    """Return the routes of a node with the certificates that the doctor could not read at a container's route port.
+
+    Often only other containers can reach that port. If the target uses the tls block of its client port for routes too,
+    the certificate of the client port stands for it.
+    """
     routes = []
     for route in seen.value:
         target = cluster.node(route.targets[0]) if len(route.targets) == 1 else None
         certificate = route.certificate
-        if (
-            target is not None
-            and pod_of(target)
-            and route_tls_key(target) == "tls"
-            and isinstance(certificate, Missing)
-        ):
-            live = (entry for entry in items_of(target.certificates) if entry.live and entry.port is Port.CLIENT)
-            certificate = next((entry.certificate for entry in live), certificate)
+        if target is not None and isinstance(certificate, Missing) and _is_container_with_one_certificate(target):
+            presented = (entry for entry in items_of(target.certificates) if entry.live and entry.port is Port.CLIENT)
+            certificate = next((entry.certificate for entry in presented), certificate)
         routes.append(replace(route, certificate=certificate))
     return replace(seen, value=tuple(routes))
 
 
-def _effect(cluster: Cluster, names: tuple[str, ...]) -> str:
+def _is_container_with_one_certificate(node: Node) -> bool:
+    """Tell whether a node runs in a container, and encrypts its routes with the tls block of its client port."""
+    return bool(pod_of(node)) and route_tls_key(node) == "tls"
+
+
+def _effect_of_refusal(cluster: Cluster, names: tuple[str, ...]) -> str:
     """Return the consequence of a refused certificate. Open routes outlast it."""
     if any(is_connected(cluster, node) for node in cluster.nodes if node.name in names):
         return f"The routes are still up, but {listing(names)} will not rejoin the cluster after a restart."
     return f"The servers refuse new routes to and from {listing(names)}."
 
 
-def _logged(cluster: Cluster) -> Iterator[Finding]:
+def _findings_from_logs(cluster: Cluster) -> Iterator[Finding]:
     """Report the cause that the logs state for a missing route, where the certificates do not show it."""
-    stated = handshake_cause(complaints_of_missing_routes(cluster))
-    if stated is None:
+    cause_and_complaints = handshake_cause(complaints_of_missing_routes(cluster))
+    if cause_and_complaints is None:
         return
-    cause, complaints = stated
-    logging = {each.node for each in complaints}
-    if apart := nodes_apart(cluster, logging):
-        peers = listing(sorted({each.event.peer for each in complaints}))
+    cause, complaints = cause_and_complaints
+    logging_nodes = {complaint.node for complaint in complaints}
+    if disconnected := nodes_apart(cluster, logging_nodes):
+        peers = listing(sorted({complaint.event.peer for complaint in complaints}))
         yield node_finding(
             title=f"Routes fail because {cause.words}",
-            detail=f"The log of {listing(sorted(logging))} reports this for {peers}.",
+            detail=f"The log of {listing(sorted(logging_nodes))} reports this for {peers}.",
             subject=Subject("route", "TLS in the log"),
-            nodes=apart,
-            evidence=(each.entry("a TLS handshake that succeeds") for each in complaints),
+            nodes=disconnected,
+            evidence=(complaint.entry("a TLS handshake that succeeds") for complaint in complaints),
             remedies=read_first(cluster, Kind.CONFIGURED_ROUTES, "which node must change") or cause.remedy,
         )
 
 
-def _one_sided(cluster: Cluster, sides: dict[str, Seen[bool]]) -> Iterator[Finding]:
-    counted = Counter(seen.value for seen in sides.values())
-    if len(counted) < 2:  # noqa: PLR2004 - with and without
+def _one_sided(cluster: Cluster, uses_tls: dict[str, Seen[bool]]) -> Iterator[Finding]:
+    """Report a cluster in which only some nodes use TLS for routes.
+
+    The finding is about the smaller group, or about all nodes in a tie. The first remedy always turns TLS on.
+    """
+    with_tls = tuple(sorted(node for node, seen in uses_tls.items() if seen.value))
+    without_tls = tuple(sorted(node for node, seen in uses_tls.items() if not seen.value))
+    if not with_tls or not without_tls:
         return
-    odd = tuple(sorted(node for node, seen in sides.items() if counted[seen.value] <= counted[not seen.value]))
-    usual = counted[True] >= counted[False]
-    shown = {node: "TLS" if seen.value else "no TLS" for node, seen in sides.items()}
-    without = tuple(sorted(node for node, seen in sides.items() if not seen.value))
-    # then the nodes without TLS are those to repair, even if they are the majority
+    is_tls_usual = len(with_tls) >= len(without_tls)
+    if is_tls_usual:
+        do = verb(len(without_tls), "does", "do")
+        title = f"{listing(without_tls)} {do} not use TLS for routes, but the other nodes do"
+    else:
+        title = f"{listing(with_tls)} {verb(len(with_tls), 'uses', 'use')} TLS for routes, but the other nodes do not"
+    # If the client port's tls block encrypts the routes, the nodes without TLS must change even as the majority.
     has_tls_block = any(route_tls_key(node) == "tls" for node in cluster.nodes)
+    nodes: list[str] = []
+    if len(with_tls) <= len(without_tls):
+        nodes += with_tls
+    if is_tls_usual or has_tls_block:
+        nodes += without_tls
+    disable_tls = Remedy(
+        "Disable TLS for routes on all nodes",
+        (),
+        Risk.DISRUPTIVE,
+        costs=("Their traffic is not encrypted",),
+        is_last_resort=True,
+        restarts_by_hand=with_tls,
+    )
+    states = {node: "TLS" if seen.value else "no TLS" for node, seen in uses_tls.items()}
     yield node_finding(
-        title=f"{listing(without)} {verb(len(without), 'does', 'do')} not use TLS for routes, but the other nodes do"
-        if usual
-        else f"{listing(odd)} {verb(len(odd), 'uses', 'use')} TLS for routes, but the other nodes do not",
+        title=title,
         detail="Servers with TLS and servers without TLS refuse each other's routes.",
         subject=Subject("cluster", "route TLS"),
-        nodes=tuple(sorted({*odd, *without})) if has_tls_block else odd,
-        evidence=side_by_side(sides, shown, "TLS" if usual else "no TLS"),
-        remedies=(
-            _enable_tls(cluster, without),
-            Remedy(
-                "Disable TLS for routes on all nodes",
-                (),
-                Risk.DISRUPTIVE,
-                costs=("Their traffic is not encrypted",),
-                is_last_resort=True,
-                restarts_by_hand=tuple(sorted(sides.keys() - set(without))),
-            ),
-        ),
+        nodes=sorted(nodes),
+        evidence=side_by_side(uses_tls, states, "TLS" if is_tls_usual else "no TLS"),
+        remedies=(_enable_tls(cluster, without_tls), disable_tls),
     )
 
 
 def _enable_tls(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
-    """Return the remedy that gives some nodes the block with which the others encrypt their routes."""
+    """Return the remedy that copies the tls block for routes from another node to the nodes ``names``.
+
+    If their files have that block already, a restart is enough.
+    """
     change = "set the tls blocks as on the other nodes"
     for model in cluster.nodes:
         key = route_tls_key(model)
         if model.name in names or not key:
             continue
-        lacking = tuple(node.name for node in cluster.nodes if node.name in names and route_tls_key(node) != key)
-        if not lacking:
+        nodes_without_block = tuple(
+            node.name for node in cluster.nodes if node.name in names and route_tls_key(node) != key
+        )
+        if not nodes_without_block:
             return restart(names, "it then loads its tls block")
-        return copy_key(lacking, change, key=key, model=model.name)
-    reading = read_first(cluster, Kind.NATS_CONFIG, "their tls blocks")
-    return reading[0] if reading else edit("nats.config", names, change)
+        return copy_key(nodes_without_block, change, key=key, model=model.name)
+    read_files = read_first(cluster, Kind.NATS_CONFIG, "their tls blocks")
+    return read_files[0] if read_files else edit("nats.config", names, change)
 
 
 def _wrong_host_in_file(cluster: Cluster, routes: _Routes) -> Iterator[Finding]:
-    """Report certificate files for another host that no route port was seen to present."""
-    presented = {(route.targets, certificate.digest) for _, route, certificate in _shown(routes)}
-    for name, node in with_wrong_name(cluster).items():
-        path = node.files.certificate.path
-        if node.files.content is None or ((name,), node.files.content.digest) in presented:
+    """Report certificate files that are not valid for the host in the node's route, and are not in use yet.
+
+    A certificate that a route port already presents has a finding of its own.
+    """
+    in_use = {(route.targets, certificate.digest) for _, route, certificate in _routes_with_certificates(routes)}
+    for name, misnamed in with_wrong_name(cluster).items():
+        certificate = misnamed.files.content
+        if certificate is None or ((name,), certificate.digest) in in_use:
             continue
+        path = misnamed.files.certificate.path
         yield node_finding(
-            title=f"The certificate file of {name} is not valid for {node.host}, the host in its route",
+            title=f"The certificate file of {name} is not valid for {misnamed.host}, the host in its route",
             detail=f"Clients and the other nodes will refuse {name} once it has loaded this file.",
             subject=Subject("file", f"{name}/cert_file"),
-            evidence=EvidenceEntry(name, path, f"a certificate valid for {node.host}", "one for other hosts"),
-            remedies=Remedy(f"Reissue the certificate of {name} for {node.host}, and install it as {path}", ()),
+            evidence=EvidenceEntry(name, path, f"a certificate valid for {misnamed.host}", "one for other hosts"),
+            remedies=Remedy(f"Reissue the certificate of {name} for {misnamed.host}, and install it as {path}", ()),
         )
 
 
-def _untrusted(cluster: Cluster, sides: dict[str, Seen[bool]], incomplete: tuple[str, ...]) -> Iterator[Finding]:
-    """Report nodes whose certificate the others do not accept, or that do not accept those of the others."""
-    configs = known(cluster, lambda node: node.nats_config)[0]
-    encrypted = (name for name in configs if name in sides and sides[name].value)
-    trusts = {name: trust for name in encrypted if (trust := configs[name].value.route_trust) is not None}
+def _untrusted(
+    cluster: Cluster, uses_tls: dict[str, Seen[bool]], incomplete_nodes: tuple[str, ...]
+) -> Iterator[Finding]:
+    """Report expired CA certificates, and the nodes outside the largest group that accepts each other's certificates.
+
+    ``incomplete_nodes`` lack an intermediate certificate. They have their own finding, and are not compared.
+    """
+    configs, _ = known(cluster, lambda node: node.nats_config)
+    trusts: dict[str, RouteTrust] = {}
+    for name, config in configs.items():
+        if name in uses_tls and uses_tls[name].value and config.value.route_trust is not None:
+            trusts[name] = config.value.route_trust
     yield from _expired_authorities(trusts, cluster.observed_at)
+    comparable = {name: trust for name, trust in trusts.items() if name not in incomplete_nodes}
+    largest_group = max(_trusting_groups(comparable), key=len, default=[])
+    for name in sorted({*comparable} - {*largest_group}):
+        yield _untrusted_finding(cluster, name, largest_group, comparable)
+
+
+def _trusting_groups(trusts: dict[str, RouteTrust]) -> list[list[str]]:
+    """Group the nodes that accept each other's certificates. Both sides of a route verify each other."""
     groups: list[list[str]] = []
-    trusts = {name: trust for name, trust in trusts.items() if name not in incomplete}
     for name, trust in trusts.items():
-        # both sides of a route verify each other
         for group in groups:
-            if all(trust.accepts(trusts[each]) and trusts[each].accepts(trust) for each in group):
+            if all(trust.accepts(trusts[member]) and trusts[member].accepts(trust) for member in group):
                 group.append(name)
                 break
         else:
             groups.append([name])
-    if len(groups) < 2:  # noqa: PLR2004 - one group is agreement
-        return
-    kept = max(groups, key=len)
-    model = trusts[kept[0]]
-    for name in sorted({*trusts} - {*kept}):
-        own = trusts[name]
-        refused = not model.accepts(own)
-        refuses = not own.accepts(model)
-        yield node_finding(
-            title=f"{listing(kept)} {verb(len(kept), 'rejects', 'reject')} the route certificate of {name}"
-            if refused
-            else f"{name} rejects the route certificates of {listing(kept)}",
-            detail=(f"{name} also rejects their certificates. " if refused and refuses else "")
-            + f"The CA certificates differ. {_effect(cluster, (name,))}",
-            evidence=(
-                EvidenceEntry(name, own.certificate, _signers(model.accepted), _signers(own.signers[1:])),
-                EvidenceEntry(name, own.authorities, _signers(model.signers[1:]), _signers(own.accepted)),
+    return groups
+
+
+def _untrusted_finding(cluster: Cluster, name: str, group: list[str], trusts: dict[str, RouteTrust]) -> Finding:
+    """Return the finding for a node that has another CA than a group. The group's first node is the model to follow."""
+    model = group[0]
+    model_trust = trusts[model]
+    node_trust = trusts[name]
+    detail = f"The CA certificates differ. {_effect_of_refusal(cluster, (name,))}"
+    if model_trust.accepts(node_trust):
+        title = f"{name} rejects the route certificates of {listing(group)}"
+    else:
+        title = f"{listing(group)} {verb(len(group), 'rejects', 'reject')} the route certificate of {name}"
+        if not node_trust.accepts(model_trust):
+            detail = f"{name} also rejects their certificates. {detail}"
+    show_issuer = Inspect(("openssl", "x509", "-noout", "-issuer", "-in", NodePath(node_trust.certificate)))
+    return node_finding(
+        title=title,
+        detail=detail,
+        evidence=(
+            EvidenceEntry(
+                name, node_trust.certificate, _name_signers(model_trust.accepted), _name_signers(node_trust.signers[1:])
             ),
-            remedies=Remedy(
-                f"Reissue the certificate of {name} with the CA of {kept[0]}, copy the CA file of {kept[0]} to "
-                f"{own.authorities}, and restart Symphony there",
-                on_each(
-                    (name,),
-                    Inspect(("openssl", "x509", "-noout", "-issuer", "-in", NodePath(own.certificate))),
-                    RESTART,
-                ),
-                Risk.DISRUPTIVE,
+            EvidenceEntry(
+                name, node_trust.authorities, _name_signers(model_trust.signers[1:]), _name_signers(node_trust.accepted)
             ),
-        )
+        ),
+        remedies=Remedy(
+            f"Reissue the certificate of {name} with the CA of {model}, copy the CA file of {model} to "
+            f"{node_trust.authorities}, and restart Symphony there",
+            on_each((name,), show_issuer, RESTART),
+            Risk.DISRUPTIVE,
+        ),
+    )
 
 
 def _expired_authorities(trusts: dict[str, RouteTrust], now: float) -> Iterator[Finding]:
     """Report CA certificates that have expired, or soon will: every certificate that they signed is refused then."""
-    found: dict[Signer, dict[str, str]] = {}
+    files_by_authority: dict[Signer, dict[str, str]] = {}
     for node, trust in sorted(trusts.items()):
-        for each in trust.accepted:
-            if trust.is_signed_by(each):
-                found.setdefault(each, {})[node] = trust.authorities
-    for authority, places in found.items():
-        said = validity(None, authority.not_after, now, 30)
-        if said is not None:
-            severity, words = said
-            nodes = tuple(places)
+        for accepted in trust.accepted:
+            if trust.is_signed_by(accepted):
+                files_by_authority.setdefault(accepted, {})[node] = trust.authorities
+    for authority, file_by_node in files_by_authority.items():
+        problem = validity(None, authority.not_after, now, 30)
+        if problem is not None:
+            severity, state = problem
+            nodes = tuple(file_by_node)
             yield node_finding(
-                title=f"The CA certificate for routes on {listing(nodes)} {words}",
+                title=f"The CA certificate for routes on {listing(nodes)} {state}",
                 detail="Once it has expired, servers will refuse new routes. Existing routes stay open.",
                 subject=Subject("certificate", f"{authority.name} {authority.key_id}"),
                 evidence=(
-                    EvidenceEntry(node, path, "valid for at least 30 days", f"{authority.name} {words}")
-                    for node, path in places.items()
+                    EvidenceEntry(node, path, "valid for at least 30 days", f"{authority.name} {state}")
+                    for node, path in file_by_node.items()
                 ),
                 remedies=Remedy(
                     "Renew the CA certificate with the same key, replace it in the CA file of "
                     f"{listing(nodes)}, and restart Symphony there, one node at a time",
                     tuple(
                         Inspect(("openssl", "x509", "-noout", "-dates", "-in", NodePath(path)), node=node)
-                        for node, path in places.items()
+                        for node, path in file_by_node.items()
                     ),
                     Risk.DISRUPTIVE,
                     restarts_by_hand=tuple(nodes),
@@ -299,113 +342,140 @@ def _expired_authorities(trusts: dict[str, RouteTrust], now: float) -> Iterator[
             )
 
 
-def _signers(signers: tuple[Signer, ...]) -> str:
-    return listing(dict.fromkeys(f"{each.name} ({each.key_id[:8] or 'key unknown'})" for each in signers))
+def _name_signers(signers: tuple[Signer, ...]) -> str:
+    return listing(dict.fromkeys(f"{signer.name} ({signer.key_id[:8] or 'key unknown'})" for signer in signers))
 
 
-def _unseen(sides: dict[str, Seen[bool]], routes: _Routes) -> Iterator[Gap]:
-    """Say which certificates could not be looked at, of routes to nodes that have TLS or may have it."""
+def _unknown_certificates(uses_tls: dict[str, Seen[bool]], routes: _Routes) -> Iterator[Gap]:
+    """Yield a gap for each route whose certificate could not be read, unless its targets are known to use no TLS."""
     for name, seen in sorted(routes.items()):
         for route in seen.value:
-            plain = all(target in sides and not sides[target].value for target in route.targets)
-            if isinstance(route.certificate, Missing) and not route.certificate.is_absence and not plain:
+            is_unencrypted = all(target in uses_tls and not uses_tls[target].value for target in route.targets)
+            if isinstance(route.certificate, Missing) and not route.certificate.is_absence and not is_unencrypted:
                 yield Gap(name, route.certificate)
 
 
+class _RouteWithCertificate(NamedTuple):
+    """A configured route of ``node``, and the certificate that the doctor saw at its address."""
+
+    node: str
+    route: ConfiguredRoute
+    certificate: Certificate
+
+
 def _wrong_host(cluster: Cluster, routes: _Routes) -> Iterator[Finding]:
-    refused: dict[str, list[tuple[str, ConfiguredRoute, Certificate]]] = {}
-    for node, route, certificate in _shown(routes):
-        host = host_of(route.address)
-        if not any(certificate.is_valid_for(name) for name in (host, *_other_name(routes[node].value, host))):
-            refused.setdefault(route.address, []).append((node, route, certificate))
-    for address, found in sorted(refused.items()):
-        _, first, certificate = found[0]
-        dialling = tuple(sorted(node for node, _, _ in found))
-        targets = first.targets
-        owner = " or ".join(first.targets)
-        names = listing(certificate.names or ()) or "no host name"
-        # a node without any route is affected too; its own certificate is not seen if the others were not read
-        routeless = (each.name for each in cluster.nodes if isinstance(each.routes, Seen) and not each.routes.value)
-        alone = [name for name in routeless if name in dialling]
-        unread = all(isinstance(each.configured_routes, Missing) for each in cluster.nodes if each.name in targets)
-        yield node_finding(
-            title=f"The certificate of {owner} is not valid for {host_of(address)}, the host in its route",
-            detail=f"It is valid for {names}. {listing(dialling)} will refuse it on each new "
-            f"connection to {address}." + ("" if alone else f" {owner} can still connect to the other nodes."),
-            subject=Subject("route", address),
-            nodes=(*targets, *(alone if unread else ())),
-            evidence=(
-                EvidenceEntry(node, route.where, f"a certificate valid for {host_of(address)}", f"{address}: {names}")
-                for node, route, _ in found
-            ),
-            remedies=find_out(cluster, targets, f"which node is at {address}")
-            if unread and len(targets) > 1
-            else (
-                Remedy(
-                    f"Reissue the certificate of {listing(targets)} with {host_of(address)} in its alternative names, "
-                    "and restart Symphony there",
-                    on_each(
-                        targets,
-                        Inspect(
-                            ("openssl", "s_client", "-connect", address),
-                            input="/dev/null",
-                            pipe=("openssl", "x509", "-noout", "-ext", "subjectAltName"),
-                        ),
-                        RESTART,
-                    ),
-                    Risk.DISRUPTIVE,
-                ),
-                edit(
-                    "nats.config",
-                    dialling,
-                    f"change the host of {address} in cluster.routes to a name in the certificate",
-                ),
-            ),
-        )
+    """Report each route address whose certificate does not contain a name that the dialling server accepts."""
+    refused_by_address: dict[str, list[_RouteWithCertificate]] = {}
+    for dial in _routes_with_certificates(routes):
+        host = host_of(dial.route.address)
+        accepted_names = (host, *_other_name(routes[dial.node].value, host))
+        if not any(dial.certificate.is_valid_for(name) for name in accepted_names):
+            refused_by_address.setdefault(dial.route.address, []).append(dial)
+    for address, dials in sorted(refused_by_address.items()):
+        yield _wrong_host_finding(cluster, address, dials)
 
 
-def _presented(cluster: Cluster, routes: _Routes) -> Iterator[tuple[str, str, Certificate]]:
-    """Yield node, place and certificate of each route port.
+def _wrong_host_finding(cluster: Cluster, address: str, dials: list[_RouteWithCertificate]) -> Finding:
+    """Return the finding for a certificate that is not valid for the host in ``address``, which some nodes dial."""
+    host = host_of(address)
+    targets = dials[0].route.targets
+    owner = " or ".join(targets)
+    valid_names = listing(dials[0].certificate.names or ()) or "no host name"
+    dialling_nodes = tuple(sorted(dial.node for dial in dials))
+    without_routes = (node.name for node in cluster.nodes if isinstance(node.routes, Seen) and not node.routes.value)
+    isolated = [name for name in without_routes if name in dialling_nodes]
+    are_targets_unread = all(
+        isinstance(node.configured_routes, Missing) for node in cluster.nodes if node.name in targets
+    )
+    detail = (
+        f"It is valid for {valid_names}. {listing(dialling_nodes)} will refuse it on each new connection to {address}."
+    )
+    if not isolated:
+        detail += f" {owner} can still connect to the other nodes."
+    if are_targets_unread and len(targets) > 1:
+        remedies = [find_out(cluster, targets, f"which node is at {address}")]
+    else:
+        change = f"change the host of {address} in cluster.routes to a name in the certificate"
+        remedies = [_reissue_for_host(targets, address), edit("nats.config", dialling_nodes, change)]
+    return node_finding(
+        title=f"The certificate of {owner} is not valid for {host}, the host in its route",
+        detail=detail,
+        subject=Subject("route", address),
+        # an isolated node is affected too: its own certificate is not seen if the others were not read
+        nodes=(*targets, *isolated) if are_targets_unread else targets,
+        evidence=(
+            EvidenceEntry(dial.node, dial.route.where, f"a certificate valid for {host}", f"{address}: {valid_names}")
+            for dial in dials
+        ),
+        remedies=remedies,
+    )
 
-    No route of a node leads to its own port. So on the host of a node without routes, its file is the evidence.
+
+def _reissue_for_host(nodes: tuple[str, ...], address: str) -> Remedy:
+    """Return the remedy that adds the host of a route address to the certificate of some nodes."""
+    show_names = Inspect(
+        ("openssl", "s_client", "-connect", address),
+        input="/dev/null",
+        pipe=("openssl", "x509", "-noout", "-ext", "subjectAltName"),
+    )
+    return Remedy(
+        f"Reissue the certificate of {listing(nodes)} with {host_of(address)} in its alternative names, "
+        "and restart Symphony there",
+        on_each(nodes, show_names, RESTART),
+        Risk.DISRUPTIVE,
+    )
+
+
+def _route_port_certificates(cluster: Cluster, routes: _Routes) -> Iterator[tuple[str, str, Certificate]]:
+    """Yield the node, the place and the certificate of each route port.
+
+    No route of a node leads to its own port. So for an isolated node whose port was not seen, its file is the evidence.
     """
     for node in cluster.nodes:
-        entries = [each for each in _of_routes(node) if each.port is Port.ROUTE]
-        if cluster.size > 1 and node.is_up and not is_connected(cluster, node) and not any(e.live for e in entries):
-            yield from ((node.name, e.where, e.certificate.value) for e in entries if isinstance(e.certificate, Seen))
-    for _, route, certificate in _shown(routes):
-        yield from ((target, route.address, certificate) for target in route.targets if len(route.targets) == 1)
+        entries = [entry for entry in _certificates_for_routes(node) if entry.port is Port.ROUTE]
+        is_isolated = cluster.size > 1 and node.is_up and not is_connected(cluster, node)
+        if is_isolated and not any(entry.live for entry in entries):
+            for entry in entries:
+                if isinstance(entry.certificate, Seen):
+                    yield node.name, entry.where, entry.certificate.value
+    for _, route, certificate in _routes_with_certificates(routes):
+        if len(route.targets) == 1:
+            yield route.targets[0], route.address, certificate
 
 
 def _out_of_time(cluster: Cluster, routes: _Routes) -> Iterator[Finding]:
-    late: dict[str, tuple[Certificate, str, dict[str, str]]] = {}
-    for node, address, certificate in _presented(cluster, routes):
-        said = validity(certificate.not_before, certificate.not_after, cluster.observed_at, 0)
-        if said is not None:
-            late.setdefault(certificate.digest, (certificate, said[1], {}))[2][node] = address
-    for digest, (certificate, words, places) in sorted(late.items()):
+    """Report each route certificate that has expired or is not valid yet, with all nodes that present it."""
+    certificates: dict[str, Certificate] = {}
+    places_by_digest: dict[str, dict[str, str]] = {}
+    states: dict[str, str] = {}
+    for node, place, certificate in _route_port_certificates(cluster, routes):
+        problem = validity(certificate.not_before, certificate.not_after, cluster.observed_at, soon_days=0)
+        if problem is not None:
+            _, state = problem
+            certificates.setdefault(certificate.digest, certificate)
+            states.setdefault(certificate.digest, state)
+            places_by_digest.setdefault(certificate.digest, {})[node] = place
+    for digest, places in sorted(places_by_digest.items()):
         nodes = tuple(sorted(places))
         yield node_finding(
-            title=f"The route certificate of {listing(nodes)} {words}",
+            title=f"The route certificate of {listing(nodes)} {states[digest]}",
             detail="Existing routes stay open, but servers refuse new ones in both directions.",
             subject=Subject("certificate", digest),
-            evidence=(
-                EvidenceEntry(node, address, "a valid certificate", words) for node, address in sorted(places.items())
-            ),
-            remedies=renew(certificate, nodes),
+            evidence=(EvidenceEntry(node, places[node], "a valid certificate", states[digest]) for node in nodes),
+            remedies=renew(certificates[digest], nodes),
         )
 
 
 _USAGES = {"client": "clientAuth", "server": "serverAuth"}
 
 
-def _wrong_usage(cluster: Cluster, sides: dict[str, Seen[bool]]) -> Iterator[Finding]:
+def _wrong_usage(cluster: Cluster, uses_tls: dict[str, Seen[bool]]) -> Iterator[Finding]:
     """Report certificates that a server cannot use in both directions of a route."""
-    encrypted = [node for node in cluster.nodes if node.name in sides and sides[node.name].value]
+    encrypted = [node for node in cluster.nodes if node.name in uses_tls and uses_tls[node.name].value]
     for role, usage in _USAGES.items():
         places: dict[str, PortCertificate] = {}
         for node in encrypted:
-            for entry in _of_routes(node):
+            for entry in _certificates_for_routes(node):
                 if isinstance(entry.certificate, Seen) and role in entry.certificate.value.refused_roles:
                     places.setdefault(node.name, entry)
         if places:
@@ -413,17 +483,23 @@ def _wrong_usage(cluster: Cluster, sides: dict[str, Seen[bool]]) -> Iterator[Fin
 
 
 def _lacks_usage(nodes: tuple[str, ...], places: dict[str, PortCertificate], role: str, usage: str) -> Finding:
+    """Return the finding for certificates without the key usage that a server needs in one role of a route.
+
+    ``role`` is ``server`` for accepting a route, and ``client`` for dialling one. ``places`` are the certificates by
+    node.
+    """
     if role == "server":
         effect = f"New routes to {listing(nodes)} will fail."
     elif len(nodes) == 1:
         effect = f"New routes from {nodes[0]} will fail, but the other nodes can connect to it."
     else:
         effect = f"{listing(nodes)} will refuse each other's new routes."
+    if not any(entry.live for entry in places.values()):
+        effect += " The next start loads the certificate."
     return node_finding(
         title=f"The route {verb(len(nodes), 'certificate', 'certificates')} of {listing(nodes)} "
         f"{verb(len(nodes), 'lacks', 'lack')} the key usage {usage}",
-        detail=effect
-        + ("" if any(each.live for each in places.values()) else " The next start loads the certificate."),
+        detail=effect,
         subject=Subject("cluster", f"route {usage}"),
         evidence=(
             EvidenceEntry(node, places[node].where, "serverAuth and clientAuth", f"no {usage}") for node in nodes
@@ -432,19 +508,23 @@ def _lacks_usage(nodes: tuple[str, ...], places: dict[str, PortCertificate], rol
     )
 
 
-def _of_routes(node: Node) -> tuple[PortCertificate, ...]:
+def _certificates_for_routes(node: Node) -> tuple[PortCertificate, ...]:
     """Return the certificates of a node's routes; Symphony uses those of the client port where there are no others."""
     entries = items_of(node.certificates)
-    own = tuple(entry for entry in entries if entry.port is Port.ROUTE)
-    return own or tuple(entry for entry in entries if entry.port is Port.CLIENT)
+    route_entries = tuple(entry for entry in entries if entry.port is Port.ROUTE)
+    return route_entries or tuple(entry for entry in entries if entry.port is Port.CLIENT)
 
 
 def _reissue_for_routes(nodes: tuple[str, ...], places: dict[str, PortCertificate]) -> tuple[Remedy, ...]:
+    """Return the remedies for certificates that lack a key usage: reissue them, or else use a private CA."""
     order = ", one node at a time" if len(nodes) > 1 else ""
+    steps: list[AnyStep] = []
+    for node in nodes:
+        steps += (replace(step, node=node) for step in (_show_usage(places[node]), RESTART))
     reissue = Remedy(
         f"Reissue {verb(len(nodes), 'the certificate', 'the certificates')} of {listing(nodes)} with the key usages "
         f"serverAuth and clientAuth, and restart Symphony there{order}",
-        tuple(replace(each, node=node) for node in nodes for each in (_show_usage(places[node]), RESTART)),
+        tuple(steps),
         Risk.DISRUPTIVE,
     )
     private = "Use a private CA for the tls block of cluster on all nodes"
@@ -458,12 +538,12 @@ def _show_usage(entry: PortCertificate) -> AnyStep:
     return Inspect((*read, "-in", NodePath(entry.where)))
 
 
-def _shown(routes: _Routes) -> Iterator[tuple[str, ConfiguredRoute, Certificate]]:
-    """Yield the routes to other nodes whose certificate was seen: one to no node is another check's."""
+def _routes_with_certificates(routes: _Routes) -> Iterator[_RouteWithCertificate]:
+    """Yield the routes to other nodes whose certificate was seen. Another check reports a route to no node."""
     for node, seen in routes.items():
         for route in seen.value:
             if isinstance(route.certificate, Seen) and route.targets not in {(), (node,)}:
-                yield node, route, route.certificate.value
+                yield _RouteWithCertificate(node, route, route.certificate.value)
 
 
 def _other_name(routes: tuple[ConfiguredRoute, ...], host: str) -> tuple[str, ...]:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import chain
+
 from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
@@ -23,7 +25,7 @@ from symphony_doctor.internal_api import ROUTE_ENDED, items_of, last_start, node
 
 from ..common.causes import SLOW_SERVER, anywhere, on_same_node
 from ..common.ongoing_complaints import AFTER_START, events_of, logged_lines, recent_events
-from ..common.route_targets import host_of
+from ..common.route_targets import host_of, targets_of
 from ..common.wording import by_server_name, listing, minute_words
 from ..remedies.commands import LIST_SERVERS
 from ..remedies.network import pings
@@ -63,48 +65,59 @@ def route_unstable(
     Verify: the log contains no further 'Router connection closed'.
     """
     logs = yield from require(cluster, lambda node: node.log)
-    servers = by_server_name(cluster)
-    lost: dict[tuple[str, ...], list[tuple[str, LogEvent]]] = {}
+    nodes_by_server_name = by_server_name(cluster)
+    losses_by_pair: dict[tuple[str, ...], list[tuple[str, LogEvent]]] = {}
     for name, event in recent_events(cluster, logs, LogKind.ROUTE_LOST, recent_seconds):
         node = cluster.node(name)
         if node is None or node.is_down or event.count < least_losses:
             continue
         peer = _peer(cluster, node, event)
-        other = servers.get(peer or "")
+        other = nodes_by_server_name.get(peer or "")
         # a route to its own name was one to a second server with that name: see RT004
-        if peer is None or (other is not None and (other.name == name or other.is_down)):
+        is_explained = other is not None and (other.name == name or other.is_down)
+        if peer is None or is_explained:
             continue
         losses = _losses_after(event, _last_restart(node, peer, other))
         if losses.count >= least_losses and not _are_refused_attempts(cluster, node, peer, losses):
             pair = tuple(sorted({name, other.name if other else peer}))
-            lost.setdefault(pair, []).append((name, losses))
-    if lost:
-        yield _unstable(cluster, lost)
+            losses_by_pair.setdefault(pair, []).append((name, losses))
+    if losses_by_pair:
+        yield _unstable_routes_finding(cluster, losses_by_pair)
 
 
 def _peer(cluster: Cluster, node: Node, event: LogEvent) -> str | None:
-    """Return the name of the server whose route was lost; ``None`` if the connection was not one of a server."""
+    """Return the name of the server whose route was lost; ``None`` if the connection was not one of a server.
+
+    A health check of the route port causes a line with only an address. So an address counts only if a route to it was
+    opened after the line. If the connections are unknown, the address must be in the configured routes.
+    """
     host = event.peer.strip("[]")
     if not is_address(host) or event.peer in by_server_name(cluster):
         return event.peer
     routes = items_of(node.routes)
     if not any(route.details for route in routes):
         return _configured_at(cluster, node, host)
-    since = read_at(cluster, node.routes) - (event.last_at or 0.0) + _LOG_PRECISION
-    renewed = (route for route in routes for each in route.details if each.host == host and each.age <= since)
-    return next((route.remote_name for route in renewed), None)
+    seconds_since_loss = read_at(cluster, node.routes) - (event.last_at or 0.0) + _LOG_PRECISION
+    for route in routes:
+        if any(connection.host == host and connection.age <= seconds_since_loss for connection in route.details):
+            return route.remote_name
+    return None
 
 
 def _configured_at(cluster: Cluster, node: Node, host: str) -> str | None:
     """Return the server name of the only node that a node has a route to at that host."""
     routes = items_of(node.configured_routes)
-    names = {name for route in routes if host_of(route.address) == host for name in route.targets} - {node.name}
+    names = targets_of(route for route in routes if host_of(route.address) == host) - {node.name}
     other = cluster.node(names.pop()) if len(names) == 1 else None
     return other.peer_name if other is not None else None
 
 
 def _are_refused_attempts(cluster: Cluster, node: Node, peer: str, losses: LogEvent) -> bool:
-    """Tell whether all losses fall into a time of many refusals of a route password at the peer's address."""
+    """Tell whether some lost routes were only attempts that a server refused for a wrong password.
+
+    A few such attempts are logged like a loss. They all fall into a period of many more refusals at the peer's
+    address.
+    """
     for refusals in events_of(items_of(node.log), LogKind.ROUTE):
         if refusals.about != "authorization" or refusals.count <= losses.count:
             continue
@@ -137,21 +150,30 @@ def _losses_after(event: LogEvent, restart: float) -> LogEvent:
     return replace(event, count=len(later), first_at=min(later, default=None), times=later)
 
 
-def _unstable(cluster: Cluster, lost: dict[tuple[str, ...], list[tuple[str, LogEvent]]]) -> Finding:
-    names = tuple(sorted({name for pair in lost for name in pair}))
-    nodes = tuple(name for name in names if cluster.node(name) is not None)
-    common = [name for name in names if len(lost) > 1 and all(name in pair for pair in lost)]
-    of = f"The routes of {common[0]}" if common else f"The routes between {listing(names)}"
-    events = [each for found in lost.values() for each in found]
-    worst = max((event for _, event in events), key=lambda each: each.count)
+def _unstable_routes_finding(
+    cluster: Cluster, losses_by_pair: dict[tuple[str, ...], list[tuple[str, LogEvent]]]
+) -> Finding:
+    """Return one finding for all pairs of servers whose route breaks. Each log event is paired with its node.
+
+    If several pairs have one server in common, the title names that server.
+    """
+    pairs = list(losses_by_pair)
+    names = tuple(sorted(set(chain.from_iterable(pairs))))
+    in_all_pairs = sorted(set(names).intersection(*pairs))
+    if len(pairs) > 1 and in_all_pairs:
+        routes = f"The routes of {in_all_pairs[0]}"
+    else:
+        routes = f"The routes between {listing(names)}"
+    events = list(chain.from_iterable(losses_by_pair.values()))
+    worst = max((event for _, event in events), key=lambda event: event.count)
     return node_finding(
-        title=f"{of} broke {worst.count} times in {minute_words(worst.lasted or 0.0)}",
+        title=f"{routes} broke {worst.count} times in {minute_words(worst.lasted or 0.0)}",
         detail="Each time, streams can lose their leaders, and clients wait.",
         subject=Subject("route", " ".join(names)),
-        nodes=nodes,
+        nodes=(name for name in names if cluster.node(name) is not None),
         evidence=logged_lines(events[:10], "a route that stays open"),
         remedies=Remedy(
             "Check the network between these nodes for packet loss, and firewalls for time limits",
-            (*pings(cluster, next(iter(lost))), LIST_SERVERS),
+            (*pings(cluster, pairs[0]), LIST_SERVERS),
         ),
     )
