@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
+from collections.abc import Iterable
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
@@ -30,12 +31,12 @@ from symphony_doctor.internal_api import items_of, node_finding, one_sample, tim
 from ..common.causes import anywhere, on_same_node
 from ..common.client_addresses import ClientAddress, client_addresses, is_health_check
 from ..common.cuts import Cut, Limit, find_cut
-from ..common.route_targets import are_connected, host_of
+from ..common.route_targets import all_configured_routes, are_connected, connections_of, host_of
 from ..common.wording import listing
 from ..remedies.commands import edit, report
 
 _CLOSED = report("connections", "--state", "closed")
-_LINGERING = 1.0
+_LINGERING_SECONDS = 1.0
 _NO_ADDRESS = Missing.of(Reason.UNKNOWN, detail="the address of a node without routes")
 
 
@@ -72,15 +73,15 @@ def lb_connections_cut(
     """
     origins, servers, gaps = client_addresses(cluster)
     yield from gaps
-    interval = max(map(_ping_interval, servers.values()), default=0.0)
-    cuts: dict[tuple[Limit, int, bool], list[tuple[ClientAddress, Cut]]] = {}
+    ping_interval = max(map(_ping_interval, servers.values()), default=0.0)
+    # a cloud load balancer has several addresses, so equal limits are one finding
+    cuts_by_limit: dict[tuple[Limit, int, bool], list[tuple[ClientAddress, Cut]]] = {}
     for origin in origins:
-        cut = find_cut(origin.nodes, interval, least_connections)
+        cut = find_cut(origin.nodes, ping_interval, least_connections)
         if cut is not None and cluster.observed_at - cut.last_at <= max(recent_seconds, 2 * cut.seconds):
-            # a cloud load balancer has several addresses
-            cuts.setdefault((cut.limit, round(cut.seconds), origin.is_websocket), []).append((origin, cut))
-    for (limit, seconds, _), found in cuts.items():
-        yield _cut(cluster, limit, seconds, found, interval)
+            cuts_by_limit.setdefault((cut.limit, round(cut.seconds), origin.is_websocket), []).append((origin, cut))
+    for (limit, seconds, _), cuts in cuts_by_limit.items():
+        yield _cut_finding(cluster, limit, seconds, cuts, ping_interval)
 
 
 def _ping_interval(server: Server) -> float:
@@ -88,44 +89,54 @@ def _ping_interval(server: Server) -> float:
     return float(dict(server.settings).get("ping_interval", "").removesuffix("s") or 0) or timing.PING
 
 
-def _cut(
-    cluster: Cluster, limit: Limit, seconds: int, found: list[tuple[ClientAddress, Cut]], interval: float
+def _cut_finding(
+    cluster: Cluster, limit: Limit, seconds: int, cuts: list[tuple[ClientAddress, Cut]], ping_interval: float
 ) -> Finding:
-    first = found[0][0]
-    hosts = listing((origin.host for origin, _ in found), 3)
-    who = ClientAddress(hosts, first.is_websocket, {}).name
-    counts = Counter(origin.nodes[each] for origin, cut in found for each in cut.connections)
-    pings = f"The nodes send a ping only every {interval:g} s"
-    title, cause, change = {
-        Limit.IDLE: (
-            f"{who} are closed after {seconds} s of idle time",
-            f"A load balancer or proxy has an idle timeout. {pings}",
-            f"Raise the idle timeout of the load balancer at {hosts} to at least {3 * interval:g} s",
-        ),
-        Limit.LIFETIME: (
-            f"{who} are closed after a lifetime of {seconds} s",
-            "A load balancer or proxy limits the lifetime of connections, so pings do not help",
-            f"Raise the maximum connection duration or request timeout of the load balancer at {hosts} to 24 hours",
-        ),
-        Limit.SILENT: (
-            f"{who} stop responding to pings when they are idle",
-            f"A load balancer or firewall probably drops idle connections without closing them. {pings}",
-            f"Raise the idle timeout of the load balancer or firewall at {hosts} to at least {3 * interval:g} s",
-        ),
-    }[limit]
-    remedies = [Remedy(change, (_CLOSED,))]
-    if limit is not Limit.LIFETIME:
-        remedies.append(_ping_more_often(cluster, max(1, int((seconds if limit is Limit.IDLE else interval) // 3))))
+    """Return the finding for connections from some addresses that one limit ends after about ``seconds``.
+
+    The remedy raises the limit. Against an idle timeout, more frequent pings help too.
+    """
+    first_origin, _ = cuts[0]
+    hosts = listing((origin.host for origin, _ in cuts), 3)
+    connections = ClientAddress(hosts, first_origin.is_websocket, {}).name
+    pings = f"The nodes send a ping only every {ping_interval:g} s"
+    if limit is Limit.IDLE:
+        title = f"{connections} are closed after {seconds} s of idle time"
+        cause = f"A load balancer or proxy has an idle timeout. {pings}"
+        change = f"Raise the idle timeout of the load balancer at {hosts} to at least {3 * ping_interval:g} s"
+        alternatives = [_ping_more_often(cluster, max(1, seconds // 3))]
+    elif limit is Limit.LIFETIME:
+        title = f"{connections} are closed after a lifetime of {seconds} s"
+        cause = "A load balancer or proxy limits the lifetime of connections, so pings do not help"
+        change = f"Raise the maximum connection duration or request timeout of the load balancer at {hosts} to 24 hours"
+        alternatives = []
+    else:
+        title = f"{connections} stop responding to pings when they are idle"
+        cause = f"A load balancer or firewall probably drops idle connections without closing them. {pings}"
+        change = (
+            f"Raise the idle timeout of the load balancer or firewall at {hosts} to at least {3 * ping_interval:g} s"
+        )
+        alternatives = [_ping_more_often(cluster, max(1, int(ping_interval // 3)))]
+    count_by_node = _count_by_node((origin, cut.connections) for origin, cut in cuts)
+    clients = "Browsers" if first_origin.is_websocket else "Clients"
     return node_finding(
         title=title,
-        detail=f"{cause}. {'Browsers' if first.is_websocket else 'Clients'} may miss messages until they reconnect.",
-        subject=Subject("setting", f"{first.name}: {limit.name.lower()}"),
+        detail=f"{cause}. {clients} may miss messages until they reconnect.",
+        subject=Subject("setting", f"{first_origin.name}: {limit.name.lower()}"),
         evidence=(
             EvidenceEntry(node, "CONNZ", "connections that stay open", f"{count} ended after about {seconds} s")
-            for node, count in sorted(counts.items())
+            for node, count in sorted(count_by_node.items())
         ),
-        remedies=remedies,
+        remedies=(Remedy(change, (_CLOSED,)), *alternatives),
     )
+
+
+def _count_by_node(connections_by_origin: Iterable[tuple[ClientAddress, Iterable[ClientConnection]]]) -> Counter[str]:
+    """Count connections by the node that they went to."""
+    counts: Counter[str] = Counter()
+    for origin, connections in connections_by_origin:
+        counts.update(origin.nodes[connection] for connection in connections)
+    return counts
 
 
 def _ping_more_often(cluster: Cluster, seconds: int) -> Remedy:
@@ -175,92 +186,112 @@ def lb_connections_fail(
     origins, servers, gaps = client_addresses(cluster)
     yield from gaps
     # a doctor on a node logs in on loopback, so its other connections look like those of a stranger
-    own = _hosts_of_nodes(cluster)
-    origins = [each for each in origins if each.host not in own]
+    node_hosts = _hosts_of_nodes(cluster)
+    origins = [origin for origin in origins if origin.host not in node_hosts]
     logins_known_since = _logins_known_since(servers, gaps)
     for ending in (Ending.TLS, Ending.NOT_NATS):
-        found = {True: list[tuple[ClientAddress, list[ClientConnection]]](), False: []}
+        of_clients: list[tuple[ClientAddress, list[ClientConnection]]] = []
+        of_health_checks: list[tuple[ClientAddress, list[ClientConnection]]] = []
         for origin in origins:
             failed = _failures(origin, ending, logins_known_since)
             if len(failed) >= least_attempts and cluster.observed_at - failed[-1].ended_at <= recent_seconds:
-                found[is_health_check(origin, failed)].append((origin, failed))
-        if found[False] and (isolated := _without_routes(cluster)):
-            yield from (Gap(name, _NO_ADDRESS) for name in isolated)
-        elif found[False]:
-            yield _failing(ending, found[False], servers, Severity.WARNING)
-        elif found[True] and ending is Ending.NOT_NATS:
-            yield _failing(ending, found[True], servers, Severity.INFO)
+                failures = of_health_checks if is_health_check(origin, failed) else of_clients
+                failures.append((origin, failed))
+        if of_clients and (isolated_nodes := _without_routes(cluster)):
+            # the failing address may be that of such a node
+            yield from (Gap(name, _NO_ADDRESS) for name in isolated_nodes)
+        elif of_clients:
+            yield _failures_finding(ending, of_clients, servers, Severity.WARNING)
+        elif of_health_checks and ending is Ending.NOT_NATS:
+            yield _failures_finding(ending, of_health_checks, servers, Severity.INFO)
 
 
 def _logins_known_since(servers: dict[str, Server], gaps: list[Gap]) -> float:
     """Return the time since which all servers remember their clients; infinity if those of one are unknown."""
     if gaps or not servers:
         return math.inf
-    return max(each.started_at for each in servers.values())
+    return max(server.started_at for server in servers.values())
 
 
 def _hosts_of_nodes(cluster: Cluster) -> set[str]:
     """Return the addresses at the ends of the routes, and those that the servers give to clients."""
-    targets = [each for node in cluster.nodes for each in items_of(node.configured_routes) if each.targets]
-    greetings = (*(node.greeting for node in cluster.nodes), *(each.probe for each in targets))
-    addresses = [url for each in greetings if not isinstance(each, Missing) for url in each.value.connect_urls]
-    addresses += (each.address for each in targets)
-    hosts = {each.host for node in cluster.nodes for route in items_of(node.routes) for each in route.details}
-    return hosts | {host_of(each) for each in addresses}
+    routes_to_nodes = [route for route in all_configured_routes(cluster) if route.targets]
+    addresses = [route.address for route in routes_to_nodes]
+    for greeting in (*(node.greeting for node in cluster.nodes), *(route.probe for route in routes_to_nodes)):
+        if not isinstance(greeting, Missing):
+            addresses += greeting.value.connect_urls
+    hosts = set(map(host_of, addresses))
+    for node in cluster.nodes:
+        hosts.update(connection.host for connection in connections_of(items_of(node.routes)))
+    return hosts
 
 
 def _without_routes(cluster: Cluster) -> list[str]:
     """Return the running nodes of a cluster that have no route, and so no address at the end of one."""
     if len(cluster.nodes) == 1:
         return []
-    asked = (node for node in cluster.nodes if not isinstance(node.routes, Missing))
-    return [node.name for node in asked if not any(are_connected(node, other) for other in cluster.nodes)]
+    isolated = []
+    for node in cluster.nodes:
+        has_route = any(are_connected(node, other) for other in cluster.nodes)
+        if not isinstance(node.routes, Missing) and not has_route:
+            isolated.append(node.name)
+    return isolated
 
 
 def _failures(origin: ClientAddress, ending: Ending, logins_known_since: float) -> list[ClientConnection]:
-    """Return the failed connections of an address that no working client contradicts, oldest first."""
+    """Return the connections of an address that failed with ``ending`` since its last login, oldest first.
+
+    A TCP health check fails the TLS handshake too, while the clients of its load balancer work. So failed handshakes
+    count only if no client of that address was connected meanwhile, and only from ``logins_known_since`` on.
+    """
     # the doctor fails some handshakes itself when it reads certificates, or tries TLS on a slow port
-    if any(each.is_doctor for each in origin.nodes):
+    if any(connection.is_doctor for connection in origin.nodes):
         return []
-    failed = sorted((each for each in origin.nodes if each.ending is ending), key=lambda each: each.started_at)
-    logins = {origin.nodes[each]: each for each in sorted(origin.nodes, key=lambda e: e.started_at) if each.program}
+    connections = sorted(origin.nodes, key=lambda connection: connection.started_at)
+    failed = [connection for connection in connections if connection.ending is ending]
+    logins = [connection for connection in connections if connection.program]
+    last_login_by_node = {origin.nodes[login]: login.started_at for login in logins}
     if ending is Ending.TLS and failed:
-        # a TCP health check fails the handshake too, while the clients of its load balancer work
-        is_working = any(each.program and each.ended_at > failed[0].started_at + _LINGERING for each in origin.nodes)
-        if is_working:
+        has_working_client = any(login.ended_at > failed[0].started_at + _LINGERING_SECONDS for login in logins)
+        if has_working_client:
             return []
-        last_login_at = max((login.started_at for login in logins.values()), default=-math.inf)
-        return [each for each in failed if each.started_at >= max(logins_known_since, last_login_at)]
+        counted_from = max([logins_known_since, *last_login_by_node.values()])
+        return [failure for failure in failed if failure.started_at >= counted_from]
     return [
-        each for each in failed if (last := logins.get(origin.nodes[each])) is None or last.started_at < each.started_at
+        failure for failure in failed if failure.started_at > last_login_by_node.get(origin.nodes[failure], -math.inf)
     ]
 
 
-def _failing(
+def _failures_finding(
     ending: Ending,
-    found: list[tuple[ClientAddress, list[ClientConnection]]],
+    failures_by_origin: list[tuple[ClientAddress, list[ClientConnection]]],
     servers: dict[str, Server],
     severity: Severity,
 ) -> Finding:
-    hosts = listing(dict.fromkeys(origin.host for origin, _ in found), 3)
-    counts = Counter(origin.nodes[each] for origin, failed in found for each in failed)
-    has_tls = any((listener := servers[node].listener(Port.CLIENT)) and listener.tls for node in counts)
+    """Return the finding for addresses whose connections all fail before the login, in TLS or for not being NATS.
+
+    The severity ``INFO`` means that the connections are those of a health check.
+    """
+    hosts = listing(dict.fromkeys(origin.host for origin, _ in failures_by_origin), 3)
+    count_by_node = _count_by_node(failures_by_origin)
     if ending is Ending.TLS:
-        what = "fail the TLS handshake"
+        symptom = "fail the TLS handshake"
         cause = "adds a PROXY protocol header or ends TLS itself"
     else:
-        what = "send data that is not NATS"
-        cause = f"adds a PROXY protocol header, or uses {'HTTP' if has_tls else 'TLS or HTTP'} toward the nodes"
-    effect = f"{counts.total()} attempts ended without a login."
+        symptom = "send data that is not NATS"
+        client_ports = (servers[node].listener(Port.CLIENT) for node in count_by_node)
+        wrong_protocol = "HTTP" if any(port and port.tls for port in client_ports) else "TLS or HTTP"
+        cause = f"adds a PROXY protocol header, or uses {wrong_protocol} toward the nodes"
+    effect = f"{count_by_node.total()} attempts ended without a login."
     if severity is Severity.INFO:
         effect = "They come as regularly as a health check."
     return node_finding(
-        title=f"All connections from {hosts} to {listing(sorted(counts))} {what}",
+        title=f"All connections from {hosts} to {listing(sorted(count_by_node))} {symptom}",
         detail=f"{effect} If this is a load balancer, it probably {cause}.",
-        subject=Subject("setting", f"connections that {what}"),
+        subject=Subject("setting", f"connections that {symptom}"),
         evidence=(
             EvidenceEntry(node, "CONNZ", "clients that log in", f"{count} attempts without a login")
-            for node, count in sorted(counts.items())
+            for node, count in sorted(count_by_node.items())
         ),
         remedies=(
             Remedy(

@@ -34,11 +34,11 @@ LABELS = "Traefik labels"
 """The program of pools that Traefik makes of labels of containers."""
 
 SOURCE = "load balancer"
-"""Who says so, in the evidence of findings."""
+"""The source of evidence from a load balancer, in the place of a node's name."""
 
 
 class PoolInFile(Struct, frozen=True):
-    """A pool, and the file and program it is of."""
+    """A pool of servers, with the path of its file and the program that reads the file."""
 
     path: str
     program: str
@@ -51,39 +51,44 @@ class PoolInFile(Struct, frozen=True):
 
 
 def pools_of(cluster: Cluster, service: Service) -> tuple[list[PoolInFile], list[Gap]]:
-    """Return the pools that lead to one service of the nodes, and what kept others from being told.
+    """Return the pools of the load balancers that lead to one service of the nodes, and the gaps in that list.
 
-    That no pool leads there is a gap too: nothing can be said of what is not in the files. Where some do, and
-    their users are known, a place that leads to something unknown is taken for one of another application.
+    If no pool leads there, that is a gap too: the files say nothing about that service. A place that leads to
+    something unknown is also a gap. But if the service has pools, and all are known to be in use, such a place is
+    taken to belong to another application.
     """
-    found: list[PoolInFile] = []
+    pools: list[PoolInFile] = []
     gaps: list[Gap] = []
-    unclear: list[Gap] = []
+    unknown_targets: list[Gap] = []
     for balancer in cluster.load_balancers.get():
         if isinstance(balancer.content, Missing):
             gaps.append(Gap(None, balancer.content))
             continue
         balancing = balancer.content.value
-        unclear += (Gap(None, missing) for missing in balancing.undecided)
+        unknown_targets += (Gap(None, missing) for missing in balancing.undecided)
         for pool in balancing.pools:
             if isinstance(pool.service, Missing):
                 if not pool.service.is_absence:
-                    unclear.append(Gap(None, pool.service))
+                    unknown_targets.append(Gap(None, pool.service))
             elif pool.service.value is service and is_used(pool, balancing):
-                found.append(PoolInFile(balancer.path, balancing.program, pool))
-    is_clear = bool(found) and all(each.pool.used_by for each in found)
-    gaps += () if is_clear else unclear
-    gaps += known(cluster, lambda node: port_of(node, service))[1]
-    if not found and not gaps:
-        gaps.append(
-            Gap(None, Missing(State.ABSENT, f"none of the given load balancers forwards to a {service.value} port"))
-        )
-    return found, gaps
+                pools.append(PoolInFile(balancer.path, balancing.program, pool))
+    is_service_covered = bool(pools) and all(placed.pool.used_by for placed in pools)
+    if not is_service_covered:
+        gaps += unknown_targets
+    _, unknown_ports = known(cluster, lambda node: port_of(node, service))
+    gaps += unknown_ports
+    if not pools and not gaps:
+        why = f"none of the given load balancers forwards to a {service.value} port"
+        gaps.append(Gap(None, Missing(State.ABSENT, why)))
+    return pools, gaps
 
 
 def forwardings(pools: Iterable[PoolInFile]) -> list[tuple[PoolInFile, Forwarding]]:
     """Return each place that forwards to one of the pools, with its pool."""
-    return [(placed, each) for placed in pools for each in placed.pool.used_by]
+    pairs: list[tuple[PoolInFile, Forwarding]] = []
+    for placed in pools:
+        pairs += ((placed, forwarding) for forwarding in placed.pool.used_by)
+    return pairs
 
 
 def addresses(servers: Iterable[PoolServer]) -> set[str]:
@@ -93,26 +98,27 @@ def addresses(servers: Iterable[PoolServer]) -> set[str]:
 
 def is_used(pool: Pool, balancing: Balancing) -> bool:
     """Return whether traffic may reach a pool; a file of upstreams alone is used by one that was not given."""
-    return bool(pool.used_by or balancing.undecided) or not any(each.used_by for each in balancing.pools)
+    return bool(pool.used_by or balancing.undecided) or not any(other.used_by for other in balancing.pools)
 
 
 def port_of(node: Node, service: Service) -> Evidence[int]:
     """Return the port of a node's service."""
     if isinstance(node.listeners, Missing):
         return node.listeners
-    heard: Listeners = node.listeners.value
-    return {Service.UI: heard.ui, Service.WEBSOCKET: heard.websocket, Service.NATS: heard.client}[service]
+    listeners: Listeners = node.listeners.value
+    return {Service.UI: listeners.ui, Service.WEBSOCKET: listeners.websocket, Service.NATS: listeners.client}[service]
 
 
 def address_of(node: Node, service: Service) -> str:
     """Return the address to write for a node: its host where one is known beside loopback, and the port."""
     port = port_of(node, service)
     hosts = node.listeners.value.hosts if isinstance(node.listeners, Seen) else ()
-    outside = [host for host in hosts if host not in LOOPBACK_HOSTS]
+    outside_hosts = [host for host in hosts if host not in LOOPBACK_HOSTS]
     # a name is what others call the node by; an address may be of one interface among several
-    host = next((each for each in outside if not is_address(each)), (*outside, *hosts, node.name)[0])
-    shown = f"[{host}]" if ":" in host else host
-    return f"{shown}:{port.value}" if isinstance(port, Seen) else shown
+    host_names = [host for host in outside_hosts if not is_address(host)]
+    best_host, *_ = (*host_names, *outside_hosts, *hosts, node.name)
+    host = f"[{best_host}]" if ":" in best_host else best_host
+    return f"{host}:{port.value}" if isinstance(port, Seen) else host
 
 
 def add(placed: PoolInFile, address: str, node: str) -> str:
@@ -128,27 +134,31 @@ def enable(placed: PoolInFile, servers: str) -> str:
 
 
 def change(placed: PoolInFile, where: str, what: str) -> Remedy:
-    """Edit the load balancer's file where it stands, test it, and reload without dropping connections."""
+    """Return the remedy that edits a load balancer's file, tests it, and reloads it without dropping connections.
+
+    ``where`` is the place as ``FILE:LINE``, and ``what`` is the change as an imperative clause. A change of Traefik
+    labels needs new containers instead of a reload.
+    """
     file, _, line = where.rpartition(":")
-    name = NodePath(placed.path)
-    tests: dict[str, tuple[str | NodePath, ...]] = {
+    config_path = NodePath(placed.path)
+    test_commands: dict[str, tuple[str | NodePath, ...]] = {
         "nginx": ("nginx", "-t"),
-        "HAProxy": ("haproxy", "-c", "-f", name),
-        "Caddy": ("caddy", "validate", "--adapter", "caddyfile", "--config", name),
+        "HAProxy": ("haproxy", "-c", "-f", config_path),
+        "Caddy": ("caddy", "validate", "--adapter", "caddyfile", "--config", config_path),
     }
     edit = Edit((file,), SettingChange("", line=int(line) if line.isdecimal() else 0), node=SOURCE)
     if placed.program == LABELS:
         recreate = "Run `docker compose up -d --no-deps SERVICE` for one node at a time, while all others are healthy"
         cost = "It recreates the container, which keeps only the data on its volumes"
         return Remedy(f"Edit {where}: {what}", (edit,), Risk.DISRUPTIVE, follow_ups=(recreate,), costs=(cost,))
-    test = tests.get(placed.program)
-    if test is None:
+    test_command = test_commands.get(placed.program)
+    if test_command is None:
         # Traefik loads a dynamic configuration as soon as it is written
         return Remedy(f"Edit {where} on the load balancer: {what}", (edit,), Risk.SAFE)
     reload = Run(("systemctl", "reload", placed.program.lower()), as_root=True, node=SOURCE, is_joined=True)
     return Remedy(
         f"Edit {where} on the load balancer: {what}",
-        (edit, Run(test, as_root=True, node=SOURCE), reload),
+        (edit, Run(test_command, as_root=True, node=SOURCE), reload),
         Risk.SAFE,
         follow_ups=("Test the file, and reload",),
     )

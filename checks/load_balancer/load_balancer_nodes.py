@@ -1,8 +1,10 @@
-"""Load balancers: every node is behind them, and nothing that is no node."""
+"""Load balancers: they must forward to every node, and to nothing else."""
 
 from __future__ import annotations
 
 from collections import Counter
+from itertools import chain
+from typing import NamedTuple
 
 from msgspec import Struct
 from symphony_doctor.api import (
@@ -22,7 +24,7 @@ from symphony_doctor.api import (
     check,
     known,
 )
-from symphony_doctor.internal_api import node_finding, node_of
+from symphony_doctor.internal_api import by_key, node_finding, node_of
 
 from ..common.wording import listing, verb
 from .common import (
@@ -63,111 +65,184 @@ def lb_node_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     gaps: list[Gap] = []
     for service in Service:
-        pools, lacking = pools_of(cluster, service)
-        gaps += lacking
-        several = [[each] for each in pools if len(addresses(each.pool.servers)) > 1]
-        for together in several or ([pools] if pools else []):
-            found = _compare(cluster, service, together)
-            gaps += found.gaps
-            if found.is_fault:
-                yield _node_missing(cluster, service, together, found)
-    # a service that no load balancer forwards to is no fault, as long as another one is
-    absent = [gap for gap in gaps if gap.missing.state is State.ABSENT]
-    yield from dict.fromkeys(
-        gap for gap in gaps if gap.missing.state is not State.ABSENT or len(absent) == len(Service)
-    )
+        pools, pool_gaps = pools_of(cluster, service)
+        gaps += pool_gaps
+        for pool_group in _groups_to_judge(pools):
+            coverage = _compare(cluster, service, pool_group)
+            gaps += coverage.gaps
+            if coverage.is_fault:
+                yield _coverage_finding(cluster, service, pool_group, coverage)
+    # a service that no load balancer forwards to is not a fault, as long as one forwards to another service
+    is_nothing_forwarded = sum(gap.missing.state is State.ABSENT for gap in gaps) == len(Service)
+    yield from dict.fromkeys(gap for gap in gaps if gap.missing.state is not State.ABSENT or is_nothing_forwarded)
 
 
-class _Comparison(Struct, frozen=True):
-    """What is wrong with the servers of some pools: nodes that lack, how many of which, and strangers."""
+def _groups_to_judge(pools: list[PoolInFile]) -> list[list[PoolInFile]]:
+    """Return the groups of pools that must each reach all nodes: each pool with several servers, else all together."""
+    balancing_pools = [placed for placed in pools if len(addresses(placed.pool.servers)) > 1]
+    if balancing_pools:
+        return [[placed] for placed in balancing_pools]
+    return [pools] if pools else []
 
-    lacking: tuple[str, ...]
-    vaguely: tuple[tuple[int, tuple[str, ...]], ...]
-    strangers: tuple[PoolServer, ...]
-    unused: tuple[PoolServer, ...]
+
+class _NodeCoverage(Struct, frozen=True):
+    """How the servers of some pools differ from the nodes of the cluster."""
+
+    missing_nodes: tuple[str, ...]
+    missing_among: tuple[tuple[int, tuple[str, ...]], ...]
+    """How many nodes are missing among some nodes that the addresses of the servers do not tell apart."""
+    unknown_servers: tuple[PoolServer, ...]
+    """The servers that are not nodes."""
+    disabled_servers: tuple[PoolServer, ...]
+    """The servers that get no traffic, although no other server leads to their node."""
     gaps: tuple[Gap, ...]
 
     @property
+    def lacks_nodes(self) -> bool:
+        return bool(self.missing_nodes or self.missing_among or self.disabled_servers)
+
+    @property
     def is_fault(self) -> bool:
-        return bool(self.lacking or self.vaguely or self.strangers or self.unused)
+        return self.lacks_nodes or bool(self.unknown_servers)
 
 
-def _compare(cluster: Cluster, service: Service, together: list[PoolInFile]) -> _Comparison:
-    ports, unknown = known(cluster, lambda node: port_of(node, service))
-    servers = {server.address.lower(): server for each in together for server in each.pool.servers}
-    gaps = [
-        Gap(None, Missing(State.UNREADABLE, f"{each.pool.title}: {each.pool.open_ended}", each.pool.where))
-        for each in together
-        if each.pool.open_ended
-    ]
-    gaps += (
-        Gap(None, Missing(State.UNREADABLE, f"{server.where}: cannot determine the node behind {server.address}"))
-        for server in servers.values()
-        if server.port is None
+def _compare(cluster: Cluster, service: Service, pools: list[PoolInFile]) -> _NodeCoverage:
+    """Compare the servers of some pools with the nodes that have a port for ``service``.
+
+    The address of a server can fit one node, several nodes, or none. No node counts as missing while the pools may have
+    unknown servers, and no server counts as unknown while the port of a node is unknown.
+    """
+    ports, unknown_ports = known(cluster, lambda node: port_of(node, service))
+    servers = list({server.address.lower(): server for server in _servers_of(pools)}.values())
+    gaps = _gaps_of_pools(pools, servers)
+    enabled_servers = [server for server in servers if not server.unused]
+    listed_nodes = {server.nodes[0] for server in servers if len(server.nodes) == 1}
+    reached_nodes = {server.nodes[0] for server in enabled_servers if len(server.nodes) == 1}
+    # for each set of nodes that an address can mean, the number of servers with such an address
+    ambiguous_counts = Counter(server.nodes for server in enabled_servers if len(server.nodes) > 1)
+    possibly_listed_nodes = set(chain.from_iterable(ambiguous_counts))
+
+    missing_nodes = tuple(sorted(set(ports) - listed_nodes - possibly_listed_nodes))
+    missing_among = tuple(
+        (len(nodes) - count, nodes) for nodes, count in ambiguous_counts.items() if count < len(nodes)
     )
-    used = [server for server in servers.values() if not server.unused]
-    sure = {server.nodes[0] for server in servers.values() if len(server.nodes) == 1}
-    groups = Counter(server.nodes for server in used if len(server.nodes) > 1)
-    maybe = {node for nodes in groups for node in nodes}
-    # as long as there may be more servers or more nodes than are known, what lacks or is strange cannot be told
-    lacking = () if gaps else tuple(sorted(set(ports) - sure - maybe))
-    vaguely = tuple((len(nodes) - count, nodes) for nodes, count in groups.items() if count < len(nodes) and not gaps)
-    crowded = {nodes for nodes, count in groups.items() if count > len(nodes)}
-    strangers = tuple(
-        server for server in used if server.port is not None and (not server.nodes or server.nodes in crowded)
-    )
-    reached = {server.nodes[0] for server in used if len(server.nodes) == 1}
-    unused = tuple(
+    with_too_many_servers = {nodes for nodes, count in ambiguous_counts.items() if count > len(nodes)}
+    unknown_servers = tuple(
         server
-        for server in servers.values()
-        if server.unused and len(server.nodes) == 1 and server.nodes[0] not in reached
+        for server in enabled_servers
+        if server.port is not None and (not server.nodes or server.nodes in with_too_many_servers)
     )
-    return _Comparison(lacking, vaguely, () if unknown else strangers, unused, tuple(gaps))
+    disabled_servers = tuple(
+        server
+        for server in servers
+        if server.unused and len(server.nodes) == 1 and server.nodes[0] not in reached_nodes
+    )
+    return _NodeCoverage(
+        missing_nodes=() if gaps else missing_nodes,
+        missing_among=() if gaps else missing_among,
+        unknown_servers=() if unknown_ports else unknown_servers,
+        disabled_servers=disabled_servers,
+        gaps=gaps,
+    )
 
 
-def _node_missing(cluster: Cluster, service: Service, together: list[PoolInFile], found: _Comparison) -> Finding:
-    first = together[0]
-    name = first.pool.title if len(together) == 1 else f"The load balancer for the {service.value} port"
-    said = []
-    entries = []
-    todo = []
-    for node in found.lacking:
-        address = address_of(node_of(cluster, node), service)
-        listed = ", ".join(server.address for each in together for server in each.pool.servers)
-        entries.append(EvidenceEntry(SOURCE, first.pool.where, f"{node}, at {address}", listed))
-        todo.append(add(first, address, node))
-    if found.lacking:
-        said.append(f"does not use {listing(found.lacking)}")
-    for count, nodes in found.vaguely:
-        said.append(f"does not use {'one' if count == 1 else count} of {listing(nodes)}")
-        entries.append(
-            EvidenceEntry(SOURCE, first.pool.where, f"{len(nodes)} servers: {listing(nodes)}", f"{len(nodes) - count}")
-        )
-        todo.append("add the missing node")
-    for why in dict.fromkeys(server.unused for server in found.unused):
-        off = [server for server in found.unused if server.unused == why]
-        said.append(f"does not use {listing(server.nodes[0] for server in off)} ({why})")
-        entries += (EvidenceEntry(SOURCE, server.where, f"traffic to {server.nodes[0]}", why) for server in off)
-        todo.append(enable(first, listing(server.address for server in off)))
-    if found.strangers:
-        shown = listing(server.address for server in found.strangers)
-        maybe = any(server.nodes for server in found.strangers)
-        strange = verb(len(found.strangers), "which is not a node", "which are not nodes")
-        said.append(f"forwards to {shown}, {'not all of which are nodes' if maybe else strange}")
-        expected = listing(address_of(node, service) for node in cluster.nodes)
-        entries += (
-            EvidenceEntry(SOURCE, server.where, f"a node's {service.value} port: {expected}", server.address)
-            for server in found.strangers
-        )
-        todo.append(f"remove or correct {shown}")
-    unused = tuple(server.nodes[0] for server in found.unused)
+def _servers_of(pools: list[PoolInFile]) -> Iterator[PoolServer]:
+    return chain.from_iterable(placed.pool.servers for placed in pools)
+
+
+def _gaps_of_pools(pools: list[PoolInFile], servers: list[PoolServer]) -> tuple[Gap, ...]:
+    """Return a gap for each pool whose file may not list all servers, and for each server with an unknown port."""
+    open_pools = [
+        Missing(State.UNREADABLE, f"{placed.pool.title}: {placed.pool.open_ended}", placed.pool.where)
+        for placed in pools
+        if placed.pool.open_ended
+    ]
+    unclear_servers = [
+        Missing(State.UNREADABLE, f"{server.where}: cannot determine the node behind {server.address}")
+        for server in servers
+        if server.port is None
+    ]
+    return tuple(Gap(None, missing) for missing in (*open_pools, *unclear_servers))
+
+
+class _Flaw(NamedTuple):
+    """One flaw of a pool: a ``clause`` for the title, its evidence, and the changes as imperative clauses."""
+
+    clause: str
+    evidence: list[EvidenceEntry]
+    changes: list[str]
+
+
+def _coverage_finding(cluster: Cluster, service: Service, pools: list[PoolInFile], coverage: _NodeCoverage) -> Finding:
+    """Return one finding for all flaws of some pools, with one edit of the first pool's file as its remedy."""
+    first = pools[0]
+    flaws = [
+        *_missing_node_flaws(cluster, service, pools, coverage),
+        *_disabled_flaws(first, coverage.disabled_servers),
+    ]
+    if coverage.unknown_servers:
+        flaws.append(_unknown_servers_flaw(cluster, service, coverage.unknown_servers))
+    evidence = list(chain.from_iterable(flaw.evidence for flaw in flaws))
+    changes = chain.from_iterable(flaw.changes for flaw in flaws)
+    if coverage.lacks_nodes:
+        detail = "A node that is not used receives no clients, even if another node fails."
+    else:
+        detail = "Clients that are sent to an unknown address may fail or time out."
+    name = first.pool.title if len(pools) == 1 else f"The load balancer for the {service.value} port"
+    disabled_nodes = (server.nodes[0] for server in coverage.disabled_servers)
     return node_finding(
-        title=f"{name} {' and '.join(said)}",
-        detail="A node that is not used receives no clients, even if another node fails."
-        if found.lacking or found.vaguely or found.unused
-        else "Clients that are sent to an unknown address may fail or time out.",
-        subject=Subject("setting", first.name if len(together) == 1 else f"{first.path}: {service.value} port"),
-        nodes=sorted({*found.lacking, *unused}),
-        evidence=entries,
-        remedies=change(first, entries[0].where, "; ".join(todo)),
+        title=f"{name} {' and '.join(flaw.clause for flaw in flaws)}",
+        detail=detail,
+        subject=Subject("setting", first.name if len(pools) == 1 else f"{first.path}: {service.value} port"),
+        nodes=sorted({*coverage.missing_nodes, *disabled_nodes}),
+        evidence=evidence,
+        remedies=change(first, evidence[0].where, "; ".join(changes)),
+    )
+
+
+def _missing_node_flaws(
+    cluster: Cluster, service: Service, pools: list[PoolInFile], coverage: _NodeCoverage
+) -> Iterator[_Flaw]:
+    """Yield a flaw for the nodes that some pools do not list, and one for each ambiguous set with too few servers."""
+    first = pools[0]
+    if coverage.missing_nodes:
+        listed = ", ".join(server.address for server in _servers_of(pools))
+        evidence = []
+        changes = []
+        for node in coverage.missing_nodes:
+            address = address_of(node_of(cluster, node), service)
+            evidence.append(EvidenceEntry(SOURCE, first.pool.where, f"{node}, at {address}", listed))
+            changes.append(add(first, address, node))
+        yield _Flaw(f"does not use {listing(coverage.missing_nodes)}", evidence, changes)
+    for missing_count, nodes in coverage.missing_among:
+        how_many = "one" if missing_count == 1 else missing_count
+        expected = f"{len(nodes)} servers: {listing(nodes)}"
+        entry = EvidenceEntry(SOURCE, first.pool.where, expected, f"{len(nodes) - missing_count}")
+        yield _Flaw(f"does not use {how_many} of {listing(nodes)}", [entry], ["add the missing node"])
+
+
+def _disabled_flaws(pool: PoolInFile, disabled_servers: tuple[PoolServer, ...]) -> Iterator[_Flaw]:
+    """Yield a flaw for each reason for which listed servers get no traffic."""
+    for reason, servers in by_key((server.unused, server) for server in disabled_servers).items():
+        yield _Flaw(
+            f"does not use {listing(server.nodes[0] for server in servers)} ({reason})",
+            [EvidenceEntry(SOURCE, server.where, f"traffic to {server.nodes[0]}", reason) for server in servers],
+            [enable(pool, listing(server.address for server in servers))],
+        )
+
+
+def _unknown_servers_flaw(cluster: Cluster, service: Service, servers: tuple[PoolServer, ...]) -> _Flaw:
+    """Return the flaw of a pool that forwards to addresses which are not those of nodes."""
+    unknown_addresses = listing(server.address for server in servers)
+    may_some_be_nodes = any(server.nodes for server in servers)
+    if may_some_be_nodes:
+        fault = "not all of which are nodes"
+    else:
+        fault = verb(len(servers), "which is not a node", "which are not nodes")
+    node_addresses = listing(address_of(node, service) for node in cluster.nodes)
+    expected = f"a node's {service.value} port: {node_addresses}"
+    return _Flaw(
+        f"forwards to {unknown_addresses}, {fault}",
+        [EvidenceEntry(SOURCE, server.where, expected, server.address) for server in servers],
+        [f"remove or correct {unknown_addresses}"],
     )

@@ -76,27 +76,37 @@ def lb_websocket_not_sticky(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from gaps
     for placed in pools:
         pool = placed.pool
-        affinity = placed.pool.affinity
-        at_work = addresses(tuple(each for each in pool.servers if not (each.backup or each.unused)))
-        if isinstance(affinity, Seen) or (len(at_work) < 2 and not pool.open_ended):  # noqa: PLR2004 - a choice of two
+        active_addresses = addresses(server for server in pool.servers if not (server.backup or server.unused))
+        has_several_servers = len(active_addresses) > 1
+        may_distribute = has_several_servers or bool(pool.open_ended)
+        if isinstance(pool.affinity, Seen) or not may_distribute:
             continue
-        if not affinity.is_absence or len(at_work) < 2:  # noqa: PLR2004
-            yield Gap(None, affinity if not affinity.is_absence else Missing(State.UNREADABLE, pool.open_ended))
-            continue
-        line = _AFFINITY[placed.program]
-        if placed.program == "nginx" and any(each.layer is Layer.TCP for each in pool.used_by):
-            line = "hash $remote_addr consistent"
-        what = f"add `{line}` to keep each client on one node"
-        if placed.program == LABELS:
-            # Traefik ignores a service while its labels differ between containers, as they do until the last is new
-            what += ", and give the service and its router new names, so that the old ones serve until then"
-        yield cluster_finding(
-            title=f"{pool.title} distributes WebSocket connections without session affinity",
-            detail="A browser that reconnects may reach a node that does not have its session.",
-            subject=Subject("setting", placed.name),
-            evidence=EvidenceEntry(SOURCE, affinity.where or pool.where, line, affinity.why),
-            remedies=change(placed, affinity.where or pool.where, what),
-        )
+        if not pool.affinity.is_absence:
+            yield Gap(None, pool.affinity)
+        elif not has_several_servers:
+            yield Gap(None, Missing(State.UNREADABLE, pool.open_ended))
+        else:
+            yield _no_affinity(placed, pool.affinity)
+
+
+def _no_affinity(placed: PoolInFile, affinity: Missing) -> Finding:
+    """Return the finding for a WebSocket pool without session affinity, with the line that its program needs."""
+    pool = placed.pool
+    line = _AFFINITY[placed.program]
+    if placed.program == "nginx" and any(forwarding.layer is Layer.TCP for forwarding in pool.used_by):
+        line = "hash $remote_addr consistent"
+    instruction = f"add `{line}` to keep each client on one node"
+    if placed.program == LABELS:
+        # Traefik ignores a service while its labels differ between containers, as they do until the last is new
+        instruction += ", and give the service and its router new names, so that the old ones serve until then"
+    where = affinity.where or pool.where
+    return cluster_finding(
+        title=f"{pool.title} distributes WebSocket connections without session affinity",
+        detail="A browser that reconnects may reach a node that does not have its session.",
+        subject=Subject("setting", placed.name),
+        evidence=EvidenceEntry(SOURCE, where, line, affinity.why),
+        remedies=change(placed, where, instruction),
+    )
 
 
 @check(
@@ -145,44 +155,44 @@ def lb_websocket_upgrade(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 
 def _same_origin(cluster: Cluster) -> Iterator[Finding]:
-    """Report nodes that compare the page's address with their own: that is https behind a load balancer with TLS."""
-    strict = {
-        node.name: setting.where
-        for node in cluster.nodes
-        if isinstance(node.nats_config, Seen) and not node.nats_config.value.has_websocket_tls
-        for setting in node.nats_config.value.settings
-        if setting.path == ("websocket", "same_origin") and setting.shown == "true"
-    }
-    if strict:
-        change = "replace websocket.same_origin by allowed_origins with the public address, such as https://HOST"
+    """Report nodes with websocket.same_origin and without TLS: a page that a proxy serves with https never matches."""
+    places: dict[str, str] = {}
+    for node in cluster.nodes:
+        if isinstance(node.nats_config, Seen) and not node.nats_config.value.has_websocket_tls:
+            for setting in node.nats_config.value.settings:
+                if setting.path == ("websocket", "same_origin") and setting.shown == "true":
+                    places[node.name] = setting.where
+    if places:
+        instruction = "replace websocket.same_origin by allowed_origins with the public address, such as https://HOST"
         yield node_finding(
-            title=f"websocket.same_origin on {listing(strict)} refuses browsers behind a load balancer",
+            title=f"websocket.same_origin on {listing(places)} refuses browsers behind a load balancer",
             detail="The load balancer ends TLS, so the address of the page (https) is never that of the node (http).",
             subject=Subject("setting", "nats.config/websocket.same_origin"),
-            evidence=(EvidenceEntry(node, where, "allowed_origins", "same_origin") for node, where in strict.items()),
-            remedies=edit("nats.config", strict, change, setting=SettingChange("websocket.same_origin")),
+            evidence=(EvidenceEntry(node, where, "allowed_origins", "same_origin") for node, where in places.items()),
+            remedies=edit("nats.config", places, instruction, setting=SettingChange("websocket.same_origin")),
             severity=Severity.WARNING,
         )
 
 
 def _over_http(placed: PoolInFile) -> list[Forwarding]:
-    return [each for each in placed.pool.used_by if each.layer is Layer.HTTP]
+    return [forwarding for forwarding in placed.pool.used_by if forwarding.layer is Layer.HTTP]
 
 
-def _no_upgrade(placed: PoolInFile, forwarding: Forwarding, found: tuple[Obstacle, ...]) -> Finding:
+def _no_upgrade(placed: PoolInFile, forwarding: Forwarding, faults: tuple[Obstacle, ...]) -> Finding:
+    """Return the finding for a place that breaks WebSocket handshakes, by its headers or by its version of HTTP."""
     if placed.program == "HAProxy":
-        what = f"remove the rules that change the handshake ({listing(each.actual for each in found)})"
+        instruction = f"remove the rules that change the handshake ({listing(fault.actual for fault in faults)})"
     else:
-        what = f"forward the handshake with {listing(each.expected for each in found)}"
-    headers = any("proxy_http_version" not in each.expected for each in found)
+        instruction = f"forward the handshake with {listing(fault.expected for fault in faults)}"
+    lacks_headers = any("proxy_http_version" not in fault.expected for fault in faults)
     return cluster_finding(
         title=f"{forwarding.title} does not forward WebSocket handshakes",
         detail="The nodes will refuse the requests with 400 Bad Request, and the user interface will not connect."
-        if headers
+        if lacks_headers
         else "WebSocket needs HTTP/1.1 (RFC 6455). Only some servers also accept HTTP/1.0.",
         subject=Subject("setting", f"{placed.path}: {forwarding.title}"),
-        evidence=(EvidenceEntry(SOURCE, each.where, each.expected, each.actual) for each in found),
-        remedies=change(placed, found[0].where, what),
+        evidence=(EvidenceEntry(SOURCE, fault.where, fault.expected, fault.actual) for fault in faults),
+        remedies=change(placed, faults[0].where, instruction),
     )
 
 
@@ -214,41 +224,46 @@ def lb_nats_not_passthrough(cluster: Cluster) -> Iterator[Finding | Gap]:
     pools, gaps = pools_of(cluster, Service.NATS)
     yield from gaps
     for placed in pools:
-        wrong = _over_http(placed)
-        waiting = [each for each in placed.pool.used_by if each.needs_tls]
-        if waiting and not any(map(may_begin_with_tls, cluster.nodes)):
-            yield _waits_for_tls(placed, waiting)
-        if not wrong:
-            for forwarding in placed.pool.used_by:
-                ended = ended_tls(cluster, placed, forwarding)
-                yield from (ended,) if ended else unexpected(cluster, Service.NATS, placed, forwarding)
-            continue
-        nginx = placed.program == "nginx"
-        expected, what = _AS_TCP[placed.program]
-        yield cluster_finding(
-            title=f"{placed.pool.title} forwards NATS client ports as HTTP",
-            detail="NATS does not use HTTP, so connections through this load balancer will fail.",
-            subject=Subject("setting", placed.name),
-            evidence=(
-                EvidenceEntry(
-                    SOURCE,
-                    each.where,
-                    expected,
-                    f"{each.title}, in {'mode http' if placed.program == 'HAProxy' else 'http'}",
-                )
-                for each in wrong
-            ),
-            remedies=change(placed, wrong[0].where if nginx else placed.pool.where, what),
-        )
+        waiting_for_tls = [forwarding for forwarding in placed.pool.used_by if forwarding.needs_tls]
+        if waiting_for_tls and not any(map(may_begin_with_tls, cluster.nodes)):
+            yield _waits_for_tls(placed, waiting_for_tls)
+        if over_http := _over_http(placed):
+            yield _forwards_as_http(placed, over_http)
+            continue  # TLS and the PROXY protocol matter only once the pool is forwarded as TCP
+        for forwarding in placed.pool.used_by:
+            if finding := ended_tls(cluster, placed, forwarding):
+                yield finding
+            else:
+                yield from unexpected(cluster, Service.NATS, placed, forwarding)
 
 
-def _waits_for_tls(placed: PoolInFile, found: list[Forwarding]) -> Finding:
+def _forwards_as_http(placed: PoolInFile, over_http: list[Forwarding]) -> Finding:
+    """Return the finding for a pool of NATS client ports that some places of its file forward to as HTTP."""
+    expected, instruction = _AS_TCP[placed.program]
+    http_block = "mode http" if placed.program == "HAProxy" else "http"
+    place_to_edit = over_http[0].where if placed.program == "nginx" else placed.pool.where
     return cluster_finding(
-        title=f"{listing(each.title for each in found)} {verb(len(found), 'does', 'do')} not forward NATS clients",
+        title=f"{placed.pool.title} forwards NATS client ports as HTTP",
+        detail="NATS does not use HTTP, so connections through this load balancer will fail.",
+        subject=Subject("setting", placed.name),
+        evidence=(
+            EvidenceEntry(SOURCE, forwarding.where, expected, f"{forwarding.title}, in {http_block}")
+            for forwarding in over_http
+        ),
+        remedies=change(placed, place_to_edit, instruction),
+    )
+
+
+def _waits_for_tls(placed: PoolInFile, routers: list[Forwarding]) -> Finding:
+    """Return the finding for TCP routers of Traefik that wait for a TLS handshake, which NATS clients do not begin."""
+    titles = listing(router.title for router in routers)
+    return cluster_finding(
+        title=f"{titles} {verb(len(routers), 'does', 'do')} not forward NATS clients",
         detail="It waits for a TLS handshake, but a NATS client waits for the server first. Connections will time out.",
         subject=Subject("setting", f"{placed.name}: TLS"),
         evidence=(
-            EvidenceEntry(SOURCE, each.where, "HostSNI(`*`), without tls", "a router that needs TLS") for each in found
+            EvidenceEntry(SOURCE, router.where, "HostSNI(`*`), without tls", "a router that needs TLS")
+            for router in routers
         ),
-        remedies=change(placed, found[0].where, "use the rule HostSNI(`*`) without tls, on a port for NATS alone"),
+        remedies=change(placed, routers[0].where, "use the rule HostSNI(`*`) without tls, on a port for NATS alone"),
     )

@@ -29,18 +29,23 @@ class Failure(Struct, frozen=True):
 
 
 def failure_of(path: ClientPath) -> Failure | Missing | None:
-    """Return the fault that a path shows; ``Missing`` if it proves nothing, and ``None`` if it works."""
-    forward = f"forward this address to the {PORTS[path.protocol]} ports of the nodes"
+    """Return the fault of the load balancer that a connection to a public address shows.
+
+    Return ``None`` if the address works, and ``Missing`` if the failure proves nothing about the load balancer.
+    """
+    forward_to_nodes = f"forward this address to the {PORTS[path.protocol]} ports of the nodes"
     if path.is_foreign and path.greeting is not None:
         name = f"{path.greeting.server_name} of cluster {path.greeting.cluster or '(none)'}"
-        return Failure(f"leads to another cluster: {name}", forward)
+        return Failure(f"leads to another cluster: {name}", forward_to_nodes)
     failure = path.failure
     if failure is None:
         # a server with handshake_first reports tls_required
         if path.greeting is not None and path.greeting.tls_first and not path.greeting.tls_required:
             symptom = "ends TLS itself, so ordinary NATS clients get no greeting"
             return Failure(
-                symptom, f"{forward} as plain TCP, and configure TLS in nats.config", is_partial=path.offers_tls
+                symptom,
+                f"{forward_to_nodes} as plain TCP, and configure TLS in nats.config",
+                is_partial=path.offers_tls,
             )
         return None
     if path.is_unreachable or failure.state is State.NOT_ASKED:
@@ -48,42 +53,57 @@ def failure_of(path: ClientPath) -> Failure | Missing | None:
         if failure.reason is Reason.REFUSED and path.source is PathSource.GIVEN:
             return Failure("refuses connections", "start it, and let it listen on this port")
         return failure
-    return _after_connecting(path, failure, forward)
+    return _after_connecting(path, failure, forward_to_nodes)
 
 
-def _after_connecting(path: ClientPath, failure: Missing, forward: str) -> Failure | Missing:
-    said = Missing(failure.state, failure.detail, "", failure.reason).why
+def _after_connecting(path: ClientPath, failure: Missing, forward_to_nodes: str) -> Failure | Missing:
+    """Judge a connection that was accepted and then failed, by its stage: login, TLS, HTTP response or greeting.
+
+    ``forward_to_nodes`` is the usual change, as an imperative clause. Return ``Missing`` if the failure proves
+    nothing.
+    """
+    symptom = Missing(failure.state, failure.detail, "", failure.reason).why
     if path.stage is Stage.LOGIN:
-        return Failure(f"greets, but the login fails: it {said}", f"{forward}, without changing the traffic")
+        return Failure(
+            f"greets, but the login fails: it {symptom}", f"{forward_to_nodes}, without changing the traffic"
+        )
     if path.stage is Stage.TLS:
-        return _in_tls(path, failure, said)
-    if path.status is not None and path.status not in _OF_GATEWAY and path.stage is not Stage.GREETING:
-        return _by_status(path, path.status, forward)
-    if failure.reason is Reason.UNEXPECTED_RESPONSE and path.status not in _OF_GATEWAY:
-        return Failure(said, forward)
+        return _in_tls(path, failure, symptom)
+    is_gateway_error = path.status in _OF_GATEWAY
+    if path.status is not None and not is_gateway_error and path.stage is not Stage.GREETING:
+        return _by_status(path, path.status, forward_to_nodes)
+    if failure.reason is Reason.UNEXPECTED_RESPONSE and not is_gateway_error:
+        return Failure(symptom, forward_to_nodes)
+    # no node has responded through the load balancer
     if path.protocol is Protocol.NATS:
-        said = "sends no NATS greeting" if failure.reason is Reason.NO_RESPONSE else "closes without a NATS greeting"
-        forward += " as plain TCP"
-    return Failure(said, forward, is_unforwarded=True)
+        symptom = "sends no NATS greeting" if failure.reason is Reason.NO_RESPONSE else "closes without a NATS greeting"
+        forward_to_nodes += " as plain TCP"
+    return Failure(symptom, forward_to_nodes, is_unforwarded=True)
 
 
-def _in_tls(path: ClientPath, failure: Missing, said: str) -> Failure | Missing:
+def _in_tls(path: ClientPath, failure: Missing, symptom: str) -> Failure | Missing:
+    """Judge a failed TLS handshake. It proves nothing if the NATS server behind the address does not require TLS."""
     if path.protocol is Protocol.NATS and path.greeting is not None and not path.greeting.tls_required:
         return Missing(State.UNREADABLE, f"{path.url} does not require TLS; use nats:// in the URL", path.url)
     if path.greeting is not None:
-        return Failure(f"greets, but the TLS handshake fails: it {said}", "pass TLS through to the nodes")
+        return Failure(f"greets, but the TLS handshake fails: it {symptom}", "pass TLS through to the nodes")
     change = f"enable TLS on this port, with a certificate for {path.host}"
-    return Failure(f"fails the TLS handshake: it {said}", change, is_unforwarded=failure.reason is Reason.NO_RESPONSE)
+    return Failure(
+        f"fails the TLS handshake: it {symptom}", change, is_unforwarded=failure.reason is Reason.NO_RESPONSE
+    )
 
 
-def _by_status(path: ClientPath, status: int, forward: str) -> Failure | Missing:
-    """Judge a response that is not an error of a gateway. Only a NATS server sends Sec-WebSocket-Version."""
+def _by_status(path: ClientPath, status: int, forward_to_nodes: str) -> Failure | Missing:
+    """Judge an HTTP response that is not an error of a gateway; ``Missing`` if it may be intended, as a login is.
+
+    ``is_from_server`` means that a node has sent the response: only a NATS server sends Sec-WebSocket-Version.
+    """
     if path.is_redirect_loop:
         return Failure("redirects to itself", "remove the redirect for requests that already came with https")
     if path.is_from_server and status == _FORBIDDEN:
         return Failure(f"refuses pages of {path.origin}", "pass the Host and Origin headers on unchanged")
     if path.is_from_server and path.protocol is Protocol.HTTP:
-        return Failure("leads to a WebSocket port", forward)
+        return Failure("leads to a WebSocket port", forward_to_nodes)
     if path.is_from_server and status == _BAD_REQUEST:
         return Failure(
             "does not forward the WebSocket upgrade: the node returns HTTP 400",
@@ -95,4 +115,4 @@ def _by_status(path: ClientPath, status: int, forward: str) -> Failure | Missing
         why = f"{path.url} is not a WebSocket (HTTP {status}); use --url with the address of the WebSocket"
         return Missing(State.NOT_ASKED, why, path.url)
     instead = " instead of a WebSocket" if path.protocol is Protocol.WEBSOCKET else ""
-    return Failure(f"returns HTTP {status}{instead}", forward)
+    return Failure(f"returns HTTP {status}{instead}", forward_to_nodes)

@@ -60,54 +60,85 @@ def lb_idle_timeout(cluster: Cluster) -> Iterator[Finding | Gap]:
     gaps: list[Gap] = []
     is_forwarded = False
     for service in _CONSEQUENCES:
-        pools, lacking = pools_of(cluster, service)
-        gaps += lacking
+        pools, pool_gaps = pools_of(cluster, service)
+        gaps += pool_gaps
         for placed, forwarding in forwardings(pools):
             is_forwarded = True
             if isinstance(forwarding.timeouts, Missing):
                 gaps.append(Gap(None, forwarding.timeouts))
             elif service is Service.WEBSOCKET or forwarding.layer is Layer.TCP:  # LB004 reports NATS as HTTP
                 yield from _judge(cluster, service, placed, forwarding)
+    # it is enough that one of the two services is forwarded
     yield from dict.fromkeys(gap for gap in gaps if not (is_forwarded and gap.missing.is_absence))
     if not is_forwarded and not gaps:
         yield Gap(None, Missing(State.ABSENT, "no server in the given files forwards to a WebSocket or NATS port"))
 
 
 def _judge(cluster: Cluster, service: Service, placed: PoolInFile, forwarding: Forwarding) -> Iterator[Finding | Gap]:
-    timeouts = forwarding.timeouts.get()
-    lifetimes = [each for each in timeouts if _is_lifetime(each) and each.seconds <= timing.PING]
-    idle = (each for each in timeouts if not _is_lifetime(each))
-    shortest = min(lifetimes or idle, key=lambda each: each.seconds, default=None)
-    if shortest is None:
+    """Report the shortest timeout of one forwarding if it can end connections between two pings.
+
+    It surely does if neither the nodes nor the clients, with their default interval, send a ping in time. It can if
+    only the clients do, or if the server skips one ping after traffic.
+    """
+    timeout = _shortest_timeout(forwarding.timeouts.get())
+    if timeout is None:
         return
     # VARZ does not contain websocket.ping_interval, so the value is unknown if other nodes set it
     has_own = service is Service.WEBSOCKET and any(_websocket_ping(node) for node in cluster.nodes)
     intervals, gaps = known(cluster, lambda node: _ping_interval(node, has_own=has_own))
-    longest = max((each.value for each in intervals.values()), default=0.0)
-    is_certain = bool(lifetimes) or shortest.seconds <= min(longest, timing.PING)
-    if not (is_certain or shortest.seconds <= longest or shortest.seconds < min(2 * longest, timing.PING)):
-        yield from gaps if shortest.seconds <= timing.PING else ()
-        return
-    kind = "WebSocket" if service is Service.WEBSOCKET else "NATS"
-    closes = f"{'closes' if is_certain else 'can close'} {'all' if lifetimes else 'idle'}"
-    cause = "The timeout also applies to connections with traffic."
-    if not lifetimes:
-        cause = f"The nodes send a ping every {longest:g} s"
-        cause += "." if shortest.seconds <= longest else ", and skip one after traffic."
-    actual = f"{shortest.setting} is {shortest.seconds:g} s{' by default' if shortest.is_default else ''}"
-    yield cluster_finding(
-        title=f"{forwarding.title} {closes} {kind} connections after {shortest.seconds:g} s",
+    longest_interval = max((interval.value for interval in intervals.values()), default=0.0)
+    is_certain = _is_lifetime(timeout) or timeout.seconds <= min(longest_interval, timing.PING)
+    is_before_ping = timeout.seconds <= longest_interval
+    is_before_second_ping = timeout.seconds < min(2 * longest_interval, timing.PING)
+    if is_certain or is_before_ping or is_before_second_ping:
+        yield _timeout_finding(service, placed, forwarding, timeout, intervals, is_certain=is_certain)
+    elif timeout.seconds <= timing.PING:
+        yield from gaps  # a node whose interval is unknown may have the default one
+
+
+def _shortest_timeout(timeouts: tuple[ProxyTimeout, ...]) -> ProxyTimeout | None:
+    """Return the shortest lifetime limit if one is within the default ping interval, else the shortest idle timeout."""
+    short_lifetimes = [timeout for timeout in timeouts if _is_lifetime(timeout) and timeout.seconds <= timing.PING]
+    idle_timeouts = [timeout for timeout in timeouts if not _is_lifetime(timeout)]
+    return min(short_lifetimes or idle_timeouts, key=lambda timeout: timeout.seconds, default=None)
+
+
+def _timeout_finding(
+    service: Service,
+    placed: PoolInFile,
+    forwarding: Forwarding,
+    timeout: ProxyTimeout,
+    ping_intervals: dict[str, Seen[float]],
+    *,
+    is_certain: bool,
+) -> Finding:
+    """Return the finding for a timeout that is too short. Unless it surely closes connections, it is information."""
+    interval = max((seen.value for seen in ping_intervals.values()), default=0.0)
+    by_default = " by default" if timeout.is_default else ""
+    actual = f"{timeout.setting} is {timeout.seconds:g} s{by_default}"
+    if _is_lifetime(timeout):
+        affected = "all"
+        cause = "The timeout also applies to connections with traffic."
+        evidence = [EvidenceEntry(SOURCE, timeout.where, "hours", actual)]
+    else:
+        affected = "idle"
+        cause = f"The nodes send a ping every {interval:g} s"
+        cause += "." if timeout.seconds <= interval else ", and skip one after traffic."
+        evidence = [EvidenceEntry(SOURCE, timeout.where, f"more than {2 * interval:g} s", actual)]
+        evidence += (
+            EvidenceEntry(node, seen.where, f"less than {timeout.seconds / 2:g} s", f"a ping every {interval:g} s")
+            for node, seen in ping_intervals.items()
+            if seen.value == interval
+        )
+    protocol = "WebSocket" if service is Service.WEBSOCKET else "NATS"
+    closes = "closes" if is_certain else "can close"
+    where, instruction = _correction(placed, timeout, interval)
+    return cluster_finding(
+        title=f"{forwarding.title} {closes} {affected} {protocol} connections after {timeout.seconds:g} s",
         detail=f"{cause} {_CONSEQUENCES[service]}",
-        subject=Subject("setting", f"{placed.path}: {forwarding.title}: {kind} timeout"),
-        evidence=(
-            EvidenceEntry(SOURCE, shortest.where, "hours" if lifetimes else f"more than {2 * longest:g} s", actual),
-            *(
-                EvidenceEntry(name, each.where, f"less than {shortest.seconds / 2:g} s", f"a ping every {longest:g} s")
-                for name, each in intervals.items()
-                if each.value == longest and not lifetimes
-            ),
-        ),
-        remedies=change(placed, *_correction(placed, shortest, longest)),
+        subject=Subject("setting", f"{placed.path}: {forwarding.title}: {protocol} timeout"),
+        evidence=evidence,
+        remedies=change(placed, where, instruction),
         severity=Severity.WARNING if is_certain else Severity.INFO,
     )
 
@@ -119,7 +150,8 @@ def _correction(placed: PoolInFile, timeout: ProxyTimeout, interval: float) -> t
         return placed.pool.where, f"add `timeout tunnel {time}` to {placed.pool.title}"
     if timeout.is_default:
         return timeout.where, f"add `{timeout.setting} {time};` next to proxy_pass"
-    return timeout.where, f"set `{timeout.setting} {'24h' if _is_lifetime(timeout) else time}`"
+    new_value = "24h" if _is_lifetime(timeout) else time
+    return timeout.where, f"set `{timeout.setting} {new_value}`"
 
 
 def _is_lifetime(timeout: ProxyTimeout) -> bool:
@@ -127,16 +159,19 @@ def _is_lifetime(timeout: ProxyTimeout) -> bool:
 
 
 def _ping_interval(node: Node, *, has_own: bool) -> Evidence[float]:
-    """Return the seconds between the pings of a node. With ``has_own``, websocket.ping_interval comes first."""
+    """Return the seconds between the pings of a node: from its running server, else from nats.config or the default.
+
+    With ``has_own``, WebSockets have an interval of their own, so websocket.ping_interval comes first.
+    """
     if has_own:
         config = node.configured("websocket.ping_interval")
-        own = config if isinstance(config, Missing) else _websocket_ping(node)
-        if own is not None:
-            return own
+        websocket_interval = config if isinstance(config, Missing) else _websocket_ping(node)
+        if websocket_interval is not None:
+            return websocket_interval
     if isinstance(node.server, Seen):
-        running = _interval(dict(node.server.value.settings).get("ping_interval", ""), node.server.where)
-        if running is not None:
-            return running
+        running_interval = _interval(dict(node.server.value.settings).get("ping_interval", ""), node.server.where)
+        if running_interval is not None:
+            return running_interval
     config = node.configured("ping_interval")
     if isinstance(config, Missing):
         return config

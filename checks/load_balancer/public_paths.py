@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import chain
+
 from symphony_doctor.api import (
     Certificate,
     ClientPath,
@@ -73,7 +75,7 @@ def lb_http_fails(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `curl -i https://HOST/api/v1/ready` returns 200.
     """
-    yield from _judge(cluster, Protocol.HTTP)
+    yield from _judge_public_addresses(cluster, Protocol.HTTP)
 
 
 @one_sample("a load balancer can lead the next connection to another node")
@@ -101,7 +103,7 @@ def lb_websocket_fails(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor run --url wss://HOST/PATH` shows no LB006.
     """
-    yield from _judge(cluster, Protocol.WEBSOCKET)
+    yield from _judge_public_addresses(cluster, Protocol.WEBSOCKET)
 
 
 @one_sample("a load balancer can lead the next connection to another node")
@@ -129,27 +131,31 @@ def lb_nats_fails(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats --server nats://HOST:4222 server check connection` with any credentials returns OK.
     """
-    yield from _judge(cluster, Protocol.NATS)
+    yield from _judge_public_addresses(cluster, Protocol.NATS)
 
 
-def _judge(cluster: Cluster, protocol: Protocol) -> Iterator[Finding | Gap]:
-    paths = [each for each in cluster.client_paths.get() if each.is_public and each.protocol is protocol]
+def _judge_public_addresses(cluster: Cluster, protocol: Protocol) -> Iterator[Finding | Gap]:
+    """Report each public address of one protocol that fails. A fault of its certificate takes precedence.
+
+    An address whose failure proves nothing, or whose CA the doctor does not trust, is a gap.
+    """
+    paths = [path for path in cluster.client_paths.get() if path.is_public and path.protocol is protocol]
     if not paths:
         yield Gap(None, Missing.of(Reason.NOT_GIVEN, detail=f"public address for {protocol} (--url)"))
-    works = any(each.failure is None for each in paths)
+    does_any_work = any(path.failure is None for path in paths)
     for path in paths:
         failure = failure_of(path)
-        if works and isinstance(failure, Missing) and path.source is not PathSource.GIVEN:
+        is_given = path.source is PathSource.GIVEN
+        if does_any_work and isinstance(failure, Missing) and not is_given:
             continue  # the doctor has guessed this address, and clients use the other one
-        if (rejected := _rejected_certificate(cluster, path)) is not None:
-            yield rejected
-        elif (incomplete := _incomplete_chain(cluster, path)) is not None:
-            yield incomplete
+        certificate_finding = _rejected_certificate(cluster, path) or _incomplete_chain(cluster, path)
+        if certificate_finding is not None:
+            yield certificate_finding
         elif isinstance(failure, Failure):
-            yield _broken(cluster, path, failure)
+            yield _failure_finding(cluster, path, failure)
         elif failure is not None:
             # only an address that the user specified must be reachable
-            state = failure.state if path.source is PathSource.GIVEN else State.NOT_ASKED
+            state = failure.state if is_given else State.NOT_ASKED
             yield Gap(None, failure if failure.reason is Reason.NOT_GIVEN else Missing(state, failure.why))
         elif path.distrust is not None:
             yield Gap(None, Missing(State.NOT_ASKED, f"use --tlsca for a private CA: {path.distrust.why}"))
@@ -160,33 +166,43 @@ def _name(path: ClientPath) -> str:
     return path.url.removesuffix("/api/v1/ready")
 
 
-def _broken(cluster: Cluster, path: ClientPath, failure: Failure) -> Finding:
-    is_partial = 0 < path.failures < path.attempts
-    share = f" ({path.failures} of {path.attempts} connections)" if is_partial else ""
-    direct = {node.name: _works(cluster, node, path.protocol) for node in cluster.nodes}
-    working = [name for name, works in direct.items() if works]
-    passes_error = path.protocol is Protocol.HTTP and path.status is not None and not working
-    may_be_nodes = failure.is_unforwarded or passes_error
-    failing = tuple(name for name, works in direct.items() if works is False and may_be_nodes)
-    actual = path.failure.why if path.failure is not None else failure.symptom
-    detail = _CONSEQUENCES[path.protocol] if not is_partial else "Some clients will fail, and others connect."
+def _failure_finding(cluster: Cluster, path: ClientPath, failure: Failure) -> Finding:
+    """Return the finding for a public address at which the load balancer fails.
+
+    If the fault can come from the nodes, the finding names those that also fail without the load balancer, so that
+    their findings can explain it.
+    """
+    works_directly = {node.name: _works(cluster, node, path.protocol) for node in cluster.nodes}
+    working_nodes = [name for name, works in works_directly.items() if works]
+    passes_on_error = path.protocol is Protocol.HTTP and path.status is not None and not working_nodes
+    may_come_from_nodes = failure.is_unforwarded or passes_on_error
+    failing_nodes = [name for name, works in works_directly.items() if works is False] if may_come_from_nodes else []
+    may_have_other_cause = (
+        bool(failing_nodes) or _forwards_to_unknown_address(cluster) or path.protocol is not Protocol.HTTP
+    )
+
+    title = f"The load balancer at {_name(path)} {failure.symptom}"
+    detail = _CONSEQUENCES[path.protocol]
+    if 0 < path.failures < path.attempts:
+        title += f" ({path.failures} of {path.attempts} connections)"
+        detail = "Some clients will fail, and others connect."
     if failure.is_partial:
         detail = "Only clients with the option to begin with the TLS handshake can connect."
-    if working and failure.is_unforwarded:
-        detail += f" The {PORTS[path.protocol]} port works without the load balancer on {listing(working)}."
+    if working_nodes and failure.is_unforwarded:
+        detail += f" The {PORTS[path.protocol]} port works without the load balancer on {listing(working_nodes)}."
     # one cause breaks all protocols of a host in the same way
-    is_shared = failure.is_unforwarded or path.stage in {Stage.TCP, Stage.TLS}
-    log = " (its error log shows where it connects to)" if failure.is_unforwarded else ""
-    has_other_cause = bool(failing) or _has_strangers(cluster) or path.protocol is not Protocol.HTTP
+    affects_whole_host = failure.is_unforwarded or path.stage in {Stage.TCP, Stage.TLS}
+    actual = path.failure.why if path.failure is not None else failure.symptom
+    log_hint = " (its error log shows where it connects to)" if failure.is_unforwarded else ""
     return node_finding(
-        title=f"The load balancer at {_name(path)} {failure.symptom}{share}",
+        title=title,
         detail=detail,
-        subject=Subject("cluster", path.host if is_shared else path.url),
-        nodes=failing,
+        subject=Subject("cluster", path.host if affects_whole_host else path.url),
+        nodes=failing_nodes,
         evidence=EvidenceEntry(SOURCE, f"stage {path.stage}", _EXPECTED[path.protocol], actual),
-        remedies=(*_reload(cluster, path, failure), Remedy(f"On the load balancer, {failure.change}{log}", ())),
+        remedies=(*_reload(cluster, path, failure), Remedy(f"On the load balancer, {failure.change}{log_hint}", ())),
         severity=Severity.WARNING if failure.is_partial else None,
-        is_independent=not has_other_cause,
+        is_independent=not may_have_other_cause,
     )
 
 
@@ -195,97 +211,122 @@ def _works(cluster: Cluster, node: Node, protocol: Protocol) -> bool | None:
     if node.is_down:
         return False
     if protocol is Protocol.HTTP:
-        ui = node.ui.value if isinstance(node.ui, Seen) else None
-        return None if ui is None else not ui.refused and all(each.ok for each in ui.answers)
+        if not isinstance(node.ui, Seen):
+            return None
+        return not node.ui.value.refused and all(answer.ok for answer in node.ui.value.answers)
+    # the other ports may be open only to the load balancer, so a failure from here proves nothing
     if protocol is Protocol.NATS:
         return isinstance(node.greeting, Seen) or None
-    own = (each for each in cluster.client_paths.get() if each.source is PathSource.NODE and each.node == node.name)
-    return any(each.failure is None for each in own) or None
+    websockets = (
+        path for path in cluster.client_paths.get() if path.source is PathSource.NODE and path.node == node.name
+    )
+    return any(path.failure is None for path in websockets) or None
 
 
-def _has_strangers(cluster: Cluster) -> bool:
+def _forwards_to_unknown_address(cluster: Cluster) -> bool:
     """Tell whether a load balancer's file forwards to an address that is not a node."""
-    balancers = items_of(cluster.load_balancers)
-    pools = (pool for each in balancers if isinstance(each.content, Seen) for pool in each.content.value.pools)
-    return any(not server.nodes for pool in pools if isinstance(pool.service, Seen) for server in pool.servers)
+    for balancer in items_of(cluster.load_balancers):
+        if isinstance(balancer.content, Seen):
+            for pool in balancer.content.value.pools:
+                if isinstance(pool.service, Seen) and any(not server.nodes for server in pool.servers):
+                    return True
+    return False
 
 
 def _reload(cluster: Cluster, path: ClientPath, failure: Failure) -> tuple[Remedy, ...]:
-    """Return the remedy for a load balancer that has kept old addresses, unless its file has no names."""
+    """Return the reload of a load balancer that does not reach the nodes; nothing for any other failure.
+
+    It may have kept old addresses of the nodes. If its file has no host names, it may run with an older file.
+    """
     if not failure.is_unforwarded:
         return ()
     title = "Reload the load balancer: it keeps the old addresses of nodes until it resolves their names again"
-    read = next((each.content for each in items_of(cluster.load_balancers) if each.path == path.file), None)
-    if not isinstance(read, Seen) or read.value.program not in _RELOADED:
+    file = next((balancer.content for balancer in items_of(cluster.load_balancers) if balancer.path == path.file), None)
+    if not isinstance(file, Seen) or file.value.program not in _RELOADED:
         return (Remedy(title, ()),)
-    if all(is_address(server.host or "::") for pool in read.value.pools for server in pool.servers):
+    servers = chain.from_iterable(pool.servers for pool in file.value.pools)
+    has_host_names = any(server.host and not is_address(server.host) for server in servers)
+    if not has_host_names:
         title = "Reload the load balancer: it may run with an older version of its file"
-    return (Remedy(title, (Run(("systemctl", "reload", read.value.program.lower()), as_root=True, node=SOURCE),)),)
+    reload = Run(("systemctl", "reload", file.value.program.lower()), as_root=True, node=SOURCE)
+    return (Remedy(title, (reload,)),)
 
 
 def _rejected_certificate(cluster: Cluster, path: ClientPath) -> Finding | None:
-    """Return the finding for a certificate that every client rejects, whichever CAs it trusts."""
+    """Return the finding for a certificate at a public address that every client rejects, whichever CAs it trusts.
+
+    If the certificate is that of a node, only its names are judged: SV003 reports its dates.
+    """
     if isinstance(path.certificate, Missing) or path.is_foreign:
         return None
     certificate = path.certificate.value
     now = cluster.observed_at
-    owners = [
-        node.name for node in cluster.nodes if any(each.digest == certificate.digest for each in _certificates(node))
-    ]
+    is_of_node = any(other.digest == certificate.digest for other in _certificates_of_nodes(cluster))
     # a listener without a name is tried at an address that users may never type
     is_name_known = path.source is not PathSource.PROXY_FILE or not is_address(path.host)
     if is_name_known and not certificate.is_valid_for(path.host):
         state = f"is not valid for {path.host}"
         expected = path.host
         actual = listing(certificate.names or ("no name",))
-    elif certificate.not_after < now and not owners:
+    elif is_of_node:
+        return None
+    elif certificate.not_after < now:
         days = int((now - certificate.not_after) // _DAY)
         state = "has expired"
         expected = "a valid certificate"
         actual = f"expired {days} d ago"
-    elif path.distrust is not None and not owners and (ended := _expired_issuers(certificate, now)):
+    elif path.distrust is not None and (expired_issuers := _expired_issuers(certificate, now)):
         state = "has an expired certificate in its chain"
         expected = "a valid chain"
-        actual = listing(ended)
-    elif (certificate.not_before or 0) > now and not owners:
+        actual = listing(expired_issuers)
+    elif (certificate.not_before or 0) > now:
         state = "is not valid yet"
         expected = "a valid certificate"
         actual = "valid only in the future"
     else:
         return None
-    place = "on all nodes, and restart them one at a time" if owners else "on the load balancer, and reload it"
+    owner = "nodes" if is_of_node else SOURCE
+    place = "on all nodes, and restart them one at a time" if is_of_node else "on the load balancer, and reload it"
     return cluster_finding(
         title=f"The certificate of {_name(path)} {state}",
         detail=_CONSEQUENCES[path.protocol],
-        subject=Subject("certificate", f"{path.host} ({'nodes' if owners else SOURCE})"),
+        subject=Subject("certificate", f"{path.host} ({owner})"),
         evidence=EvidenceEntry(SOURCE, f"stage {Stage.TLS}: {certificate.subject}", expected, actual),
         remedies=Remedy(f"Install a valid certificate that contains {path.host} {place}", ()),
-        is_independent=path.protocol is Protocol.HTTP or bool(owners),
+        is_independent=path.protocol is Protocol.HTTP or is_of_node,
     )
 
 
 def _expired_issuers(certificate: Certificate, now: float) -> list[str]:
     signers = certificate.chain.signers if certificate.chain is not None else ()
-    return [each.name for each in signers if each.not_after is not None and each.not_after < now]
+    return [signer.name for signer in signers if signer.not_after is not None and signer.not_after < now]
 
 
 def _incomplete_chain(cluster: Cluster, path: ClientPath) -> Finding | None:
-    """Return the finding for a certificate that came without the intermediate certificate of its issuer."""
+    """Return the finding for an untrusted certificate of a load balancer that came without its intermediate one.
+
+    That is certain if the issuer is a public CA, or an intermediate CA in the chain of a node. Otherwise the issuer can
+    be an unknown root, so there is only a warning, and only if the user has given a CA with --tlsca.
+    """
     certificate = path.certificate.value if isinstance(path.certificate, Seen) else None
-    if certificate is None or (chain := certificate.chain) is None or path.distrust is None:
+    if certificate is None or certificate.chain is None or path.distrust is None:
         return None
-    of_nodes = [each for node in cluster.nodes for each in _certificates(node)]
-    issuer = chain.signers[0]
-    if len(chain.signers) > 1 or issuer.is_root or any(each.digest == certificate.digest for each in of_nodes):
+    node_certificates = list(_certificates_of_nodes(cluster))
+    issuer = certificate.chain.signers[0]
+    came_alone = len(certificate.chain.signers) == 1 and not issuer.is_root
+    is_of_node = any(other.digest == certificate.digest for other in node_certificates)
+    if not came_alone or is_of_node:
         return None
-    known = (signer for each in of_nodes if each.chain is not None for signer in each.chain.signers)
-    is_certain = chain.is_public or any(each.is_root is False and each.matches(issuer) for each in known)
+    node_signers = chain.from_iterable(other.chain.signers for other in node_certificates if other.chain is not None)
+    is_known_intermediate = any(signer.is_root is False and signer.matches(issuer) for signer in node_signers)
+    is_certain = certificate.chain.is_public or is_known_intermediate
     if not (is_certain or path.has_given_ca):
         return None
-    source = f" from {chain.issuer_url}" if chain.issuer_url else ""
+    source = f" from {certificate.chain.issuer_url}" if certificate.chain.issuer_url else ""
+    probably = "" if is_certain else "probably "
     doubt = "" if is_certain else f" If {issuer.name} is a root CA, add it to the file of --tlsca instead."
     return cluster_finding(
-        title=f"The certificate chain of {_name(path)} is {'' if is_certain else 'probably '}incomplete",
+        title=f"The certificate chain of {_name(path)} is {probably}incomplete",
         detail=f"The intermediate certificate is missing. Most clients will refuse to connect.{doubt}",
         subject=Subject("certificate", f"{path.host} ({SOURCE})"),
         evidence=EvidenceEntry(SOURCE, f"stage {Stage.TLS}", f"a chain with {issuer.name}", certificate.subject),
@@ -297,5 +338,9 @@ def _incomplete_chain(cluster: Cluster, path: ClientPath) -> Finding | None:
     )
 
 
-def _certificates(node: Node) -> list[Certificate]:
-    return [each.certificate.value for each in items_of(node.certificates) if isinstance(each.certificate, Seen)]
+def _certificates_of_nodes(cluster: Cluster) -> Iterator[Certificate]:
+    """Yield the known certificates of all ports and files of the nodes."""
+    for node in cluster.nodes:
+        yield from (
+            entry.certificate.value for entry in items_of(node.certificates) if isinstance(entry.certificate, Seen)
+        )

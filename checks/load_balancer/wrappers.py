@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
@@ -24,7 +26,7 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import cluster_finding, server_versions
 
 from ..common.settings import is_on, setting_of
-from ..common.wording import listing
+from ..common.wording import listing, verb
 from .common import LABELS, SOURCE, PoolInFile, change
 
 _SWITCHES = {
@@ -51,29 +53,30 @@ _PASS_THROUGH = {
 def unexpected(
     cluster: Cluster, service: Service, placed: PoolInFile, forwarding: Forwarding
 ) -> Iterator[Finding | Gap]:
-    """Report what a load balancer puts around the traffic and nodes do not expect: they close the connections."""
+    """Report TLS or a PROXY header that a load balancer sends to nodes which do not expect it, and so disconnect.
+
+    If no node is known to refuse it, yield a gap for each node whose settings are unknown.
+    """
     for wrapper, where in forwarding.wrappers:
-        answers, gaps = known(cluster, lambda node: _expects(node, service, wrapper))  # noqa: B023 - used at once
-        refusing = [name for name, each in answers.items() if not each.value]
-        if not refusing:
+        expects_by_node, gaps = known(cluster, partial(_expects, service=service, wrapper=wrapper))
+        refusing_nodes = [name for name, expects in expects_by_node.items() if not expects.value]
+        if not refusing_nodes:
             yield from gaps
             continue
-        who = "the nodes" if len(refusing) == len(answers) else listing(refusing)
-        verb = "does" if len(refusing) == 1 < len(answers) else "do"
-        detail = "The nodes will refuse every connection through it."
-        if len(refusing) < len(answers):
-            detail = f"Every connection through it to {who} will fail."
-        fault = f"{verb} not expect it"
-        is_set = any(is_on(node, "proxy_protocol") for node in cluster.nodes if node.name in refusing)
-        if wrapper is Wrapper.PROXY and is_set:
+        if len(refusing_nodes) == len(expects_by_node):
+            nodes = "the nodes"
+            fault = "do not expect it"
+            detail = "The nodes will refuse every connection through it."
+        else:
+            nodes = listing(refusing_nodes)
+            fault = f"{verb(len(refusing_nodes), 'does', 'do')} not expect it"
+            detail = f"Every connection through it to {nodes} will fail."
+        has_proxy_setting = any(is_on(node, "proxy_protocol") for node in cluster.nodes if node.name in refusing_nodes)
+        if wrapper is Wrapper.PROXY and has_proxy_setting:
             fault = "cannot read it"
-            detail += (
-                " In their version, proxy_protocol does not work on a port with TLS. It does from 2.12.9 and 2.14.1 on."
-                if service is Service.NATS
-                else " The setting proxy_protocol applies only to the NATS port."
-            )
+            detail += f" {_why_proxy_setting_fails(service)}"
         yield cluster_finding(
-            title=f"{forwarding.title} uses {wrapper} toward {who}, which {fault}",
+            title=f"{forwarding.title} uses {wrapper} toward {nodes}, which {fault}",
             detail=detail,
             subject=Subject("setting", f"{placed.path}: {forwarding.title}: {wrapper.name}"),
             evidence=EvidenceEntry(SOURCE, where, "the plain protocol", wrapper.value),
@@ -82,16 +85,28 @@ def unexpected(
         )
 
 
+def _why_proxy_setting_fails(service: Service) -> str:
+    """Explain why nodes with proxy_protocol still cannot read a PROXY header on the port of a service."""
+    if service is Service.NATS:
+        return "In their version, proxy_protocol does not work on a port with TLS. It does from 2.12.9 and 2.14.1 on."
+    return "The setting proxy_protocol applies only to the NATS port."
+
+
 def ended_tls(cluster: Cluster, placed: PoolInFile, forwarding: Forwarding) -> Finding | None:
-    """Report a load balancer that ends TLS on its NATS port, unless the nodes make clients begin with TLS anyway."""
-    ending = [each for each in forwarding.listeners if each.tls]
+    """Return the finding for a load balancer that ends TLS on its NATS port, so that it waits for the client.
+
+    A NATS client waits for the server's greeting instead. That is an error if a node requires TLS, a note if the
+    nodes allow such a proxy with allow_non_tls, and otherwise a warning. Return ``None`` if the load balancer does
+    not end TLS, or if it encrypts again toward nodes whose clients may begin with the handshake anyway.
+    """
+    tls_listeners = [listener for listener in forwarding.listeners if listener.tls]
     encrypts_again = Wrapper.TLS in dict(forwarding.wrappers)
-    if not ending or (encrypts_again and any(map(may_begin_with_tls, cluster.nodes))):
+    if not tls_listeners or (encrypts_again and any(map(may_begin_with_tls, cluster.nodes))):
         return None
-    what = _PASS_THROUGH[placed.program]
+    instruction = _PASS_THROUGH[placed.program]
     if encrypts_again:
-        what += f"; {_SWITCHES[placed.program, Wrapper.TLS]}"
-    remedy = change(placed, ending[0].where, what)
+        instruction += f"; {_SWITCHES[placed.program, Wrapper.TLS]}"
+    remedy = change(placed, tls_listeners[0].where, instruction)
     severity = Severity.ERROR
     detail = "It waits for a TLS handshake, but a NATS client waits for the server first. Connections will time out."
     if not any(map(_requires_tls, cluster.nodes)):
@@ -105,7 +120,9 @@ def ended_tls(cluster: Cluster, placed: PoolInFile, forwarding: Forwarding) -> F
         title=f"{forwarding.title} ends TLS on the NATS port",
         detail=detail,
         subject=Subject("setting", f"{placed.path}: {forwarding.title}: TLS termination"),
-        evidence=(EvidenceEntry(SOURCE, each.where, "TCP passthrough", "TLS termination") for each in ending),
+        evidence=(
+            EvidenceEntry(SOURCE, listener.where, "TCP passthrough", "TLS termination") for listener in tls_listeners
+        ),
         remedies=remedy,
         severity=severity,
     )
@@ -113,11 +130,12 @@ def ended_tls(cluster: Cluster, placed: PoolInFile, forwarding: Forwarding) -> F
 
 def may_begin_with_tls(node: Node) -> bool:
     """Tell whether clients may be able to begin with a TLS handshake (handshake_first); true if that is unknown."""
-    found = _begins_with_tls(node)
-    return isinstance(found, Missing) or found.value
+    begins_with_tls = _begins_with_tls(node)
+    return isinstance(begins_with_tls, Missing) or begins_with_tls.value
 
 
 def _expects(node: Node, service: Service, wrapper: Wrapper) -> Evidence[bool]:
+    """Tell whether a node's port for ``service`` accepts connections that begin with TLS or with a PROXY header."""
     if wrapper is Wrapper.PROXY:
         return _reads_proxy_header(node) if service is Service.NATS else Seen(value=False, where="")
     if service is Service.NATS:
@@ -129,6 +147,7 @@ def _expects(node: Node, service: Service, wrapper: Wrapper) -> Evidence[bool]:
 
 
 def _begins_with_tls(node: Node) -> Evidence[bool]:
+    """Tell whether a node's client port accepts a TLS handshake before its greeting (handshake_first)."""
     greeting = node.greeting
     config = node.configured("tls")
     if isinstance(greeting, Seen) and (greeting.value.tls_first or isinstance(config, Missing)):
@@ -137,14 +156,17 @@ def _begins_with_tls(node: Node) -> Evidence[bool]:
         return config
     # with a fallback delay, the port greets as any other and also accepts a handshake
     settings = filter(None, (setting_of(node, f"tls.{key}") for key in ("handshake_first", "first", "immediate")))
-    return Seen(any(each.shown.lower() not in {"false", "off"} for each in settings), config.where)
+    return Seen(any(setting.shown.lower() not in {"false", "off"} for setting in settings), config.where)
 
 
 def _reads_proxy_header(node: Node) -> Evidence[bool]:
-    running = next((each for each in (node.server, node.greeting) if isinstance(each, Seen)), None)
+    """Tell whether a node's client port reads a PROXY header: its version must support it, and it must be turned on."""
+    running = next((source for source in (node.server, node.greeting) if isinstance(source, Seen)), None)
     if running is not None and running.value.version:
-        reading = server_versions.PROXY_PROTOCOL_WITH_TLS if _requires_tls(node) else server_versions.PROXY_PROTOCOL
-        if running.value.version not in reading:
+        supporting_versions = (
+            server_versions.PROXY_PROTOCOL_WITH_TLS if _requires_tls(node) else server_versions.PROXY_PROTOCOL
+        )
+        if running.value.version not in supporting_versions:
             return Seen(value=False, where=running.where)
     config = node.configured("proxy_protocol")
     return Seen(is_on(node, "proxy_protocol"), config.where) if isinstance(config, Seen) else config

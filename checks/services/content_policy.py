@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import chain
+
 from msgspec import Struct
 from msgspec.structs import replace
 from symphony_doctor.api import (
@@ -35,7 +37,10 @@ from ..load_balancer.common import SOURCE, PoolInFile, change, forwardings, pool
 
 
 class _Need(Struct, frozen=True):
-    """A source that pages need. ``directive`` is the one that applies, and ``scope`` the one to change."""
+    """A source that a feature of the pages needs in a policy. ``is_met`` is ``None`` if the files do not show it.
+
+    ``directive`` is the one that applies, which can be default-src. ``scope`` is the directive to add the source to.
+    """
 
     feature: str
     source: str
@@ -76,106 +81,148 @@ def lb_content_policy(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: reload the page. The console of the browser shows no violation of the content security policy.
     """
-    pools, gaps = pools_of(cluster, Service.UI)
-    sockets = [each for _, each in forwardings(pools_of(cluster, Service.WEBSOCKET)[0])]
-    uses = [(placed, each) for placed, each in forwardings(pools) if each.layer is Layer.HTTP]
-    # a policy for /api or /assets does not apply to pages
-    pages = [use for use in uses if use[1].path == "/"] or uses
-    if pools and not pages:
+    ui_pools, gaps = pools_of(cluster, Service.UI)
+    websocket_pools, _ = pools_of(cluster, Service.WEBSOCKET)
+    websockets = [forwarding for _, forwarding in forwardings(websocket_pools)]
+    pages = _page_forwardings(ui_pools)
+    if ui_pools and not pages:
         gaps.append(Gap(None, Missing(State.ABSENT, "no server in the given files forwards HTTP to a UI port")))
-    found: dict[Subject, Finding] = {}
-    for placed, page in pages:
+    findings: dict[Subject, Finding] = {}
+    for pool, page in pages:
         if isinstance(page.policies, Missing):
             gaps.append(Gap(None, page.policies))
             continue
-        needs = [(each, need) for each in page.policies.value for need in _needs(cluster, each, page, sockets)]
-        gaps += (_undecided(policy, need) for policy, need in needs if need.is_met is None)
-        if blocked := [(policy, need) for policy, need in needs if need.is_met is False]:
-            finding = _finding(placed, page, blocked)
-            found.setdefault(finding.subject, finding)
-    yield from found.values()
+        blocked_needs: list[tuple[ContentPolicy, _Need]] = []
+        for policy in page.policies.value:
+            for need in _needs(cluster, policy, page, websockets):
+                if need.is_met is None:
+                    gaps.append(_undecided_gap(policy, need))
+                elif not need.is_met:
+                    blocked_needs.append((policy, need))
+        if blocked_needs:
+            finding = _blocked_finding(pool, page, blocked_needs)
+            findings.setdefault(finding.subject, finding)
+    yield from findings.values()
     yield from dict.fromkeys(gaps)
 
 
-def _needs(cluster: Cluster, policy: ContentPolicy, page: Forwarding, sockets: list[Forwarding]) -> Iterator[_Need]:
+def _page_forwardings(ui_pools: list[PoolInFile]) -> list[tuple[PoolInFile, Forwarding]]:
+    """Return the places in the files that forward requests for pages to the UI ports, each with its pool."""
+    over_http = [(pool, forwarding) for pool, forwarding in forwardings(ui_pools) if forwarding.layer is Layer.HTTP]
+    # a policy for /api or /assets does not apply to pages
+    for_root = [(pool, forwarding) for pool, forwarding in over_http if forwarding.path == "/"]
+    return for_root or over_http
+
+
+def _needs(cluster: Cluster, policy: ContentPolicy, page: Forwarding, websockets: list[Forwarding]) -> Iterator[_Need]:
+    """Yield what the pages need from the directives that a policy has: for scripts, the WebSocket and the login."""
     if script := policy.directive(PolicyScope.SCRIPT):
-        yield _keyword(PolicyKeyword.EVAL, script)
+        yield _keyword_need(PolicyKeyword.EVAL, script)
     element = policy.directive(PolicyScope.SCRIPT_ELEMENT, PolicyScope.SCRIPT)
     # with 'strict-dynamic', a script may load any other
     if element is not None and PolicyKeyword.STRICT_DYNAMIC not in element.keywords:
-        yield _keyword(PolicyKeyword.BLOB, element)
+        yield _keyword_need(PolicyKeyword.BLOB, element)
     connect = policy.directive(PolicyScope.CONNECT)
-    if connect is None:
-        return
+    if connect is not None:
+        yield _websocket_need(connect, page, websockets)
+        yield from _login_needs(cluster, connect, page)
+
+
+def _websocket_need(connect: PolicyDirective, page: Forwarding, websockets: list[Forwarding]) -> _Need:
+    """Return the need of a page to open the WebSocket. It is met if ``connect`` allows one of its addresses."""
     # a load balancer without TLS usually stands behind one with TLS, so both schemes count
-    schemes = ("wss",) if page.listeners and all(each.tls for each in page.listeners) else ("wss", "ws")
-    targets = [target for scheme in schemes for target in _socket_targets(scheme, page, sockets)]
-    is_allowed = any_of([allows(connect, each) for each in targets])
-    yield _Need("the WebSocket", "wss:", PolicyScope.CONNECT, connect, is_allowed)
+    has_only_tls = bool(page.listeners) and all(listener.tls for listener in page.listeners)
+    schemes = ("wss",) if has_only_tls else ("wss", "ws")
+    answers: list[bool | None] = []
+    for scheme in schemes:
+        answers += (allows(connect, target) for target in _socket_targets(scheme, page, websockets))
+    return _Need("the WebSocket", "wss:", PolicyScope.CONNECT, connect, any_of(answers))
+
+
+def _login_needs(cluster: Cluster, connect: PolicyDirective, page: Forwarding) -> Iterator[_Need]:
+    """Yield the need of a page to reach each OIDC provider of the nodes. Without their files, it is undecided."""
     configs = [node.symphony_config.value for node in cluster.nodes if isinstance(node.symphony_config, Seen)]
     if not configs:
         yield _Need("the login", "the provider in symphony.config", PolicyScope.CONNECT, connect, None)
-    for issuer, origin in dict.fromkeys((each.oidc.issuer_url, each.oidc.origin) for each in configs):
+    for issuer, origin in dict.fromkeys((config.oidc.issuer_url, config.oidc.origin) for config in configs):
         if issuer is not None and origin is not None:
             target = target_of(f"{issuer.rstrip('/')}/.well-known/openid-configuration")
-            target = replace(target, is_own=_serves(cluster, page, target))
+            target = replace(target, is_own=_has_origin_of_page(cluster, page, target))
             yield _Need("the login", origin, PolicyScope.CONNECT, connect, allows(connect, target))
 
 
-def _keyword(keyword: PolicyKeyword, directive: PolicyDirective) -> _Need:
+def _keyword_need(keyword: PolicyKeyword, directive: PolicyDirective) -> _Need:
     scope = PolicyScope.SCRIPT if directive.scope is PolicyScope.DEFAULT else directive.scope
     is_met = keyword in directive.keywords or (None if directive.is_partial else False)
     return _Need("extension pages", keyword.value, scope, directive, is_met)
 
 
-def _socket_targets(scheme: str, page: Forwarding, sockets: list[Forwarding]) -> Iterator[Target]:
+def _socket_targets(scheme: str, page: Forwarding, websockets: list[Forwarding]) -> Iterator[Target]:
     """Yield the addresses at which a page may open the WebSocket. Ports may be published under other numbers."""
-    listeners = [(each, socket.path) for socket in sockets for each in socket.listeners]
-    if not listeners:
+    if not any(websocket.listeners for websocket in websockets):
         yield Target(scheme)
-    for listener, path in listeners:
-        is_own = any_of([_is_same_origin(listener, each) for each in page.listeners] or [None])
-        for name in listener.names or (None,):
-            yield Target(scheme, None if name and "*" in name else name, listener.port, path, is_own, is_mapped=True)
+    for websocket in websockets:
+        for listener in websocket.listeners:
+            origin_matches = [_is_same_origin(listener, page_listener) for page_listener in page.listeners]
+            is_own = any(origin_matches) if origin_matches else None
+            for name in listener.names or (None,):
+                host = None if name and "*" in name else name
+                yield Target(scheme, host, listener.port, websocket.path, is_own, is_mapped=True)
 
 
-def _is_same_origin(one: ProxyListener, other: ProxyListener) -> bool:
-    return one.port == other.port and (not one.names or not other.names or bool({*one.names} & {*other.names}))
+def _is_same_origin(listener: ProxyListener, other: ProxyListener) -> bool:
+    return listener.port == other.port and (
+        not listener.names or not other.names or bool({*listener.names} & {*other.names})
+    )
 
 
-def _serves(cluster: Cluster, page: Forwarding, provider: Target) -> bool | None:
-    """Tell whether the provider has the origin of the page, as a Keycloak behind the same load balancer can."""
-    names = {name for each in page.listeners for name in each.names}
-    if provider.host in names:
-        return provider.port in {443, *(each.port for each in page.listeners)}
-    if names and not any("*" in name for name in names):
+def _has_origin_of_page(cluster: Cluster, page: Forwarding, provider: Target) -> bool | None:
+    """Tell whether the OIDC provider has the origin of the page, as a Keycloak behind the same load balancer can.
+
+    Return ``None`` if the page may be served under any name, and the load balancer also forwards to something unknown.
+    """
+    page_hosts = set(chain.from_iterable(listener.names for listener in page.listeners))
+    if provider.host in page_hosts:
+        return provider.port in {443, *(listener.port for listener in page.listeners)}
+    are_hosts_exact = bool(page_hosts) and not any("*" in host for host in page_hosts)
+    if are_hosts_exact:
         return False
-    files = [each.content.value for each in cluster.load_balancers.get() if isinstance(each.content, Seen)]
-    has_others = any(each.undecided or any(isinstance(pool.service, Missing) for pool in each.pools) for each in files)
-    return None if has_others else False
+    for balancer in cluster.load_balancers.get():
+        if isinstance(balancer.content, Seen):
+            balancing = balancer.content.value
+            if balancing.undecided or any(isinstance(pool.service, Missing) for pool in balancing.pools):
+                return None
+    return False
 
 
-def _undecided(policy: ContentPolicy, need: _Need) -> Gap:
+def _undecided_gap(policy: ContentPolicy, need: _Need) -> Gap:
     why = f"{policy.where}: the given files do not show whether {need.directive.scope} allows {need.source}"
     return Gap(None, Missing(State.NOT_ASKED, why, policy.where))
 
 
-def _finding(placed: PoolInFile, page: Forwarding, blocked: list[tuple[ContentPolicy, _Need]]) -> Finding:
+def _blocked_finding(pool: PoolInFile, page: Forwarding, blocked: list[tuple[ContentPolicy, _Need]]) -> Finding:
+    """Return the finding for the needs that the policies of a page block, with one instruction for each directive."""
     features = list(dict.fromkeys(need.feature for _, need in blocked))
-    lacking = by_key(((policy.where, need.scope, need.directive.scope), need.source) for policy, need in blocked)
-    first = blocked[0][0].where
-    steps = []
-    for (where, scope, applied), sources in lacking.items():
+    sources_by_directive = by_key(
+        ((policy.where, need.scope, need.directive.scope), need.source) for policy, need in blocked
+    )
+    first_policy, _ = blocked[0]
+    instructions = []
+    for (where, scope, applied_scope), sources in sources_by_directive.items():
         added = " ".join(dict.fromkeys(sources))
-        step = f"add `{added}` to {scope}" if scope is applied else f"add {scope} with `{added}` and all of {applied}"
-        steps.append(step if where == first else f"{step} at {where}")
+        if scope is applied_scope:
+            instruction = f"add `{added}` to {scope}"
+        else:
+            # a new directive replaces its fallback, so it must repeat those sources
+            instruction = f"add {scope} with `{added}` and all of {applied_scope}"
+        instructions.append(instruction if where == first_policy.where else f"{instruction} at {where}")
     return cluster_finding(
         title=f"The content security policy of {page.title} blocks {listing(features)}",
-        detail=" ".join(_EFFECTS[each] for each in features),
-        subject=Subject("setting", f"{placed.path}: {page.title}: Content-Security-Policy"),
+        detail=" ".join(_EFFECTS[feature] for feature in features),
+        subject=Subject("setting", f"{pool.path}: {page.title}: Content-Security-Policy"),
         evidence=(
             EvidenceEntry(SOURCE, policy.where, f"{need.source} in {need.scope}", f"not in {need.directive.scope}")
             for policy, need in blocked
         ),
-        remedies=change(placed, first, "; ".join(steps)),
+        remedies=change(pool, first_policy.where, "; ".join(instructions)),
     )

@@ -32,7 +32,7 @@ _STATES = {Reason.NO_SERVICE: "is not connected", Reason.REQUEST_TIMED_OUT: "doe
     severity=Severity.ERROR,
     transient=True,
     needs=(Kind.EXTENSIONS,),
-    explained_by=(*(replace(each, same=Same.CLUSTER) for each in (DOWN[0], *ISOLATED)), *SLOW_SERVER),
+    explained_by=(*(replace(cause, same=Same.CLUSTER) for cause in (DOWN[0], *ISOLATED)), *SLOW_SERVER),
     affects_requests=RequestEffect.NONE,
 )
 def extension_missing(cluster: Cluster) -> Iterator[Finding | Gap]:

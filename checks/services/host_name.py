@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import chain
+
 from symphony_doctor.api import (
     ClientPath,
     Cluster,
@@ -31,7 +33,7 @@ from symphony_doctor.internal_api import cluster_finding, gaps_of, items_of, nod
 
 from ..common.causes import DIVIDED, anywhere
 from ..common.wording import listing
-from ..load_balancer.common import SOURCE, pools_of
+from ..load_balancer.common import SOURCE, forwardings, pools_of
 
 _NO_NAME = Missing.of(
     Reason.LACKS, name="the JWT of the Symphony account", detail="single claim that is recognizably a host name"
@@ -69,58 +71,85 @@ def external_host_name(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `curl https://NAME/api/v1/ping` succeeds without -k, and an extension connects.
     """
     configs = yield from require(cluster, lambda node: node.symphony_config)
-    names = {each.value: each for seen in configs.values() for each in seen.value.host_names}
-    if len(names) != 1:
-        yield from (Gap(None, _NO_NAME),) if configs else ()
+    host_names: dict[str, Located[str]] = {}
+    for config in configs.values():
+        host_names |= {candidate.value: candidate for candidate in config.value.host_names}
+    if len(host_names) != 1:
+        if configs:
+            yield Gap(None, _NO_NAME)
         return
-    (name,) = names.values()
+    (name,) = host_names.values()
+
     yield from gaps_of(cluster, Kind.CERTIFICATES)
-    certificates = {node.name: found for node in cluster.nodes if (found := _certificate(node, name.value))}
-    if wrong := [entry for is_valid, entry in certificates.values() if not is_valid]:
-        yield _not_in_certificate(name, wrong)
-    for optional in (cluster.load_balancers, cluster.client_paths):
-        if isinstance(optional, Missing) and optional.state is not State.NOT_ASKED:
-            yield Gap(None, optional)
-    pools = pools_of(cluster, Service.UI)[0] if isinstance(cluster.load_balancers, Seen) else []
-    listeners = [each for placed in pools for use in placed.pool.used_by for each in use.listeners]
-    paths = items_of(cluster.client_paths)
-    public = [each for each in paths if each.is_public and each.protocol is Protocol.HTTP and _is_domain(each.host)]
-    if sites := _other_sites(name.value, listeners, public):
+    certificates = list(filter(None, (_judge_certificate(node, name.value) for node in cluster.nodes)))
+    if refused_certificates := [entry for is_valid, entry in certificates if not is_valid]:
+        yield _not_in_certificate(name, refused_certificates)
+
+    for optional_source in (cluster.load_balancers, cluster.client_paths):
+        if isinstance(optional_source, Missing) and optional_source.state is not State.NOT_ASKED:
+            yield Gap(None, optional_source)
+    listeners = _ui_listeners(cluster)
+    public_paths = [
+        path
+        for path in items_of(cluster.client_paths)
+        if path.is_public and path.protocol is Protocol.HTTP and _is_domain(path.host)
+    ]
+    if sites := _other_sites(name.value, listeners, public_paths):
         yield _not_in_proxy(name, sites)
-    if not (certificates or listeners or any(isinstance(each.certificate, Seen) for each in public)):
+    has_public_certificate = any(isinstance(path.certificate, Seen) for path in public_paths)
+    if not (certificates or listeners or has_public_certificate):
         yield Gap(None, _NOTHING)
 
 
+def _ui_listeners(cluster: Cluster) -> list[ProxyListener]:
+    """Return the listeners of the given load balancers that forward to the UI ports."""
+    if not isinstance(cluster.load_balancers, Seen):
+        return []
+    pools, _ = pools_of(cluster, Service.UI)
+    return list(chain.from_iterable(forwarding.listeners for _, forwarding in forwardings(pools)))
+
+
 def _other_sites(name: str, listeners: list[ProxyListener], paths: list[ClientPath]) -> dict[str, tuple[str, ...]]:
-    """Return the names of the proxy by the place where they were seen; nothing if it may serve ``name``."""
+    """Return the host names that the proxy serves instead of ``name``, by the place where they were seen.
+
+    They are from the ``listeners`` in its file, else from the certificates at the public addresses in ``paths``.
+    Return nothing if the proxy may serve ``name`` too.
+    """
+    configured_names = chain.from_iterable(listener.names for listener in listeners)
+    is_configured = any(_serves(pattern, name) for pattern in configured_names)
     # the connection to a public address with this name has its own checks
-    if any(_serves(host, name) for each in listeners for host in each.names) or any(
-        each.host == name for each in paths
-    ):
+    is_public_address = any(path.host == name for path in paths)
+    if is_configured or is_public_address:
         return {}
-    presented = {each.url: each.certificate.value for each in paths if isinstance(each.certificate, Seen)}
-    takes_any = not listeners or any(each.takes_other_names for each in listeners)
-    if takes_any and any(each.is_valid_for(name) for each in presented.values()):
+    certificates = {path.url: path.certificate.value for path in paths if isinstance(path.certificate, Seen)}
+    may_take_any_name = not listeners or any(listener.takes_other_names for listener in listeners)
+    if may_take_any_name and any(certificate.is_valid_for(name) for certificate in certificates.values()):
         return {}
     # a site without a domain name, such as nginx's _ or localhost, is meant for every name
-    is_named = all(any(map(_is_domain, each.names)) for each in listeners)
-    sites = {each.where: each.names for each in listeners if is_named}
-    return sites or {url: each.names for url, each in presented.items() if each.names}
+    if listeners and all(any(map(_is_domain, listener.names)) for listener in listeners):
+        return {listener.where: listener.names for listener in listeners}
+    return {url: certificate.names for url, certificate in certificates.items() if certificate.names}
 
 
 def _is_domain(host: str) -> bool:
     return "." in host and not is_address(host)
 
 
-def _certificate(node: Node, name: str) -> tuple[bool, EvidenceEntry] | None:
-    """Return whether extensions accept the certificate of the client port; ``None`` if there is none."""
-    ports = items_of(node.certificates)
-    advertised = [each.host for each in node.ui.value.advertised] if isinstance(node.ui, Seen) else []
-    for each in sorted(ports, key=lambda each: not each.live):
-        if each.port is Port.CLIENT and isinstance(each.certificate, Seen) and each.certificate.value.names is not None:
-            found = each.certificate.value
-            entry = EvidenceEntry(node.name, each.where, name, listing(found.names or ("no names",)))
-            return any(map(found.is_valid_for, (name, *advertised))), entry
+def _judge_certificate(node: Node, name: str) -> tuple[bool, EvidenceEntry] | None:
+    """Tell whether extensions accept the certificate of a node's client port, and return it as evidence.
+
+    It must contain ``name`` or an advertised NATS host. Return ``None`` if no certificate with its names is known.
+    """
+    advertised_hosts = [address.host for address in node.ui.value.advertised] if isinstance(node.ui, Seen) else []
+    ports_before_files = sorted(items_of(node.certificates), key=lambda entry: not entry.live)
+    for entry in ports_before_files:
+        if entry.port is Port.CLIENT and isinstance(entry.certificate, Seen):
+            certificate = entry.certificate.value
+            if certificate.names is not None:
+                is_valid = any(map(certificate.is_valid_for, (name, *advertised_hosts)))
+                return is_valid, EvidenceEntry(
+                    node.name, entry.where, name, listing(certificate.names or ("no names",))
+                )
     return None
 
 
@@ -133,7 +162,8 @@ def _origin(name: Located[str]) -> EvidenceEntry:
 
 
 def _not_in_certificate(name: Located[str], entries: list[EvidenceEntry]) -> Finding:
-    nodes = tuple(each.source for each in entries)
+    """Return the finding for client ports whose certificates, one in each entry, lack the external host name."""
+    nodes = tuple(entry.source for entry in entries)
     return node_finding(
         title=f"The NATS certificate of {listing(nodes)} is not valid for the external host name {name.value}",
         detail=f"Extensions that connect to this name will refuse the certificate. {_FIXED}",
@@ -150,12 +180,16 @@ def _not_in_certificate(name: Located[str], entries: list[EvidenceEntry]) -> Fin
 
 
 def _not_in_proxy(name: Located[str], sites: dict[str, tuple[str, ...]]) -> Finding:
-    served = listing(dict.fromkeys(host for names in sites.values() for host in names))
+    """Return the finding for a proxy that serves other host names. ``sites`` has these names by their place."""
+    served = listing(dict.fromkeys(chain.from_iterable(sites.values())))
     return cluster_finding(
         title=f"The proxy is configured for {served}, but the external host name is {name.value}",
         detail=f"Extensions that connect to this name may get another site or certificate. {_FIXED}",
         subject=Subject("cluster", "external host name in the proxy"),
-        evidence=(_origin(name), *(EvidenceEntry(SOURCE, at, name.value, listing(each)) for at, each in sites.items())),
+        evidence=(
+            _origin(name),
+            *(EvidenceEntry(SOURCE, where, name.value, listing(hosts)) for where, hosts in sites.items()),
+        ),
         remedies=(
             Remedy(
                 f"Add {name.value} to the server names and the certificate of the proxy, and point its DNS there", ()

@@ -24,10 +24,11 @@ from symphony_doctor.api import (
     Severity,
     State,
     Subject,
+    Ui,
     check,
     on_each,
 )
-from symphony_doctor.internal_api import node_finding, one_sample, require
+from symphony_doctor.internal_api import node_finding, node_of, one_sample, require
 
 from ..common.causes import DOWN, SLOW_SERVER, anywhere, on_same_node
 from ..common.wording import listing, release_order, verb
@@ -62,30 +63,34 @@ def symphony_version_skew(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `curl http://NODE:8080/api/v1/health` returns the same version on every node.
     """
-    answers = yield from require(cluster, lambda node: node.ui)
-    # builds of one release for two platforms can differ behind the plus sign
-    versions = {node: seen.value.version.partition("+")[0] for node, seen in answers.items() if seen.value.version}
-    lacking = [node for node in answers if node not in versions]
-    if versions or any(answers[node].value.refused for node in lacking):
-        yield from (Gap(node, _NO_VERSION) for node in lacking)
-    elif lacking:
-        yield Gap(None, _NO_VERSION)
-    ordered = sorted(set(versions.values()), key=release_order)
-    if len(ordered) <= 1:
+    responses = yield from require(cluster, lambda node: node.ui)
+    versions = {}
+    for node, seen in responses.items():
+        if seen.value.version:
+            # builds of one release for two platforms can differ behind the plus sign
+            versions[node], _, _ = seen.value.version.partition("+")
+    without_version = [node for node in responses if node not in versions]
+    if versions or any(responses[node].value.refused for node in without_version):
+        yield from (Gap(node, _NO_VERSION) for node in without_version)
+    elif without_version:
+        yield Gap(None, _NO_VERSION)  # all instances respond, and none reports a version
+    distinct_versions = sorted(set(versions.values()), key=release_order)
+    if len(distinct_versions) <= 1:
         return
-    behind = tuple(node for node, version in versions.items() if version != ordered[-1])
-    upgrade = ByHand(heading=f"Install Symphony {ordered[-1]}, and restart it")
+    newest = distinct_versions[-1]
+    older_nodes = tuple(node for node, version in versions.items() if version != newest)
+    upgrade = ByHand(heading=f"Install Symphony {newest}, and restart it")
     yield node_finding(
-        title=f"The nodes run different versions of Symphony: {listing(ordered)}",
-        detail=f"{listing(behind)} {verb(len(behind), 'runs', 'run')} an older version than {ordered[-1]}.",
+        title=f"The nodes run different versions of Symphony: {listing(distinct_versions)}",
+        detail=f"{listing(older_nodes)} {verb(len(older_nodes), 'runs', 'run')} an older version than {newest}.",
         subject=Subject("cluster", "Symphony version"),
-        nodes=behind,
-        evidence=(EvidenceEntry(node, answers[node].where, ordered[-1], each) for node, each in versions.items()),
+        nodes=older_nodes,
+        evidence=(EvidenceEntry(node, responses[node].where, newest, version) for node, version in versions.items()),
         remedies=Remedy(
-            f"Upgrade Symphony on {listing(behind)} to {ordered[-1]}, one node at a time",
-            (*one_by_one(behind, upgrade), WAIT),
+            f"Upgrade Symphony on {listing(older_nodes)} to {newest}, one node at a time",
+            (*one_by_one(older_nodes, upgrade), WAIT),
             Risk.DISRUPTIVE,
-            restarts_by_hand=behind,
+            restarts_by_hand=older_nodes,
         ),
     )
 
@@ -97,7 +102,7 @@ def symphony_version_skew(cluster: Cluster) -> Iterator[Finding | Gap]:
     severity=Severity.WARNING,
     needs=(Kind.UI,),
     explained_by=(
-        *(replace(each, same=Same.CLUSTER) for each in DOWN),
+        *(replace(cause, same=Same.CLUSTER) for cause in DOWN),
         *SLOW_SERVER,
         *on_same_node("CF007"),
         *anywhere("LB004", "LB007"),
@@ -119,34 +124,45 @@ def advertised_nats_address(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nc HOST PORT` on the machine of an extension prints a line that begins with INFO.
     """
-    answers = yield from require(cluster, lambda node: node.ui)
-    failures: dict[str, dict[str, str]] = {}
-    unknown: dict[Missing, None] = {}
-    advertised = [
-        (node, each) for node in cluster.nodes if node.name in answers for each in answers[node.name].value.advertised
-    ]
-    for node, each in advertised:
-        if isinstance(each.greeting, Missing) and (each.greeting.reason not in _NOT_NATS or _is_inside(node, each)):
-            unknown[replace(each.greeting, state=State.NOT_ASKED)] = None
-        elif failure := _failure(cluster, node, each):
-            failures.setdefault(each.address, {})[node.name] = failure
-    yield from (Gap(None, each) for each in (unknown if advertised or not answers else (_NO_ADDRESS,)))
-    for address, nodes in failures.items():
-        yield node_finding(
-            title=f"The NATS address for extensions, {address}, {next(iter(nodes.values()))}",
-            detail=f"{listing(nodes)} {verb(len(nodes), 'advertises', 'advertise')} it. Extensions that use it "
-            "will fail to connect.",
-            subject=Subject("setting", f"advertised NATS address {address}"),
-            evidence=(
-                EvidenceEntry(node, f"{answers[node].where}/api/v1/symphonyinfo", "a NATS greeting", f"{address} {why}")
-                for node, why in nodes.items()
-            ),
-            remedies=Remedy(
-                f"Forward {address} to the NATS client ports of the nodes, as plain TCP, in the load balancer "
-                "and the DNS record",
-                on_each(tuple(nodes)[:1], probe_address(address)),
-            ),
-        )
+    responses = yield from require(cluster, lambda node: node.ui)
+    if responses and not any(seen.value.advertised for seen in responses.values()):
+        yield Gap(None, _NO_ADDRESS)
+    failures_by_address: dict[str, dict[str, str]] = {}
+    inconclusive: list[Missing] = []
+    for name, seen in responses.items():
+        node = node_of(cluster, name)
+        for advertised in seen.value.advertised:
+            greeting = advertised.greeting
+            # such a failure may concern only the doctor's machine
+            if isinstance(greeting, Missing) and (greeting.reason not in _NOT_NATS or _is_inside(node, advertised)):
+                inconclusive.append(replace(greeting, state=State.NOT_ASKED))
+            elif failure := _failure(cluster, node, advertised):
+                failures_by_address.setdefault(advertised.address, {})[name] = failure
+    yield from (Gap(None, missing) for missing in dict.fromkeys(inconclusive))
+    for address, failure_by_node in failures_by_address.items():
+        yield _address_finding(address, failure_by_node, responses)
+
+
+def _address_finding(address: str, failure_by_node: dict[str, str], responses: dict[str, Seen[Ui]]) -> Finding:
+    """Return the finding for a NATS address that some nodes advertise. Each failure says what it does instead."""
+    nodes = list(failure_by_node)
+    return node_finding(
+        title=f"The NATS address for extensions, {address}, {failure_by_node[nodes[0]]}",
+        detail=f"{listing(nodes)} {verb(len(nodes), 'advertises', 'advertise')} it. Extensions that use it "
+        "will fail to connect.",
+        subject=Subject("setting", f"advertised NATS address {address}"),
+        evidence=(
+            EvidenceEntry(
+                node, f"{responses[node].where}/api/v1/symphonyinfo", "a NATS greeting", f"{address} {failure}"
+            )
+            for node, failure in failure_by_node.items()
+        ),
+        remedies=Remedy(
+            f"Forward {address} to the NATS client ports of the nodes, as plain TCP, in the load balancer "
+            "and the DNS record",
+            on_each(nodes[:1], probe_address(address)),
+        ),
+    )
 
 
 def _is_inside(node: Node, advertised: AdvertisedAddress) -> bool:
@@ -159,7 +175,9 @@ def _failure(cluster: Cluster, node: Node, advertised: AdvertisedAddress) -> str
     if isinstance(advertised.greeting, Missing):
         return replace(advertised.greeting, where="").why
     greeting = advertised.greeting.value
-    own = [each.greeting.value for each in cluster.nodes if isinstance(each.greeting, Seen)]
-    is_own = any(each.server_id == greeting.server_id or each.cluster == greeting.cluster for each in own)
-    is_known = isinstance(node.greeting, Seen) and not _is_inside(node, advertised)
-    return f"leads to server {greeting.server_name} of another cluster" if is_known and not is_own else ""
+    greetings_of_nodes = [member.greeting.value for member in cluster.nodes if isinstance(member.greeting, Seen)]
+    is_of_cluster = any(
+        other.server_id == greeting.server_id or other.cluster == greeting.cluster for other in greetings_of_nodes
+    )
+    is_comparable = isinstance(node.greeting, Seen) and not _is_inside(node, advertised)
+    return f"leads to server {greeting.server_name} of another cluster" if is_comparable and not is_of_cluster else ""

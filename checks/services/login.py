@@ -23,7 +23,7 @@ from symphony_doctor.api import (
     SymphonyConfig,
     check,
 )
-from symphony_doctor.internal_api import by_key, node_finding, require
+from symphony_doctor.internal_api import node_finding, require
 
 from ..common.causes import of_subject_on_node, on_same_node
 from ..common.wording import listing
@@ -59,24 +59,30 @@ def bootstrap_mode(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `GET /api/v1/roles` as an ordinary user does not return symphony-admin.
     """
     configs = yield from _configured(cluster, "rbac")
-    found = {node: config for node, config in configs.items() if all(_is_empty(config, key) for key in _ADMINISTRATORS)}
-    if not found:
+    in_bootstrap = {node: config for node, config in configs.items() if _has_no_administrator(config)}
+    if not in_bootstrap:
         return
-    is_hidden = any((flag := each.value("rbac.bootstrap", bool)) and flag.value for each in found.values())
+    detail = "Neither rbac.admin_group nor rbac.admin_subject is set."
+    bootstrap_flags = (config.value("rbac.bootstrap", bool) for config in in_bootstrap.values())
+    if any(flag and flag.value for flag in bootstrap_flags):
+        detail += " rbac.bootstrap hides Symphony's own warning."
     change = "set rbac.admin_group to the OIDC group of your administrators"
     precondition = "Make sure that your own user is in that group"
     yield node_finding(
-        title=f"Every user is an administrator: Symphony on {listing(found)} is in bootstrap mode",
-        detail="Neither rbac.admin_group nor rbac.admin_subject is set."
-        + (" rbac.bootstrap hides Symphony's own warning." if is_hidden else ""),
+        title=f"Every user is an administrator: Symphony on {listing(in_bootstrap)} is in bootstrap mode",
+        detail=detail,
         subject=Subject("setting", f"{_FILE}/rbac.admin_group"),
         evidence=(
             EvidenceEntry(node, _where(config, "rbac.admin_group"), "an administrator group or subject", "none")
-            for node, config in found.items()
+            for node, config in in_bootstrap.items()
         ),
-        remedies=_edit(cluster, found, change, SettingChange("rbac.admin_group"), precondition),
+        remedies=_edit(cluster, in_bootstrap, change, SettingChange("rbac.admin_group"), precondition),
         decision="Decide which users are administrators",
     )
+
+
+def _has_no_administrator(config: SymphonyConfig) -> bool:
+    return all(_is_empty(config, key) for key in _ADMINISTRATORS)
 
 
 class _Doubt(Struct, frozen=True):
@@ -163,8 +169,11 @@ def oidc_doubtful(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: log in with a browser, and with `cirata login`.
     """
     configs = yield from _configured(cluster, "oidc")
-    found = by_key((doubt, node) for node, config in configs.items() for doubt in _doubts(config))
-    for doubt, nodes in found.items():
+    nodes_by_doubt: dict[_Doubt, list[str]] = {}
+    for node, config in configs.items():
+        for doubt in _doubts(config):
+            nodes_by_doubt.setdefault(doubt, []).append(node)
+    for doubt, nodes in nodes_by_doubt.items():
         setting = SettingChange(doubt.key, "set" if doubt.value else "", doubt.value)
         yield node_finding(
             title=f"{doubt.key} on {listing(nodes)} {doubt.state}",
@@ -176,7 +185,7 @@ def oidc_doubtful(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 
 def _edit(cluster: Cluster, nodes: Iterable[str], change: str, setting: SettingChange, precondition: str) -> Remedy:
-    """Edit the file. It must stay equal on all nodes, also on those whose files were not read."""
+    """Return the remedy that edits symphony.config. The file must stay equal on all nodes, also on unread ones."""
     unread = [node.name for node in cluster.nodes if isinstance(node.symphony_config, Missing)]
     return replace(
         edit(_FILE, nodes, change, setting=setting),
@@ -186,6 +195,7 @@ def _edit(cluster: Cluster, nodes: Iterable[str], change: str, setting: SettingC
 
 
 def _doubts(config: SymphonyConfig) -> Iterator[_Doubt]:
+    """Yield each OIDC setting of a file that is unsafe, empty or malformed; none if OIDC is turned off."""
     oidc = config.oidc
     if oidc.enabled is not None and not oidc.enabled.value:
         return
@@ -209,22 +219,29 @@ def _entry(node: str, config: SymphonyConfig, doubt: _Doubt) -> EvidenceEntry:
 
 
 def _configured(cluster: Cluster, block: str) -> Generator[Gap, None, dict[str, SymphonyConfig]]:
-    """Return the files that have a block. An instance that still shows the setup wizard has no settings yet."""
+    """Return the symphony.config of each node that has a block, such as ``oidc``. Yield a gap if no node has it.
+
+    An instance without an identity still shows the setup wizard. It has no settings yet, and is left out.
+    """
     configs = yield from require(cluster, lambda node: node.symphony_config)
-    found = {
-        node: seen.value
-        for node, seen in configs.items()
-        if seen.value.has_identity and any(each.key.lower().partition(".")[0] == block for each in seen.value.settings)
-        if (whole := seen.value.setting(block)) is None or whole.shown == "{}"
+    with_block = {
+        node: seen.value for node, seen in configs.items() if seen.value.has_identity and _has_block(seen.value, block)
     }
-    if configs and not found:
+    if configs and not with_block:
         yield Gap(None, Missing.of(Reason.LACKS, name=_FILE, detail=f"{block} block"))
-    return found
+    return with_block
+
+
+def _has_block(config: SymphonyConfig, block: str) -> bool:
+    """Tell whether a file has a block with that name. An empty block counts, but a plain value does not."""
+    top_level_keys = {setting.key.lower().partition(".")[0] for setting in config.settings}
+    plain_value = config.setting(block)
+    return block in top_level_keys and (plain_value is None or plain_value.shown == "{}")
 
 
 def _is_empty(config: SymphonyConfig, key: str) -> bool:
     """Tell whether a setting is absent, null or blank. A masked value is not, nor is a list with entries."""
-    below = [each for each in config.settings if f"{each.key.lower()}.".startswith(f"{key}.")]
+    below = [setting for setting in config.settings if f"{setting.key.lower()}.".startswith(f"{key}.")]
     return not below or below[-1].shown.strip('" ') in {"", "[]"} or below[-1].shown == "null"
 
 

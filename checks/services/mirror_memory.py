@@ -21,7 +21,7 @@ from ..common.terminating import require_staying
 from ..common.wording import listing, size_setting, verb
 from ..remedies.commands import edit, restart
 
-_SUGGESTED = 256 * 2**20
+_SUGGESTED_BYTES = 256 * 2**20
 
 
 @one_sample("only an operator changes a setting")
@@ -52,24 +52,35 @@ def no_memory_for_mirrors(cluster: Cluster) -> Iterator[Finding | Gap]:
     configs = yield from require_staying(
         cluster, lambda node: node.configured("jetstream.enabled", "jetstream.max_mem")
     )
-    live = yield from require_staying(cluster, lambda node: node.jetstream)
-    blocks = {node: block for node, seen in configs.items() if (block := seen.value.jetstream) and block.enabled}
-    places = {node: seen.where for node, seen in live.items() if seen.value.enabled and seen.value.max_memory == 0}
-    places |= {node: block.where for node, block in blocks.items() if block.max_memory == 0}
+    running = yield from require_staying(cluster, lambda node: node.jetstream)
+    blocks = {
+        node: seen.value.jetstream
+        for node, seen in configs.items()
+        if seen.value.jetstream and seen.value.jetstream.enabled
+    }
+    zero_in_server = {
+        node: seen.where for node, seen in running.items() if seen.value.enabled and seen.value.max_memory == 0
+    }
+    zero_in_file = {node: block.where for node, block in blocks.items() if block.max_memory == 0}
+    places = zero_in_server | zero_in_file
     if not places:
         return
     nodes = sorted(places)
-    corrected = [node for node in nodes if node in blocks and blocks[node].max_memory != 0]
-    limits = (*(each.max_memory or 0 for each in blocks.values()), *(each.value.max_memory for each in live.values()))
-    size = size_setting(max(0, *limits) or _SUGGESTED)
-    change = f"set max_mem, or max_memory_store, in the jetstream block to {size}"
+    are_files_corrected = not zero_in_file and all(node in blocks for node in nodes)
+    if are_files_corrected:
+        remedy = restart(nodes, "nats.config has a limit now, which the server reads at its start")
+    else:
+        limits = [block.max_memory or 0 for block in blocks.values()] + [
+            seen.value.max_memory for seen in running.values()
+        ]
+        size = size_setting(max(0, *limits) or _SUGGESTED_BYTES)
+        change = f"set max_mem, or max_memory_store, in the jetstream block to {size}"
+        remedy = edit("nats.config", nodes, change, setting=SettingChange("jetstream.max_mem", "set", size))
     yield node_finding(
         title=f"{listing(nodes)} {verb(len(nodes), 'has', 'have')} no memory for the mirrors of users: "
         "jetstream.max_mem is 0",
         detail="Users read Symphony's state through mirrors in memory, which a server with this limit cannot hold.",
         subject=Subject("setting", "nats.config/jetstream.max_mem"),
         evidence=(EvidenceEntry(node, places[node], "a memory limit above 0", "0") for node in nodes),
-        remedies=restart(nodes, "nats.config has a limit now, which the server reads at its start")
-        if corrected == nodes
-        else edit("nats.config", nodes, change, setting=SettingChange("jetstream.max_mem", "set", size)),
+        remedies=remedy,
     )

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import chain
+
 from symphony_doctor.api import (
     LOOPBACK_HOSTS,
     ClientPath,
@@ -29,7 +31,7 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import ALL_INTERFACES, is_absent, node_finding, routes_between
 
 from ..common.causes import anywhere, on_same_node
-from ..common.route_targets import host_of, is_loopback
+from ..common.route_targets import all_configured_routes, connections_of, host_of, is_loopback
 from ..common.settings import setting_of
 from ..common.wording import listing, verb
 from ..remedies.commands import edit
@@ -62,45 +64,65 @@ def websocket_refuses_browsers(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: reload the user interface; the network tab of the browser shows status 101 for the WebSocket.
     """
-    paths = {each.node: each for each in cluster.client_paths.get() if each.source is PathSource.NODE}
-    refused = {name: each for name, each in paths.items() if each.status == _FORBIDDEN and each.is_from_server}
-    demanding = [name for name, each in paths.items() if each.wants_certificate]
-    public = _public_websockets(cluster)
-    if demanding and not any(each.failure is None for each in public):
-        yield _demands_certificate([paths[name] for name in demanding], public)
+    paths = {path.node: path for path in cluster.client_paths.get() if path.source is PathSource.NODE}
+    refusing_origin = {name: path for name, path in paths.items() if path.status == _FORBIDDEN and path.is_from_server}
+    demanding_certificate = {name: path for name, path in paths.items() if path.wants_certificate}
+    public_paths = _public_websockets(cluster)
+    does_public_address_work = any(path.failure is None for path in public_paths)
+    if demanding_certificate and not does_public_address_work:
+        yield _demands_certificate(list(demanding_certificate.values()), public_paths)
     for node in cluster.nodes:
-        path = paths.get(node.name)
-        if path is None and not (isinstance(node.listeners, Seen) and is_absent(node.listeners.value.websocket)):
-            yield _unknown(f"the WebSocket port of {node.name} has no address that the doctor can try")
-        elif path and node.name not in {*refused, *demanding} and (path.failure or path.is_foreign):
-            yield _unknown(path.failure.why if path.failure else f"{path.url} is a server of another cluster")
-    if refused:
-        origin = next(iter(refused.values())).origin
-        change = f"add {origin} to allowed_origins of websocket, and remove same_origin if it is set"
-        changes = (
-            SettingChange("websocket.allowed_origins", "add", origin),
-            SettingChange("websocket.same_origin", "unset"),
-        )
-        yield node_finding(
-            title=f"{listing(refused)} {verb(len(refused), 'refuses', 'refuse')} WebSockets from pages of {origin}",
-            detail="The user interface will load but not connect.",
-            subject=Subject("setting", "nats.config/websocket.allowed_origins"),
-            evidence=(
-                EvidenceEntry(name, f"{each.url}, stage {each.stage}", "HTTP 101", "HTTP 403")
-                for name, each in refused.items()
-            ),
-            remedies=edit("nats.config", refused, change, setting=dict.fromkeys(refused, changes)),
-        )
+        if node.name not in refusing_origin and node.name not in demanding_certificate:
+            yield from _websocket_gaps(node, paths.get(node.name))
+    if refusing_origin:
+        yield _refuses_origin(refusing_origin)
+
+
+def _websocket_gaps(node: Node, path: ClientPath | None) -> Iterator[Gap]:
+    """Yield a gap if the doctor could not try the WebSocket port of a node, or did not reach the node there."""
+    if path is None:
+        has_no_websocket = isinstance(node.listeners, Seen) and is_absent(node.listeners.value.websocket)
+        if not has_no_websocket:
+            yield _port_gap(f"the WebSocket port of {node.name} has no address that the doctor can try")
+    elif path.failure:
+        yield _port_gap(path.failure.why)
+    elif path.is_foreign:
+        yield _port_gap(f"{path.url} is a server of another cluster")
+
+
+def _refuses_origin(paths: dict[str, ClientPath]) -> Finding:
+    """Return the finding for nodes that refuse the WebSocket handshake because of the page's origin."""
+    first_path = next(iter(paths.values()))
+    origin = first_path.origin
+    instruction = f"add {origin} to allowed_origins of websocket, and remove same_origin if it is set"
+    changes = (
+        SettingChange("websocket.allowed_origins", "add", origin),
+        SettingChange("websocket.same_origin", "unset"),
+    )
+    return node_finding(
+        title=f"{listing(paths)} {verb(len(paths), 'refuses', 'refuse')} WebSockets from pages of {origin}",
+        detail="The user interface will load but not connect.",
+        subject=Subject("setting", "nats.config/websocket.allowed_origins"),
+        evidence=(
+            EvidenceEntry(name, f"{path.url}, stage {path.stage}", "HTTP 101", "HTTP 403")
+            for name, path in paths.items()
+        ),
+        remedies=edit("nats.config", paths, instruction, setting=dict.fromkeys(paths, changes)),
+    )
 
 
 def _public_websockets(cluster: Cluster) -> list[ClientPath]:
-    return [each for each in cluster.client_paths.get() if each.is_public and each.protocol is Protocol.WEBSOCKET]
+    return [path for path in cluster.client_paths.get() if path.is_public and path.protocol is Protocol.WEBSOCKET]
 
 
-def _demands_certificate(paths: list[ClientPath], public: list[ClientPath]) -> Finding:
-    nodes = tuple(each.node for each in paths)
-    is_certain = any(not each.is_unreachable for each in public)
-    change = "remove verify and verify_and_map from the tls block of websocket"
+def _demands_certificate(paths: list[ClientPath], public_paths: list[ClientPath]) -> Finding:
+    """Return the finding for WebSocket ports that demand a client certificate.
+
+    A load balancer may present one. So it is an error only if a public address was reached and fails too.
+    """
+    nodes = tuple(path.node for path in paths)
+    is_certain = any(not path.is_unreachable for path in public_paths)
+    instruction = "remove verify and verify_and_map from the tls block of websocket"
     changes = [SettingChange(f"websocket.tls.{key}", "unset") for key in ("verify", "verify_and_map")]
     return node_finding(
         title=f"{listing(nodes)} {verb(len(nodes), 'demands', 'demand')} a client certificate on the WebSocket port",
@@ -108,15 +130,15 @@ def _demands_certificate(paths: list[ClientPath], public: list[ClientPath]) -> F
         + ("" if is_certain else " If a load balancer presents one, use --url to try it."),
         subject=Subject("setting", "nats.config/websocket.tls.verify"),
         evidence=(
-            EvidenceEntry(each.node, f"{each.url}, stage {Stage.TLS}", "HTTP 101", "certificate required")
-            for each in paths
+            EvidenceEntry(path.node, f"{path.url}, stage {Stage.TLS}", "HTTP 101", "certificate required")
+            for path in paths
         ),
-        remedies=edit("nats.config", nodes, change, setting=dict.fromkeys(nodes, changes)),
+        remedies=edit("nats.config", nodes, instruction, setting=dict.fromkeys(nodes, changes)),
         severity=Severity.ERROR if is_certain else Severity.WARNING,
     )
 
 
-def _unknown(why: str) -> Gap:
+def _port_gap(why: str) -> Gap:
     """Return the gap for a port that the user did not specify: a firewall may hide it from the doctor."""
     return Gap(None, Missing(State.NOT_ASKED, why))
 
@@ -148,68 +170,88 @@ def advertised_address_fails(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats --server ADDRESS server check connection` returns OK for each address in connect_urls.
     """
-    paths = [each for each in cluster.client_paths.get() if each.source is PathSource.ADVERTISED]
-    greeting = {each.greeting.server_name for each in paths if each.greeting is not None and each.failure is None}
-    urls = {url for it in cluster.nodes if isinstance(it.greeting, Seen) for url in it.greeting.value.connect_urls}
+    paths = [path for path in cluster.client_paths.get() if path.source is PathSource.ADVERTISED]
+    reached_servers = {
+        path.greeting.server_name for path in paths if path.greeting is not None and path.failure is None
+    }
+    advertised_urls: set[str] = set()
     for node in cluster.nodes:
-        path = next((each for each in paths if each.node == node.name), None)
-        symptom = _symptom(cluster, node, path) if path is not None else ""
-        if path is not None and symptom:
-            address = path.url.partition("://")[2]
-            change = "set client_advertise to an address at which clients reach this node, or remove it"
-            yield node_finding(
-                title=f"{node.name} advertises {address} to clients, which {symptom}",
-                detail=f"Clients that lose their server will not reach {node.name} at this address.",
-                evidence=EvidenceEntry(node.name, f"connect_urls, stage {path.stage}", "a greeting", symptom),
-                remedies=edit("nats.config", (node.name,), change, setting=SettingChange("client_advertise")),
-            )
-        elif path is not None and path.failure is not None:
-            yield _unknown(path.failure.why)
-        elif path is None and node.peer_name not in greeting and urls:
-            yield _unknown(f"no advertised address leads to {node.name} from this machine")
-    if urls and all(node.is_up for node in cluster.nodes) and any(it.peer_name not in greeting for it in cluster.nodes):
-        yield from _behind_nat(cluster, sorted(urls))
-    yield from _bypass(cluster)
+        if isinstance(node.greeting, Seen):
+            advertised_urls.update(node.greeting.value.connect_urls)
+    for node in cluster.nodes:
+        path = next((path for path in paths if path.node == node.name), None)
+        if path is None:
+            if advertised_urls and node.peer_name not in reached_servers:
+                yield _port_gap(f"no advertised address leads to {node.name} from this machine")
+        elif symptom := _symptom(cluster, node, path):
+            yield _advertised_address_finding(node.name, path, symptom)
+        elif path.failure is not None:
+            yield _port_gap(path.failure.why)
+    are_all_up = all(node.is_up for node in cluster.nodes)
+    is_any_unreached = any(node.peer_name not in reached_servers for node in cluster.nodes)
+    if advertised_urls and are_all_up and is_any_unreached:
+        yield from _behind_nat(cluster, sorted(advertised_urls))
+    yield from _bypassed_load_balancer(cluster)
+
+
+def _advertised_address_finding(node: str, path: ClientPath, symptom: str) -> Finding:
+    """Return the finding for a node that advertises an address which has a symptom, such as ``refuses connections``."""
+    _, _, address = path.url.partition("://")
+    change = "set client_advertise to an address at which clients reach this node, or remove it"
+    return node_finding(
+        title=f"{node} advertises {address} to clients, which {symptom}",
+        detail=f"Clients that lose their server will not reach {node} at this address.",
+        evidence=EvidenceEntry(node, f"connect_urls, stage {path.stage}", "a greeting", symptom),
+        remedies=edit("nats.config", (node,), change, setting=SettingChange("client_advertise")),
+    )
 
 
 def _behind_nat(cluster: Cluster, urls: list[str]) -> Iterator[Finding]:
     """Report servers that advertise all their interfaces, of which none is an address that their peers see."""
-    outer = {}
+    outer_hosts_by_node = {}
     for node in cluster.nodes:
-        ends = (each.host for peer in cluster.nodes for route in routes_between(peer, node) for each in route.details)
-        hosts = {host for host in ends if host and not is_loopback(host)}
-        is_default = isinstance(node.server, Seen) and node.server.value.client_host in ALL_INTERFACES
-        if is_default and hosts and hosts.isdisjoint(map(host_of, urls)):
-            outer[node.name] = listing(sorted(hosts))
-    if len(set(outer.values())) > 1:  # a single address can be a proxy for routes
+        routes_to_node = chain.from_iterable(routes_between(peer, node) for peer in cluster.nodes)
+        hosts_seen_by_peers = (connection.host for connection in connections_of(routes_to_node))
+        outer_hosts = {host for host in hosts_seen_by_peers if host and not is_loopback(host)}
+        listens_everywhere = isinstance(node.server, Seen) and node.server.value.client_host in ALL_INTERFACES
+        if listens_everywhere and outer_hosts and outer_hosts.isdisjoint(map(host_of, urls)):
+            outer_hosts_by_node[node.name] = listing(sorted(outer_hosts))
+    if len(set(outer_hosts_by_node.values())) > 1:  # a single address can be a proxy for routes
         change = "set client_advertise to the name and published port of that node's host"
         yield node_finding(
-            title=f"{listing(outer)} advertise only internal addresses; clients get {listing(urls, 3)}",
+            title=f"{listing(outer_hosts_by_node)} advertise only internal addresses; clients get {listing(urls, 3)}",
             detail="They are behind NAT, as in containers. A client that was given one node may not fail over.",
             subject=Subject("setting", "nats.config/client_advertise"),
-            evidence=(EvidenceEntry(name, "connect_urls", hosts, listing(urls)) for name, hosts in outer.items()),
-            remedies=edit("nats.config", outer, change, setting=SettingChange("client_advertise")),
+            evidence=(
+                EvidenceEntry(name, "connect_urls", hosts, listing(urls)) for name, hosts in outer_hosts_by_node.items()
+            ),
+            remedies=edit("nats.config", outer_hosts_by_node, change, setting=SettingChange("client_advertise")),
         )
 
 
-def _bypass(cluster: Cluster) -> Iterator[Finding]:
-    """Yield a note if browsers get addresses at which their wss:// cannot work."""
-    own = [each for each in cluster.client_paths.get() if each.source is PathSource.NODE]
-    if not own or any(each.url.startswith("wss:") for each in own):
+def _bypassed_load_balancer(cluster: Cluster) -> Iterator[Finding]:
+    """Yield a note if a public WebSocket with TLS hands browsers the addresses of the nodes' ports without TLS.
+
+    A browser that has connected with wss:// cannot use these addresses.
+    """
+    node_paths = [path for path in cluster.client_paths.get() if path.source is PathSource.NODE]
+    if not node_paths or any(path.url.startswith("wss:") for path in node_paths):
         return
-    ports = {each.url.rpartition(":")[2] for each in own}
+    node_ports = {_port_in(path.url) for path in node_paths}
     for path in _public_websockets(cluster):
-        urls = path.greeting.connect_urls if path.greeting is not None and not path.is_foreign else ()
-        direct = [url for url in urls if url.rpartition(":")[2] in ports and f"//{url}" not in path.url]
-        if direct and path.url.startswith("wss:"):
-            nodes = tuple(node.name for node in cluster.nodes)
+        if path.greeting is None or path.is_foreign or not path.url.startswith("wss:"):
+            continue  # no node has greeted a browser with TLS here
+        direct_urls = [
+            url for url in path.greeting.connect_urls if _port_in(url) in node_ports and f"//{url}" not in path.url
+        ]
+        if direct_urls:
             yield node_finding(
                 title="The servers hand browsers addresses that bypass the load balancer",
                 detail="A browser that loses its connection will try them in vain first. "
                 "If all clients use the load balancer, set no_advertise: true in the cluster block of nats.config.",
                 subject=Subject("setting", "nats.config/cluster.no_advertise"),
-                nodes=nodes,
-                evidence=EvidenceEntry("cluster", f"connect_urls of {path.url}", "none", listing(direct)),
+                nodes=(node.name for node in cluster.nodes),
+                evidence=EvidenceEntry("cluster", f"connect_urls of {path.url}", "none", listing(direct_urls)),
                 remedies=(),
                 severity=Severity.INFO,
                 is_independent=True,
@@ -217,12 +259,24 @@ def _bypass(cluster: Cluster) -> Iterator[Finding]:
             return
 
 
+def _port_in(url: str) -> str:
+    return url.rpartition(":")[2]
+
+
 def _symptom(cluster: Cluster, node: Node, path: ClientPath) -> str:
-    """Return what is wrong with the only address of a node; empty if nothing is, or if it may work elsewhere."""
-    is_chosen = setting_of(node, "client_advertise") is not None
-    if isinstance(node.nats_config, Seen) and not is_chosen:
+    """Return what is wrong with the address that a node advertises, as the end of a sentence.
+
+    Return an empty text if nothing is wrong, or if the address may work from another network than the doctor's.
+    """
+    has_client_advertise = setting_of(node, "client_advertise") is not None
+    if isinstance(node.nats_config, Seen) and not has_client_advertise:
         return ""  # the server listens there, so only the network of the doctor can be in the way
-    if path.host in LOOPBACK_HOSTS and is_chosen and isinstance(node.pod, Missing) and _has_remote_routes(cluster):
+    if (
+        path.host in LOOPBACK_HOSTS
+        and has_client_advertise
+        and isinstance(node.pod, Missing)
+        and _has_remote_routes(cluster)
+    ):
         return "is the client's own machine"
     if path.is_foreign:
         return "is a server of another cluster"
@@ -230,7 +284,7 @@ def _symptom(cluster: Cluster, node: Node, path: ClientPath) -> str:
     if isinstance(path.certificate, Seen) and not is_address(path.host):
         return "" if path.certificate.value.is_valid_for(path.host) else "is not in its certificate"
     reason = path.failure.reason if path.failure is not None else None
-    if reason is Reason.REFUSED and is_chosen:
+    if reason is Reason.REFUSED and has_client_advertise:
         return "refuses connections"
     is_other_program = reason is Reason.UNEXPECTED_RESPONSE and path.stage is Stage.GREETING
     return "is not a NATS port" if is_other_program else ""
@@ -238,5 +292,5 @@ def _symptom(cluster: Cluster, node: Node, path: ClientPath) -> str:
 
 def _has_remote_routes(cluster: Cluster) -> bool:
     """Tell whether the routes lead to several hosts."""
-    routes = (each.configured_routes.value for each in cluster.nodes if isinstance(each.configured_routes, Seen))
-    return len({route.address.rpartition(":")[0] for every in routes for route in every} - LOOPBACK_HOSTS) > 1
+    hosts = {route.address.rpartition(":")[0] for route in all_configured_routes(cluster)}
+    return len(hosts - LOOPBACK_HOSTS) > 1

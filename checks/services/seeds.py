@@ -54,37 +54,38 @@ def seeds_readable(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `sudo -u nobody head -c 1 symphony.config` is denied, and the same command as Symphony's user is not.
     """
     configs = yield from require(cluster, lambda node: node.symphony_config)
-    found: dict[str, FileAccess] = {}
-    unknown: dict[str, Missing] = {}
+    readable_files: dict[str, FileAccess] = {}
+    unknown_modes: dict[str, Missing] = {}
     for node in cluster.nodes:
         if node.name not in configs or not configs[node.name].value.seeds:
             continue
         access = configs[node.name].value.access
         is_installed = isinstance(node.instance, Seen) or isinstance(node.pod, Seen)
         if access is None:
-            unknown[node.name] = _UNKNOWN
+            unknown_modes[node.name] = _UNKNOWN
         elif access.is_public and not is_installed:
-            unknown[node.name] = _COPY
+            unknown_modes[node.name] = _COPY
         elif access.is_public:
-            found[node.name] = access
+            readable_files[node.name] = access
     # no option of the doctor would supply these, so they are not gaps of a node
-    yield from (Gap(None, each) for each in dict.fromkeys(unknown.values()))
-    if found:
+    yield from (Gap(None, missing) for missing in dict.fromkeys(unknown_modes.values()))
+    if readable_files:
         yield node_finding(
-            title=f"Every user of the host can read the seeds in symphony.config on {listing(found)}",
+            title=f"Every user of the host can read the seeds in symphony.config on {listing(readable_files)}",
             detail="With these seeds, anybody can issue credentials for the cluster.",
             subject=Subject("file", "symphony.config"),
             evidence=(
-                EvidenceEntry(node, each.path, "no access for other users", f"mode {each.mode:04o}")
-                for node, each in found.items()
+                EvidenceEntry(node, file.path, "no access for other users", f"mode {file.mode:04o}")
+                for node, file in readable_files.items()
             ),
-            remedies=_restrict(found),
+            remedies=_restrict(readable_files),
         )
 
 
-def _restrict(found: dict[str, FileAccess]) -> Remedy:
+def _restrict(readable_files: dict[str, FileAccess]) -> Remedy:
+    """Return the remedy that makes each file private. Unless Symphony runs as root, its user must own the file."""
     steps: list[Run | ByHand] = []
-    for node, access in found.items():
+    for node, access in readable_files.items():
         # Symphony may be one of the other users, as with a file of root
         if access.server_user is None:
             heading = f"Make the user that runs Symphony the owner of {access.path}, and run chmod o= on it"
@@ -92,4 +93,4 @@ def _restrict(found: dict[str, FileAccess]) -> Remedy:
             continue
         new_owner = None if access.server_user in {0, access.owner} else access.server_user
         steps += on_each((node,), restrict_file(access.path, new_owner))
-    return Remedy(f"Remove the access of other users to symphony.config on {listing(found)}", tuple(steps))
+    return Remedy(f"Remove the access of other users to symphony.config on {listing(readable_files)}", tuple(steps))

@@ -1,4 +1,4 @@
-"""What instances and services answer: the UI ports, and what extensions are told of the cluster."""
+"""The responses of the instances: their UI ports, and the service that tells extensions about the cluster."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from ..remedies.commands import edit, restart
 from ..remedies.starting import start
 
 _PROXY_STATUSES = frozenset({301, 302, 303, 307, 308, 401, 403})
-"""Answers that stand before the instance and say nothing of it."""
+"""Statuses of a proxy or a login in front of the instance. They do not show its state."""
 
 
 @check(
@@ -75,50 +75,46 @@ def ui_unhealthy(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `curl -i http://NODE:8080/api/v1/health` returns 200.
     """
-    answers = yield from require(cluster, lambda node: node.ui)
+    responses = yield from require(cluster, lambda node: node.ui)
     running = yield from require(cluster, lambda node: node.running)
     for node in cluster.nodes:
-        seen = answers.get(node.name)
-        # where nothing of a node is reached from here, its UI port is not either; an instance that answers is reached
-        if seen is None or (node.name not in running and not _pings(seen.value)):
+        seen = responses.get(node.name)
+        if seen is None:
+            continue
+        # If the doctor reaches neither the server nor the instance, the fault may be the doctor's own network.
+        is_reachable = node.name in running or _responds_to_ping(seen.value)
+        if not is_reachable:
             continue
         if seen.value.refused:
-            yield _refused(node, seen)
+            yield _refused_finding(node, seen)
             continue
-        intercepted = [each for each in seen.value.answers if each.status in _PROXY_STATUSES]
-        for each in intercepted:
-            why = f"{seen.value.address}{each.path} returned {each.status} instead of the state of the instance"
+        intercepted = [answer for answer in seen.value.answers if answer.status in _PROXY_STATUSES]
+        for answer in intercepted:
+            why = f"{seen.value.address}{answer.path} returned {answer.status} instead of the state of the instance"
             yield Gap(node.name, Missing(State.UNREADABLE, why, seen.value.address))
-        bad = [each for each in seen.value.answers if not each.ok and each not in intercepted]
-        if bad:
-            yield _unhealthy(node, seen, bad)
+        failures = [answer for answer in seen.value.answers if not answer.ok and answer not in intercepted]
+        if failures:
+            yield _unhealthy_finding(node, seen, failures)
 
 
-def _pings(ui: Ui) -> bool:
-    return any(each.ok and each.path.endswith("/ping") for each in ui.answers)
+def _responds_to_ping(ui: Ui) -> bool:
+    return any(answer.ok and answer.path.endswith("/ping") for answer in ui.answers)
 
 
-def _refused(node: Node, seen: Seen[Ui]) -> Finding:
+def _refused_finding(node: Node, seen: Seen[Ui]) -> Finding:
+    """Return the finding for a closed UI port. A node whose server runs needs a restart, since a start does nothing."""
+    server_state = "down" if node.is_down else "up"
     return node_finding(
         title=f"The UI port of {node.name} refuses connections",
-        detail=f"Nothing listens on {seen.value.address}. The NATS server of the node is "
-        f"{'down' if node.is_down else 'up'}.",
+        detail=f"Nothing listens on {seen.value.address}. The NATS server of the node is {server_state}.",
         evidence=EvidenceEntry(node.name, seen.where, "a response to /api/v1/ping", "connection refused"),
-        # to start what runs does nothing
         remedies=restart((node.name,), "its server is up, but its UI is not") if node.is_up else start((node.name,)),
     )
 
 
-def _unhealthy(node: Node, seen: Seen[Ui], bad: list[UiAnswer]) -> Finding:
-    by_path = {each.path.rpartition("/")[2]: each for each in bad}
-    pings = "ping" not in by_path
-    words = next((each.words[0] for each in bad if each.words), "")
-    if not pings:
-        title = f"The UI port of {node.name} does not respond like a Symphony instance: {_actual(by_path['ping'])}"
-    elif "health" in by_path:
-        title = f"{node.name} is degraded: {words or _actual(by_path['health'])}"
-    else:
-        title = f"{node.name} is not ready for traffic: {words or _actual(bad[0])}"
+def _unhealthy_finding(node: Node, seen: Seen[Ui], failures: list[UiAnswer]) -> Finding:
+    """Return the finding for failing endpoints of an instance. The most basic one decides: ping, health, or ready."""
+    by_endpoint = {failure.path.rpartition("/")[2]: failure for failure in failures}
     inspection = Remedy(
         f"Check the health response and the log of {node.name}",
         on_each(
@@ -128,17 +124,26 @@ def _unhealthy(node: Node, seen: Seen[Ui], bad: list[UiAnswer]) -> Finding:
             ReadLog(200),
         ),
     )
+    if "ping" in by_endpoint:
+        title = f"The UI port of {node.name} does not respond like a Symphony instance: {_actual(by_endpoint['ping'])}"
+        detail = "Users that the load balancer sends to this node may get an error."
+        remedies = (inspection, restart((node.name,), condition="the log shows no other cause"))
+    else:
+        reported_reason = next((failure.words[0] for failure in failures if failure.words), "")
+        if "health" in by_endpoint:
+            title = f"{node.name} is degraded: {reported_reason or _actual(by_endpoint['health'])}"
+        else:
+            title = f"{node.name} is not ready for traffic: {reported_reason or _actual(failures[0])}"
+        detail = "The instance is up, but a component that it needs is not."
+        remedies = (restart((node.name,), "its components then connect again"), inspection)
     return node_finding(
         title=title,
-        detail=(
-            "The instance is up, but a component that it needs is not."
-            if pings
-            else "Users that the load balancer sends to this node may get an error."
+        detail=detail,
+        evidence=(
+            EvidenceEntry(node.name, f"{seen.value.address}{failure.path}", "200", _actual(failure))
+            for failure in failures
         ),
-        evidence=(EvidenceEntry(node.name, f"{seen.value.address}{each.path}", "200", _actual(each)) for each in bad),
-        remedies=(restart((node.name,), "its components then connect again"), inspection)
-        if pings
-        else (inspection, restart((node.name,), condition="the log shows no other cause")),
+        remedies=remedies,
     )
 
 
