@@ -5,8 +5,8 @@ from __future__ import annotations
 from msgspec import Struct
 from symphony_doctor.api import ClientPath, Missing, PathSource, Protocol, Reason, Stage, State
 
-_OF_GATEWAY = frozenset({502, 503, 504})
-_OF_GATEKEEPER = frozenset({400, 401, 403, 405, 407, 429})
+_GATEWAY_STATUSES = frozenset({502, 503, 504})
+_ACCESS_CONTROL_STATUSES = frozenset({400, 401, 403, 405, 407, 429})
 _REDIRECTS = range(300, 400)
 _BAD_REQUEST = 400
 _FORBIDDEN = 403
@@ -40,7 +40,8 @@ def failure_of(path: ClientPath) -> Failure | Missing | None:
     failure = path.failure
     if failure is None:
         # a server with handshake_first reports tls_required
-        if path.greeting is not None and path.greeting.tls_first and not path.greeting.tls_required:
+        is_tls_of_proxy = path.greeting is not None and path.greeting.tls_first and not path.greeting.tls_required
+        if is_tls_of_proxy:
             symptom = "ends TLS itself, so ordinary NATS clients get no greeting"
             return Failure(
                 symptom,
@@ -69,7 +70,7 @@ def _after_connecting(path: ClientPath, failure: Missing, forward_to_nodes: str)
         )
     if path.stage is Stage.TLS:
         return _in_tls(path, failure, symptom)
-    is_gateway_error = path.status in _OF_GATEWAY
+    is_gateway_error = path.status in _GATEWAY_STATUSES
     if path.status is not None and not is_gateway_error and path.stage is not Stage.GREETING:
         return _by_status(path, path.status, forward_to_nodes)
     if failure.reason is Reason.UNEXPECTED_RESPONSE and not is_gateway_error:
@@ -109,9 +110,10 @@ def _by_status(path: ClientPath, status: int, forward_to_nodes: str) -> Failure 
             "does not forward the WebSocket upgrade: the node returns HTTP 400",
             "forward with HTTP/1.1, and pass on the headers Upgrade and Connection",
         )
-    if status in _OF_GATEKEEPER or (status in _REDIRECTS and path.protocol is Protocol.HTTP):
+    is_page_redirect = status in _REDIRECTS and path.protocol is Protocol.HTTP
+    if status in _ACCESS_CONTROL_STATUSES or is_page_redirect:
         return Missing(State.UNREADABLE, f"{path.url} returned HTTP {status}; it may require a login or TLS", path.url)
-    if path.source is PathSource.USUAL:
+    if path.source is PathSource.USUAL:  # the doctor has only guessed this address
         why = f"{path.url} is not a WebSocket (HTTP {status}); use --url with the address of the WebSocket"
         return Missing(State.NOT_ASKED, why, path.url)
     instead = " instead of a WebSocket" if path.protocol is Protocol.WEBSOCKET else ""

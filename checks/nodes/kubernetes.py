@@ -429,7 +429,8 @@ def service_not_sticky(cluster: Cluster) -> Iterator[Finding | Gap]:
             continue
         port = websocket_ports.get(node)
         for service in seen.value.services.value:
-            if port is not None and port in service.ports and not service.has_affinity:
+            leads_to_websocket = port is not None and port in service.ports
+            if leads_to_websocket and not service.has_affinity:
                 nodes_by_service.setdefault(service.name, []).append(node)
     for name, nodes in nodes_by_service.items():
         if len(nodes) == 1:

@@ -253,9 +253,11 @@ def _blocks_streams(cluster: Cluster, down: tuple[str, ...], unavailable: tuple[
         return False
     if any(name in Prediction(cluster).emptied for name in down):
         return False  # its machine exists, and DL003 fills its new disk
-    if any(key.name not in SYSTEM_BUCKETS or key.account == cluster.symphony_account for key in unavailable):
-        return True
-    # without the files of a node, the assignments are unknown
+    for key in unavailable:
+        is_mirror_of_user = key.name in SYSTEM_BUCKETS and key.account != cluster.symphony_account
+        if not is_mirror_of_user:
+            return True
+    # Without the files of a node, the assignments are unknown. A leaderless pair of replicas is then the sign.
     return any(
         stream.state and not stream.by_leader and stream.config.num_replicas == PAIR for stream in cluster.streams
     )

@@ -120,9 +120,9 @@ def _refusal_finding(cluster: Cluster, subject: Subject, refusals: _Refusals) ->
     A limit of connections is an error, because it also keeps other clients out. A refused user that a seed has
     signed is information, and any other refusal is a warning.
     """
-    by_node = {node.name: login for node, login in refusals}
-    names = sorted(by_node)
-    login = by_node[names[0]]
+    login_by_node = {node.name: login for node, login in refusals}
+    names = sorted(login_by_node)
+    login = login_by_node[names[0]]
     nodes_refuse = f"{listing(names)} {verb(len(names), 'refuses', 'refuse')}"
     error = login.refusal.detail
     known_error = exact_error(error)
@@ -148,7 +148,7 @@ def _refusal_finding(cluster: Cluster, subject: Subject, refusals: _Refusals) ->
         title=title,
         detail=detail,
         subject=subject,
-        evidence=(_evidence(name, by_node[name]) for name in names),
+        evidence=(_evidence(name, login_by_node[name]) for name in names),
         remedies=remedies or check_log(names, 200, "for the reason"),
         severity=severity,
         claims=claims,

@@ -206,20 +206,20 @@ def disk_stalled(cluster: Cluster, *, least_percent: float = 30.0) -> Iterator[F
     for name, seen in sorted(disk_waits.items()):
         waits = seen.value
         node = cluster.node(name)
+        has_blocked_threads = bool(waits.waiting)
+        has_high_pressure = waits.percent >= least_percent and node is not None and not node.loading
+        if not has_blocked_threads and not has_high_pressure:
+            continue
         evidence = []
-        if waits.waiting:
+        if has_blocked_threads:
             expected = f"no thread that waits longer than {waits.seconds:g} s"
             evidence.append(EvidenceEntry(name, seen.where, expected, f"{waits.waiting} of {waits.threads} threads"))
-        if waits.percent >= least_percent and node is not None and not node.loading:
+            detail = "Single reads or writes take seconds. A restart does not help."
+        else:
+            detail = f"It waited {waits.percent:.0f} % of the last minute. A restart does not help."
+        if has_high_pressure:
             expected = f"less than {least_percent:g} %"
             evidence.append(EvidenceEntry(name, "io.pressure of its cgroup", expected, f"{waits.percent:.0f} %"))
-        if not evidence:
-            continue
-        detail = (
-            "Single reads or writes take seconds. A restart does not help."
-            if waits.waiting
-            else f"It waited {waits.percent:.0f} % of the last minute. A restart does not help."
-        )
         yield node_finding(
             title=f"The server of {name} waits for its disk",
             detail=detail,

@@ -227,7 +227,8 @@ def _consequence(
     ``groups`` are the nodes that chains of configured routes join. It is an error if the two nodes are in different
     groups, or fail to connect. Otherwise the severity is ``None``, which is the check's default.
     """
-    if any(node.name in group and other.name not in group for group in groups):
+    are_in_different_groups = any(node.name in group and other.name not in group for group in groups)
+    if are_in_different_groups:
         if are_connected(node, other):
             return "The nodes are connected now, but no chain of configured routes joins them.", Severity.ERROR
         if isinstance(node.routes, Seen) or isinstance(other.routes, Seen):
@@ -250,10 +251,11 @@ def _through_balancer(cluster: Cluster, address: str, routes: dict[str, Seen[tup
     reporting = [node for node in cluster.nodes if isinstance(node.routes, Seen)]
     is_split = not all(are_connected(first, second) for first, second in combinations(reporting, 2))
     is_split |= any(lacks_connections(cluster, pair) for pair in route_ends(cluster))
+    consequence = "Connections are missing now." if is_split else "The cluster can split at any restart."
     return node_finding(
         title=f"The configurations list no routes between the nodes, only to {address}",
         detail="A load balancer or a name for all nodes can lead a server to itself, and the server then stops trying. "
-        + ("Connections are missing now." if is_split else "The cluster can split at any restart."),
+        + consequence,
         subject=Subject("route", address),
         evidence=(
             EvidenceEntry(node, seen.value[0].where, "a route to each other node", address)

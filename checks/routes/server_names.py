@@ -62,9 +62,10 @@ def server_name(cluster: Cluster) -> Iterator[Finding | Gap]:
     nodes_by_name: dict[str, list[str]] = {}
     for node in cluster.nodes:
         seen = server_names.get(node.name)
-        if seen is not None and not _is_id(node, seen.value):
+        reports_only_id = seen is not None and _is_id(node, seen.value)
+        if seen is not None and not reports_only_id:
             nodes_by_name.setdefault(seen.value, []).append(node.name)
-        elif is_clustered and (seen is not None or is_absent(node.server_name)):
+        elif is_clustered and (reports_only_id or is_absent(node.server_name)):
             yield node_finding(
                 title=f"{node.name} has no server_name",
                 detail="Without a name in nats.config, the server will not return as the same peer of the meta group.",

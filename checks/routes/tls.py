@@ -309,37 +309,43 @@ def _untrusted_finding(cluster: Cluster, name: str, group: list[str], trusts: di
 
 
 def _expired_authorities(trusts: dict[str, RouteTrust], now: float) -> Iterator[Finding]:
-    """Report CA certificates that have expired, or soon will: every certificate that they signed is refused then."""
+    """Report each CA certificate that has signed a node's route certificate, and has expired or soon will."""
     files_by_authority: dict[Signer, dict[str, str]] = {}
     for node, trust in sorted(trusts.items()):
-        for accepted in trust.accepted:
-            if trust.is_signed_by(accepted):
-                files_by_authority.setdefault(accepted, {})[node] = trust.authorities
+        for authority in trust.accepted:
+            if trust.is_signed_by(authority):
+                files_by_authority.setdefault(authority, {})[node] = trust.authorities
     for authority, file_by_node in files_by_authority.items():
-        problem = validity(None, authority.not_after, now, 30)
+        problem = validity(None, authority.not_after, now, soon_days=30)
         if problem is not None:
             severity, state = problem
-            nodes = tuple(file_by_node)
-            yield node_finding(
-                title=f"The CA certificate for routes on {listing(nodes)} {state}",
-                detail="Once it has expired, servers will refuse new routes. Existing routes stay open.",
-                subject=Subject("certificate", f"{authority.name} {authority.key_id}"),
-                evidence=(
-                    EvidenceEntry(node, path, "valid for at least 30 days", f"{authority.name} {state}")
-                    for node, path in file_by_node.items()
-                ),
-                remedies=Remedy(
-                    "Renew the CA certificate with the same key, replace it in the CA file of "
-                    f"{listing(nodes)}, and restart Symphony there, one node at a time",
-                    tuple(
-                        Inspect(("openssl", "x509", "-noout", "-dates", "-in", NodePath(path)), node=node)
-                        for node, path in file_by_node.items()
-                    ),
-                    Risk.DISRUPTIVE,
-                    restarts_by_hand=tuple(nodes),
-                ),
-                severity=severity,
-            )
+            yield _authority_finding(authority, file_by_node, severity, state)
+
+
+def _authority_finding(authority: Signer, file_by_node: dict[str, str], severity: Severity, state: str) -> Finding:
+    """Return the finding for a CA certificate whose ``state`` is, for example, ``expires in 3 days``."""
+    nodes = tuple(file_by_node)
+    show_dates = tuple(
+        Inspect(("openssl", "x509", "-noout", "-dates", "-in", NodePath(path)), node=node)
+        for node, path in file_by_node.items()
+    )
+    return node_finding(
+        title=f"The CA certificate for routes on {listing(nodes)} {state}",
+        detail="Once it has expired, servers will refuse new routes. Existing routes stay open.",
+        subject=Subject("certificate", f"{authority.name} {authority.key_id}"),
+        evidence=(
+            EvidenceEntry(node, path, "valid for at least 30 days", f"{authority.name} {state}")
+            for node, path in file_by_node.items()
+        ),
+        remedies=Remedy(
+            "Renew the CA certificate with the same key, replace it in the CA file of "
+            f"{listing(nodes)}, and restart Symphony there, one node at a time",
+            show_dates,
+            Risk.DISRUPTIVE,
+            restarts_by_hand=nodes,
+        ),
+        severity=severity,
+    )
 
 
 def _name_signers(signers: tuple[Signer, ...]) -> str:

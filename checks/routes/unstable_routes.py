@@ -71,21 +71,23 @@ def route_unstable(
         node = cluster.node(name)
         if node is None or node.is_down or event.count < least_losses:
             continue
-        peer = _peer(cluster, node, event)
-        other = nodes_by_server_name.get(peer or "")
+        peer_name = _lost_peer_name(cluster, node, event)
+        if peer_name is None:
+            continue  # the connection was not one of a server
+        peer_node = nodes_by_server_name.get(peer_name)
         # a route to its own name was one to a second server with that name: see RT004
-        is_explained = other is not None and (other.name == name or other.is_down)
-        if peer is None or is_explained:
+        if peer_node is not None and (peer_node.name == name or peer_node.is_down):
             continue
-        losses = _losses_after(event, _last_restart(node, peer, other))
-        if losses.count >= least_losses and not _are_refused_attempts(cluster, node, peer, losses):
-            pair = tuple(sorted({name, other.name if other else peer}))
+        losses = _losses_after(event, _last_restart(node, peer_name, peer_node))
+        if losses.count >= least_losses and not _are_refused_attempts(cluster, node, peer_name, losses):
+            other_end = peer_node.name if peer_node else peer_name
+            pair = tuple(sorted({name, other_end}))
             losses_by_pair.setdefault(pair, []).append((name, losses))
     if losses_by_pair:
         yield _unstable_routes_finding(cluster, losses_by_pair)
 
 
-def _peer(cluster: Cluster, node: Node, event: LogEvent) -> str | None:
+def _lost_peer_name(cluster: Cluster, node: Node, event: LogEvent) -> str | None:
     """Return the name of the server whose route was lost; ``None`` if the connection was not one of a server.
 
     A health check of the route port causes a line with only an address. So an address counts only if a route to it was
@@ -119,14 +121,16 @@ def _are_refused_attempts(cluster: Cluster, node: Node, peer: str, losses: LogEv
     address.
     """
     for refusals in events_of(items_of(node.log), LogKind.ROUTE):
-        if refusals.about != "authorization" or refusals.count <= losses.count:
+        are_many_refused_logins = refusals.about == "authorization" and refusals.count > losses.count
+        if not are_many_refused_logins:
             continue
         # a refusal has only the address, and the line of a loss begins with it
         if f" {refusals.peer}:" not in losses.text:
             continue
         began_before = (refusals.first_at or 0.0) <= (losses.first_at or 0.0) + _LOG_PRECISION
         ended_after = (losses.last_at or 0.0) <= (refusals.last_at or 0.0) + _LOG_PRECISION
-        if began_before and ended_after and _configured_at(cluster, node, refusals.peer.strip("[]")) in {None, peer}:
+        may_be_same_peer = _configured_at(cluster, node, refusals.peer.strip("[]")) in {None, peer}
+        if began_before and ended_after and may_be_same_peer:
             return True
     return False
 

@@ -106,7 +106,7 @@ _NO_VERIFICATION = _Doubt(
     "false",
     "Make sure that the node trusts the provider's certificate, or all logins will fail",
 )
-_NO_FLAG = _Doubt(
+_FLAG_NOT_BOOLEAN = _Doubt(
     "oidc.tls_skip_verify",
     "is neither true nor false",
     "Symphony may refuse the file at its next start.",
@@ -114,7 +114,7 @@ _NO_FLAG = _Doubt(
     "set oidc.tls_skip_verify to false, without quotes",
     "false",
 )
-_SCHEME = _Doubt(
+_ISSUER_WITH_SCHEME = _Doubt(
     "oidc.issuer",
     "begins with a scheme",
     "Symphony's reference says that it adds https:// itself, but one of its samples has the scheme too.",
@@ -199,14 +199,17 @@ def _doubts(config: SymphonyConfig) -> Iterator[_Doubt]:
     oidc = config.oidc
     if oidc.enabled is not None and not oidc.enabled.value:
         return
-    if oidc.tls_skip_verify is not None and oidc.tls_skip_verify.value:
+    if oidc.tls_skip_verify is None:
+        # the setting was not read as a boolean, so any value that it has is malformed
+        if config.setting(_FLAG_NOT_BOOLEAN.key) and not _is_empty(config, _FLAG_NOT_BOOLEAN.key):
+            yield _FLAG_NOT_BOOLEAN
+    elif oidc.tls_skip_verify.value:
         yield _NO_VERIFICATION
-    elif oidc.tls_skip_verify is None and config.setting(_NO_FLAG.key) and not _is_empty(config, _NO_FLAG.key):
-        yield _NO_FLAG
-    if _is_empty(config, "oidc.issuer") or (oidc.issuer is not None and oidc.issuer_url is None):
+    is_issuer_malformed = oidc.issuer is not None and oidc.issuer_url is None
+    if _is_empty(config, "oidc.issuer") or is_issuer_malformed:
         yield _NO_ISSUER
     elif oidc.issuer is not None and "://" in oidc.issuer.value:
-        yield _SCHEME
+        yield _ISSUER_WITH_SCHEME
     if _is_empty(config, "oidc.clientid") and _is_empty(config, "oidc.apiclientid"):
         yield _NO_CLIENT
     if _is_empty(config, "oidc.uiclientid"):

@@ -271,12 +271,9 @@ def _symptom(cluster: Cluster, node: Node, path: ClientPath) -> str:
     has_client_advertise = setting_of(node, "client_advertise") is not None
     if isinstance(node.nats_config, Seen) and not has_client_advertise:
         return ""  # the server listens there, so only the network of the doctor can be in the way
-    if (
-        path.host in LOOPBACK_HOSTS
-        and has_client_advertise
-        and isinstance(node.pod, Missing)
-        and _has_remote_routes(cluster)
-    ):
+    advertises_loopback = has_client_advertise and path.host in LOOPBACK_HOSTS
+    is_outside_container = isinstance(node.pod, Missing)
+    if advertises_loopback and is_outside_container and _spans_several_hosts(cluster):
         return "is the client's own machine"
     if path.is_foreign:
         return "is a server of another cluster"
@@ -290,7 +287,7 @@ def _symptom(cluster: Cluster, node: Node, path: ClientPath) -> str:
     return "is not a NATS port" if is_other_program else ""
 
 
-def _has_remote_routes(cluster: Cluster) -> bool:
+def _spans_several_hosts(cluster: Cluster) -> bool:
     """Tell whether the routes lead to several hosts."""
     hosts = {route.address.rpartition(":")[0] for route in all_configured_routes(cluster)}
     return len(hosts - LOOPBACK_HOSTS) > 1
