@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import chain
+
 from msgspec.structs import replace
 from symphony_doctor.api import (
     Account,
@@ -51,73 +53,104 @@ def account_no_jetstream(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats account info` as that user shows JetStream limits.
     """
-    claims = yield from require(cluster, lambda node: node.account_claims)
-    systems = yield from require(cluster, lambda node: node.system_account)
-    exempt = {seen.value for seen in systems.values()} | set(map(former_system_account, cluster.nodes))
-    if not systems:
-        return
+    claims_by_node = yield from require(cluster, lambda node: node.account_claims)
+    system_accounts = yield from require(cluster, lambda node: node.system_account)
+    if not system_accounts:
+        return  # the system account, which must not have JetStream, would be reported
     yield from _system_account_with_jetstream(cluster)
+
+    system_keys = {seen.value for seen in system_accounts.values()} | set(map(former_system_account, cluster.nodes))
     # the resolvers keep the JWT of a former system account, which had the same name
-    former = {account.name for account in cluster.accounts if account.key in exempt and account.name}
-    holders = {node: {account.key for account in seen.value} for node, seen in claims.items()}
-    wanted = replicas_wanted(cluster.size)
+    system_names = {account.name for account in cluster.accounts if account.key in system_keys and account.name}
+    keys_by_node: dict[str, set[str]] = {}
+    for node, claims in claims_by_node.items():
+        keys_by_node[node] = {account.key for account in claims.value}
+    wanted_replicas = replicas_wanted(cluster.size)
     for account in cluster.accounts:
+        if account.key in system_keys or account.name in system_names:
+            continue
+        # a tier has the limits for streams with its number of replicas. Tier 0 is for all streams
         tiers = {tier.replicas for tier in account.token.tiers}
-        # tier 0 is for all streams
-        lacks_tier = bool(tiers) and not tiers & {0, wanted}
-        if account.key in exempt or account.name in former:
-            continue
-        if account.token.grants_jetstream is not False and not lacks_tier:
-            continue
-        nodes = tuple(sorted(node for node, keys in holders.items() if account.key in keys))
-        what = f"JetStream for streams with {wanted} replicas" if lacks_tier else "JetStream"
-        yield node_finding(
-            title=f"Account {account_words(cluster, account.key)} does not allow {what}",
-            detail=f"New buckets with {wanted} replicas will fail with err_code 10120. Retries do not help."
-            if lacks_tier
-            else "Every JetStream request of its users will fail with err_code 10039. Retries do not help.",
-            subject=Subject("account", account.key),
-            nodes=nodes,
-            evidence=EvidenceEntry(
-                nodes[0],
-                account.where,
-                f"a tier R{wanted} in the JWT" if lacks_tier else "JetStream limits in the JWT",
-                ", ".join(f"R{each}" for each in sorted(tiers)) if lacks_tier else "no memory or disk storage",
-            ),
-            remedies=_grant(cluster, account, wanted if lacks_tier else 0),
-            decision="Decide whether the account may use JetStream, and with which limits",
-        )
+        lacks_tier = bool(tiers) and tiers.isdisjoint({0, wanted_replicas})
+        if lacks_tier or account.token.grants_jetstream is False:
+            nodes = sorted(node for node, keys in keys_by_node.items() if account.key in keys)
+            missing_tier = wanted_replicas if lacks_tier else 0
+            yield _no_jetstream_finding(cluster, account, nodes, missing_tier)
+
+
+def _no_jetstream_finding(cluster: Cluster, account: Account, nodes: list[str], missing_tier: int) -> Finding:
+    """Return the finding that an account's JWT allows no JetStream for streams with ``missing_tier`` replicas.
+
+    With 0, it allows no JetStream at all. ``nodes`` have the JWT.
+    """
+    if missing_tier:
+        forbidden = f"JetStream for streams with {missing_tier} replicas"
+        detail = f"New buckets with {missing_tier} replicas will fail with err_code 10120. Retries do not help."
+        expected = f"a tier R{missing_tier} in the JWT"
+        tiers = sorted({tier.replicas for tier in account.token.tiers})
+        actual = ", ".join(f"R{replicas}" for replicas in tiers)
+    else:
+        forbidden = "JetStream"
+        detail = "Every JetStream request of its users will fail with err_code 10039. Retries do not help."
+        expected = "JetStream limits in the JWT"
+        actual = "no memory or disk storage"
+    return node_finding(
+        title=f"Account {account_words(cluster, account.key)} does not allow {forbidden}",
+        detail=detail,
+        subject=Subject("account", account.key),
+        nodes=nodes,
+        evidence=EvidenceEntry(nodes[0], account.where, expected, actual),
+        remedies=_grant_jetstream(cluster, account, missing_tier),
+        decision="Decide whether the account may use JetStream, and with which limits",
+    )
 
 
 def _system_account_with_jetstream(cluster: Cluster) -> Iterator[Finding]:
-    accounts = {node.name: account for node in cluster.nodes if (account := refused_system_account(node))}
-    if not accounts:
+    """Yield a finding if the JWT of the system account has JetStream limits on any node. No server starts with it."""
+    accounts_by_node = {}
+    for node in cluster.nodes:
+        account = refused_system_account(node)
+        if account:
+            accounts_by_node[node.name] = account
+    if not accounts_by_node:
         return
-    key = next(iter(accounts.values())).key
-    remedy = reissue(key, "no JetStream limits")
-    if down := [node.name for node in cluster.nodes if node.is_down and node.name in accounts]:
-        remedy = replace(
-            remedy, follow_ups=(*remedy.follow_ups, f"Copy it into the resolver directory of {listing(down)}")
-        )
+
+    system_account = next(iter(accounts_by_node.values()))
+    remedy = reissue(system_account.key, "no JetStream limits")
+    # a push does not reach a node that is down
+    down_nodes = [node.name for node in cluster.nodes if node.is_down and node.name in accounts_by_node]
+    if down_nodes:
+        copy_jwt = f"Copy it into the resolver directory of {listing(down_nodes)}"
+        remedy = replace(remedy, follow_ups=(*remedy.follow_ups, copy_jwt))
     finding = node_finding(
-        title=f"The JWT of the system account has JetStream limits on {listing(accounts)}",
+        title=f"The JWT of the system account has JetStream limits on {listing(accounts_by_node)}",
         detail="With this JWT, a server will exit at its start. Do not restart a node before you have replaced it.",
-        subject=Subject("account", key),
+        subject=Subject("account", system_account.key),
         evidence=(
-            EvidenceEntry(node, account.where, "no JetStream", "JetStream limits") for node, account in accounts.items()
+            EvidenceEntry(node, account.where, "no JetStream", "JetStream limits")
+            for node, account in accounts_by_node.items()
         ),
         remedies=remedy,
     )
+    # it is the cause of the findings on nodes that are down or keep restarting
     yield replace(finding, explains=("QU001", "QU002", "QU004", "SV008"))
 
 
-def _grant(cluster: Cluster, account: Account, tier: int) -> Remedy:
-    """Issue a JWT with JetStream limits: with nsc, unless Symphony itself holds the operator's key."""
+def _grant_jetstream(cluster: Cluster, account: Account, tier: int) -> Remedy:
+    """Return the remedy that gives an account JetStream limits, for one ``tier`` or with 0 for all streams.
+
+    It has commands for nsc only if symphony.config was read, and shows that Symphony does not have the operator's key.
+    """
     configs = [node.symphony_config.value for node in cluster.nodes if isinstance(node.symphony_config, Seen)]
-    if not configs or any(seed.kind == "operator" for config in configs for seed in config.seeds):
-        return reissue(account.key, f"JetStream limits{f' for R{tier}' if tier else ''}")
+    seeds = chain.from_iterable(config.seeds for config in configs)
+    has_operator_key = any(seed.kind == "operator" for seed in seeds)
+    if not configs or has_operator_key:
+        change = f"JetStream limits for R{tier}" if tier else "JetStream limits"
+        return reissue(account.key, change)
     name = account.name or account.key
-    limits = ("--js-mem-storage", "1G", "--js-disk-storage", "10G", *(("--js-tier", str(tier)) if tier else ()))
+    limits = ["--js-mem-storage", "1G", "--js-disk-storage", "10G"]
+    if tier:
+        limits += ["--js-tier", str(tier)]
     return Remedy(
         "Add JetStream limits of your choice to the account on the host with the operator's keys, and push its JWT",
         (

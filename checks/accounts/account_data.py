@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
+from itertools import chain
+from typing import NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -16,6 +18,7 @@ from symphony_doctor.api import (
     Inspect,
     Iterable,
     Iterator,
+    JetStream,
     Kind,
     Mapping,
     MoveAside,
@@ -27,6 +30,7 @@ from symphony_doctor.api import (
     RequestEffect,
     Risk,
     Seen,
+    Server,
     Severity,
     Store,
     StreamKey,
@@ -82,142 +86,190 @@ def account_orphan_data(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `symphony-doctor run` with all nodes' directories shows no AC005.
     """
     stores = yield from require(cluster, lambda node: node.store)
-    accounts, unknown = known(cluster, lambda node: node.accounts)
-    yield from unknown
-    systems = yield from require(cluster, lambda node: node.system_account)
-    # another node may have the JWT of an account, unless the log of the meta group has no stream of it
-    owners = {stream.account for stream in cluster.streams if stream.assigned} if unknown else set()
-    if (unknown and not owners) or not systems or any(gap.node in stores for gap in unknown):
+    accounts_by_node, account_gaps = known(cluster, lambda node: node.accounts)
+    yield from account_gaps
+    system_accounts = yield from require(cluster, lambda node: node.system_account)
+    if not system_accounts:
+        return  # the directory of the system account would look orphaned
+    if any(gap.node in stores for gap in account_gaps):
+        return  # the data of that node cannot be compared with its own accounts
+
+    known_accounts = {seen.value for seen in system_accounts.values()}
+    known_accounts.update(*(seen.value for seen in accounts_by_node.values()))
+    if account_gaps:
+        # an unread node may have the JWT of an account, unless the log of the meta group has no stream of it
+        with_assigned_streams = {stream.account for stream in cluster.streams if stream.assigned}
+        if not with_assigned_streams:
+            return
+        known_accounts |= with_assigned_streams
+
+    stores_by_orphan = _stores_by_unknown_account(stores, known_accounts)
+    if not stores_by_orphan:
         return
-    at_home = frozenset(owners).union(*(seen.value for seen in accounts.values()))
-    at_home |= {seen.value for seen in systems.values()}
-    orphans: dict[str, dict[str, Seen[Store]]] = {}
-    for node, seen in stores.items():
-        for name in seen.value.accounts:
-            if is_account_key(name) and name not in at_home:
-                orphans.setdefault(name, {})[node] = seen
-    if not orphans:
-        return
-    streams = _streams_of(cluster)
-    for account, holders in sorted(orphans.items()):
-        is_unhealthy = any(_blames(cluster, node, account) for node in holders)
-        finding = _orphan(cluster, account, holders, streams, is_unhealthy=is_unhealthy)
-        if unknown and _kept_jwt(cluster, account) is None:
+
+    inventory = _stream_inventory(cluster)
+    for account, orphan_stores in sorted(stores_by_orphan.items()):
+        finding = _orphan_finding(cluster, account, orphan_stores, inventory)
+        if account_gaps and _deleted_jwt(cluster, account) is None:
             # the account may be in use on a node that was not read, so do not advise deleting its streams
             harmless = tuple(remedy for remedy in finding.remedies if remedy.risk is not Risk.DESTRUCTIVE)
             finding = replace(finding, remedies=harmless)
         yield finding
 
 
-def _blames(cluster: Cluster, name: str, account: str) -> bool:
+def _stores_by_unknown_account(
+    stores: Mapping[str, Seen[Store]], known_accounts: set[str]
+) -> dict[str, dict[str, Seen[Store]]]:
+    """Return the stores that have the directory of an unknown account, by that account and then by node."""
+    stores_by_account: dict[str, dict[str, Seen[Store]]] = {}
+    for node, store in stores.items():
+        for directory in store.value.accounts:
+            if is_account_key(directory) and directory not in known_accounts:
+                stores_by_account.setdefault(directory, {})[node] = store
+    return stores_by_account
+
+
+def _is_blamed_by_health_check(cluster: Cluster, name: str, account: str) -> bool:
     """Return whether a server names the account as the reason why it is not healthy."""
     health = node_of(cluster, name).health
     return isinstance(health, Seen) and any(account in problem for problem in health.value.problems)
 
 
-def _kept_jwt(cluster: Cluster, account: str) -> tuple[str, Token] | None:
-    """Return the JWT that a resolver has kept of a deleted account, with its node, if it is still valid."""
+class _DeletedJwt(NamedTuple):
+    """The JWT of a deleted account, which the resolver of a node has kept as KEY.jwt.deleted."""
+
+    node: str
+    token: Token
+
+
+def _deleted_jwt(cluster: Cluster, account: str) -> _DeletedJwt | None:
+    """Return the JWT that a resolver has kept of a deleted account; ``None`` if there is none that has not expired."""
     for node in cluster.nodes:
-        for token in node.store.value.deleted_accounts if isinstance(node.store, Seen) else ():
-            if token.subject == account and (token.expires_at or cluster.observed_at + 1) > cluster.observed_at:
-                return node.name, token
+        if not isinstance(node.store, Seen):
+            continue
+        for token in node.store.value.deleted_accounts:
+            has_expired = token.expires_at and token.expires_at <= cluster.observed_at
+            if token.subject == account and not has_expired:
+                return _DeletedJwt(node.name, token)
     return None
 
 
-def _orphan(
-    cluster: Cluster, account: str, holders: dict[str, Seen[Store]], streams: _Streams, *, is_unhealthy: bool
+def _orphan_finding(
+    cluster: Cluster, account: str, stores: dict[str, Seen[Store]], inventory: _StreamInventory
 ) -> Finding:
-    nodes = tuple(sorted(holders))
-    kept = _kept_jwt(cluster, account)
-    paths = {node: holders[node].value.path for node in nodes}
+    """Return the finding that ``stores``, given by node, have data of an account whose JWT no node has.
+
+    It is an error if a server's health check already fails because of that account.
+    """
+    nodes = tuple(sorted(stores))
+    deleted_jwt = _deleted_jwt(cluster, account)
+    if deleted_jwt:
+        owner = f"deleted account {token_words(deleted_jwt.token)}"
+        detail = ""
+    else:
+        owner = f"unknown account {short_key(account)}"
+        detail = "The account was deleted, its JWT has expired, or its JWT was lost. "
+    is_unhealthy = any(_is_blamed_by_health_check(cluster, node, account) for node in nodes)
+    if is_unhealthy:
+        detail += "Its streams make the servers unhealthy."
+    else:
+        detail += "After the next restart, its streams will make the servers unhealthy."
+    store_paths = {node: stores[node].value.path for node in nodes}
     return node_finding(
-        title=f"{listing(nodes)} {verb(len(nodes), 'has', 'have')} orphaned data of "
-        + (f"deleted account {token_words(kept[1])}" if kept else f"unknown account {short_key(account)}"),
-        detail=("" if kept else "The account was deleted, its JWT has expired, or its JWT was lost. ")
-        + (
-            "Its streams make the servers unhealthy."
-            if is_unhealthy
-            else "After the next restart, its streams will make the servers unhealthy."
-        ),
+        title=f"{listing(nodes)} {verb(len(nodes), 'has', 'have')} orphaned data of {owner}",
+        detail=detail,
         subject=Subject("account", account),
         evidence=(
-            EvidenceEntry(node, seen.where, "directories of known accounts", f"{account}/")
-            for node, seen in sorted(holders.items())
+            EvidenceEntry(node, stores[node].where, "directories of known accounts", f"{account}/") for node in nodes
         ),
-        remedies=_remedies(cluster, streams, account, paths, nodes, kept),
+        remedies=_remedies(cluster, inventory, account, store_paths, nodes, deleted_jwt),
         severity=Severity.ERROR if is_unhealthy else None,
         decision="Decide whether the account is still needed. The report has the steps for both cases",
     )
 
 
-class _Streams(Struct, frozen=True):
-    """The streams that nodes hold, by account, and those that the meta group knows.
+class _StreamInventory(Struct, frozen=True):
+    """The streams that the nodes have, and those that the meta group knows."""
 
-    ``disks_tell`` that the latter are all: servers leave out those of unknown accounts.
-    """
-
-    held: Mapping[str, frozenset[StreamKey]]
+    stored_by_account: Mapping[str, frozenset[StreamKey]]
     assigned: frozenset[StreamKey]
-    disks_tell: bool
+    are_assignments_complete: bool
+    """they were read from a disk. The servers leave the streams of unknown accounts out of their reports"""
 
 
-def _streams_of(cluster: Cluster) -> _Streams:
-    """Read them once for all accounts."""
-    held = by_key((key.account, key) for node in cluster.nodes for key in held_streams(node))
-    stores = [node.store.value for node in cluster.nodes if isinstance(node.store, Seen)]
-    return _Streams(
-        held={account: frozenset(keys) for account, keys in held.items()},
+def _stream_inventory(cluster: Cluster) -> _StreamInventory:
+    """Gather the stored and the assigned streams, once for all accounts."""
+    stored = chain.from_iterable(held_streams(node) for node in cluster.nodes)
+    stored_by_account = by_key((key.account, key) for key in stored)
+    meta_logs = [node.store.value.meta for node in cluster.nodes if isinstance(node.store, Seen)]
+    return _StreamInventory(
+        stored_by_account={account: frozenset(keys) for account, keys in stored_by_account.items()},
         assigned=frozenset(Prediction(cluster).assignments or ()),
-        disks_tell=any(isinstance(each.meta, Seen) and each.meta.value.assignments is not None for each in stores),
+        are_assignments_complete=any(isinstance(log, Seen) and log.value.assignments is not None for log in meta_logs),
     )
 
 
 def _remedies(
     cluster: Cluster,
-    streams: _Streams,
+    inventory: _StreamInventory,
     account: str,
-    paths: Mapping[str, str],
-    nodes: Iterable[str],
-    kept: tuple[str, Token] | None,
+    store_paths: Mapping[str, str],
+    nodes_to_restart: Iterable[str],
+    deleted_jwt: _DeletedJwt | None,
 ) -> tuple[Remedy, ...]:
-    """Judge both remedies by the prediction: a server that loads streams which no meta group knows deletes them."""
-    held = streams.held.get(account, frozenset())
-    assigned = held & streams.assigned
-    return (
-        _renewal(account, paths, nodes, kept) if held == assigned else _push_alone(account, paths),
-        _set_aside(cluster, account, paths)
-        if held and not assigned and streams.disks_tell
-        else _purge(account, is_deleted=kept is not None),
-    )
+    """Return two remedies for an account with data and without a JWT: one brings it back, the other removes its data.
 
-
-def _renewal(account: str, paths: Mapping[str, str], nodes: Iterable[str], kept: tuple[str, Token] | None) -> Remedy:
-    """Bring an account back whose JWT has expired or was lost: its streams are there after the next start.
-
-    ``paths`` are the stores that were seen, and ``kept`` is the JWT of a deleted account with the node that has it.
+    Both depend on whether the meta group knows its streams. A restarted server deletes those that it does not know,
+    and a purge reaches only those that it knows.
     """
-    file = f"accounts/{account}.jwt.deleted" if kept else f"{account}.jwt"
-    how = (
-        "Push the JWT that a resolver has kept"
-        if kept
-        else f"Reissue the account's JWT, save it as {file}, and push it"
-    )
+    stored = inventory.stored_by_account.get(account, frozenset())
+    assigned = stored & inventory.assigned
+    if stored == assigned:
+        bring_back = _push_and_restart(account, store_paths, nodes_to_restart, deleted_jwt)
+    else:
+        bring_back = _push_without_restart(account, store_paths)
+    is_certainly_unassigned = stored and not assigned and inventory.are_assignments_complete
+    if is_certainly_unassigned:
+        remove_data = _move_directories_aside(cluster, account, store_paths)
+    else:
+        remove_data = _purge(account, is_deleted=deleted_jwt is not None)
+    return bring_back, remove_data
+
+
+def _push_and_restart(
+    account: str, store_paths: Mapping[str, str], nodes: Iterable[str], deleted_jwt: _DeletedJwt | None
+) -> Remedy:
+    """Return the remedy that brings an account back: push its JWT, and restart ``nodes``, which then load its streams.
+
+    It pushes the JWT that a resolver has kept of a deleted account. Without one, the operator must reissue it.
+    """
+    if deleted_jwt:
+        file = f"accounts/{account}.jwt.deleted"
+        task = "Push the JWT that a resolver has kept"
+        pushing_node = deleted_jwt.node
+    else:
+        file = f"{account}.jwt"
+        task = f"Reissue the account's JWT, save it as {file}, and push it"
+        pushing_node = None
+    list_streams = [
+        Inspect(("ls", "-l", NodePath(f"{path}/{account}/streams")), node=node) for node, path in store_paths.items()
+    ]
+    find_jwts = on_each(store_paths, Inspect(("find", NodePath("accounts"), "-path", f"*/{account}.jwt*")))
+    push = [replace(command, node=pushing_node) for command in push_commands(file)]
     return Remedy(
-        f"{how}, with system-account credentials",
-        (
-            *(Inspect(("ls", "-l", NodePath(f"{path}/{account}/streams")), node=node) for node, path in paths.items()),
-            *on_each(paths, Inspect(("find", NodePath("accounts"), "-path", f"*/{account}.jwt*"))),
-            *(replace(each, node=kept[0] if kept else None) for each in push_commands(file)),
-            *restart_commands(nodes, wait=WAIT_UP),
-        ),
+        f"{task}, with system-account credentials",
+        (*list_streams, *find_jwts, *push, *restart_commands(nodes, wait=WAIT_UP)),
         Risk.DISRUPTIVE,
         condition=_IS_NEEDED,
         follow_ups=("Restart the nodes one at a time",),
     )
 
 
-def _push_alone(account: str, paths: Mapping[str, str]) -> Remedy:
-    """Push the JWT without a restart: once the account is known, DL001 has the procedure that keeps its streams."""
+def _push_without_restart(account: str, paths: Mapping[str, str]) -> Remedy:
+    """Return the remedy that pushes an account's JWT and forbids a restart, which could delete its streams.
+
+    Once the account is known again, DL001 has the procedure that keeps them.
+    """
     warning = (
         f"Do not restart {listing(paths)}: the meta group may not know its streams, and the server would delete them"
     )
@@ -232,7 +284,7 @@ def _push_alone(account: str, paths: Mapping[str, str]) -> Remedy:
 
 
 def _purge(account: str, *, is_deleted: bool) -> Remedy:
-    """Delete the streams. The doctor offers this only if a resolver shows that the account was deleted."""
+    """Return the remedy that deletes an account's streams. It is automatic only if a resolver shows the deletion."""
     return Remedy(
         "Delete its streams on all servers, with system-account credentials",
         (Nats(("req", f"$JS.API.ACCOUNT.PURGE.{account}", ""), is_system=True),),
@@ -244,8 +296,8 @@ def _purge(account: str, *, is_deleted: bool) -> Remedy:
     )
 
 
-def _set_aside(cluster: Cluster, account: str, paths: Mapping[str, str]) -> Remedy:
-    """Move directories away that no server uses: a purge reaches only what the meta group knows."""
+def _move_directories_aside(cluster: Cluster, account: str, paths: Mapping[str, str]) -> Remedy:
+    """Return the remedy that moves an account's directory out of each store. ``paths`` are the stores, by node."""
     return Remedy(
         "Move its directory out of the store: the meta group does not know its streams",
         tuple(
@@ -284,48 +336,64 @@ def account_not_served(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats stream ls` as a user of the account lists its streams.
     """
-    resolved, unknown = known(cluster, lambda node: node.accounts)
-    yield from unknown
+    accounts_by_node, account_gaps = known(cluster, lambda node: node.accounts)
+    yield from account_gaps
     servers = yield from require(cluster, lambda node: node.jetstream)
-    systems = yield from require(cluster, lambda node: node.system_account)
-    if not resolved or not servers:
+    system_accounts_by_node = yield from require(cluster, lambda node: node.system_account)
+    if not accounts_by_node or not servers:
         return
-    accounts = frozenset[str]().union(*(seen.value for seen in resolved.values()))
-    # a directory that was copied can be older than what its server has
-    accounts |= {key for node in cluster.nodes for key in items_of(node.resolver_accounts)}
-    exempt = {seen.value for seen in systems.values()}
-    preloaded = {entry.account for node in cluster.nodes for entry in items_of(node.preload)}
-    served = by_key((each.account, node) for node, seen in sorted(servers.items()) for each in seen.value.streams)
-    # a server lists every account that it has loaded, also without streams
-    loaded = served.keys() | {account for seen in servers.values() for account in seen.value.accounts}
-    tokens = {token.subject: token for seen in servers.values() for token in seen.value.unresolved}
-    # what a resolver that was not asked has, cannot be called unknown
-    forgotten = () if unknown else sorted(served.keys() - accounts - exempt - preloaded)
-    if forgotten:
-        streams = _streams_of(cluster)
-        for account in forgotten:
-            yield _without_jwt(cluster, account, Counter(served[account]), tokens.get(account), streams)
-    for account, on in sorted(_stored(cluster).items()):
-        if account in accounts and account not in loaded and account not in exempt and _is_valid(cluster, account):
-            yield _not_loaded(cluster, account, on)
+
+    system_accounts = {seen.value for seen in system_accounts_by_node.values()}
+    with_jwt = set(chain.from_iterable(seen.value for seen in accounts_by_node.values()))
+    for node in cluster.nodes:
+        # a directory that was copied can be older than what its server has
+        with_jwt.update(items_of(node.resolver_accounts))
+    served_streams = _count_served_streams(servers)
+
+    # first case: streams without a JWT. With gaps, a resolver that was not asked may have the JWT
+    if not account_gaps:
+        yield from _missing_jwt_findings(cluster, servers, served_streams, with_jwt | system_accounts)
+
+    # second case: a JWT and streams on disk, which no server has loaded. A server also lists accounts without streams
+    loaded = set(served_streams).union(*(seen.value.accounts for seen in servers.values()))
+    for account, counts_by_node in sorted(_count_stored_streams(cluster).items()):
+        should_be_loaded = account in with_jwt and account not in system_accounts
+        if should_be_loaded and account not in loaded and _has_usable_jwt(cluster, account):
+            yield _not_loaded_finding(cluster, account, counts_by_node)
 
 
-def _stored(cluster: Cluster) -> dict[str, Counter[str]]:
-    """Count the stream directories of each account, on nodes whose servers report all of their streams."""
-    found: dict[str, Counter[str]] = {}
+def _count_served_streams(servers: Mapping[str, Seen[JetStream]]) -> dict[str, Counter[str]]:
+    """Count the streams that the servers report, by account and then by node."""
+    counts: defaultdict[str, Counter[str]] = defaultdict(Counter)
+    for node, jetstream in servers.items():
+        for state in jetstream.value.streams:
+            counts[state.account][node] += 1
+    return dict(counts)
+
+
+def _count_stored_streams(cluster: Cluster) -> dict[str, Counter[str]]:
+    """Count the readable stream directories, by account and then by node.
+
+    Only nodes whose server has reported all its streams count, so that the two can be compared.
+    """
+    counts: defaultdict[str, Counter[str]] = defaultdict(Counter)
     for node in cluster.nodes:
         if not isinstance(node.stream_directories, Seen) or not isinstance(node.jetstream, Seen):
             continue
-        if not node.jetstream.value.enabled or reported_accounts(node.jetstream) is not None:
+        is_report_complete = node.jetstream.value.enabled and reported_accounts(node.jetstream) is None
+        if not is_report_complete:
             continue
-        for each in node.stream_directories.value:
-            if each.config is not None:
-                found.setdefault(each.account, Counter())[node.name] += 1
-    return found
+        for directory in node.stream_directories.value:
+            if directory.config is not None:
+                counts[directory.account][node.name] += 1
+    return dict(counts)
 
 
-def _is_valid(cluster: Cluster, key: str) -> bool:
-    """Return whether every server accepts the newest JWT of an account: other checks report one that is refused."""
+def _has_usable_jwt(cluster: Cluster, key: str) -> bool:
+    """Tell whether the newest JWT of an account allows JetStream, is in date, and is accepted by every server.
+
+    Other checks report a JWT that is not.
+    """
     account = cluster.account(key)
     if account is None or account.token.grants_jetstream is False:
         return False
@@ -335,43 +403,81 @@ def _is_valid(cluster: Cluster, key: str) -> bool:
     return not any(account_flaw(account.token, key, operator) for operator in operators)
 
 
-def _without_jwt(cluster: Cluster, account: str, on: dict[str, int], token: Token | None, streams: _Streams) -> Finding:
-    kept = _kept_jwt(cluster, account)
-    token = token or (kept[1] if kept else None)
-    said = validity(None, token.expires_at, cluster.observed_at, 0) if token is not None else None
+def _missing_jwt_findings(
+    cluster: Cluster,
+    servers: Mapping[str, Seen[JetStream]],
+    served_streams: Mapping[str, Counter[str]],
+    known_accounts: set[str],
+) -> Iterator[Finding]:
+    """Yield a finding for each account with served streams that is neither in ``known_accounts`` nor preloaded."""
+    without_jwt = served_streams.keys() - known_accounts
+    for node in cluster.nodes:
+        without_jwt -= {entry.account for entry in items_of(node.preload)}
+    if not without_jwt:
+        return
+    # a server keeps the last JWT of an account in memory
+    last_jwts: dict[str, Token] = {}
+    for jetstream in servers.values():
+        last_jwts.update((token.subject, token) for token in jetstream.value.unresolved)
+    inventory = _stream_inventory(cluster)
+    for account in sorted(without_jwt):
+        yield _missing_jwt_finding(cluster, account, served_streams[account], last_jwts.get(account), inventory)
+
+
+def _missing_jwt_finding(
+    cluster: Cluster, account: str, counts_by_node: dict[str, int], last_jwt: Token | None, inventory: _StreamInventory
+) -> Finding:
+    """Return the finding that servers have streams of an account, counted by node, and no resolver has its JWT.
+
+    Its users are certainly refused only if the JWT has expired, or the account was deleted. A server whose file was
+    merely removed continues with the JWT in its memory.
+    """
+    deleted_jwt = _deleted_jwt(cluster, account)
+    token = last_jwt
+    if not token and deleted_jwt:
+        token = deleted_jwt.token
     name = token_words(token) if token is not None else short_key(account)
-    cause = "The resolvers have removed it." if said else "The account was deleted, or its JWT has expired or was lost."
-    # a server whose file was merely removed goes on with the JWT in its memory
-    is_refused = bool(said or kept)
-    running = tuple(node.name for node in cluster.nodes if not node.is_down)
-    paths = {node.name: node.store.value.path for node in cluster.nodes if isinstance(node.store, Seen)}
+    expiry = validity(None, token.expires_at, cluster.observed_at, soon_days=0) if token is not None else None
+    if expiry:
+        _, expiry_text = expiry
+        title = f"The JWT of account {name} {expiry_text}"
+        cause = "The resolvers have removed it."
+    else:
+        title = f"No resolver has the JWT of account {name}"
+        cause = "The account was deleted, or its JWT has expired or was lost."
+
+    is_refused = bool(expiry or deleted_jwt)
+    refuse = "refuse" if is_refused else "may refuse"
+    logins_fail = Claim(ClaimKind.LOGIN_FAILS, tuple(sorted(counts_by_node)), (account,))
+    running_nodes = tuple(node.name for node in cluster.nodes if not node.is_down)
+    store_paths = {node.name: node.store.value.path for node in cluster.nodes if isinstance(node.store, Seen)}
     return node_finding(
-        title=f"The JWT of account {name} {said[1]}" if said else f"No resolver has the JWT of account {name}",
-        detail=f"{cause} The servers {'refuse' if is_refused else 'may refuse'} its users. After the next restart, "
-        "they will not load its streams.",
+        title=title,
+        detail=f"{cause} The servers {refuse} its users. After the next restart, they will not load its streams.",
         subject=Subject("account", account),
         evidence=(
             EvidenceEntry(node, "JSZ", "the JWT of the account in the resolver", f"{plural(count, 'stream')}, no JWT")
-            for node, count in sorted(on.items())
+            for node, count in sorted(counts_by_node.items())
         ),
-        remedies=_remedies(cluster, streams, account, paths, running, kept),
-        claims=(Claim(ClaimKind.LOGIN_FAILS, tuple(sorted(on)), (account,)),) if is_refused else (),
+        remedies=_remedies(cluster, inventory, account, store_paths, running_nodes, deleted_jwt),
+        claims=(logins_fail,) if is_refused else (),
     )
 
 
-def _not_loaded(cluster: Cluster, account: str, on: dict[str, int]) -> Finding:
-    nodes = tuple(sorted(on))
-    title = f"Restart Symphony on {listing(nodes)}, one node at a time, until all servers have loaded the account"
+def _not_loaded_finding(cluster: Cluster, account: str, counts_by_node: dict[str, int]) -> Finding:
+    """Return the finding that no server has loaded the streams of a valid account, which are counted on the disks."""
+    nodes = tuple(sorted(counts_by_node))
+    task = f"Restart Symphony on {listing(nodes)}, one node at a time, until all servers have loaded the account"
     return node_finding(
         title=f"No server has loaded the streams of account {account_words(cluster, account)}",
-        detail=f"{listing(nodes)} {'has' if len(nodes) == 1 else 'have'} them on disk, and the JWT is valid. "
+        detail=f"{listing(nodes)} {verb(len(nodes), 'has', 'have')} them on disk, and the JWT is valid. "
         "After an account was deleted or expired, a server loads its streams only when it restarts.",
         subject=Subject("account", account),
         evidence=(
             EvidenceEntry(node, "JSZ", f"{plural(count, 'stream')}, as on disk", "none")
-            for node, count in sorted(on.items())
+            for node, count in sorted(counts_by_node.items())
         ),
-        remedies=Remedy(title, restart_commands(nodes, wait=WAIT_UP), Risk.DISRUPTIVE),
+        remedies=Remedy(task, restart_commands(nodes, wait=WAIT_UP), Risk.DISRUPTIVE),
     )
 
 
@@ -394,34 +500,43 @@ def resolver_fetch_off(cluster: Cluster, *, margin_seconds: float = 0.1) -> Iter
 
     Verify: `nats server request variables --name NODE` shows config_load_time equal to start.
     """
-    values = yield from require(cluster, lambda node: node.server)
+    servers = yield from require(cluster, lambda node: node.server)
     for node in cluster.nodes:
-        if seen := values.get(node.name):
-            since = seen.value.config_loaded_at - seen.value.started_at
-            where = seen.where
-            if since <= margin_seconds:
-                continue
-            expected = "config_load_time equal to the start time"
-            actual = f"{since:,.0f} s after the start"
-        elif node.is_up and (where := _reload_log(node)):
-            expected = "no reload since the start"
-            actual = "Reloaded server configuration"
-        else:
+        server = servers.get(node.name)
+        evidence = _reload_in_report(node, server, margin_seconds) if server else _reload_in_log(node)
+        if evidence is None:
             continue
         yield node_finding(
             title=f"The server of {node.name} was reloaded and no longer fetches missing account JWTs",
             detail="Until its next restart, it receives new accounts only through the periodic exchange.",
-            evidence=EvidenceEntry(node.name, where, expected, actual),
+            evidence=evidence,
             remedies=restart((node.name,), "it then fetches missing account JWTs again"),
         )
 
 
-def _reload_log(node: Node) -> str:
-    """Return the log that shows a reload after the last start or end in all logs of a node; empty if none does."""
-    entries = (
-        (each.until, log.path if each.kind is EntryKind.RELOADED else "")
-        for log in items_of(node.log)
-        for each in (log.history.entries if log.history else ())
-        if each.kind in {EntryKind.RELOADED, EntryKind.STARTED, EntryKind.STOPPED, EntryKind.KILLED, EntryKind.EXITED}
-    )
-    return max(entries, default=(0.0, ""))[1]
+def _reload_in_report(node: Node, server: Seen[Server], margin_seconds: float) -> EvidenceEntry | None:
+    """Return the evidence that a server loaded its configuration later than its start; ``None`` if it did not."""
+    delay = server.value.config_loaded_at - server.value.started_at
+    if delay <= margin_seconds:
+        return None
+    expected = "config_load_time equal to the start time"
+    return EvidenceEntry(node.name, server.where, expected, f"{delay:,.0f} s after the start")
+
+
+def _reload_in_log(node: Node) -> EvidenceEntry | None:
+    """Return the evidence that the logs of a running node show a reload after its last start or end; else ``None``."""
+    if not node.is_up:
+        return None
+    # the time of each event, with the path of its log if it is a reload
+    events: list[tuple[float, str]] = []
+    for log in items_of(node.log):
+        entries = log.history.entries if log.history else ()
+        for entry in entries:
+            if entry.kind is EntryKind.RELOADED:
+                events.append((entry.until, log.path))
+            elif entry.kind in {EntryKind.STARTED, EntryKind.STOPPED, EntryKind.KILLED, EntryKind.EXITED}:
+                events.append((entry.until, ""))
+    _, log_with_reload = max(events, default=(0.0, ""))
+    if not log_with_reload:
+        return None
+    return EvidenceEntry(node.name, log_with_reload, "no reload since the start", "Reloaded server configuration")

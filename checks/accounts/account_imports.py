@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from symphony_doctor.api import (
     Cluster,
@@ -36,12 +37,30 @@ from ..common.trust import account_holders, untrusted_issuers
 from ..common.wording import account_words, listing, verb
 from ..remedies.commands import reissue
 
-_Reason = tuple[str, str]
-"""Why an import is refused, and what the importer's JWT needs."""
 
-_NO_EXPORT = ("The exporter has no export for it.", "an exported subject in this import (or add the export)")
+class _Refusal(NamedTuple):
+    """The reason why the servers refuse an import."""
+
+    cause: str
+    """a sentence for the finding"""
+    correction: str
+    """what the importer's JWT needs, for the remedy"""
+
+
+class _BrokenImport(NamedTuple):
+    """An import of an account that is not in effect."""
+
+    importer: str
+    share: Share
+    refusal: _Refusal | None
+    """the reason, if the JWTs show one"""
+    lacking_nodes: list[str]
+    """the nodes whose servers report that they lack the import"""
+
+
+_NO_EXPORT = _Refusal("The exporter has no export for it.", "an exported subject in this import (or add the export)")
 _FLOW_CONTROL = "$JS.FC.>"
-_ACTIVATION = "a new activation token of the exporter in this import (nsc generate activation)"
+_NEW_ACTIVATION = "a new activation token of the exporter in this import (nsc generate activation)"
 
 
 @check(
@@ -69,163 +88,256 @@ def account_import_broken(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     yield from gaps_of(cluster, Kind.ACCOUNT_CLAIMS, Kind.STREAMS)
     tokens = {account.key: account.token for account in cluster.accounts}
-    copies = (stream for stream in cluster.streams if stream.config.mirror is not None or stream.config.sources)
-    importers = {stream.account for stream in copies if _is_from_elsewhere(stream)} & tokens.keys()
-    lacking: dict[str, set[str]] = {}
-    holders = account_holders(cluster, (key for key in importers if tokens[key].imports == ()))
-    for key in sorted(importers):
-        imports = tokens[key].imports
-        if imports == ():
-            yield _imports_nothing(cluster, key, holders[key])
-        for exporter, kind in imports or ():
+
+    # accounts with mirrors or sources of another account's streams need imports
+    mirroring_accounts = sorted(
+        {stream.account for stream in cluster.streams if _copies_from_other_account(stream)} & tokens.keys()
+    )
+    without_imports = [key for key in mirroring_accounts if tokens[key].imports == ()]
+    nodes_by_account = account_holders(cluster, without_imports)
+    for key in without_imports:
+        yield _no_imports_finding(cluster, key, nodes_by_account[key])
+    yield from _flow_control_findings(cluster, tokens)
+
+    # the exporter is at fault if it lacks an export that mirrors need, or that several accounts import
+    importers_by_exporter = _mirrors_without_export(tokens, mirroring_accounts)
+    broken_imports = list(_broken_imports(cluster, tokens))
+    unexported = by_key((broken.share, broken.importer) for broken in broken_imports if broken.refusal is _NO_EXPORT)
+    removed_exports = {
+        share: importers
+        for share, importers in unexported.items()
+        if len(importers) > 1 or share.account in importers_by_exporter
+    }
+    for share, importers in removed_exports.items():
+        importers_by_exporter.setdefault(share.account, set()).update(importers)
+    for exporter, nodes in account_holders(cluster, sorted(importers_by_exporter)).items():
+        shares = [share for share in removed_exports if share.account == exporter]
+        yield _missing_exports_finding(cluster, exporter, nodes, sorted(importers_by_exporter[exporter]), shares)
+
+    # otherwise the importer is at fault. Each account gets one finding, on its first broken import
+    by_importer = by_key((broken.importer, broken) for broken in broken_imports if broken.share not in removed_exports)
+    unreported_importers = sorted(by_importer.keys() - importers_by_exporter.keys())
+    for importer, nodes in account_holders(cluster, unreported_importers).items():
+        first_broken = by_importer[importer][0]
+        yield _broken_import_finding(cluster, first_broken, nodes)
+
+
+def _mirrors_without_export(tokens: dict[str, Token], mirroring_accounts: list[str]) -> dict[str, set[str]]:
+    """Return the accounts with mirrors whose import has no export of its kind, by the account that should export."""
+    importers_by_exporter: dict[str, set[str]] = {}
+    for importer in mirroring_accounts:
+        for exporter, kind in tokens[importer].imports or ():
             exports = tokens[exporter].exports if exporter in tokens else None
             if exports is not None and kind not in exports:
-                lacking.setdefault(exporter, set()).add(key)
-    yield from _without_flow_control(cluster, tokens)
-    refused = list(_refused(cluster, tokens))
-    unexported = by_key((it, key) for key, it, reason, _ in refused if reason is _NO_EXPORT)
-    removed = {it: keys for it, keys in unexported.items() if len(keys) > 1 or it.account in lacking}
-    for share, keys in removed.items():
-        lacking.setdefault(share.account, set()).update(keys)
-    for exporter, nodes in account_holders(cluster, sorted(lacking)).items():
-        shares = [each for each in removed if each.account == exporter]
-        yield _exports_too_little(cluster, exporter, nodes, sorted(lacking[exporter]), shares)
-    others = by_key((each[0], each[1:]) for each in refused if each[1] not in removed)
-    for key, nodes in account_holders(cluster, sorted(others.keys() - lacking.keys())).items():
-        yield _not_in_effect(cluster, key, nodes, *others[key][0])
+                importers_by_exporter.setdefault(exporter, set()).add(importer)
+    return importers_by_exporter
 
 
-def _without_flow_control(cluster: Cluster, tokens: dict[str, Token]) -> Iterator[Finding]:
-    """Report the streams that have stalled because their replies to flow control cannot reach the other account."""
-    stalled = [
-        stream
-        for stream in cluster.streams
-        if stream.state and any("flow control" in (upstream.error or "") for upstream in stream.state.upstreams)
-    ]
-    if not stalled:
+def _flow_control_findings(cluster: Cluster, tokens: dict[str, Token]) -> Iterator[Finding]:
+    """Yield a finding for each stream that has stalled on flow control, and whose account lacks the import for it.
+
+    Without that import, the stream's replies to flow control cannot reach its origin in the other account.
+    """
+    stalled_streams = [stream for stream in cluster.streams if _has_stalled_on_flow_control(stream)]
+    if not stalled_streams:
         return
     links = Links(cluster)
-    for link in (link for stream in stalled for link in links.of(stream)):
-        importer = link.stream.account
-        exporter = link.origin.account
-        shares = tokens[importer].shares if importer in tokens and importer != exporter else None
-        if shares is None or any(
-            share.account == exporter and overlap(share.subject, _FLOW_CONTROL) for share in shares
-        ):
-            continue
-        exporter_name = account_words(cluster, exporter)
-        remedy = reissue(importer, f"a service import of {_FLOW_CONTROL} from that account")
-        yield node_finding(
-            title=f"Account {account_words(cluster, importer)} does not import {_FLOW_CONTROL} from {exporter_name}",
-            detail=f"Stream {link.stream.name} has stalled on flow control: its replies cannot reach its origin.",
-            subject=Subject("stream", link.stream.name, importer),
-            evidence=_held(sorted(link.stream.listed_by), f"JWT of {importer}", "a service import", "none"),
-            remedies=with_precondition(remedy, f"Export {_FLOW_CONTROL} as a service from {exporter_name}"),
-            severity=Severity.WARNING,
-        )
+    for stream in stalled_streams:
+        for link in links.of(stream):
+            importer = link.stream.account
+            exporter = link.origin.account
+            if importer == exporter or importer not in tokens:
+                continue
+            shares = tokens[importer].shares
+            if shares is None:
+                continue  # its imports are unknown
+            has_import = any(share.account == exporter and overlap(share.subject, _FLOW_CONTROL) for share in shares)
+            if not has_import:
+                yield _flow_control_finding(cluster, link.stream, exporter)
 
 
-def _refused(cluster: Cluster, tokens: dict[str, Token]) -> Iterator[tuple[str, Share, _Reason | None, list[str]]]:
-    """Yield each import that is not in effect: its account, the reason in the JWTs, and the servers that lack it."""
-    servers = ((node.name, node.server.value) for node in cluster.nodes if isinstance(node.server, Seen))
-    asked = by_key((key, (node, set(valid))) for node, server in servers for key, valid in server.imports)
-    # a resolver also stores JWTs that no server loads, and their imports never take effect
+def _has_stalled_on_flow_control(stream: Stream) -> bool:
+    if not stream.state:
+        return False
+    return any("flow control" in (upstream.error or "") for upstream in stream.state.upstreams)
+
+
+def _flow_control_finding(cluster: Cluster, stream: Stream, exporter: str) -> Finding:
+    """Return the finding that the account of a stalled stream must import flow control from that of its origin."""
+    importer = stream.account
+    exporter_name = account_words(cluster, exporter)
+    remedy = reissue(importer, f"a service import of {_FLOW_CONTROL} from that account")
+    return node_finding(
+        title=f"Account {account_words(cluster, importer)} does not import {_FLOW_CONTROL} from {exporter_name}",
+        detail=f"Stream {stream.name} has stalled on flow control: its replies cannot reach its origin.",
+        subject=Subject("stream", stream.name, importer),
+        evidence=_evidence_on(sorted(stream.listed_by), f"JWT of {importer}", "a service import", "none"),
+        remedies=with_precondition(remedy, f"Export {_FLOW_CONTROL} as a service from {exporter_name}"),
+        severity=Severity.WARNING,
+    )
+
+
+def _broken_imports(cluster: Cluster, tokens: dict[str, Token]) -> Iterator[_BrokenImport]:
+    """Yield each import in the account JWTs that is not in effect.
+
+    If servers were asked about an account, their reports decide. Otherwise the exporter's JWT does. In the result,
+    ACCOUNT stands for the importer's own key in a subject, so that the same import of several accounts is equal.
+    """
+    reports = _reported_imports(cluster)
     untrusted = untrusted_issuers(cluster, {token.issuer for token in tokens.values()})
-    importers = ((key, token) for key, token in tokens.items() if token.issuer not in untrusted)
-    for key, share in ((key, it) for key, token in importers for it in token.shares or () if it.account):
-        own = Share(share.type, share.subject.replace(OWN_NAME, key), share.account)
-        nodes = [node for node, valid in asked.get(key, ()) if own not in valid]
-        reason = _reason(key, share, tokens[own.account], cluster.observed_at) if own.account in tokens else None
-        if nodes or (reason and key not in asked):
-            yield key, Share(share.type, share.subject.replace(OWN_NAME, "ACCOUNT"), share.account), reason, nodes
+    for importer, token in tokens.items():
+        if token.issuer in untrusted:
+            continue  # a resolver also stores JWTs that no server loads, and their imports never take effect
+        for share in token.shares or ():
+            exporter = share.account
+            if not exporter:
+                continue  # an export
+            as_reported = Share(share.type, share.subject.replace(OWN_NAME, importer), exporter)
+            lacking_nodes = [node for node, in_effect in reports.get(importer, ()) if as_reported not in in_effect]
+            refusal = None
+            if exporter in tokens:
+                refusal = _refusal_by_exports(importer, share, tokens[exporter], cluster.observed_at)
+            is_broken = lacking_nodes if importer in reports else refusal
+            if is_broken:
+                comparable = Share(share.type, share.subject.replace(OWN_NAME, "ACCOUNT"), exporter)
+                yield _BrokenImport(importer, comparable, refusal, lacking_nodes)
 
 
-def _reason(importer: str, share: Share, exporter: Token, now: float) -> _Reason | None:
-    """Return why no export admits an import (nats-server accounts.go, checkAuth); ``None`` if one may."""
+def _reported_imports(cluster: Cluster) -> dict[str, list[tuple[str, set[Share]]]]:
+    """Return for each account that servers were asked about (ACCOUNTZ) each such node, with the imports in effect."""
+    reports: dict[str, list[tuple[str, set[Share]]]] = {}
+    for node in cluster.nodes:
+        if isinstance(node.server, Seen):
+            for account, imports in node.server.value.imports:
+                reports.setdefault(account, []).append((node.name, set(imports)))
+    return reports
+
+
+def _refusal_by_exports(importer: str, share: Share, exporter: Token, now: float) -> _Refusal | None:
+    """Return why no export in the exporter's JWT admits an import; ``None`` if one may.
+
+    This follows checkAuth in accounts.go of nats-server.
+    """
     subject = share.subject.replace(OWN_NAME, importer)
-    exports = [each for each in exporter.shares or () if not each.account and covers(each.subject, subject)]
-    fitting = [each for each in exports if each.type == share.type]
-    # the server adds exports of its own to the system account
-    if exporter.shares is None or subject.startswith("$SYS.") or not all(each.is_private for each in fitting):
+    # the exports are unknown, or the server adds some of its own, as it does to the system account
+    if exporter.shares is None or subject.startswith("$SYS."):
         return None
-    if not fitting:
-        return (f"It is exported as a {exports[0].type}.", "that type in this import") if exports else _NO_EXPORT
+    # a share without an account is an export
+    covering = [export for export in exporter.shares if not export.account and covers(export.subject, subject)]
+    if not covering:
+        return _NO_EXPORT
+    matching = [export for export in covering if export.type == share.type]
+    if not matching:
+        return _Refusal(f"It is exported as a {covering[0].type}.", "that type in this import")
+    if not all(export.is_private for export in matching):
+        return None  # a public export admits every account
+    token_flaw = _activation_flaw(importer, share, exporter, matching, now)
+    return _Refusal(token_flaw, _NEW_ACTIVATION) if token_flaw else None
+
+
+def _activation_flaw(importer: str, share: Share, exporter: Token, exports: list[Share], now: float) -> str:
+    """Return a sentence on why an import's activation token does not admit it to private exports; empty if it does."""
     if share.activation is None:
-        return "The export is private, and the import has no activation token.", _ACTIVATION
+        return "The export is private, and the import has no activation token."
     issuer, issued_at, expires_at = share.activation
-    if any(key in {importer, "*"} and issued_at <= until for each in fitting for key, until in each.revocations):
-        return "The exporter has revoked its activation token.", _ACTIVATION
+    for export in exports:
+        for revoked_account, revoked_until in export.revocations:
+            if revoked_account in {importer, "*"} and issued_at <= revoked_until:
+                return "The exporter has revoked its activation token."
     if issuer not in {exporter.subject, *exporter.signing_keys}:
-        return "The exporter's JWT does not list the key that signed its activation token.", _ACTIVATION
-    return ("Its activation token has expired.", _ACTIVATION) if 0 < expires_at <= now else None
+        return "The exporter's JWT does not list the key that signed its activation token."
+    if 0 < expires_at <= now:
+        return "Its activation token has expired."
+    return ""
 
 
-def _not_in_effect(
-    cluster: Cluster, key: str, holders: tuple[str, ...], share: Share, reason: _Reason | None, nodes: list[str]
-) -> Finding:
-    name = account_words(cluster, key)
+def _broken_import_finding(cluster: Cluster, broken: _BrokenImport, nodes_with_jwt: tuple[str, ...]) -> Finding:
+    """Return the warning that an import is not in effect, on the nodes that report so, or else on all with the JWT.
+
+    If the JWTs show no reason, the finding names the most likely one, and another finding may explain it.
+    """
+    importer, share, certain_refusal, lacking_nodes = broken
+    refusal = certain_refusal or _likely_refusal(cluster, share)
+    name = account_words(cluster, importer)
+    nodes = lacking_nodes or nodes_with_jwt
+    where = "ACCOUNTZ" if lacking_nodes else f"JWT of {importer}"
+    effect = "Requests will get no responders" if share.type == "service" else "Subscribers will get no messages"
+    # the exporter may have withdrawn the access on purpose
+    needs_activation = refusal.correction == _NEW_ACTIVATION
+    return node_finding(
+        title=f"The import of {share.subject} in account {name} is not in effect on {listing(nodes)}",
+        detail=f"{effect} from account {account_words(cluster, share.account)}. {refusal.cause}",
+        subject=Subject("account", importer),
+        evidence=_evidence_on(nodes, where, f"a {share.type} import", "refused"),
+        remedies=reissue(importer, refusal.correction),
+        severity=Severity.WARNING,
+        is_independent=certain_refusal is not None,
+        decision=f"Decide whether account {name} may use {share.subject}" if needs_activation else "",
+    )
+
+
+def _likely_refusal(cluster: Cluster, share: Share) -> _Refusal:
+    """Return the most likely reason why a server lacks an import, if no export is known to refuse it."""
     exporter = cluster.account(share.account)
-    onward = [it for it in exporter.token.shares or () if it.account and it.type == share.type] if exporter else []
-    likely = (
+    if exporter is None or 0 < (exporter.token.expires_at or 0) <= cluster.observed_at:
+        return _Refusal("The exporter is unknown or has expired.", "a valid exporter in this import")
+    exporter_imports = [other for other in exporter.token.shares or () if other.account and other.type == share.type]
+    if any(overlap(other.subject, share.subject) for other in exporter_imports):
+        return _Refusal("The exporter imports this subject too, which can form a cycle.", "imports that form no cycle")
+    return _Refusal(
         "The subject may lack this account's key at the export's account_token_position, or a JWT is outdated.",
         "a subject that the export admits",
     )
-    if exporter is None or 0 < (exporter.token.expires_at or 0) <= cluster.observed_at:
-        likely = "The exporter is unknown or has expired.", "a valid exporter in this import"
-    elif any(overlap(each.subject, share.subject) for each in onward):
-        likely = "The exporter imports this subject too, which can form a cycle.", "imports that form no cycle"
-    why, need = reason or likely
-    effect = "Requests will get no responders" if share.type == "service" else "Subscribers will get no messages"
-    return node_finding(
-        title=f"The import of {share.subject} in account {name} is not in effect on {listing(nodes or holders)}",
-        detail=f"{effect} from account {account_words(cluster, share.account)}. {why}",
-        subject=Subject("account", key),
-        evidence=_held(nodes or holders, "ACCOUNTZ" if nodes else f"JWT of {key}", f"a {share.type} import", "refused"),
-        remedies=reissue(key, need),
-        severity=Severity.WARNING,
-        is_independent=reason is not None,
-        decision=f"Decide whether account {name} may use {share.subject}" if need is _ACTIVATION else "",
-    )
 
 
-def _is_from_elsewhere(stream: Stream) -> bool:
-    """Return whether a stream has an origin in another account; an API prefix of $JS is one of another domain."""
+def _copies_from_other_account(stream: Stream) -> bool:
+    """Tell whether a stream has an origin in another account. An API prefix of $JS leads to another domain instead."""
+    if stream.config.mirror is None and not stream.config.sources:
+        return False
     prefixes = (value.strip('"') for path, value in stream.config.settings if path.endswith("external.api"))
     return any(not prefix.startswith("$JS.") for prefix in prefixes)
 
 
-def _imports_nothing(cluster: Cluster, key: str, nodes: tuple[str, ...]) -> Finding:
+def _no_imports_finding(cluster: Cluster, key: str, nodes: tuple[str, ...]) -> Finding:
+    """Return the warning that an account mirrors streams of another one, although its JWT has no imports at all."""
     name = account_words(cluster, key)
     return node_finding(
         title=f"Account {name} mirrors streams of another account, but its JWT has no imports",
         detail="Its mirrors will receive no new messages.",
         subject=Subject("account", key),
-        evidence=_held(nodes, f"JWT of {key}", "imports from the other account", "no imports"),
+        evidence=_evidence_on(nodes, f"JWT of {key}", "imports from the other account", "no imports"),
         remedies=reissue(key, "its former imports, as in a backup of accounts/"),
         severity=Severity.WARNING,
         is_independent=True,
     )
 
 
-def _exports_too_little(
+def _missing_exports_finding(
     cluster: Cluster, exporter: str, nodes: tuple[str, ...], importers: list[str], shares: list[Share]
 ) -> Finding:
-    serves_mirrors = any(each.type == "stream" or each.subject.startswith("$JS.") for each in shares)
-    subjects = listing(each.subject for each in shares) if shares else "the subjects of mirrors"
-    name = account_words(cluster, exporter)
+    """Return the finding that an account does not export what the ``importers`` import from it.
+
+    ``shares`` are these imports. It is empty if it is only known that mirrors lack an export. The finding is an error
+    only if mirrors are affected, because an error counts as the cause of every disconnected mirror.
+    """
+    if shares:
+        subjects = listing(share.subject for share in shares)
+        affects_mirrors = any(share.type == "stream" or share.subject.startswith("$JS.") for share in shares)
+    else:
+        subjects = "the subjects of mirrors"
+        affects_mirrors = True
+    importer_names = listing((account_words(cluster, key) for key in importers), 5)
     return node_finding(
-        title=f"Account {name} does not export what {plural(len(importers), 'account')} "
+        title=f"Account {account_words(cluster, exporter)} does not export what {plural(len(importers), 'account')} "
         f"{verb(len(importers), 'imports', 'import')} from it",
-        detail=f"No messages on {subjects} will reach "
-        f"{listing((account_words(cluster, key) for key in importers), 5)}.",
+        detail=f"No messages on {subjects} will reach {importer_names}.",
         subject=Subject("account", exporter),
-        evidence=_held(nodes, f"JWT of {exporter}", "exports of services and streams", "an export is missing"),
+        evidence=_evidence_on(nodes, f"JWT of {exporter}", "exports of services and streams", "an export is missing"),
         remedies=reissue(exporter, "its former exports, as in a backup of accounts/"),
-        # an error explains every disconnected mirror
-        severity=Severity.WARNING if shares and not serves_mirrors else None,
+        severity=None if affects_mirrors else Severity.WARNING,
         is_independent=True,
     )
 
 
-def _held(nodes: Sequence[str], where: str, expected: str, actual: str) -> tuple[EvidenceEntry, ...]:
+def _evidence_on(nodes: Sequence[str], where: str, expected: str, actual: str) -> tuple[EvidenceEntry, ...]:
     return tuple(EvidenceEntry(node, where, expected, actual) for node in nodes)

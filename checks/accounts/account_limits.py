@@ -9,6 +9,7 @@ from symphony_doctor.api import (
     EvidenceEntry,
     Finding,
     Gap,
+    Iterable,
     Iterator,
     Kind,
     Missing,
@@ -59,156 +60,211 @@ def account_limit(cluster: Cluster, *, most_percent: float = 90.0) -> Iterator[F
     """
     servers = yield from require(cluster, lambda node: node.server)
     yield from gaps_of(cluster, Kind.ACCOUNT_CLAIMS, Kind.STREAMS)
-    limited = [account for account in cluster.accounts if account.token.max_connections > 0]
-    if limited:
-        yield from (
-            Gap(node, Missing.of(Reason.REQUEST_TIMED_OUT, "STATZ"))
-            for node, seen in servers.items()
-            if seen.value.account_connections is None
-        )
-    clients = {node: dict(seen.value.account_connections or ()) for node, seen in sorted(servers.items())}
-    for account in limited:
-        on = {node: counts[account.key] for node, counts in clients.items() if counts.get(account.key)}
-        yield from _clients(cluster, account, on, most_percent)
-    streams = by_key((stream.account, stream) for stream in cluster.streams)
-    locked = (each.key for each in cluster.accounts if each.token.max_connections == 0 and each.key in streams)
-    holders = account_holders(cluster, locked)
+
+    with_client_limit = [account for account in cluster.accounts if account.token.max_connections > 0]
+    for node, server in servers.items():
+        # the number of clients matters only if some account limits it
+        if with_client_limit and server.value.account_connections is None:
+            yield Gap(node, Missing.of(Reason.REQUEST_TIMED_OUT, "STATZ"))
+    connections = {node: dict(server.value.account_connections or ()) for node, server in sorted(servers.items())}
+    for account in with_client_limit:
+        clients_by_node = {node: counts[account.key] for node, counts in connections.items() if counts.get(account.key)}
+        yield from _client_limit_findings(cluster, account, clients_by_node, most_percent)
+
+    streams_by_account = by_key((stream.account, stream) for stream in cluster.streams)
+    # a locked account has streams, but allows no connections
+    locked_accounts = [
+        account.key
+        for account in cluster.accounts
+        if account.token.max_connections == 0 and account.key in streams_by_account
+    ]
+    nodes_by_locked_account = account_holders(cluster, locked_accounts)
     for account in cluster.accounts:
-        if account.key in holders:
-            yield _locked(cluster, account, holders[account.key])
-        yield from _streams(cluster, account, streams.get(account.key, []), most_percent)
-        yield from _consumers(cluster, account, streams.get(account.key, []), most_percent)
+        if account.key in nodes_by_locked_account:
+            yield _locked_account_finding(cluster, account, nodes_by_locked_account[account.key])
+        streams = streams_by_account.get(account.key, [])
+        yield from _stream_limit_findings(cluster, account, streams, most_percent)
+        yield from _consumer_limit_findings(cluster, account, streams, most_percent)
 
 
-def _streams(cluster: Cluster, account: Account, streams: list[Stream], most: float) -> Iterator[Finding]:
+def _stream_limit_findings(
+    cluster: Cluster, account: Account, streams: list[Stream], most_percent: float
+) -> Iterator[Finding]:
+    """Yield a finding for each tier of an account that has ``most_percent`` of its allowed streams, or more.
+
+    A tier applies to the streams with its number of replicas. Tier 0 applies to all.
+    """
     for tier in account.token.tiers:
         limit = tier.max_streams
-        counted = [each for each in streams if tier.replicas in {0, each.config.num_replicas}]
-        if limit > 0 and 100 * len(counted) >= most * limit:
-            holders = sorted({node for each in counted for node in each.listed_by or each.directories})
-            yield _finding(
-                cluster,
-                account,
-                f"streams with {tier.replicas} replicas" if tier.replicas else "streams",
-                len(counted),
-                limit,
-                "new buckets will fail with err_code 10027",
-                tuple(
-                    EvidenceEntry(node, "JSZ", f"fewer than {limit} on all servers", str(len(counted)))
-                    for node in holders
-                ),
-            )
+        if limit <= 0:
+            continue  # unlimited
+        in_tier = [stream for stream in streams if tier.replicas in {0, stream.config.num_replicas}]
+        used = len(in_tier)
+        if 100 * used < most_percent * limit:
+            continue
+        nodes: set[str] = set()
+        for stream in in_tier:
+            nodes.update(stream.listed_by or stream.directories)
+        expected = f"fewer than {limit} on all servers"
+        yield _limit_finding(
+            cluster,
+            account,
+            resource=f"streams with {tier.replicas} replicas" if tier.replicas else "streams",
+            used=used,
+            limit=limit,
+            consequence="new buckets will fail with err_code 10027",
+            evidence=[EvidenceEntry(node, "JSZ", expected, str(used)) for node in sorted(nodes)],
+        )
 
 
-def _consumers(cluster: Cluster, account: Account, streams: list[Stream], most: float) -> Iterator[Finding]:
-    """Report the fullest stream of each tier: the server counts the consumers of one stream."""
+def _consumer_limit_findings(
+    cluster: Cluster, account: Account, streams: list[Stream], most_percent: float
+) -> Iterator[Finding]:
+    """Yield a finding for each tier of an account in which a stream has ``most_percent`` of its allowed consumers.
+
+    The servers apply that limit to each stream separately. Tier 0 applies to all streams.
+    """
     if not any(tier.max_consumers > 0 for tier in account.token.tiers):
         return
     counts = consumer_counts(cluster, account, streams)
+    nearly_full = [count for count in counts if 100 * count.used >= most_percent * count.limit]
     for tier in account.token.tiers:
-        full = [
-            count
-            for count in counts
-            if tier.replicas in {0, count.stream.config.num_replicas} and 100 * count.used >= most * count.limit
-        ]
-        if full:
-            yield _consumer_finding(cluster, account, full)
+        in_tier = [count for count in nearly_full if tier.replicas in {0, count.stream.config.num_replicas}]
+        if in_tier:
+            yield _consumer_finding(cluster, account, in_tier)
 
 
-def _consumer_finding(cluster: Cluster, account: Account, full: list[ConsumerCount]) -> Finding:
-    fullest = max(full, key=lambda count: (count.is_own_tier, count.used, count.stream.name))
-    stream = fullest.stream
-    evidence = []
-    for count in sorted(full, key=lambda count: count.stream.name):
-        expected = f"fewer than {count.limit}" + (f" in tier {count.tier_name}" if count.replicas else "")
-        nodes = count.stream.leaders or sorted(count.stream.listed_by)[:1]
-        evidence += [EvidenceEntry(node, f"JSZ {count.stream.name}", expected, str(count.used)) for node in nodes]
+def _consumer_finding(cluster: Cluster, account: Account, counts: list[ConsumerCount]) -> Finding:
+    """Return one finding on consumer ``counts`` that are near or at their limits. Its title is about the fullest.
+
+    A count in the stream's own tier comes first, because that is the tier of its usual consumers.
+    """
+    fullest = max(counts, key=lambda count: (count.is_own_tier, count.used, count.stream.name))
     refused = "new consumers of this stream"
-    place = f" on stream {stream.name}"
-    if fullest.replicas:
+    place = f" on stream {fullest.stream.name}"
+    has_tiers = fullest.replicas != 0
+    if has_tiers:
         refused += f" with {plural(fullest.replicas, 'replica')}"
         place += f" in tier {fullest.tier_name}"
-    consequence = f"{refused} will fail with err_code 10026"
-    finding = _finding(
-        cluster, account, "consumers", fullest.used, fullest.limit, consequence, tuple(evidence), place=place
+    finding = _limit_finding(
+        cluster,
+        account,
+        resource="consumers",
+        used=fullest.used,
+        limit=fullest.limit,
+        consequence=f"{refused} will fail with err_code 10026",
+        evidence=_consumer_evidence(counts),
+        place=place,
     )
-    if not fullest.replicas:
+    if not has_tiers:
         return finding
-    of_stream = [count for count in full if count.stream is stream]
+    counts_of_stream = [count for count in counts if count.stream is fullest.stream]
+    return _with_tiers(finding, account, fullest, counts_of_stream)
+
+
+def _consumer_evidence(counts: list[ConsumerCount]) -> Iterator[EvidenceEntry]:
+    """Yield each count next to its limit, as reported by the stream's leader, or else by one of its servers."""
+    for count in sorted(counts, key=lambda count: count.stream.name):
+        expected = f"fewer than {count.limit}"
+        if count.replicas:
+            expected += f" in tier {count.tier_name}"
+        nodes = count.stream.leaders or sorted(count.stream.listed_by)[:1]
+        for node in nodes:
+            yield EvidenceEntry(node, f"JSZ {count.stream.name}", expected, str(count.used))
+
+
+def _with_tiers(finding: Finding, account: Account, fullest: ConsumerCount, counts: list[ConsumerCount]) -> Finding:
+    """Extend the finding on the ``fullest`` tier of a stream to all its full tiers, which ``counts`` has.
+
+    It becomes a warning if the stream's own tier has room, because no client may need a consumer of another tier.
+    """
     detail = finding.detail
-    for count in of_stream:
+    for count in counts:
         if count is not fullest:
             detail += (
                 f" Tier {count.tier_name}, for consumers with {plural(count.replicas, 'replica')}, allows "
                 f"{count.limit} and counts {count.used}."
             )
-    if any(count.counts_all_tiers and not count.is_own_tier for count in of_stream):
+    if any(count.counts_all_tiers and not count.is_own_tier for count in counts):
         corrected_in = server_versions.COUNTS_CONSUMERS_BY_TIER.since[0]
         detail += f" Before {corrected_in}, the server counts the consumers of all tiers against each limit."
-    names = sorted(count.tier_name for count in of_stream)
-    tiers = f"{verb(len(names), 'tier', 'tiers')} {listing(names)}"
+    tier_names = sorted(count.tier_name for count in counts)
+    tiers = f"{verb(len(tier_names), 'tier', 'tiers')} {listing(tier_names)}"
     return replace(
         finding,
         detail=detail,
         remedies=(reissue(account.key, f"a higher limit for consumers in {tiers}"),),
-        # it may be that no client asks for a consumer of another tier
         severity=finding.severity if fullest.is_own_tier else Severity.WARNING,
     )
 
 
-def _clients(cluster: Cluster, account: Account, on: dict[str, int], most: float) -> Iterator[Finding]:
+def _client_limit_findings(
+    cluster: Cluster, account: Account, clients_by_node: dict[str, int], most_percent: float
+) -> Iterator[Finding]:
+    """Yield a finding if an account's clients on all servers together reach ``most_percent`` of its limit."""
     limit = account.token.max_connections
-    used = sum(on.values())
-    if 100 * used >= most * limit:
-        yield _finding(
-            cluster,
-            account,
-            "client connections",
-            used,
-            limit,
-            "the servers will refuse new clients with 'maximum account active connections exceeded'",
-            tuple(
-                EvidenceEntry(node, "STATZ", f"fewer than {limit} on all servers", str(count))
-                for node, count in on.items()
-            ),
-            Remedy(
-                "List the clients of the account, with system-account credentials",
-                (report("connections", *option("--account", account.key)),),
-            ),
-        )
-
-
-def _locked(cluster: Cluster, account: Account, nodes: tuple[str, ...]) -> Finding:
-    """Report an account that allows no connections: this can be a lock or a forgotten limit."""
-    none = tuple(EvidenceEntry(node, f"JWT of {account.key}", "at least 1 connection", "0") for node in nodes)
-    found = _finding(
+    used = sum(clients_by_node.values())
+    if 100 * used < most_percent * limit:
+        return
+    expected = f"fewer than {limit} on all servers"
+    list_clients = Remedy(
+        "List the clients of the account, with system-account credentials",
+        (report("connections", *option("--account", account.key)),),
+    )
+    yield _limit_finding(
         cluster,
         account,
-        "client connections",
-        0,
-        0,
-        "the servers will refuse all clients of the account with 'maximum account active connections exceeded'",
-        none,
+        resource="client connections",
+        used=used,
+        limit=limit,
+        consequence="the servers will refuse new clients with 'maximum account active connections exceeded'",
+        evidence=[EvidenceEntry(node, "STATZ", expected, str(count)) for node, count in clients_by_node.items()],
+        first_remedies=(list_clients,),
     )
-    return replace(found, severity=Severity.INFO)
 
 
-def _finding(
+def _locked_account_finding(cluster: Cluster, account: Account, nodes: tuple[str, ...]) -> Finding:
+    """Return the note on an account that allows no connections. That can be a deliberate lock, or a forgotten limit."""
+    finding = _limit_finding(
+        cluster,
+        account,
+        resource="client connections",
+        used=0,
+        limit=0,
+        consequence="the servers will refuse all clients of the account with "
+        "'maximum account active connections exceeded'",
+        evidence=[EvidenceEntry(node, f"JWT of {account.key}", "at least 1 connection", "0") for node in nodes],
+    )
+    return replace(finding, severity=Severity.INFO)
+
+
+def _limit_finding(
     cluster: Cluster,
     account: Account,
-    what: str,
+    *,
+    resource: str,
     used: int,
     limit: int,
     consequence: str,
-    evidence: tuple[EvidenceEntry, ...],
-    *further: Remedy,
+    evidence: Iterable[EvidenceEntry],
+    first_remedies: tuple[Remedy, ...] = (),
     place: str = "",
 ) -> Finding:
+    """Return the finding that an account has reached its limit of a ``resource``; a warning if it is only near it.
+
+    ``consequence`` is a clause on what fails at the limit. ``place`` ends the title. The last remedy raises the limit.
+    """
+    if used >= limit:
+        detail = f"{consequence[0].upper()}{consequence[1:]}."
+        severity = None
+    else:
+        detail = f"At the limit, {consequence}."
+        severity = Severity.WARNING
     return node_finding(
-        title=f"Account {account_words(cluster, account.key)} has {used} of {limit} allowed {what}{place}",
-        detail=f"{consequence[0].upper()}{consequence[1:]}." if used >= limit else f"At the limit, {consequence}.",
+        title=f"Account {account_words(cluster, account.key)} has {used} of {limit} allowed {resource}{place}",
+        detail=detail,
         subject=Subject("account", account.key),
         evidence=evidence,
-        remedies=(*further, reissue(account.key, f"a higher limit for {what}")),
-        severity=None if used >= limit else Severity.WARNING,
+        remedies=(*first_remedies, reissue(account.key, f"a higher limit for {resource}")),
+        severity=severity,
     )

@@ -5,7 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from datetime import UTC, datetime
 from functools import cache
+from itertools import chain
+from typing import NamedTuple
 
+from msgspec import Struct
 from msgspec.structs import replace
 from symphony_doctor.api import (
     AccountFile,
@@ -21,6 +24,7 @@ from symphony_doctor.api import (
     Mapping,
     Missing,
     MoveAside,
+    Node,
     OperatorIdentity,
     Remedy,
     RequestEffect,
@@ -47,7 +51,28 @@ from ..common.wording import account_words, listing, verb
 from ..remedies.commands import edit, option, push_account, reissue
 from ..remedies.paths import parent
 
-_ELSEWHERE = "whether a node has a valid JWT"
+_VALID_JWT_QUESTION = "whether a node has a valid JWT"
+
+
+class _ResolverFile(Struct, frozen=True, gc=False):
+    """A file in the resolver directory of a node, and the operator that this node trusts, if that is known."""
+
+    file: AccountFile
+    operator: OperatorIdentity | None
+
+
+class _JwtLocation(NamedTuple):
+    """A node, and the path of an account JWT on it."""
+
+    node: str
+    path: str
+
+
+class _Resolver(NamedTuple):
+    """The keys of the accounts that the resolver of a node has, and where they were read."""
+
+    accounts: frozenset[str]
+    where: str
 
 
 @check(
@@ -80,73 +105,109 @@ def account_jwt_missing(cluster: Cluster, *, spreading_seconds: int = 120) -> It
 
     Verify: `nats req --replies 0 --raw '$SYS.REQ.CLAIMS.LIST' ''` shows the account for every server.
     """
-    values = yield from require(cluster, lambda node: node.accounts)
-    unread = [node.name for node in cluster.nodes if isinstance(node.accounts, Missing) and node.is_up]
-    # another node may have the JWT of an account with streams; where all nodes were read, AC005 reports it
-    owners = {stream.account for stream in cluster.streams if stream.assigned or stream.by_leader} if unread else ()
-    every = sorted(frozenset(owners).union(*(seen.value for seen in values.values())))
-    held = {node: seen.value for node, seen in values.items()}
-    where = {node: seen.where for node, seen in values.items()}
+    accounts_by_node = yield from require(cluster, lambda node: node.accounts)
+    resolvers = {node: _Resolver(seen.value, seen.where) for node, seen in accounts_by_node.items()}
     for node in cluster.nodes:
-        # without a resolver directory, or without nats.config, the node has no accounts
-        is_new = is_absent(node.nats_config)
-        if is_absent(node.accounts) and not is_new:
-            held[node.name] = frozenset()
-            where[node.name] = node.accounts.where
-    yield from _never_pushed(cluster, held, where)
-    if all(len(accounts) == len(every) for accounts in held.values()):
+        # a node without a resolver directory has no accounts. One without nats.config is new, and needs none yet
+        if is_absent(node.accounts) and not is_absent(node.nats_config):
+            resolvers[node.name] = _Resolver(frozenset(), node.accounts.where)
+    yield from _never_pushed_findings(cluster, resolvers)
+
+    expected = set(chain.from_iterable(resolver.accounts for resolver in resolvers.values()))
+    if _unread_running_nodes(cluster):
+        # such a node may have the JWT of an account with streams. If all nodes were read, AC005 reports that account
+        expected.update(stream.account for stream in cluster.streams if stream.assigned or stream.by_leader)
+    if all(len(resolver.accounts) == len(expected) for resolver in resolvers.values()):
         return  # every node has every account
-    paths = {account.key: account.where for account in cluster.accounts}
-    valid = _valid_files(cluster)
-    expired = {
-        each.key
-        for each in cluster.accounts
-        if (each.token.expires_at or cluster.observed_at + 1) <= cluster.observed_at
-    }
-    new = {
-        each.key for each in cluster.accounts if cluster.observed_at - (each.token.issued_at or 0) < spreading_seconds
-    }
-    # all JWTs of these accounts are invalid, as those of a discarded operator are
-    refused = _files(cluster)[0].keys() - valid.keys()
-    deleted = {each.token.subject for each in partial_deletions(cluster)}
-    stores = (node.store.value for node in cluster.nodes if isinstance(node.store, Seen))
-    deleted |= {each.subject for store in stores for each in store.deleted_accounts}.difference(*held.values())
-    for account in every:
-        # no node needs a JWT that every node refuses (AC003), and a push would undo a deletion (AC012)
-        if account in refused or account in deleted:
+
+    valid_files = _newest_valid_files(cluster)
+    issued_at = {account.key: account.token.issued_at or 0 for account in cluster.accounts}
+    for account in sorted(expected - _accounts_not_to_push(cluster, resolvers, valid_files)):
+        lacking = tuple(sorted(node for node, resolver in resolvers.items() if account not in resolver.accounts))
+        # a server ignores files whose name is not the key of an account
+        if not lacking or not is_account_key(account):
             continue
-        # a server deletes the file of an expired account (ID006), and takes no notice of other names
-        if account in expired or not is_account_key(account):
-            continue
-        lacking = tuple(sorted(node for node, accounts in held.items() if account not in accounts))
-        if not lacking:
-            continue
-        holder, file = valid.get(account, (None, paths.get(account, "")))
-        push = push_account(file if "/" in file else f"accounts/{account}.jwt", account, holder)
-        if holder is None and where[lacking[0]].startswith("/"):
-            push = _push_from((sorted(held.keys() - lacking) or unread)[0], where[lacking[0]], account)
+        detail = _describe_effect(cluster, account, lacking)
+        is_new = account in issued_at and cluster.observed_at - issued_at[account] < spreading_seconds
+        if is_new:
+            detail += f" The JWT is new and may still propagate. Check again in {duration(spreading_seconds)}."
         yield node_finding(
             title=f"The JWT of account {account_words(cluster, account)} is missing on {listing(lacking)}",
-            detail=(
-                _effect(cluster, account, lacking)
-                + (
-                    f" The JWT is new and may still propagate. Check again in {duration(spreading_seconds)}."
-                    if account in new
-                    else ""
-                )
-            ),
+            detail=detail,
             subject=Subject("account", account),
             nodes=lacking,
-            evidence=(
-                EvidenceEntry(node, where[node], f"{account}.jwt", "present" if account in held[node] else "missing")
-                for node in sorted(held)
-            ),
-            # only a node that was not read can have the JWT
-            remedies=(read_first(cluster, Kind.ACCOUNT_FILES, _ELSEWHERE) if len(lacking) == len(held) else ()) or push,
+            evidence=_presence_evidence(account, resolvers),
+            remedies=_missing_jwt_remedies(cluster, account, lacking, resolvers, valid_files.get(account)),
         )
 
 
-def _effect(cluster: Cluster, account: str, names: Collection[str]) -> str:
+def _unread_running_nodes(cluster: Cluster) -> list[str]:
+    """Return the running nodes for which the doctor has no list of accounts."""
+    return [node.name for node in cluster.nodes if isinstance(node.accounts, Missing) and node.is_up]
+
+
+def _accounts_not_to_push(
+    cluster: Cluster, resolvers: Mapping[str, _Resolver], valid_files: Mapping[str, _JwtLocation]
+) -> set[str]:
+    """Return the accounts whose JWT a node may rightly lack, because it is invalid, expired or deleted."""
+    # no node needs a JWT that every node refuses, such as one of a discarded operator (AC003)
+    files, _ = _files_by_account(cluster)
+    refused = files.keys() - valid_files.keys()
+
+    # a server deletes the file of an expired account (ID006)
+    now = cluster.observed_at
+    expired = {
+        account.key for account in cluster.accounts if account.token.expires_at and account.token.expires_at <= now
+    }
+
+    # a push would undo a deletion (AC012)
+    deleted_somewhere: set[str] = set()
+    for node in cluster.nodes:
+        if isinstance(node.store, Seen):
+            deleted_somewhere.update(token.subject for token in node.store.value.deleted_accounts)
+    deleted_everywhere = deleted_somewhere.difference(*(resolver.accounts for resolver in resolvers.values()))
+    deleted_partly = {deletion.token.subject for deletion in partial_deletions(cluster)}
+    return refused | expired | deleted_everywhere | deleted_partly
+
+
+def _presence_evidence(account: str, resolvers: Mapping[str, _Resolver]) -> Iterator[EvidenceEntry]:
+    """Yield for each node whether its resolver has the JWT of an account."""
+    for node, resolver in sorted(resolvers.items()):
+        actual = "present" if account in resolver.accounts else "missing"
+        yield EvidenceEntry(node, resolver.where, f"{account}.jwt", actual)
+
+
+def _missing_jwt_remedies(
+    cluster: Cluster,
+    account: str,
+    lacking: tuple[str, ...],
+    resolvers: Mapping[str, _Resolver],
+    valid_file: _JwtLocation | None,
+) -> tuple[Remedy, ...]:
+    """Return the remedy that pushes the JWT of an account, which the ``lacking`` nodes need, to all servers.
+
+    ``valid_file`` is the newest valid JWT in the files that were read. Without one, the path of the file is guessed.
+    If all nodes that were read lack the JWT, the remedy is to read the others first.
+    """
+    nodes_with_jwt = sorted(resolvers.keys() - lacking)
+    if not nodes_with_jwt:
+        read_other_nodes = read_first(cluster, Kind.ACCOUNT_FILES, _VALID_JWT_QUESTION)
+        if read_other_nodes:
+            return read_other_nodes
+    if valid_file is not None:
+        return (push_account(valid_file.path, account, valid_file.node),)
+
+    directory = resolvers[lacking[0]].where
+    if directory.startswith("/"):
+        source_nodes = nodes_with_jwt or _unread_running_nodes(cluster)
+        return (_push_from(source_nodes[0], directory, account),)
+    # the list came from a request, so the resolver directory is unknown
+    claims = cluster.account(account)
+    path = claims.where if claims is not None and "/" in claims.where else f"accounts/{account}.jwt"
+    return (push_account(path, account, None),)
+
+
+def _describe_effect(cluster: Cluster, account: str, names: Collection[str]) -> str:
     """Describe the effect of a missing or invalid file of an account on some nodes.
 
     It is never certain: a server keeps the accounts that it has loaded, and can fetch a missing JWT from its peers.
@@ -162,38 +223,38 @@ def _effect(cluster: Cluster, account: str, names: Collection[str]) -> str:
 
 
 def _push_from(node: str, directory: str, account: str) -> Remedy:
-    """Push the JWT of a node whose files were not read: it has the same directory as a node that was."""
+    """Return the remedy that pushes a JWT from an unread node, assuming the resolver ``directory`` of another one."""
     push = push_account(f"{directory}/{account}.jwt", account, node)
     return replace(push, title=push.title.replace("JWT to", f"JWT on {node} to"))
 
 
-def _never_pushed(cluster: Cluster, held: Mapping[str, frozenset[str]], where: Mapping[str, str]) -> Iterator[Finding]:
-    """Report accounts of symphony.config that no resolver has: nsc preloads the system account alone."""
-    if not any(held.values()) or len(held) < len(cluster.nodes):
+def _never_pushed_findings(cluster: Cluster, resolvers: Mapping[str, _Resolver]) -> Iterator[Finding]:
+    """Yield a finding for each account of symphony.config that no node has, in its resolver or preloaded.
+
+    That happens because nsc preloads only the system account. The resolvers of all nodes must have been read.
+    """
+    has_any_account = any(resolver.accounts for resolver in resolvers.values())
+    if not has_any_account or len(resolvers) < len(cluster.nodes):
         return
-    known_accounts = frozenset[str]().union(*held.values())
-    named: dict[str, Token] = {}
+    present = set(chain.from_iterable(resolver.accounts for resolver in resolvers.values()))
+    configured: dict[str, Token] = {}
     for node in cluster.nodes:
-        operator = node.operator.value if isinstance(node.operator, Seen) else None
         if isinstance(node.preload, Missing) and not node.preload.is_absence:
-            continue
-        known_accounts |= {each.account for each in items_of(node.preload)}
-        for located in node.symphony_config.value.tokens if isinstance(node.symphony_config, Seen) else ():
-            token = located.value
-            if token.kind == "account" and account_flaw(token, token.subject, operator) is None:
-                named[token.subject] = token
-    for key, token in sorted(named.items()):
-        if key in known_accounts:
-            continue
+            continue  # its resolver_preload was not read, and may have its accounts
+        present.update(entry.account for entry in items_of(node.preload))
+        configured.update((token.subject, token) for token in _accounts_in_symphony_config(node))
+
+    for key in sorted(configured.keys() - present):
+        name = configured[key].name or key
         yield node_finding(
-            title=f"The JWT of account {token.name or key} in symphony.config is missing on all nodes",
+            title=f"The JWT of account {name} in symphony.config is missing on all nodes",
             detail="Symphony may be unable to log in to NATS and to create its buckets.",
             subject=Subject("account", key),
-            evidence=(EvidenceEntry(node, where[node], f"{key}.jwt", "missing") for node in sorted(held)),
+            evidence=_presence_evidence(key, resolvers),
             remedies=Remedy(
                 "Push the account's JWT from the host with the operator's keys, or add it to resolver_preload on "
                 "each node",
-                (Run(("nsc", "push", *option("--account", token.name or key))),),
+                (Run(("nsc", "push", *option("--account", name))),),
                 action="account.push",
                 parameters=(("account", key), ("file", "symphony.config")),
                 # the copy in symphony.config may lack later revocations
@@ -202,20 +263,31 @@ def _never_pushed(cluster: Cluster, held: Mapping[str, frozenset[str]], where: M
         )
 
 
-def _valid_files(cluster: Cluster) -> dict[str, tuple[str, str]]:
-    """Return node and file of the newest valid JWT of each account: a server accepts whatever is pushed to it."""
-    files, _ = _files(cluster)
-    found: dict[str, tuple[str, str]] = {}
-    for account, held in files.items():
-        valid = {
-            node: file.token.issued_at or 0
-            for node, (file, operator) in sorted(held.items())
-            if isinstance(file.token, Token) and account_flaw(file.token, account, operator) is None
-        }
-        if valid:
-            newest = max(valid, key=lambda node: valid[node])
-            found[account] = newest, _path(cluster, newest, account)
-    return found
+def _accounts_in_symphony_config(node: Node) -> Iterator[Token]:
+    """Yield the account JWTs in the symphony.config of a node that its server would accept."""
+    if not isinstance(node.symphony_config, Seen):
+        return
+    operator = node.operator.value if isinstance(node.operator, Seen) else None
+    for located in node.symphony_config.value.tokens:
+        token = located.value
+        if token.kind == "account" and account_flaw(token, token.subject, operator) is None:
+            yield token
+
+
+def _newest_valid_files(cluster: Cluster) -> dict[str, _JwtLocation]:
+    """Return where the newest valid JWT of each account is. A server accepts any push, even of an older JWT."""
+    files, _ = _files_by_account(cluster)
+    newest_files = {}
+    for account, files_by_node in files.items():
+        issue_times = {}
+        for node, stored in sorted(files_by_node.items()):
+            token = stored.file.token
+            if isinstance(token, Token) and account_flaw(token, account, stored.operator) is None:
+                issue_times[node] = token.issued_at or 0
+        if issue_times:
+            newest_node = max(issue_times, key=lambda node: issue_times[node])
+            newest_files[account] = _JwtLocation(newest_node, _jwt_path(cluster, newest_node, account))
+    return newest_files
 
 
 @check(
@@ -243,47 +315,56 @@ def account_jwt_differs(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `sha256sum accounts/KEY.jwt` is the same on every node.
     """
-    files, gaps = _files(cluster)
+    files, gaps = _files_by_account(cluster)
     yield from gaps
-    for account, held in sorted(files.items()):
-        if len({id(file.token) for file, _ in held.values()}) == 1:
-            continue  # nearly always
-        # nodes of different operators have nothing to compare: each holds what its own operator signed
-        by_operator: dict[frozenset[str], dict[str, Token]] = {}
-        for node, (file, operator) in held.items():
-            if isinstance(file.token, Token) and account_flaw(file.token, account, operator) is None:
-                trusted = frozenset(operator.keys if operator else ())
-                by_operator.setdefault(trusted, {})[node] = file.token
-        for tokens in by_operator.values():
-            if len({token.digest for token in tokens.values()}) > 1:
-                yield _differing(cluster, account, tokens, {node: _path(cluster, node, account) for node in tokens})
+    for account, files_by_node in sorted(files.items()):
+        # equal files share one token object, so this settles nearly all accounts quickly
+        if len({id(stored.file.token) for stored in files_by_node.values()}) == 1:
+            continue
+        # nodes of different operators have nothing to compare: each has what its own operator signed
+        tokens_by_operator: dict[frozenset[str], dict[str, Token]] = {}
+        for node, stored in files_by_node.items():
+            token = stored.file.token
+            if isinstance(token, Token) and account_flaw(token, account, stored.operator) is None:
+                operator_keys = frozenset(stored.operator.keys if stored.operator else ())
+                tokens_by_operator.setdefault(operator_keys, {})[node] = token
+        for tokens_by_node in tokens_by_operator.values():
+            digests = {token.digest for token in tokens_by_node.values()}
+            if len(digests) > 1:
+                yield _differing_jwt_finding(cluster, account, tokens_by_node)
 
 
-def _version(token: Token) -> str:
+def _describe_version(token: Token) -> str:
     issued = f"issued {datetime.fromtimestamp(token.issued_at, UTC):%Y-%m-%d %H:%M:%S} UTC" if token.issued_at else ""
     return f"{issued or 'no issue time'}, digest {token.digest[:12]}"
 
 
-def _differing(cluster: Cluster, account: str, tokens: dict[str, Token], paths: dict[str, str]) -> Finding:
-    newest = max(tokens.values(), key=lambda token: (token.issued_at or 0, token.digest))
-    model = min(node for node, token in tokens.items() if token.digest == newest.digest)
-    odd = tuple(sorted(node for node, token in tokens.items() if token.digest != newest.digest))
-    tied = len({token.digest for token in tokens.values() if token.issued_at == newest.issued_at}) > 1
-    state = f"on {listing(odd)} differs from that on {model}" if tied else f"is outdated on {listing(odd)}"
+def _differing_jwt_finding(cluster: Cluster, account: str, tokens_by_node: dict[str, Token]) -> Finding:
+    """Return the finding on the nodes that lack the newest JWT of an account, with the remedy that pushes it.
+
+    Issue times have whole seconds. If different JWTs share the latest one, the finding warns that either can be right.
+    """
+    tokens = tokens_by_node.values()
+    newest = max(tokens, key=lambda token: (token.issued_at or 0, token.digest))
+    source_node = min(node for node, token in tokens_by_node.items() if token.digest == newest.digest)
+    other_nodes = sorted(node for node, token in tokens_by_node.items() if token.digest != newest.digest)
+    is_tie = any(token.issued_at == newest.issued_at and token.digest != newest.digest for token in tokens)
+    if is_tie:
+        state = f"on {listing(other_nodes)} differs from that on {source_node}"
+        detail = "Both were issued in the same second. Find out which one is correct before you push it."
+    else:
+        state = f"is outdated on {listing(other_nodes)}"
+        detail = f"{source_node} has a newer one. Limits and permissions may depend on the node."
     return node_finding(
         title=f"The JWT of account {account_words(cluster, account)} {state}",
-        detail=(
-            "Both were issued in the same second. Find out which one is correct before you push it."
-            if tied
-            else f"{model} has a newer one. Limits and permissions may depend on the node."
-        ),
+        detail=detail,
         subject=Subject("account", account),
-        nodes=odd,
+        nodes=other_nodes,
         evidence=(
-            EvidenceEntry(node, paths[node], _version(newest), _version(token))
-            for node, token in sorted(tokens.items())
+            EvidenceEntry(node, _jwt_path(cluster, node, account), _describe_version(newest), _describe_version(token))
+            for node, token in sorted(tokens_by_node.items())
         ),
-        remedies=push_account(paths[model], account, model),
+        remedies=push_account(_jwt_path(cluster, source_node, account), account, source_node),
     )
 
 
@@ -312,98 +393,131 @@ def account_jwt_invalid(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor run`, and a login of that user through that node.
     """
-    files, gaps = _files(cluster)
+    files, gaps = _files_by_account(cluster)
     yield from gaps
-    # AC009 reports them, once for each key
     issuers = account_issuers(cluster)
-    of_retired_keys = {account for accounts in retired_keys(cluster).values() for account in accounts}
-    of_retired_keys |= {account for key in partly_listed_keys(cluster) for account in issuers[key]}
-    has_data = _data_test(cluster)
-    valid = cache(lambda: _valid_files(cluster))
-    foreign = _foreign_accounts(cluster, issuers, has_data)
-    for issuer, accounts in foreign.items():
-        yield _of_another_operator(cluster, issuer, accounts)
-    of_retired_keys |= {account for accounts in foreign.values() for account in accounts}
-    for account, held in sorted(files.items()):
-        if account in of_retired_keys:
+    may_be_in_use = _make_usage_test(cluster)
+    foreign_accounts = _foreign_accounts(cluster, issuers, may_be_in_use)
+    for issuer, accounts in foreign_accounts.items():
+        yield _foreign_accounts_finding(cluster, issuer, accounts)
+
+    # accounts with an untrusted issuer are reported once for each key: above, or by AC009
+    reported_by_issuer: set[str] = set()
+    reported_by_issuer.update(*foreign_accounts.values(), *retired_keys(cluster).values())
+    reported_by_issuer.update(*(issuers[key] for key in partly_listed_keys(cluster)))
+    valid_files = cache(lambda: _newest_valid_files(cluster))  # only a finding needs them
+    for account, files_by_node in sorted(files.items()):
+        if account in reported_by_issuer or not _has_any_flaw(account, files_by_node):
             continue
-        # nearly always all nodes hold one JWT and trust one operator
-        alike = {(id(file.token), id(operator)): (file.token, operator) for file, operator in held.values()}
-        if not any(account_flaw(token, account, operator) for token, operator in alike.values()):
-            continue
-        flaws = {
-            node: flaw
-            for node, (file, operator) in held.items()
-            if (flaw := account_flaw(file.token, account, operator)) is not None
-        }
-        if not is_account_key(account):
-            yield _stray(account, {node: [_path(cluster, node, account)] for node in sorted(held)})
-            continue
-        nodes = tuple(sorted(flaws))
-        good = valid().get(account)
-        bad = {node: [_path(cluster, node, account)] for node in nodes}
-        yield node_finding(
-            title=f"The JWT of account {account_words(cluster, account)} is not valid on {listing(nodes)}",
-            detail=f"On {nodes[0]} it {flaws[nodes[0]]}. {_effect(cluster, account, nodes)}",
-            subject=Subject("account", account),
-            nodes=nodes,
-            evidence=(
-                EvidenceEntry(
-                    node,
-                    _path(cluster, node, account),
-                    "a valid JWT of the account",
-                    flaws.get(node, f"valid, {file.size} bytes"),
-                )
-                for node, (file, _) in sorted(held.items())
-            ),
-            remedies=push_account(good[1], account, good[0])
-            if good
-            else read_first(cluster, Kind.ACCOUNT_FILES, _ELSEWHERE)
-            or _without_valid(account, bad, has_data=has_data(account)),
-            severity=None if good or has_data(account) else Severity.WARNING,
-        )
+        if is_account_key(account):
+            yield _invalid_jwt_finding(cluster, account, files_by_node, valid_files().get(account), may_be_in_use)
+        else:
+            paths = {node: [_jwt_path(cluster, node, account)] for node in sorted(files_by_node)}
+            yield _stray_file_finding(account, paths)
+
+
+def _has_any_flaw(account: str, files_by_node: Mapping[str, _ResolverFile]) -> bool:
+    """Tell whether any node refuses its JWT of an account."""
+    # nearly always, all nodes share one token object and one operator object, which are then verified only once
+    distinct = {(id(stored.file.token), id(stored.operator)): stored for stored in files_by_node.values()}
+    return any(account_flaw(stored.file.token, account, stored.operator) for stored in distinct.values())
+
+
+def _invalid_jwt_finding(
+    cluster: Cluster,
+    account: str,
+    files_by_node: Mapping[str, _ResolverFile],
+    valid_file: _JwtLocation | None,
+    may_be_in_use: Callable[[str], bool],
+) -> Finding:
+    """Return the finding that some nodes refuse their JWT of an account.
+
+    If another node has a ``valid_file``, the remedy pushes it. Without one, an unused account is only a warning.
+    """
+    flaws = {}
+    evidence = []
+    for node, stored in sorted(files_by_node.items()):
+        flaw = account_flaw(stored.file.token, account, stored.operator)
+        if flaw is not None:
+            flaws[node] = flaw
+        actual = flaws.get(node, f"valid, {stored.file.size} bytes")
+        evidence.append(EvidenceEntry(node, _jwt_path(cluster, node, account), "a valid JWT of the account", actual))
+    nodes = list(flaws)
+
+    severity = None
+    if valid_file is not None:
+        remedies: tuple[Remedy, ...] = (push_account(valid_file.path, account, valid_file.node),)
+    else:
+        is_used = may_be_in_use(account)
+        paths = {node: [_jwt_path(cluster, node, account)] for node in nodes}
+        read_other_nodes = read_first(cluster, Kind.ACCOUNT_FILES, _VALID_JWT_QUESTION)
+        remedies = read_other_nodes or _remedies_without_valid_jwt(account, paths, has_data=is_used)
+        if not is_used:
+            severity = Severity.WARNING
+    return node_finding(
+        title=f"The JWT of account {account_words(cluster, account)} is not valid on {listing(nodes)}",
+        detail=f"On {nodes[0]} it {flaws[nodes[0]]}. {_describe_effect(cluster, account, nodes)}",
+        subject=Subject("account", account),
+        nodes=nodes,
+        evidence=evidence,
+        remedies=remedies,
+        severity=severity,
+    )
 
 
 def _foreign_accounts(
-    cluster: Cluster, issuers: dict[str, set[str]], has_data: Callable[[str], bool]
+    cluster: Cluster, issuers: dict[str, set[str]], may_be_in_use: Callable[[str], bool]
 ) -> dict[str, list[str]]:
-    """Return keys of other operators that signed several accounts, all of them without data here."""
-    # a node whose operator is unknown may trust the key
-    known = [node for node in cluster.nodes if isinstance(node.operator, Seen)]
-    judged = {each.key for node in known for each in items_of(node.account_claims)}
-    operators = {node.operator.value for node in cluster.nodes if isinstance(node.operator, Seen)}
-    foreign = {
-        issuer: sorted(accounts)
-        for issuer, accounts in sorted(issuers.items())
-        if len(accounts & judged) > 1 and not any(is_trusted(issuer, operator) for operator in operators)
-    }
-    return {issuer: accounts for issuer, accounts in foreign.items() if not any(map(has_data, accounts))}
+    """Return the accounts of other operators, by the key that signed them. ``issuers`` has the accounts of each key.
+
+    A key counts if no node trusts it, it signed several accounts, and none of them is in use in this cluster.
+    """
+    operators = set()
+    # a node whose operator is unknown may trust the key, so its accounts prove nothing
+    under_known_operator: set[str] = set()
+    for node in cluster.nodes:
+        if isinstance(node.operator, Seen):
+            operators.add(node.operator.value)
+            under_known_operator.update(account.key for account in items_of(node.account_claims))
+
+    foreign = {}
+    for issuer, accounts in sorted(issuers.items()):
+        has_several_accounts = len(accounts & under_known_operator) > 1
+        if not has_several_accounts or any(is_trusted(issuer, operator) for operator in operators):
+            continue
+        if not any(may_be_in_use(account) for account in accounts):
+            foreign[issuer] = sorted(accounts)
+    return foreign
 
 
-def _of_another_operator(cluster: Cluster, issuer: str, accounts: list[str]) -> Finding:
-    """Report the accounts of another cluster together: they have one cause."""
-    held: dict[str, list[str]] = {}
+def _foreign_accounts_finding(cluster: Cluster, issuer: str, accounts: list[str]) -> Finding:
+    """Return one warning on all accounts that a key of another operator has signed, because they have one cause.
+
+    Either two clusters share the resolver directory, or the files are left from a replaced operator. Each has a
+    remedy.
+    """
+    paths_by_node: dict[str, list[str]] = {}
     keys = frozenset(accounts)
     for node in cluster.nodes:
         for file in items_of(node.account_files):
             if file.account in keys:
-                held.setdefault(node.name, []).append(file.path(node.account_files.where))
-    nodes = tuple(held)
+                paths_by_node.setdefault(node.name, []).append(file.path(node.account_files.where))
+    nodes = tuple(paths_by_node)
     change = "set resolver.dir to a directory of this cluster alone"
-    own = edit("nats.config", nodes, change, setting=SettingChange("resolver.dir"))
+    use_own_directory = edit("nats.config", nodes, change, setting=SettingChange("resolver.dir"))
     return node_finding(
         title=f"{listing(nodes)} {verb(len(nodes), 'has', 'have')} {len(accounts)} accounts of another operator",
         detail="The nodes will refuse them. Two clusters may use one resolver directory, or the operator was replaced.",
         subject=Subject("operator key", issuer),
         evidence=(
             EvidenceEntry(node, paths[0], "signed by this cluster's operator", f"signed by {issuer}")
-            for node, paths in held.items()
+            for node, paths in paths_by_node.items()
         ),
         remedies=(
-            replace(own, condition="another cluster uses the same directory"),
+            replace(use_own_directory, condition="another cluster uses the same directory"),
             Remedy(
                 f"Move these files aside on {listing(nodes)}: the accounts have no data",
-                _move_aside(held),
+                _move_aside(paths_by_node),
                 condition="no other cluster uses the directory",
             ),
         ),
@@ -411,30 +525,47 @@ def _of_another_operator(cluster: Cluster, issuer: str, accounts: list[str]) -> 
     )
 
 
-_MAX_MOVED = 50
+_MAX_MOVED_FILES = 50
 """Files in one remedy: a report of thousands of accounts stays readable."""
 
 
-def _move_aside(files: Mapping[str, list[str]]) -> tuple[AnyStep, ...]:
-    """Return the commands that move files of resolver directories to a new one beside them, by node."""
-    return tuple(
-        MoveAside(path, Aside(parent(paths[0]), f"/{path.rpartition('/')[2]}"), node=node)
-        for node, paths in files.items()
-        for path in paths[:_MAX_MOVED]
-    )
+def _move_aside(paths_by_node: Mapping[str, list[str]]) -> tuple[AnyStep, ...]:
+    """Return the commands that move files out of each node's resolver directory, into a new directory beside it."""
+    commands = []
+    for node, paths in paths_by_node.items():
+        for path in paths[:_MAX_MOVED_FILES]:
+            _, _, file_name = path.rpartition("/")
+            commands.append(MoveAside(path, Aside(parent(paths[0]), f"/{file_name}"), node=node))
+    return tuple(commands)
 
 
-def _data_test(cluster: Cluster) -> Callable[[str], bool]:
-    """Return the test whether an account has streams or refused clients, or some node was not looked at."""
-    is_unknown = any(gaps_in(node.name, node.stream_directories) for node in cluster.nodes)
-    owners = cache(lambda: {each.account for node in cluster.nodes for each in held_streams(node)})
-    refused = [client.user for node in cluster.nodes for client in items_of(node.lost_clients) if client.user]
-    with_clients = {user.account or user.issuer for user in refused}
-    return lambda account: is_unknown or account in with_clients or account in owners()
+def _make_usage_test(cluster: Cluster) -> Callable[[str], bool]:
+    """Return a function that tells whether an account may be in use: it has streams, or clients that were refused.
+
+    If the streams of a node were not read, every account may be in use.
+    """
+    are_streams_unknown = any(gaps_in(node.name, node.stream_directories) for node in cluster.nodes)
+    with_refused_clients: set[str] = set()
+    for node in cluster.nodes:
+        refused_users = [client.user for client in items_of(node.lost_clients) if client.user]
+        with_refused_clients |= {user.account or user.issuer for user in refused_users}
+
+    @cache
+    def accounts_with_streams() -> set[str]:
+        streams = chain.from_iterable(held_streams(node) for node in cluster.nodes)
+        return {stream.account for stream in streams}
+
+    def may_be_in_use(account: str) -> bool:
+        return are_streams_unknown or account in with_refused_clients or account in accounts_with_streams()
+
+    return may_be_in_use
 
 
-def _without_valid(account: str, files: Mapping[str, list[str]], *, has_data: bool) -> tuple[Remedy, ...]:
-    """Renew the JWT of an account with data. Move a JWT without data aside, such as one of a former operator."""
+def _remedies_without_valid_jwt(account: str, files: Mapping[str, list[str]], *, has_data: bool) -> tuple[Remedy, ...]:
+    """Return the remedies for an account of which no node has a valid JWT. ``files`` are its paths, by node.
+
+    An account with data gets a new JWT. One without data, such as that of a former operator, can be moved aside.
+    """
     renewal = reissue(account, "a key that the operator JWT in nats.config lists")
     if has_data:
         return (renewal,)
@@ -445,8 +576,8 @@ def _without_valid(account: str, files: Mapping[str, list[str]], *, has_data: bo
     )
 
 
-def _stray(name: str, files: Mapping[str, list[str]]) -> Finding:
-    """Report a file whose name is no account's key, such as a copy: no account depends on it."""
+def _stray_file_finding(name: str, files: Mapping[str, list[str]]) -> Finding:
+    """Return the note on a .jwt file whose name is not the key of an account, such as a copy. No account needs it."""
     return node_finding(
         title=f"The resolver directory of {listing(files)} contains a stray file: {name}.jwt",
         detail="The server treats every .jwt file as an account, and offers this one to the other servers.",
@@ -460,27 +591,29 @@ def _stray(name: str, files: Mapping[str, list[str]]) -> Finding:
     )
 
 
-def _path(cluster: Cluster, node: str, account: str) -> str:
+def _jwt_path(cluster: Cluster, node: str, account: str) -> str:
     return f"{node_of(cluster, node).account_files.where}/{account}.jwt"
 
 
-def _files(
-    cluster: Cluster,
-) -> tuple[dict[str, dict[str, tuple[AccountFile, OperatorIdentity | None]]], tuple[Gap, ...]]:
-    """Return every account file by account and node, with the operator that node trusts."""
-    values, gaps = known(cluster, lambda node: node.account_files)
-    operators, more = known(cluster, lambda node: node.operator)
-    files: dict[str, dict[str, tuple[AccountFile, OperatorIdentity | None]]] = {}
-    changing: list[Gap] = []
-    same: dict[OperatorIdentity | None, OperatorIdentity | None] = {}
-    for node, seen in values.items():
+def _files_by_account(cluster: Cluster) -> tuple[dict[str, dict[str, _ResolverFile]], tuple[Gap, ...]]:
+    """Return the files of all resolver directories, by account and then by node, and the gaps in that evidence.
+
+    A file that changed while it was read is a gap. Nodes with equal operators get the same operator object, so that
+    callers can compare by identity.
+    """
+    files_by_node, file_gaps = known(cluster, lambda node: node.account_files)
+    operators, operator_gaps = known(cluster, lambda node: node.operator)
+    files: dict[str, dict[str, _ResolverFile]] = {}
+    changing_gaps: list[Gap] = []
+    interned_operators: dict[OperatorIdentity | None, OperatorIdentity | None] = {}
+    for node, seen in files_by_node.items():
         operator = operators[node].value if node in operators else None
-        operator = same.setdefault(operator, operator)
+        operator = interned_operators.setdefault(operator, operator)
         for file in seen.value:
             if file.is_unread:
-                continue  # reported once, for the whole directory
+                continue  # it is reported once, as a gap of the whole directory
             if isinstance(file.token, Flaw) and file.token.reason == State.CONTRADICTORY.value:
-                changing.append(Gap(node, Missing(State.CONTRADICTORY, file.token.detail, file.path(seen.where))))
+                changing_gaps.append(Gap(node, Missing(State.CONTRADICTORY, file.token.detail, file.path(seen.where))))
                 continue
-            files.setdefault(file.account, {})[node] = (file, operator)
-    return files, (*gaps, *more, *changing)
+            files.setdefault(file.account, {})[node] = _ResolverFile(file, operator)
+    return files, (*file_gaps, *operator_gaps, *changing_gaps)

@@ -66,78 +66,103 @@ def account_deleted_partly(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 
 def _finding(cluster: Cluster, deletion: Deletion) -> Finding:
+    """Return the finding that some nodes have missed the deletion of an account, and still have its JWT.
+
+    If the JWT is back on a node that deleted it, it may have been pushed on purpose. Only the files of the nodes that
+    missed the deletion show that, so without them the finding is a warning.
+    """
     key = deletion.token.subject
-    name = token_words(deletion.token)
-    origins = [node.name for node in deletion.origins]
-    deleted = [node.name for node in deletion.deleted]
-    has_spread = any(node in deletion.holders for node in deletion.deleted)
-    is_certain = not has_spread or any(isinstance(node.account_files, Seen) for node in deletion.origins)
-    if not has_spread:
-        state = f"but {listing(origins)} still {verb(len(origins), 'has', 'have')} it"
+    missed_on = [node.name for node in deletion.origins]
+    deleted_on = [node.name for node in deletion.deleted]
+    severity = None
+    is_back = any(node in deletion.holders for node in deletion.deleted)
+    if not is_back:
+        state = f"but {listing(missed_on)} still {verb(len(missed_on), 'has', 'have')} it"
+    elif any(isinstance(node.account_files, Seen) for node in deletion.origins):
+        state = f"and is back from {listing(missed_on)}"
     else:
-        state = f"and is back from {listing(origins)}" if is_certain else "and is back"
+        state = "and is back"
+        severity = Severity.WARNING
+
+    if all(node.is_down for node in deletion.origins):
+        detail = (
+            f"At the next start of {listing(missed_on)}, its users can log in again, and the JWT returns to all nodes."
+        )
+    else:
+        detail = f"Its users can log in through {listing(missed_on)}, and through every node after its next restart."
+    evidence = [
+        EvidenceEntry(node, where, "the same on all nodes", "deleted") for node, where in deletion.signs.items()
+    ]
+    evidence += [
+        EvidenceEntry(node.name, node.accounts.where, "no JWT of a deleted account", f"{key}.jwt")
+        for node in deletion.holders
+    ]
     return node_finding(
-        title=f"Account {name} was deleted on {listing(deleted)}, {state}",
-        detail=(
-            f"At the next start of {listing(origins)}, its users can log in again, and the JWT returns to all nodes."
-            if all(node.is_down for node in deletion.origins)
-            else f"Its users can log in through {listing(origins)}, and through every node after its next restart."
-        ),
+        title=f"Account {token_words(deletion.token)} was deleted on {listing(deleted_on)}, {state}",
+        detail=detail,
         subject=Subject("account", key),
-        nodes=origins,
-        evidence=(
-            *(EvidenceEntry(node, where, "the same on all nodes", "deleted") for node, where in deletion.signs.items()),
-            *(
-                EvidenceEntry(node.name, node.accounts.where, "no JWT of a deleted account", f"{key}.jwt")
-                for node in deletion.holders
-            ),
-        ),
-        remedies=(_delete(cluster, deletion), _keep(cluster, deletion)),
-        severity=None if is_certain else Severity.WARNING,
+        nodes=missed_on,
+        evidence=evidence,
+        remedies=(_delete_again(cluster, deletion), _restore_account(cluster, deletion)),
+        severity=severity,
         decision="Decide whether the account is still needed. The report has the steps for both cases",
     )
 
 
-def _directory(cluster: Cluster, node: Node) -> str:
-    """Return the resolver directory of a node. One whose files were not read has that of another node."""
-    read = (each.account_files for each in (node, *cluster.nodes))
-    return next((each.where for each in read if isinstance(each, Seen)), "accounts")
+def _resolver_directory(cluster: Cluster, node: Node) -> str:
+    """Return the resolver directory of a node. If its files were not read, assume that of another node."""
+    for candidate in (node, *cluster.nodes):
+        if isinstance(candidate.account_files, Seen):
+            return candidate.account_files.where
+    return "accounts"
 
 
-def _aside(cluster: Cluster, node: Node, file: str) -> AnyStep:
-    directory = _directory(cluster, node)
+def _move_file_aside(cluster: Cluster, node: Node, file: str) -> AnyStep:
+    directory = _resolver_directory(cluster, node)
     return MoveAside(f"{directory}/{file}", Aside(f"{directory}/{file}"), node=node.name)
 
 
-def _delete(cluster: Cluster, deletion: Deletion) -> Remedy:
-    """Remove all files before the first restart: a node that starts would fetch the JWT from any that is left."""
-    running = [node.name for node in deletion.holders if not node.is_down]
+def _delete_again(cluster: Cluster, deletion: Deletion) -> Remedy:
+    """Return the remedy that completes a deletion, on the nodes that still have the JWT.
+
+    All files are moved aside before the first restart, because a starting node would fetch the JWT from any other.
+    """
+    key = deletion.token.subject
+    nodes_with_jwt = deletion.holders
+    title = f"Delete the account again, or move its JWT aside on {listing(node.name for node in nodes_with_jwt)}"
+    running = [node.name for node in nodes_with_jwt if not node.is_down]
+    if running:
+        title += f" and restart {listing(running)}, one node at a time"
     return Remedy(
-        f"Delete the account again, or move its JWT aside on {listing(node.name for node in deletion.holders)}"
-        + (f" and restart {listing(running)}, one node at a time" if running else ""),
+        title,
         (
             ByHand(heading="Make sure that the account was deleted on purpose"),
-            *(_aside(cluster, node, f"{deletion.token.subject}.jwt") for node in deletion.holders),
+            *(_move_file_aside(cluster, node, f"{key}.jwt") for node in nodes_with_jwt),
             *restart_commands(running, wait=WAIT_UP),
         ),
         Risk.DISRUPTIVE,
         "account.delete",
-        (("account", deletion.token.subject),),
+        (("account", key),),
         is_choice=True,
         condition="the account must stay deleted",
     )
 
 
-def _keep(cluster: Cluster, deletion: Deletion) -> Remedy:
+def _restore_account(cluster: Cluster, deletion: Deletion) -> Remedy:
+    """Return the remedy that undoes a deletion: push the JWT from a node that missed it, and restart the others.
+
+    The files KEY.jwt.deleted are moved aside first. A server that deleted the account accepts it only after a
+    restart.
+    """
     key = deletion.token.subject
-    origin = deletion.origins[0]
+    node_with_jwt = deletion.origins[0]
     running = [node.name for node in deletion.deleted if not node.is_down]
-    marked = [node for node in deletion.deleted if deletion.signs[node.name].endswith(".deleted")]
+    with_deleted_file = [node for node in deletion.deleted if deletion.signs[node.name].endswith(".deleted")]
     return Remedy(
         "Push its JWT with system-account credentials",
         (
-            *on_each((origin.name,), *push_commands(f"{_directory(cluster, origin)}/{key}.jwt")),
-            *(_aside(cluster, node, f"{key}.jwt.deleted") for node in marked),
+            *on_each((node_with_jwt.name,), *push_commands(f"{_resolver_directory(cluster, node_with_jwt)}/{key}.jwt")),
+            *(_move_file_aside(cluster, node, f"{key}.jwt.deleted") for node in with_deleted_file),
             *restart_commands(running, wait=WAIT_UP),
         ),
         Risk.DISRUPTIVE,

@@ -26,7 +26,7 @@ from symphony_doctor.internal_api import gaps_of, node_finding
 from ..common.causes import DIVIDED
 from ..common.wording import account_words, listing
 
-_NAMED = 3
+_MAX_NAMED_ACCOUNTS = 3
 
 
 @check(
@@ -56,42 +56,50 @@ def temporary_key_left(cluster: Cluster) -> Iterator[Finding | Gap]:
     accounts = [account for account in cluster.accounts if account.token.temporary_keys]
     if not accounts:
         return
+
     # a doctor cannot be connected to a server that is down
     nodes = [node for node in cluster.nodes if not node.is_down]
-    owners = {node.name: dict(node.server.value.key_owners) if isinstance(node.server, Seen) else {} for node in nodes}
+    # by node and then by key: whether the doctor that owns the key is connected there
+    connections = {
+        node.name: dict(node.server.value.key_owners) if isinstance(node.server, Seen) else {} for node in nodes
+    }
     has_system_account = any(isinstance(node.resolver_accounts, Seen) for node in nodes)
-    left = []
-    unknown = set()
+    abandoned_keys = []
+    unasked_nodes: set[str] = set()
     for account in accounts:
         for key, _ in account.token.temporary_keys:
-            connected = {name: keys.get(key) for name, keys in owners.items()}
-            # the resolvers were read after the files
-            is_removed = has_system_account and not any(key in keys for keys in owners.values())
-            if is_removed or any(connected.values()):
+            # the resolvers were read after the files, so a key that none of them has was removed meanwhile
+            was_removed = has_system_account and not any(key in keys for keys in connections.values())
+            is_owner_connected = any(keys.get(key) for keys in connections.values())
+            if was_removed or is_owner_connected:
                 continue
-            if unasked := {name for name, is_connected in connected.items() if is_connected is None}:
-                unknown |= unasked
+            nodes_without_answer = {name for name, keys in connections.items() if keys.get(key) is None}
+            if nodes_without_answer:
+                unasked_nodes |= nodes_without_answer
             else:
-                left.append((account, key))
-    if left:
-        yield _finding(cluster, left)
-    for name in sorted(unknown):
+                abandoned_keys.append((account, key))
+
+    if abandoned_keys:
+        yield _finding(cluster, abandoned_keys)
+    for name in sorted(unasked_nodes):
         yield Gap(name, Missing.of(Reason.NOT_GIVEN, detail="list of the system account's connections"))
 
 
-def _finding(cluster: Cluster, left: list[tuple[Account, str]]) -> Finding:
-    """Report all keys at once, because one command has left them and one should remove them."""
-    names = list(dict.fromkeys(account_words(cluster, account.key) for account, _ in left))
+def _finding(cluster: Cluster, abandoned_keys: list[tuple[Account, str]]) -> Finding:
+    """Return one finding on all abandoned keys, each with its account: one command left them, and one removes them."""
+    names = list(dict.fromkeys(account_words(cluster, account.key) for account, _ in abandoned_keys))
+    account_count = plural(len(names), "account")
+    accounts = listing(names, _MAX_NAMED_ACCOUNTS)
     return node_finding(
-        title=f"A killed doctor has left a temporary signing key in {plural(len(names), 'account')}",
-        detail=f"Its command may be unfinished. Clients are not affected. Accounts: {listing(names, _NAMED)}.",
+        title=f"A killed doctor has left a temporary signing key in {account_count}",
+        detail=f"Its command may be unfinished. Clients are not affected. Accounts: {accounts}.",
         subject=Subject("signing keys", "temporary"),
-        evidence=(EvidenceEntry("cluster", account.where, "no temporary key", key) for account, key in left),
+        evidence=(EvidenceEntry("cluster", account.where, "no temporary key", key) for account, key in abandoned_keys),
         remedies=Remedy(
             "Reissue the JWT of each account without the key, and push it",
             (),
             Risk.SAFE,
             "account.remove-keys",
-            (("keys", ",".join(f"{account.key}:{key}" for account, key in left)),),
+            (("keys", ",".join(f"{account.key}:{key}" for account, key in abandoned_keys)),),
         ),
     )

@@ -54,30 +54,35 @@ def resolver_directory(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: after the resolver's interval, 2 minutes by default, `nats req --replies 0 --raw '$SYS.REQ.CLAIMS.LIST' ''`
     shows the account for every server.
     """
-    logs = yield from require(cluster, lambda node: node.log)
-    accounts = yield from require(cluster, lambda node: node.accounts)
-    for each in cluster.nodes:
-        if isinstance(each.accounts, Missing) and _is_empty_list(each.accounts):
-            yield _lists_nothing(each.name, each.accounts)
-    every = frozenset[str]().union(*(seen.value for seen in accounts.values()))
-    for node in sorted(logs.keys() & accounts.keys()):
-        events = [
+    logs_by_node = yield from require(cluster, lambda node: node.log)
+    accounts_by_node = yield from require(cluster, lambda node: node.accounts)
+    for node in cluster.nodes:
+        if isinstance(node.accounts, Missing) and _is_empty_list(node.accounts):
+            yield _empty_list_finding(node.name, node.accounts)
+
+    all_accounts = frozenset[str]().union(*(seen.value for seen in accounts_by_node.values()))
+    for name in sorted(logs_by_node.keys() & accounts_by_node.keys()):
+        stored_accounts = accounts_by_node[name].value
+        # a logged failure still matters if the node lacks the account that it is about
+        failures = [
             event
-            for event in events_of(logs[node].value, LogKind.RESOLVER)
-            if event.about not in accounts[node].value
-            # a merge that fails names no account
-            and (event.about or every - accounts[node].value)
+            for event in events_of(logs_by_node[name].value, LogKind.RESOLVER)
+            if event.about not in stored_accounts
         ]
-        events = [event for event in events if event.about] or events
-        if events:
-            yield _not_writable(cluster, node, events)
+        account_failures = [event for event in failures if event.about]
+        if account_failures:
+            yield _failed_write_finding(cluster, name, account_failures)
+        elif failures and all_accounts - stored_accounts:
+            # a failed merge names no account, so it matters if the node lacks any
+            yield _failed_write_finding(cluster, name, failures)
 
 
 def _is_empty_list(missing: Missing) -> bool:
     return missing.reason is Reason.UNEXPECTED_RESPONSE and missing.where == "CLAIMS.LIST"
 
 
-def _lists_nothing(node: str, missing: Missing) -> Finding:
+def _empty_list_finding(node: str, missing: Missing) -> Finding:
+    """Return the finding that a resolver lists no accounts, not even the system account."""
     return node_finding(
         title=f"The resolver on {node} lists no accounts",
         detail="The server cannot read its resolver directory, or the directory is empty. Users of accounts that the "
@@ -90,28 +95,38 @@ def _lists_nothing(node: str, missing: Missing) -> Finding:
     )
 
 
-def _not_writable(cluster: Cluster, node: str, events: list[LogEvent]) -> Finding:
-    directory = events[-1].peer
-    reason = events[-1].error
+def _failed_write_finding(cluster: Cluster, node: str, failures: list[LogEvent]) -> Finding:
+    """Return the finding that a resolver failed to store JWTs, with the reason of its last logged failure.
+
+    A failure that names a directory is one of the file system. Otherwise the resolver has reached its limit.
+    """
+    last_failure = failures[-1]
+    directory = last_failure.peer  # the log parser keeps the directory in this field
+    if directory:
+        title = f"{node} cannot write to its resolver directory: {last_failure.error}"
+        remedy = _correct_owner(cluster, node, directory)
+    else:
+        title = f"The resolver on {node} has reached its limit of accounts: {last_failure.error}"
+        remedy = edit("nats.config", (node,), "raise limit in the resolver block, or remove it")
     return node_finding(
-        title=f"{node} cannot write to its resolver directory: {reason}"
-        if directory
-        else f"The resolver on {node} has reached its limit of accounts: {reason}",
-        detail=f"The JWTs of at least {plural(len(events), 'account')} are missing there. Their users may be unable to "
-        f"log in through {node}.",
-        evidence=(EvidenceEntry(node, event.where, "a stored JWT", event.text) for event in events[:10]),
-        remedies=_give_back(cluster, node, directory)
-        if directory
-        else edit("nats.config", (node,), "raise limit in the resolver block, or remove it"),
+        title=title,
+        detail=f"The JWTs of at least {plural(len(failures), 'account')} are missing there. Their users may be unable "
+        f"to log in through {node}.",
+        evidence=(EvidenceEntry(node, event.where, "a stored JWT", event.text) for event in failures[:10]),
+        remedies=remedy,
     )
 
 
-def _give_back(cluster: Cluster, node: str, directory: str) -> Remedy:
-    """Give the directory to the owner of the store, which the server made itself."""
+def _correct_owner(cluster: Cluster, node: str, directory: str) -> Remedy:
+    """Return the remedy that gives the resolver directory to the user of the server.
+
+    That user owns the store, which the server created. If the store was not read, the parent directory is the model.
+    """
     store = node_of(cluster, node).store
-    model = store.value.path if isinstance(store, Seen) else directory.rpartition("/")[0] or "/"
+    parent_directory, _, _ = directory.rpartition("/")
+    reference = store.value.path if isinstance(store, Seen) else parent_directory or "/"
     return Remedy(
         f"On {node}, make the user that runs Symphony the owner of the resolver directory",
-        on_each((node,), change_owner_like(model, directory)),
+        on_each((node,), change_owner_like(reference, directory)),
         follow_ups=("Wait some minutes for the missing JWTs",),
     )

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from symphony_doctor.api import (
+    Account,
+    AnyStep,
     Cluster,
     EvidenceEntry,
     Finding,
     Gap,
     Iterator,
     Kind,
+    Mapping,
+    OperatorIdentity,
     Remedy,
     Risk,
     Seen,
@@ -27,7 +31,7 @@ from ..common.unread import find_out, unread
 from ..common.wording import account_words, listing, short_key
 from ..remedies.commands import WAIT_UP, edit, push_commands, restart, restart_commands
 
-_MAX_LISTED = 10
+_MAX_LISTED_ACCOUNTS = 10
 """Accounts that are named one by one."""
 
 
@@ -58,61 +62,85 @@ def signing_key_retired(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     operators = yield from require(cluster, lambda node: node.operator)
     claims = yield from require(cluster, lambda node: node.account_claims)
-    for key, (lacking, listed) in partly_listed_keys(cluster).items():
-        yield _partly_listed(cluster, key, lacking, listed[0])
-    used = accounts_with_streams(cluster)
-    unknown = unread(cluster, Kind.ACCOUNT_FILES) or (unread(cluster, Kind.STORE) if used is None else ())
+    for key, (nodes_without_key, nodes_with_key) in partly_listed_keys(cluster).items():
+        yield _partly_listed_finding(cluster, key, nodes_without_key, source_node=nodes_with_key[0])
+
+    # only accounts with streams need a new JWT, and only the disks show which those are
+    are_streams_known = accounts_with_streams(cluster) is not None
+    nodes_to_read = unread(cluster, Kind.ACCOUNT_FILES)
+    if not nodes_to_read and not are_streams_known:
+        nodes_to_read = unread(cluster, Kind.STORE)
     for key, accounts in retired_keys(cluster).items():
-        holders = {
-            node: (seen.where, len(held))
-            for node, seen in sorted(claims.items())
-            if (held := {each.key for each in seen.value} & {*accounts})
-        }
-        names = listing((account_words(cluster, each) for each in accounts), _MAX_LISTED)
-        running = [node.name for node in cluster.nodes if not node.is_down]
+        if nodes_to_read:
+            remedy = find_out(cluster, nodes_to_read, "whether these accounts need new JWTs")
+        else:
+            remedy = _reissue_and_restart(cluster, accounts)
+        names = listing((account_words(cluster, account) for account in accounts), _MAX_LISTED_ACCOUNTS)
         yield node_finding(
             title=f"The operator JWT does not list the key {short_key(key)}, which signed "
             f"{plural(len(accounts), 'account')}",
             detail=f"After their next start, the servers will refuse {names}.",
             subject=Subject("operator key", key),
-            evidence=(
-                EvidenceEntry(
-                    node,
-                    where,
-                    f"signed by a key of operator {', '.join(map(short_key, operators[node].value.keys))}"
-                    if node in operators
-                    else "signed by a key of the operator",
-                    f"{plural(count, 'account')} signed by {key}",
-                )
-                for node, (where, count) in holders.items()
-            ),
-            remedies=find_out(cluster, unknown, "whether these accounts need new JWTs")
-            if unknown
-            else Remedy(
-                "Reissue the accounts' JWTs with a listed key, save each as KEY.jwt, and push them to all servers",
-                (
-                    *(command for each in accounts[:_MAX_LISTED] for command in push_commands(f"{each}.jwt")),
-                    *restart_commands(running, wait=WAIT_UP),
-                ),
-                Risk.DISRUPTIVE,
-                "account.reissue",
-                (("accounts", ",".join(accounts)),),
-                is_choice=True,
-                condition="the key was removed on purpose",
-                follow_ups=("Restart one node at a time",),
-            ),
-            severity=Severity.WARNING if used is None else None,
+            evidence=_retired_key_evidence(key, accounts, claims, operators),
+            remedies=remedy,
+            severity=None if are_streams_known else Severity.WARNING,
         )
 
 
-def _partly_listed(cluster: Cluster, key: str, lacking: tuple[str, ...], model: str) -> Finding:
-    """Report nodes with a former JWT of the operator, which does not list a newer signing key."""
+def _retired_key_evidence(
+    key: str,
+    accounts: tuple[str, ...],
+    claims: Mapping[str, Seen[tuple[Account, ...]]],
+    operators: Mapping[str, Seen[OperatorIdentity]],
+) -> Iterator[EvidenceEntry]:
+    """Yield for each node how many of the ``accounts`` that a retired key has signed it has, if any."""
+    for node, node_claims in sorted(claims.items()):
+        affected = {account.key for account in node_claims.value}.intersection(accounts)
+        if not affected:
+            continue
+        if node in operators:
+            operator_keys = ", ".join(map(short_key, operators[node].value.keys))
+            expected = f"signed by a key of operator {operator_keys}"
+        else:
+            expected = "signed by a key of the operator"
+        yield EvidenceEntry(node, node_claims.where, expected, f"{plural(len(affected), 'account')} signed by {key}")
+
+
+def _reissue_and_restart(cluster: Cluster, accounts: tuple[str, ...]) -> Remedy:
+    """Return the remedy that signs accounts with a listed key, pushes their JWTs, and restarts the running nodes."""
+    commands: list[AnyStep] = []
+    for account in accounts[:_MAX_LISTED_ACCOUNTS]:
+        commands += push_commands(f"{account}.jwt")
+    running = [node.name for node in cluster.nodes if not node.is_down]
+    commands += restart_commands(running, wait=WAIT_UP)
+    return Remedy(
+        "Reissue the accounts' JWTs with a listed key, save each as KEY.jwt, and push them to all servers",
+        tuple(commands),
+        Risk.DISRUPTIVE,
+        "account.reissue",
+        (("accounts", ",".join(accounts)),),
+        is_choice=True,
+        condition="the key was removed on purpose",
+        follow_ups=("Restart one node at a time",),
+    )
+
+
+def _partly_listed_finding(cluster: Cluster, key: str, lacking: tuple[str, ...], source_node: str) -> Finding:
+    """Return the finding that the ``lacking`` nodes use a former operator JWT, which does not list a signing key.
+
+    A node whose nats.config already has the key needs only a restart. The others copy the JWT from ``source_node``.
+    """
     accounts = sorted(account_issuers(cluster)[key])
-    names = listing((account_words(cluster, each) for each in accounts), _MAX_LISTED)
-    renewed = [node for node in lacking if _has_key_in_file(cluster, node, key)]
-    outdated = [node for node in lacking if node not in renewed]
-    change = f"set operator to the value of {model}"
-    setting = SettingChange("operator", "copy", model)
+    names = listing((account_words(cluster, account) for account in accounts), _MAX_LISTED_ACCOUNTS)
+    with_renewed_file = [node for node in lacking if _has_key_in_file(cluster, node, key)]
+    with_outdated_file = [node for node in lacking if node not in with_renewed_file]
+    remedies = []
+    if with_outdated_file:
+        change = f"set operator to the value of {source_node}"
+        setting = SettingChange("operator", "copy", source_node)
+        remedies.append(edit("nats.config", with_outdated_file, change, setting=setting))
+    if with_renewed_file:
+        remedies.append(restart(with_renewed_file, "it then loads the new operator JWT"))
     return node_finding(
         title=f"The operator JWT on {listing(lacking)} does not list the key {short_key(key)}, which signed "
         f"{plural(len(accounts), 'account')}",
@@ -124,15 +152,13 @@ def _partly_listed(cluster: Cluster, key: str, lacking: tuple[str, ...], model: 
             for node in cluster.nodes
             if node.name in lacking
         ),
-        remedies=(
-            *((edit("nats.config", outdated, change, setting=setting),) if outdated else ()),
-            *((restart(renewed, "it then loads the new operator JWT"),) if renewed else ()),
-        ),
+        remedies=remedies,
     )
 
 
 def _has_key_in_file(cluster: Cluster, name: str, key: str) -> bool:
+    """Tell whether an operator JWT in the nats.config of a node lists a signing key."""
     config = node_of(cluster, name).nats_config
     return isinstance(config, Seen) and any(
-        isinstance(each.value, Token) and key in each.value.signing_keys for each in config.value.operators
+        isinstance(operator.value, Token) and key in operator.value.signing_keys for operator in config.value.operators
     )

@@ -28,7 +28,7 @@ from ..common.wording import minute_words, time_words
 
 _HOUR = 3600
 _DAY = 24 * _HOUR
-_CLOCK_SKEW = _HOUR
+_MAX_CLOCK_SKEW_SECONDS = _HOUR
 """Seconds by which the clock of the host that saves may be ahead."""
 
 _READ_LOG = Remedy(
@@ -64,57 +64,74 @@ def backup_too_old(cluster: Cluster, *, most_hours: float = 36.0) -> Iterator[Fi
     """
     backups = cluster.backups.get()
     newest = cluster.newest_backup
-    later = [each for each in backups.unusable if newest is None or each.started_at > newest.started_at]
-    title = _fault(cluster, backups, newest, later, most_hours)
+    newer_unusable = [backup for backup in backups.unusable if newest is None or backup.started_at > newest.started_at]
+    title = _describe_fault(cluster, backups, newest, newer_unusable, most_hours)
     if not title:
         return
+
     expected = f"a complete backup within {most_hours:g} hours"
-    found = f"started {time_words(newest.started_at)}" if newest is not None else "none"
+    if newest is not None:
+        started = time_words(newest.started_at)
+        detail = f"A restore would lose everything that was written since {started}."
+        evidence = [EvidenceEntry("cluster", newest.folder, expected, f"started {started}")]
+    else:
+        detail = "After a deletion or the loss of all disks, no stream could be restored."
+        evidence = [EvidenceEntry("cluster", backups.directory, expected, "none")]
+    if newer_unusable:
+        unusable = newer_unusable[0]
+        flaw = unusable.damage.why if unusable.damage else "not complete"
+        evidence.append(EvidenceEntry("cluster", unusable.folder, "complete", flaw))
+    are_all_of_other_cluster = newest is None and bool(backups.complete)
     yield cluster_finding(
         title=title,
-        detail=f"A restore would lose everything that was written since {time_words(newest.started_at)}."
-        if newest is not None
-        else "After a deletion or the loss of all disks, no stream could be restored.",
+        detail=detail,
         subject=Subject("cluster", "backups"),
-        evidence=(
-            EvidenceEntry("cluster", newest.folder if newest is not None else backups.directory, expected, found),
-            *(
-                EvidenceEntry("cluster", each.folder, "complete", each.damage.why if each.damage else "not complete")
-                for each in later[:1]
-            ),
-        ),
-        remedies=(_save(backups, is_foreign=newest is None and bool(backups.complete)), _READ_LOG),
+        evidence=evidence,
+        remedies=(_save_backup(backups, is_foreign=are_all_of_other_cluster), _READ_LOG),
     )
 
 
-def _fault(
-    cluster: Cluster, backups: Backups, newest: BackupSummary | None, later: list[BackupSummary], most_hours: float
+def _describe_fault(
+    cluster: Cluster,
+    backups: Backups,
+    newest: BackupSummary | None,
+    newer_unusable: list[BackupSummary],
+    most_hours: float,
 ) -> str:
-    """Return the title of the finding; empty if the backups are in order."""
+    """Return what is wrong with the backups, as the title of a finding; an empty string if they are in order.
+
+    ``newest`` is the newest complete backup of this cluster. ``newer_unusable`` are the damaged or unfinished ones
+    that started after it.
+    """
     if not backups.exists:
         return f"Backup directory {backups.directory} does not exist"
-    if any(each.damage for each in later):
+    if any(backup.damage for backup in newer_unusable):
         return f"The newest backup in {backups.directory} cannot be used"
     if newest is None:
         if backups.complete:
             return f"The backups in {backups.directory} belong to another cluster"
-        return f"No backup in {backups.directory} was completed" if later else f"{backups.directory} has no backup"
+        return (
+            f"No backup in {backups.directory} was completed"
+            if newer_unusable
+            else f"{backups.directory} has no backup"
+        )
     age = cluster.observed_at - newest.started_at
-    if age < -_CLOCK_SKEW:
+    if age < -_MAX_CLOCK_SKEW_SECONDS:
         # it would count as new until that time, however long ago the last backup was saved
         return f"The newest backup in {backups.directory} has a time in the future"
     if age <= most_hours * _HOUR:
         return ""
-    return f"The newest complete backup is {_age_words(age)} old; expected at most {most_hours:g} hours"
+    return f"The newest complete backup is {_format_age(age)} old; expected at most {most_hours:g} hours"
 
 
-def _age_words(seconds: float) -> str:
+def _format_age(seconds: float) -> str:
     if seconds >= 3 * _DAY:
         return plural(int(seconds // _DAY), "day")
     return plural(int(seconds // _HOUR), "hour") if seconds >= _HOUR else minute_words(seconds)
 
 
-def _save(backups: Backups, *, is_foreign: bool) -> Remedy:
+def _save_backup(backups: Backups, *, is_foreign: bool) -> Remedy:
+    """Return the remedy that saves a backup. With ``is_foreign``, the directory has those of another cluster."""
     if is_foreign:
         return Remedy("Set backups in the inventory to a directory for this cluster alone, and save a backup there", ())
     return Remedy(

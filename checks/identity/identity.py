@@ -27,7 +27,7 @@ from symphony_doctor.api import (
     groups,
     plural,
 )
-from symphony_doctor.internal_api import DataIdentity, doctor_command, items_of, node_finding, require
+from symphony_doctor.internal_api import DataIdentity, doctor_command, items_of, node_finding, node_of, require
 
 from ..common.causes import REPLACED_IDENTITY, anywhere, on_same_node
 from ..common.unread import find_out, if_outvoted, unread
@@ -76,26 +76,36 @@ def operator_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor run` shows no ID001, and ROUTEZ of every server lists all others.
     """
-    values = yield from require(cluster, lambda node: node.operator)
-    grouped = groups(values, lambda operator: frozenset(operator.keys))
-    if len(grouped) < 2:  # noqa: PLR2004 - one group is agreement
-        return
-    kept = group_to_keep(cluster, grouped)
-    others = tuple(sorted(set(values) - set(kept)))
-    odd = others if len(grouped[0]) > len(grouped[1]) else differing(grouped)
-    shown = {node: _operator_words(seen.value) for node, seen in values.items()}
+    operators = yield from require(cluster, lambda node: node.operator)
+    node_groups = groups(operators, lambda operator: frozenset(operator.keys))
+    if len(node_groups) <= 1:
+        return  # all nodes agree
+
+    nodes_to_keep = group_to_keep(cluster, node_groups)
+    nodes_to_change = tuple(sorted(set(operators) - set(nodes_to_keep)))
+    suspects = _suspect_nodes(node_groups, nodes_to_change)
+    descriptions = {node: _describe_operator(seen.value) for node, seen in operators.items()}
+    remedy = share_identity(cluster, nodes_to_keep, nodes_to_change)
     yield node_finding(
-        title=f"The nodes have {len(grouped)} different operators and no common trust root",
+        title=f"The nodes have {len(node_groups)} different operators and no common trust root",
         detail="Servers that run with different operators do not share data or accounts (split brain).",
         subject=Subject("cluster", "operator"),
-        nodes=odd,
-        evidence=side_by_side(values, shown, usual(grouped, shown)),
-        remedies=if_outvoted(cluster, Kind.OPERATOR, odd, share_identity(cluster, kept, others)),
+        nodes=suspects,
+        evidence=side_by_side(operators, descriptions, usual(node_groups, descriptions)),
+        remedies=if_outvoted(cluster, Kind.OPERATOR, suspects, remedy),
     )
 
 
-def _operator_words(operator: OperatorIdentity) -> str:
-    return ", ".join(map(token_words, operator.tokens) if operator.tokens else map(short_key, operator.keys))
+def _suspect_nodes(node_groups: list[tuple[str, ...]], nodes_to_change: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the nodes that a finding on different identities names: all of them if no group is the largest."""
+    largest, second_largest, *_ = node_groups
+    return nodes_to_change if len(largest) > len(second_largest) else differing(node_groups)
+
+
+def _describe_operator(operator: OperatorIdentity) -> str:
+    if operator.tokens:
+        return ", ".join(map(token_words, operator.tokens))
+    return ", ".join(map(short_key, operator.keys))
 
 
 @check(
@@ -124,21 +134,23 @@ def system_account_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server report jetstream` shows one meta leader for all nodes.
     """
-    values = yield from require(cluster, lambda node: node.system_account)
-    grouped = groups(values, lambda account: account)
-    if len(grouped) < 2:  # noqa: PLR2004 - one group is agreement
-        return
-    kept = group_to_keep(cluster, grouped)
-    others = tuple(sorted(set(values) - set(kept)))
-    odd = others if len(grouped[0]) > len(grouped[1]) else differing(grouped)
-    shown = {node: short_key(seen.value) for node, seen in values.items()}
+    system_accounts = yield from require(cluster, lambda node: node.system_account)
+    node_groups = groups(system_accounts, lambda account: account)
+    if len(node_groups) <= 1:
+        return  # all nodes agree
+
+    nodes_to_keep = group_to_keep(cluster, node_groups)
+    nodes_to_change = tuple(sorted(set(system_accounts) - set(nodes_to_keep)))
+    suspects = _suspect_nodes(node_groups, nodes_to_change)
+    descriptions = {node: short_key(seen.value) for node, seen in system_accounts.items()}
+    remedy = share_identity(cluster, nodes_to_keep, nodes_to_change)
     yield node_finding(
-        title=f"{listing(odd)} {verb(len(odd), 'has', 'have')} a different system account",
+        title=f"{listing(suspects)} {verb(len(suspects), 'has', 'have')} a different system account",
         detail="Nodes with different system accounts cannot form one JetStream meta group (split brain).",
         subject=Subject("cluster", "system_account"),
-        nodes=odd,
-        evidence=side_by_side(values, shown, usual(grouped, shown)),
-        remedies=if_outvoted(cluster, Kind.SYSTEM_ACCOUNT, odd, share_identity(cluster, kept, others)),
+        nodes=suspects,
+        evidence=side_by_side(system_accounts, descriptions, usual(node_groups, descriptions)),
+        remedies=if_outvoted(cluster, Kind.SYSTEM_ACCOUNT, suspects, remedy),
     )
 
 
@@ -170,40 +182,39 @@ def wizard_per_node(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `symphony-doctor run` shows none of ID001 to ID004.
     """
     operators = yield from require(cluster, lambda node: node.operator)
-    systems = yield from require(cluster, lambda node: node.system_account)
-    preloaded = {node.name: [entry.account for entry in items_of(node.preload)] for node in cluster.nodes}
+    system_accounts = yield from require(cluster, lambda node: node.system_account)
     # a node whose own data has another identity did not get the present one from its wizard
     data_identity = DataIdentity(cluster)
-    replaced = {*data_identity.foreign_files, *data_identity.foreign_servers}
-    identities = {
-        name: frozenset({*seen.value.keys, systems[name].value, *preloaded[name]})
-        for name, seen in operators.items()
-        if name in systems and name not in replaced
-    }
-    grouped = related_nodes(identities)
-    if len(grouped) < 2:  # noqa: PLR2004 - one group is one identity
+    with_replaced_identity = {*data_identity.foreign_files, *data_identity.foreign_servers}
+    keys_by_node = {}
+    for name, operator in operators.items():
+        if name in system_accounts and name not in with_replaced_identity:
+            preloaded = [entry.account for entry in items_of(node_of(cluster, name).preload)]
+            keys_by_node[name] = frozenset({*operator.value.keys, system_accounts[name].value, *preloaded})
+    # nodes that share any key come from the same run of the wizard
+    node_groups = related_nodes(keys_by_node)
+    if len(node_groups) <= 1:
         return
-    kept = group_to_keep(cluster, grouped)
-    model = source_of(cluster, kept)
-    odd = tuple(sorted(set(identities) - set(kept)))
+
+    nodes_to_keep = group_to_keep(cluster, node_groups)
+    source_node = source_of(cluster, nodes_to_keep)
+    nodes_to_change = tuple(sorted(set(keys_by_node) - set(nodes_to_keep)))
+    expected = _describe_operator(operators[source_node].value)
+    evidence = []
+    for name in sorted(keys_by_node):
+        actual = f"{_describe_operator(operators[name].value)}, system account {short_key(system_accounts[name].value)}"
+        evidence.append(EvidenceEntry(name, operators[name].where, expected, actual))
+    advice = _advice_on_identity(cluster, nodes_to_keep, nodes_to_change, source_node)
+    remedies = (share_identity(cluster, nodes_to_keep, nodes_to_change), *_join_remedies(cluster, source_node))
     yield node_finding(
-        title=f"The setup wizard ran separately on {listing(odd)}: the cluster has {len(grouped)} identities",
-        detail=(
-            f"Operator, system account and preloaded accounts of {listing(odd)} all differ from those of "
-            f"{listing(kept)}. {_why_kept(cluster, kept, odd, model)}"
-        ),
+        title=f"The setup wizard ran separately on {listing(nodes_to_change)}: "
+        f"the cluster has {len(node_groups)} identities",
+        detail=f"Operator, system account and preloaded accounts of {listing(nodes_to_change)} all differ from "
+        f"those of {listing(nodes_to_keep)}. {advice}",
         subject=Subject("cluster", "identity"),
-        nodes=odd,
-        evidence=(
-            EvidenceEntry(
-                node,
-                operators[node].where,
-                _operator_words(operators[model].value),
-                f"{_operator_words(operators[node].value)}, system account {short_key(systems[node].value)}",
-            )
-            for node in sorted(identities)
-        ),
-        remedies=if_outvoted(cluster, Kind.OPERATOR, odd, share_identity(cluster, kept, odd), *_join(cluster, model)),
+        nodes=nodes_to_change,
+        evidence=evidence,
+        remedies=if_outvoted(cluster, Kind.OPERATOR, nodes_to_change, *remedies),
     )
 
 
@@ -236,31 +247,43 @@ def identity_rejected(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor run` shows no ID007.
     """
-    results = {node.name: _login(node) for node in cluster.nodes}
-    rejected = {
-        name: each for name, each in results.items() if isinstance(each, Missing) and each.reason in _REJECTIONS
-    }
-    accepted = [name for name, each in results.items() if isinstance(each, Seen)]
-    lacking = (name for name in results if not (accepted and name in rejected))
-    yield from (Gap(name, each) for name in lacking if isinstance(each := results[name], Missing))
-    if not rejected or not accepted:
+    logins = {node.name: _login_result(node) for node in cluster.nodes}
+    accepting_nodes = [name for name, login in logins.items() if isinstance(login, Seen)]
+    rejections: dict[str, Missing] = {}
+    for name, login in logins.items():
+        if not isinstance(login, Missing):
+            continue
+        # a rejection proves a difference only if another node accepts the same user
+        if accepting_nodes and login.reason in _REJECTIONS:
+            rejections[name] = login
+        else:
+            yield Gap(name, login)
+    if not rejections:
         return
+
+    nodes_to_read = unread(cluster, Kind.NATS_CONFIG)
+    if nodes_to_read:
+        remedy = find_out(cluster, nodes_to_read, "which identity has the data")
+    else:
+        remedy = Remedy("Compare the identities of all nodes: the one to keep depends on their data", ())
     yield node_finding(
-        title=f"{listing(rejected)} {verb(len(rejected), 'rejects', 'reject')} the identity of {listing(accepted)}",
+        title=f"{listing(rejections)} {verb(len(rejections), 'rejects', 'reject')} "
+        f"the identity of {listing(accepting_nodes)}",
         detail="The same user got different access. The nodes may have separate identities (split brain).",
         subject=Subject("cluster", "login"),
         evidence=(
-            EvidenceEntry(name, each.where, "the same access", _REJECTIONS[each.reason])
-            for name, each in rejected.items()
+            EvidenceEntry(name, rejection.where, "the same access", _REJECTIONS[rejection.reason])
+            for name, rejection in rejections.items()
         ),
-        remedies=find_out(cluster, names, "which identity has the data")
-        if (names := unread(cluster, Kind.NATS_CONFIG))
-        else Remedy("Compare the identities of all nodes: the one to keep depends on their data", ()),
+        remedies=remedy,
     )
 
 
-def _login(node: Node) -> Evidence[object]:
-    """Return the response to a user of the doctor. The monitoring port responds whatever the identity."""
+def _login_result(node: Node) -> Evidence[object]:
+    """Return the evidence that shows whether a node accepts the doctor's user.
+
+    A rejection and the ping come before the server's report, because the monitoring port responds to any identity.
+    """
     if isinstance(node.server, Missing) and node.server.reason in _REJECTIONS:
         return node.server
     if isinstance(node.ping, Seen) or node.ping.reason in _REJECTIONS:
@@ -268,36 +291,48 @@ def _login(node: Node) -> Evidence[object]:
     return node.server
 
 
-def _join(cluster: Cluster, primary: str) -> tuple[Remedy, ...]:
-    """Return the command that does the same, with its plan first."""
-    places = join_arguments(cluster, primary)
-    if places is None:
+def _join_remedies(cluster: Cluster, primary: str) -> tuple[Remedy, ...]:
+    """Return the remedy that lets `join` give all nodes the identity of ``primary``; nothing if it cannot be used."""
+    arguments = join_arguments(cluster, primary)
+    if arguments is None:
         return ()
     return (
         Remedy(
             f"Use {doctor_command('join')} to give all nodes the identity and data of {primary}",
-            (Doctor("join", (*places, "--dry-run")),),
+            (Doctor("join", (*arguments, "--dry-run")),),
             preconditions=("Check its plan",),
         ),
     )
 
 
-def _why_kept(cluster: Cluster, kept: tuple[str, ...], odd: tuple[str, ...], model: str) -> str:
-    unknown = nodes_with_unknown_data(cluster, (*kept, *odd))
-    if not unknown and len(kept) < cluster.majority:
-        unknown = unread(cluster, Kind.OPERATOR)
-    if unknown:
+def _advice_on_identity(
+    cluster: Cluster, nodes_to_keep: tuple[str, ...], other_nodes: tuple[str, ...], source_node: str
+) -> str:
+    """Return the sentences that tell the operator why to keep the identity of ``source_node``, or to be careful.
+
+    The data decides first, then the number of nodes. No identity is recommended while relevant nodes are unread.
+    """
+    unread_nodes = nodes_with_unknown_data(cluster, (*nodes_to_keep, *other_nodes))
+    if not unread_nodes and len(nodes_to_keep) < cluster.majority:
+        unread_nodes = unread(cluster, Kind.OPERATOR)
+    if unread_nodes:
         return (
-            f"The doctor could not read the data of {listing(unknown)}. Do not replace an identity before you know it."
+            f"The doctor could not read the data of {listing(unread_nodes)}. "
+            "Do not replace an identity before you know it."
         )
-    held = weight(cluster, kept)
-    others = weight(cluster, odd)
-    if held[:2] == others[:2] and held > others:
-        return f"Keep the identity of {model}, which has the most messages."
-    if held > others:
-        return f"Keep the identity of {model}, which has the most data ({plural(held[1], 'stream')})."
-    if 2 * len(kept) > len(kept) + len(odd):
-        return f"Keep the identity of {model}, which most nodes have."
-    if held[1]:
-        return f"The other nodes have as much data as {model} ({plural(held[1], 'stream')}). Choose with care."
+
+    kept_data = weight(cluster, nodes_to_keep)
+    other_data = weight(cluster, other_nodes)
+    streams = plural(kept_data.all_streams, "stream")
+    if kept_data > other_data:
+        has_as_many_streams = (
+            kept_data.user_streams == other_data.user_streams and kept_data.all_streams == other_data.all_streams
+        )
+        if has_as_many_streams:
+            return f"Keep the identity of {source_node}, which has the most messages."
+        return f"Keep the identity of {source_node}, which has the most data ({streams})."
+    if len(nodes_to_keep) > len(other_nodes):
+        return f"Keep the identity of {source_node}, which most nodes have."
+    if kept_data.all_streams:
+        return f"The other nodes have as much data as {source_node} ({streams}). Choose with care."
     return "The doctor found no data. Keep the identity of the node that was set up first."

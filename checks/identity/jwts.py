@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TypeGuard
+from typing import NamedTuple, TypeGuard
 
 from symphony_doctor.api import (
+    Account,
     Cluster,
     DamagedFiles,
     EvidenceEntry,
@@ -15,6 +16,7 @@ from symphony_doctor.api import (
     Iterator,
     Kind,
     Located,
+    Mapping,
     Missing,
     NatsConfig,
     OperatorIdentity,
@@ -61,34 +63,45 @@ def jwt_invalid(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor run` shows no ID005.
     """
-    configs = yield from require(cluster, lambda node: node.nats_config)
-    symphony = yield from require(cluster, lambda node: node.symphony_config)
+    nats_configs = yield from require(cluster, lambda node: node.nats_config)
+    symphony_configs = yield from require(cluster, lambda node: node.symphony_config)
+    # by file and by the key of the JWT, so that the same flaw on several nodes is one finding
     flaws: dict[tuple[str, str], list[EvidenceEntry]] = {}
-    for name, seen in configs.items():
-        yield from (Gap(name, each) for each in _unread(seen.value))
-        for where, what, flaw in _config_flaws(seen.value):
-            entry = EvidenceEntry(name, where, f"a valid JWT of {short_key(what)}", flaw)
-            flaws.setdefault(("nats.config", what), []).append(entry)
-    for name, seen_symphony in symphony.items():
-        for located in seen_symphony.value.tokens:
+    for name, nats_config in nats_configs.items():
+        for missing in _unread_jwts(nats_config.value):
+            yield Gap(name, missing)
+        for invalid in _invalid_jwts(nats_config.value):
+            entry = EvidenceEntry(name, invalid.where, f"a valid JWT of {short_key(invalid.key)}", invalid.flaw)
+            flaws.setdefault(("nats.config", invalid.key), []).append(entry)
+    for name, symphony_config in symphony_configs.items():
+        for located in symphony_config.value.tokens:
             if not located.value.signature_valid:
                 entry = EvidenceEntry(name, located.where, "a valid signature", BAD_SIGNATURE)
                 flaws.setdefault(("symphony.config", located.value.subject), []).append(entry)
-    for (file, what), entries in sorted(flaws.items()):
-        nodes = tuple(sorted({entry.source for entry in entries}))
-        jwt = "the operator JWT" if what == "operator" else f"the JWT of {short_key(what)}"
-        source = "an earlier version of the file" if len(nodes) == cluster.size else "a node with a valid copy"
-        yield node_finding(
-            title=f"{jwt[0].upper()}{jwt[1:]} in {file} is not valid on {listing(nodes)}",
-            detail=f"On {entries[0].source} it {entries[0].actual}.",
-            subject=Subject("setting", f"{file}/{what}"),
-            nodes=nodes,
-            evidence=entries,
-            remedies=edit(file, nodes, f"copy {jwt} from {source}"),
-        )
+    for (file, key), evidence in sorted(flaws.items()):
+        yield _invalid_jwt_finding(cluster, file, key, evidence)
 
 
-def _unread(config: NatsConfig) -> Iterator[Missing]:
+def _invalid_jwt_finding(cluster: Cluster, file: str, key: str, evidence: list[EvidenceEntry]) -> Finding:
+    """Return the finding that the JWT of ``key`` in a file is invalid on the nodes of the ``evidence``.
+
+    ``key`` is "operator" for an operator JWT that cannot be decoded.
+    """
+    nodes = tuple(sorted({entry.source for entry in evidence}))
+    jwt = "operator JWT" if key == "operator" else f"JWT of {short_key(key)}"
+    source = "an earlier version of the file" if len(nodes) == cluster.size else "a node with a valid copy"
+    return node_finding(
+        title=f"The {jwt} in {file} is not valid on {listing(nodes)}",
+        detail=f"On {evidence[0].source} it {evidence[0].actual}.",
+        subject=Subject("setting", f"{file}/{key}"),
+        nodes=nodes,
+        evidence=evidence,
+        remedies=edit(file, nodes, f"copy the {jwt} from {source}"),
+    )
+
+
+def _unread_jwts(config: NatsConfig) -> Iterator[Missing]:
+    """Yield the reason for each part of a nats.config that can have a JWT, and that was not read."""
     lacking = config.lacking("operator", "resolver_preload")
     if lacking is not None:
         yield lacking
@@ -102,22 +115,36 @@ def _was_not_read(token: Token | Flaw) -> TypeGuard[Flaw]:
     return isinstance(token, Flaw) and token.reason == "unreadable"
 
 
-def _config_flaws(config: NatsConfig) -> Iterator[tuple[str, str, str]]:
-    tokens = []
+class _InvalidJwt(NamedTuple):
+    """A JWT in nats.config that a server would not accept."""
+
+    where: str
+    key: str
+    """the public key that the JWT is for; "operator" for an operator JWT that cannot be decoded"""
+    flaw: str
+
+
+def _invalid_jwts(config: NatsConfig) -> Iterator[_InvalidJwt]:
+    """Yield the invalid operator JWTs of a nats.config, and then its preloaded JWTs that the valid operators refuse."""
+    valid_operators = []
     for located in config.operators:
-        if _was_not_read(located.value):
+        token = located.value
+        if _was_not_read(token):
             continue
-        flaw = operator_flaw(located.value)
+        flaw = operator_flaw(token)
         if flaw is not None:
-            subject = located.value.subject if isinstance(located.value, Token) else "operator"
-            yield located.where, subject, flaw
-        elif isinstance(located.value, Token):
-            tokens.append(located.value)
-    operator = OperatorIdentity(tuple(token.subject for token in tokens), tuple(tokens)) if tokens else None
+            key = token.subject if isinstance(token, Token) else "operator"
+            yield _InvalidJwt(located.where, key, flaw)
+        elif isinstance(token, Token):
+            valid_operators.append(token)
+
+    operator = None
+    if valid_operators:
+        operator = OperatorIdentity(tuple(token.subject for token in valid_operators), tuple(valid_operators))
     for entry in config.preload:
         flaw = account_flaw(entry.token, entry.account, operator)
         if flaw is not None:
-            yield entry.where, entry.account, flaw
+            yield _InvalidJwt(entry.where, entry.account, flaw)
 
 
 @check(
@@ -147,115 +174,165 @@ def jwt_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | G
     operators = yield from require(cluster, lambda node: node.operator)
     claims = yield from require(cluster, lambda node: node.account_claims)
     if isinstance(cluster.credentials, Seen):
-        yield from _credentials(cluster.credentials.value, cluster.observed_at, soon_days)
-        yield from _refused_credentials(cluster, cluster.credentials.value)
+        yield from _credentials_expiry_findings(cluster.credentials.value, cluster.observed_at, soon_days)
+        yield from _refused_credentials_findings(cluster, cluster.credentials.value)
     elif not cluster.credentials.is_absence:
         yield Gap(None, cluster.credentials)
-    held: dict[str, tuple[Token, dict[str, str]]] = {}
-    for name, seen in operators.items():
-        for token in seen.value.tokens:
-            held.setdefault(token.subject, (token, {}))[1][name] = seen.where
-    newest = {account.key: account for account in cluster.accounts}
-    for name, seen_claims in claims.items():
-        for account in seen_claims.value:
-            if account.key in newest:
-                held.setdefault(account.key, (newest[account.key].token, {}))[1][name] = account.where
-    for key, (token, places) in sorted(held.items()):
-        said = validity(token.not_before, token.expires_at, cluster.observed_at, soon_days)
-        if said is not None:
-            severity, words = said
-            yield node_finding(
-                title=f"The JWT of {token.kind} {token_words(token)} {words}",
-                detail=(
-                    "While its JWT is not valid, servers will refuse its users. They delete an expired JWT."
-                    if token.kind == "account"
-                    else "Servers keep running and report it in their logs, but tools refuse to sign with it."
-                ),
-                subject=Subject("account" if token.kind == "account" else "operator", key),
-                evidence=(
-                    EvidenceEntry(node, where, f"valid for at least {soon_days} days", words)
-                    for node, where in sorted(places.items())
-                ),
-                remedies=_renewal(cluster, token, key, tuple(sorted(places))),
-                severity=severity,
-            )
+
+    tokens, places = _jwts_in_use(cluster, operators, claims)
+    for key in sorted(tokens):
+        token = tokens[key]
+        problem = validity(token.not_before, token.expires_at, cluster.observed_at, soon_days)
+        if problem is None:
+            continue
+        severity, state = problem
+        nodes = tuple(sorted(places[key]))
+        if token.kind == "account":
+            subject = Subject("account", key)
+            detail = "While its JWT is not valid, servers will refuse its users. They delete an expired JWT."
+            remedy = _renew_account(cluster, token, key)
+        else:
+            subject = Subject("operator", key)
+            detail = "Servers keep running and report it in their logs, but tools refuse to sign with it."
+            remedy = _renew_operator(cluster, token, nodes)
+        expected = f"valid for at least {soon_days} days"
+        yield node_finding(
+            title=f"The JWT of {token.kind} {token_words(token)} {state}",
+            detail=detail,
+            subject=subject,
+            evidence=(EvidenceEntry(node, places[key][node], expected, state) for node in nodes),
+            remedies=remedy,
+            severity=severity,
+        )
 
 
-def _renewal(cluster: Cluster, token: Token, key: str, holding: tuple[str, ...]) -> Remedy:
-    """Renew a JWT; after that of an account has expired, servers load its streams only when they start."""
-    if token.kind != "account":
-        if all(_has_renewed_operator(cluster, node, token) for node in holding):
-            return restart(
-                holding, "nats.config has a renewed operator JWT, which the server loads only when it starts"
-            )
-        change = "replace the operator's JWT with a reissued one that expires later"
-        return edit("nats.config", holding, change)
-    is_early = token.not_before is not None and token.not_before > cluster.observed_at
-    how = "so that it is valid from now on" if is_early else "with a later expiry"
-    is_over = token.expires_at is not None and token.expires_at <= cluster.observed_at
-    running = [node for node in cluster.nodes if is_over and not node.is_down]
-    # what one of them lacks already would keep the others waiting
+def _jwts_in_use(
+    cluster: Cluster, operators: Mapping[str, Seen[OperatorIdentity]], claims: Mapping[str, Seen[tuple[Account, ...]]]
+) -> tuple[dict[str, Token], dict[str, dict[str, str]]]:
+    """Return the JWT of each operator and account by its key, and for each key where it was read, by node.
+
+    Of an account, the newest JWT counts. Of an operator, that of the first node does.
+    """
+    tokens: dict[str, Token] = {}
+    places: dict[str, dict[str, str]] = {}
+    for node, operator in operators.items():
+        for token in operator.value.tokens:
+            tokens.setdefault(token.subject, token)
+            places.setdefault(token.subject, {})[node] = operator.where
+    newest_tokens = {account.key: account.token for account in cluster.accounts}
+    for node, node_claims in claims.items():
+        for account in node_claims.value:
+            if account.key in newest_tokens:
+                tokens.setdefault(account.key, newest_tokens[account.key])
+                places.setdefault(account.key, {})[node] = account.where
+    return tokens, places
+
+
+def _renew_operator(cluster: Cluster, token: Token, nodes: tuple[str, ...]) -> Remedy:
+    """Return the remedy that replaces the operator JWT on some nodes; only a restart if their files have a new one."""
+    if all(_has_renewed_operator(cluster, node, token) for node in nodes):
+        return restart(nodes, "nats.config has a renewed operator JWT, which the server loads only when it starts")
+    return edit("nats.config", nodes, "replace the operator's JWT with a reissued one that expires later")
+
+
+def _renew_account(cluster: Cluster, token: Token, key: str) -> Remedy:
+    """Return the remedy that reissues and pushes the JWT of an account.
+
+    If it has already expired, the running nodes must restart too: they load its streams only when they start.
+    """
+    is_not_valid_yet = token.not_before is not None and token.not_before > cluster.observed_at
+    change = "so that it is valid from now on" if is_not_valid_yet else "with a later expiry"
+    title = f"Reissue the account's JWT {change}, save it as {key}.jwt, and push it to all servers"
+    # a new JWT needs no forced rewrite, which the first command is for
+    *_, push = push_commands(f"{key}.jwt")
+
+    has_expired = token.expires_at is not None and token.expires_at <= cluster.observed_at
+    running = [node for node in cluster.nodes if not node.is_down]
+    if not has_expired or not running:
+        return Remedy(title, (push,), Risk.SAFE)
+    # unhealthy nodes restart first, because what they lack would hold up the restart of the others
     running.sort(key=lambda node: isinstance(node.health, Missing) or node.health.value.ok)
-    nodes = tuple(node.name for node in running)
-    return Remedy(
-        f"Reissue the account's JWT {how}, save it as {key}.jwt, and push it to all servers",
-        (*push_commands(f"{key}.jwt")[-1:], *restart_commands(nodes, wait=WAIT_UP)),
-        Risk.DISRUPTIVE if nodes else Risk.SAFE,
-        follow_ups=("Restart each node, one at a time",) if nodes else (),
-    )
+    restarts = restart_commands(tuple(node.name for node in running), wait=WAIT_UP)
+    return Remedy(title, (push, *restarts), Risk.DISRUPTIVE, follow_ups=("Restart each node, one at a time",))
 
 
-def _has_renewed_operator(cluster: Cluster, name: str, old: Token) -> bool:
-    """Return whether nats.config has a JWT of the operator that expires later than the one in use."""
+def _has_renewed_operator(cluster: Cluster, name: str, in_use: Token) -> bool:
+    """Tell whether the nats.config of a node has a JWT of the operator that expires later than the one in use."""
     config = node_of(cluster, name).nats_config
-    renewed = [
-        located.value
-        for located in (config.value.operators if isinstance(config, Seen) else ())
-        if isinstance(located.value, Token) and located.value.subject == old.subject
-    ]
-    return any((each.expires_at or cluster.observed_at * 2) > (old.expires_at or 0) for each in renewed)
+    if not isinstance(config, Seen):
+        return False
+    far_future = cluster.observed_at * 2  # stands for a JWT that never expires
+    for located in config.value.operators:
+        token = located.value
+        if isinstance(token, Token) and token.subject == in_use.subject:
+            expires_at = token.expires_at or far_future
+            if expires_at > (in_use.expires_at or 0):
+                return True
+    return False
 
 
-def _refused_credentials(cluster: Cluster, given: tuple[Located[Token], ...]) -> Iterator[Finding]:
-    """Report credentials that are valid by themselves, and that the servers refuse."""
-    everywhere, unknown = known(cluster, lambda node: node.accounts)
-    there = frozenset[str]().union(*(seen.value for seen in everywhere.values()))
-    there |= {entry.account for node in cluster.nodes for entry in items_of(node.preload)}
-    for located in given:
+def _refused_credentials_findings(cluster: Cluster, credentials: tuple[Located[Token], ...]) -> Iterator[Finding]:
+    """Yield a finding for each given user that its account has revoked, or whose account the cluster does not have."""
+    accounts_by_node, gaps = known(cluster, lambda node: node.accounts)
+    existing_accounts: set[str] = set()
+    existing_accounts.update(*(seen.value for seen in accounts_by_node.values()))
+    for node in cluster.nodes:
+        existing_accounts.update(entry.account for entry in items_of(node.preload))
+    are_all_accounts_known = existing_accounts and not gaps
+
+    for located in credentials:
         user = located.value
-        account = cluster.account(user.account) if user.account else None
+        if not user.account:
+            continue  # its account is unknown
+        account = cluster.account(user.account)
         if account is not None and account.token.has_revoked(user):
-            words = f"is revoked by account {token_words(account.token)}"
-        elif user.account and there and not unknown and user.account not in there:
-            words = f"belongs to account {short_key(user.account)}, which this cluster does not have"
+            state = f"is revoked by account {token_words(account.token)}"
+        elif are_all_accounts_known and user.account not in existing_accounts:
+            state = f"belongs to account {short_key(user.account)}, which this cluster does not have"
         else:
             continue
-        change = "Use other credentials, or create new ones"
-        yield _of_user(located, words, "The servers will refuse this user.", "a user of this cluster", change)
+        yield _credentials_finding(
+            located,
+            state,
+            detail="The servers will refuse this user.",
+            expected="a user of this cluster",
+            task="Use other credentials, or create new ones",
+        )
 
 
-def _credentials(given: tuple[Located[Token], ...], now: float, soon_days: int) -> Iterator[Finding]:
-    for located in given:
+def _credentials_expiry_findings(
+    credentials: tuple[Located[Token], ...], now: float, soon_days: int
+) -> Iterator[Finding]:
+    """Yield a finding for each given user JWT that has expired, is not valid yet, or expires within ``soon_days``."""
+    for located in credentials:
         token = located.value
-        said = validity(token.not_before, token.expires_at, now, soon_days)
-        lifetime = (token.expires_at or 0) - (token.issued_at or 0)
-        if said is None or (said[0] is Severity.WARNING and lifetime <= soon_days * DAY):
+        problem = validity(token.not_before, token.expires_at, now, soon_days)
+        if problem is None:
             continue
-        severity, words = said
-        detail = "Outside the validity period, the servers will refuse these credentials."
-        expected = f"valid for at least {soon_days} days"
-        yield _of_user(located, words, detail, expected, "Reissue the credentials", severity)
+        severity, state = problem
+        lifetime = (token.expires_at or 0) - (token.issued_at or 0)
+        if severity is Severity.WARNING and lifetime <= soon_days * DAY:
+            continue  # a short-lived JWT always expires soon, and is renewed regularly
+        yield _credentials_finding(
+            located,
+            state,
+            detail="Outside the validity period, the servers will refuse these credentials.",
+            expected=f"valid for at least {soon_days} days",
+            task="Reissue the credentials",
+            severity=severity,
+        )
 
 
-def _of_user(
-    user: Located[Token], words: str, detail: str, expected: str, change: str, severity: Severity | None = None
+def _credentials_finding(
+    user: Located[Token], state: str, *, detail: str, expected: str, task: str, severity: Severity | None = None
 ) -> Finding:
+    """Return a finding on the user JWT in a credentials file. ``state`` ends the title, ``task`` begins the remedy."""
     describe = Inspect(("nsc", "describe", "user", *option("--name", user.value.name or user.value.subject)))
     return cluster_finding(
-        title=f"The user JWT in {user.where} {words}",
+        title=f"The user JWT in {user.where} {state}",
         detail=detail,
         subject=Subject("file", user.where),
-        evidence=EvidenceEntry("this machine", user.where, expected, f"its user JWT {words}"),
-        remedies=Remedy(f"{change} on the host with the account's keys", (describe,)),
+        evidence=EvidenceEntry("this machine", user.where, expected, f"its user JWT {state}"),
+        remedies=Remedy(f"{task} on the host with the account's keys", (describe,)),
         severity=severity,
     )

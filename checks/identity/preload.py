@@ -47,38 +47,40 @@ def preload_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor run` with all nodes' directories.
     """
-    values = yield from require(cluster, lambda node: node.preload)
-    grouped = groups(values, _preloaded)
-    if len(grouped) < 2:  # noqa: PLR2004 - one group is agreement
-        return
-    odd = differing(grouped)
-    model = model_of(grouped)
-    change = f"copy resolver_preload from {model or 'the node with the newest JWTs'}"
-    shown = {node: _preload_words(seen.value) for node, seen in values.items()}
+    preloads = yield from require(cluster, lambda node: node.preload)
+    node_groups = groups(preloads, _comparison_key)
+    if len(node_groups) <= 1:
+        return  # all nodes agree
+
+    differing_nodes = differing(node_groups)
+    source_node = model_of(node_groups)
+    change = f"copy resolver_preload from {source_node or 'the node with the newest JWTs'}"
+    copy_preload = copy_key(differing_nodes, change, key="resolver_preload", model=source_node)
+    descriptions = {node: _describe_preload(seen.value) for node, seen in preloads.items()}
     yield node_finding(
-        title=f"resolver_preload differs on {listing(odd)}",
+        title=f"resolver_preload differs on {listing(differing_nodes)}",
         detail="The preloaded accounts and their JWTs must be identical on all nodes.",
         subject=Subject("cluster", "resolver_preload"),
-        nodes=odd,
-        evidence=side_by_side(values, shown, usual(grouped, shown)),
-        remedies=if_outvoted(cluster, Kind.PRELOAD, odd, copy_key(odd, change, key="resolver_preload", model=model)),
+        nodes=differing_nodes,
+        evidence=side_by_side(preloads, descriptions, usual(node_groups, descriptions)),
+        remedies=if_outvoted(cluster, Kind.PRELOAD, differing_nodes, copy_preload),
     )
 
 
-def _preloaded(entries: tuple[Preloaded, ...]) -> object:
+def _comparison_key(entries: tuple[Preloaded, ...]) -> object:
+    """Return a value that is equal for nodes which preload the same JWTs, in any order."""
     return frozenset(
         (entry.account, entry.token.digest if isinstance(entry.token, Token) else entry.token.detail)
         for entry in entries
     )
 
 
-def _preload_words(entries: tuple[Preloaded, ...]) -> str:
-    return (
-        "; ".join(
-            f"{token_words(entry.token)}, digest {entry.token.digest[:8]}"
-            if isinstance(entry.token, Token)
-            else f"{short_key(entry.account)} ({entry.token.reason})"
-            for entry in sorted(entries, key=lambda entry: entry.account)
-        )
-        or "no accounts"
-    )
+def _describe_preload(entries: tuple[Preloaded, ...]) -> str:
+    """List the preloaded accounts, each with the digest of its JWT, or with the reason why that is not valid."""
+    descriptions = []
+    for entry in sorted(entries, key=lambda entry: entry.account):
+        if isinstance(entry.token, Token):
+            descriptions.append(f"{token_words(entry.token)}, digest {entry.token.digest[:8]}")
+        else:
+            descriptions.append(f"{short_key(entry.account)} ({entry.token.reason})")
+    return "; ".join(descriptions) or "no accounts"

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import chain
+
 from symphony_doctor.api import (
     Cluster,
     EvidenceEntry,
@@ -65,23 +67,22 @@ def identity_replaced(cluster: Cluster) -> Iterator[Finding | Gap]:
     names = tuple(files_by_node)
     not_restarted = [name for name in names if node_of(cluster, name).is_up and name not in identity.foreign_servers]
     rightful_owner = "the running servers and their data" if len(not_restarted) == len(names) else "the stored data"
+    evidence: list[EvidenceEntry] = []
+    for name, files in files_by_node.items():
+        evidence += [_file_evidence(node_of(cluster, name), file, identity.system_account) for file in files]
     yield node_finding(
-        title=f"{_files_words(files_by_node)} another identity than {rightful_owner}",
+        title=f"{_files_have(files_by_node)} another identity than {rightful_owner}",
         detail=_consequence(cluster, identity, not_restarted),
         subject=Subject("cluster", "identity files"),
         nodes=names,
-        evidence=[
-            _file_evidence(node_of(cluster, name), file, identity.system_account)
-            for name, files in files_by_node.items()
-            for file in files
-        ],
+        evidence=evidence,
         remedies=restore_identity(cluster, identity),
     )
 
 
-def _files_words(files_by_node: Mapping[str, tuple[str, ...]]) -> str:
+def _files_have(files_by_node: Mapping[str, tuple[str, ...]]) -> str:
     """Return a subject and its verb, such as "nats.config on node1 has"."""
-    files = {file for node_files in files_by_node.values() for file in node_files}
+    files = set(chain.from_iterable(files_by_node.values()))
     if len(files) == 1:
         return f"{files.pop()} on {listing(files_by_node)} has"
     return f"The files of {listing(files_by_node)} have"
@@ -89,11 +90,14 @@ def _files_words(files_by_node: Mapping[str, tuple[str, ...]]) -> str:
 
 def _consequence(cluster: Cluster, identity: DataIdentity, not_restarted: list[str]) -> str:
     """Describe what a start with the present files would do, and warn of it."""
-    nodes = [node_of(cluster, name) for name, files in identity.foreign_files.items() if "nats.config" in files]
-    refused_accounts = {key.account for node in nodes for key in identity.refused_streams(node)}
+    with_foreign_nats_config = [
+        node_of(cluster, name) for name, files in identity.foreign_files.items() if "nats.config" in files
+    ]
+    refused_streams = chain.from_iterable(identity.refused_streams(node) for node in with_foreign_nats_config)
+    refused_accounts = {key.account for key in refused_streams}
     if refused_accounts:
         effect = f"A server that starts with them will refuse the users of {plural(len(refused_accounts), 'account')}"
-    elif nodes:
+    elif with_foreign_nats_config:
         effect = "With another system_account, a start will form a new meta group and delete the streams"
     else:
         effect = "An instance that starts with these keys cannot log in to its server"
@@ -103,6 +107,7 @@ def _consequence(cluster: Cluster, identity: DataIdentity, not_restarted: list[s
 
 
 def _file_evidence(node: Node, file: str, system_account: str | None) -> EvidenceEntry:
+    """Return the evidence that a file of a node names another system account than the data, or another operator."""
     where = node.nats_config.where if file == "nats.config" else node.symphony_config.where
     written = identity_in(node, file)
     expected = f"system account {short_key(system_account)}" if system_account else "the identity of the data"

@@ -20,7 +20,7 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import node_finding
 
-from ..common.wording import listing
+from ..common.wording import listing, verb
 
 _SCOPES = ("openid", "profile", "email", "offline_access")
 _WRONG_PATH = (
@@ -48,110 +48,159 @@ def oidc_provider(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor probe --select PR005` passes.
     """
-    for provider in cluster.probe.get().providers.get():
+    providers = cluster.probe.get().providers.get()
+    for provider in providers:
         failure = provider.fetch.failure
         if failure is None:
-            yield from _differences(provider)
+            yield from _issuer_findings(provider)
+            yield from _algorithm_findings(provider)
+            yield from _scope_findings(provider)
         elif not provider.fetch.is_fault:
             yield Gap(None, failure)
         elif provider.is_untrusted:
-            yield _finding(
-                provider,
-                "certificate",
-                "This machine does not trust the certificate of the OIDC provider",
-                f"{failure.why}. Logins will fail if the nodes or the browsers do not trust it either.",
-                ("a certificate with its whole chain, of a trusted CA", failure.why),
-                Remedy(
-                    "Serve the whole chain at the provider, or install its CA certificate on the nodes",
-                    (ByHand(heading="If only this machine lacks the CA certificate, use --tlsca FILE"),),
-                ),
-                Severity.WARNING,
-            )
+            yield _untrusted_certificate_finding(provider, failure.why)
         else:
-            remedy = _WRONG_PATH if provider.is_not_found else "Check the provider, and oidc.issuer in symphony.config"
-            yield _finding(
-                provider,
-                "document",
-                f"The OIDC provider returns no discovery document for {provider.issuer}",
-                f"{failure.why}. {_NO_LOGIN}",
-                ("a discovery document", failure.why),
-                _at_provider(provider, remedy),
-            )
+            yield _no_document_finding(provider, failure.why)
 
 
-def _differences(provider: OidcProvider) -> Iterator[Finding]:
+def _untrusted_certificate_finding(provider: OidcProvider, error: str) -> Finding:
+    """Return the warning that this machine does not trust the provider's certificate. Browsers may still trust it."""
+    return _finding(
+        provider,
+        "certificate",
+        title="This machine does not trust the certificate of the OIDC provider",
+        detail=f"{error}. Logins will fail if the nodes or the browsers do not trust it either.",
+        expected="a certificate with its whole chain, of a trusted CA",
+        actual=error,
+        remedies=Remedy(
+            "Serve the whole chain at the provider, or install its CA certificate on the nodes",
+            (ByHand(heading="If only this machine lacks the CA certificate, use --tlsca FILE"),),
+        ),
+        severity=Severity.WARNING,
+    )
+
+
+def _no_document_finding(provider: OidcProvider, error: str) -> Finding:
+    """Return the finding that the provider returns no discovery document. "Not found" points to a wrong path."""
+    task = _WRONG_PATH if provider.is_not_found else "Check the provider, and oidc.issuer in symphony.config"
+    return _finding(
+        provider,
+        "document",
+        title=f"The OIDC provider returns no discovery document for {provider.issuer}",
+        detail=f"{error}. {_NO_LOGIN}",
+        expected="a discovery document",
+        actual=error,
+        remedies=_at_provider(provider, task),
+    )
+
+
+def _issuer_findings(provider: OidcProvider) -> Iterator[Finding]:
+    """Yield a finding if the discovery document names another issuer than symphony.config.
+
+    OpenID Connect demands identical strings. Whether Symphony tolerates a slash at the end is not documented, so that
+    difference is a warning.
+    """
     reported = provider.reported_issuer or ""
-    if reported != provider.issuer:
-        # OpenID Connect demands identical strings; whether Symphony tolerates a slash is not documented
-        is_slash = reported.rstrip("/") == provider.issuer.rstrip("/")
-        yield _finding(
-            provider,
-            "issuer",
-            f"The OIDC provider reports the issuer {reported}; expected {provider.issuer}",
-            "Logins can fail: the two differ by a slash at the end." if is_slash else _NO_LOGIN,
-            (provider.issuer, reported),
-            _issuer_remedies(provider, reported),
-            Severity.WARNING if is_slash else None,
-        )
-    for name, required, offered in (
+    if reported == provider.issuer:
+        return
+    differs_by_slash = reported.rstrip("/") == provider.issuer.rstrip("/")
+    yield _finding(
+        provider,
+        "issuer",
+        title=f"The OIDC provider reports the issuer {reported}; expected {provider.issuer}",
+        detail="Logins can fail: the two differ by a slash at the end." if differs_by_slash else _NO_LOGIN,
+        expected=provider.issuer,
+        actual=reported,
+        remedies=_issuer_remedies(provider, reported),
+        severity=Severity.WARNING if differs_by_slash else None,
+    )
+
+
+def _algorithm_findings(provider: OidcProvider) -> Iterator[Finding]:
+    """Yield a finding for each algorithm that Symphony requires and the provider does not list.
+
+    If the discovery document omits a list, nothing is known.
+    """
+    requirements = (
         ("PKCE with", "S256", provider.challenge_methods),
         ("signatures with", "RS256", provider.signing_algorithms),
-    ):
-        if offered is not None and required not in offered:
-            yield _finding(
-                provider,
-                required,
-                f"The OIDC provider does not offer {name} {required}",
-                f"Symphony requires it. {_NO_LOGIN}",
-                (required, listing(offered) if offered else "nothing"),
-                _at_provider(provider, f"Enable {name} {required} at the provider"),
-            )
-    if provider.scopes is not None and (lacking := [each for each in _SCOPES if each not in provider.scopes]):
-        scopes = f"{'scope' if len(lacking) == 1 else 'scopes'} {listing(lacking)}"
+    )
+    for purpose, required, offered in requirements:
+        if offered is None or required in offered:
+            continue
         yield _finding(
             provider,
-            "scopes",
-            f"The OIDC provider does not list the {scopes}",
-            f"Symphony requires {listing(_SCOPES)}. Logins will fail if the provider rejects one of them.",
-            (listing(_SCOPES), listing(provider.scopes) if provider.scopes else "nothing"),
-            _at_provider(provider, f"Enable the {scopes} at the provider, for both clients of Symphony"),
-            Severity.WARNING,
+            required,
+            title=f"The OIDC provider does not offer {purpose} {required}",
+            detail=f"Symphony requires it. {_NO_LOGIN}",
+            expected=required,
+            actual=listing(offered) if offered else "nothing",
+            remedies=_at_provider(provider, f"Enable {purpose} {required} at the provider"),
         )
+
+
+def _scope_findings(provider: OidcProvider) -> Iterator[Finding]:
+    """Yield a warning if the provider's list of scopes lacks one that Symphony requires. It may still support it."""
+    if provider.scopes is None:
+        return
+    missing = [scope for scope in _SCOPES if scope not in provider.scopes]
+    if not missing:
+        return
+    scopes = f"{verb(len(missing), 'scope', 'scopes')} {listing(missing)}"
+    yield _finding(
+        provider,
+        "scopes",
+        title=f"The OIDC provider does not list the {scopes}",
+        detail=f"Symphony requires {listing(_SCOPES)}. Logins will fail if the provider rejects one of them.",
+        expected=listing(_SCOPES),
+        actual=listing(provider.scopes) if provider.scopes else "nothing",
+        remedies=_at_provider(provider, f"Enable the {scopes} at the provider, for both clients of Symphony"),
+        severity=Severity.WARNING,
+    )
 
 
 def _issuer_remedies(provider: OidcProvider, reported: str) -> tuple[Remedy, ...]:
-    """Return the remedies for another issuer. The configured address works, and the reported one may not."""
+    """Return the remedies for a provider that reports another issuer than the configured one.
+
+    If only the path differs, Symphony should adopt the reported issuer. Another host may not be reachable, while the
+    configured one works. The provider should then be corrected first.
+    """
     value = reported.removeprefix("https://")
     adopt = f"Set oidc.issuer in symphony.config to {value} on all nodes, and restart them one by one"
-    if provider.issuer.split("/")[:3] == reported.split("/")[:3]:
+    has_same_scheme_and_host = provider.issuer.split("/")[:3] == reported.split("/")[:3]
+    if has_same_scheme_and_host:
         return (_at_provider(provider, adopt),)
-    correct = (
+    correct_provider = (
         f"Set the provider's public URL to {provider.issuer}, or let its proxy pass Host with the port and "
         "X-Forwarded-Proto"
     )
     condition = "users reach the provider at the reported address"
-    return _at_provider(provider, correct), Remedy(adopt, (), condition=condition)
+    return _at_provider(provider, correct_provider), Remedy(adopt, (), condition=condition)
 
 
 def _at_provider(provider: OidcProvider, title: str) -> Remedy:
+    """Return a remedy with the command that shows the provider's discovery document."""
     return Remedy(title, (Inspect(("curl", "-si", provider.url)),))
 
 
 def _finding(
     provider: OidcProvider,
     aspect: str,
+    *,
     title: str,
     detail: str,
-    values: tuple[str, str],
-    remedy: Remedy | tuple[Remedy, ...],
+    expected: str,
+    actual: str,
+    remedies: Remedy | tuple[Remedy, ...],
     severity: Severity | None = None,
 ) -> Finding:
+    """Return a finding on the nodes that use a provider. ``aspect`` gives each kind of fault its own finding ID."""
     return node_finding(
         title=title,
         detail=detail,
         subject=Subject("setting", f"{provider.issuer} {aspect}"),
         nodes=provider.nodes,
-        evidence=EvidenceEntry(provider.url, provider.where, *values),
-        remedies=remedy,
+        evidence=EvidenceEntry(provider.url, provider.where, expected, actual),
+        remedies=remedies,
         severity=severity,
     )

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from symphony_doctor.api import (
     Claim,
     ClaimKind,
@@ -36,6 +38,25 @@ _NO_CLIENT = Missing.of(Reason.NO_CONNECTION, detail="no login succeeded")
 _NO_PAIRS = Missing.of(Reason.NO_CONNECTION, detail="not all nodes were found; use --server for each node")
 
 
+class _ClientStep(NamedTuple):
+    """A step of the probe, and the client that took it."""
+
+    client: ProbeClient
+    step: ProbeStep
+
+
+class _Exchange(NamedTuple):
+    """A message of the probe between two clients, and its result."""
+
+    client: ProbeClient
+    partner: ProbeClient
+    step: ProbeStep
+
+    def involves(self, client: ProbeClient) -> bool:
+        """Tell whether a client is at either end of the exchange."""
+        return client in (self.client, self.partner)
+
+
 @check(
     "PR001",
     name="probe-login",
@@ -63,20 +84,33 @@ def probe_login(cluster: Cluster) -> Iterator[Finding | Gap]:
     results = cluster.probe.get()
     if not results.clients:
         yield Gap(None, Missing.of(Reason.NO_CONNECTION, detail="no node found"))
-    yield from (_gap(each, each.login) for each in results.clients if not (each.login.is_passed or each.login.is_fault))
-    if failed := [each for each in results.clients if each.login.is_fault]:
-        names = [each.name for each in failed]
-        direct = tuple(each.name for each in failed if not each.is_public)
-        accounts = (results.account,) if results.account else ()
-        yield node_finding(
-            title=f"Clients cannot log in through {listing(names)}",
-            detail=_sentence(failed[0].login, failed[0].name if len(failed) > 1 else ""),
-            subject=_subject(failed[0]) if len(failed) == 1 else Subject("cluster", ", ".join(names)),
-            nodes=_nodes(failed),
-            evidence=(_entry(each.name, "login", each.login) for each in failed),
-            remedies=_DIAGNOSE,
-            claims=(Claim(ClaimKind.LOGIN_FAILS, direct, accounts),) if direct else (),
-        )
+    for client in results.clients:
+        if _is_inconclusive(client.login):
+            yield _gap(client, client.login)
+    failed_clients = [client for client in results.clients if client.login.is_fault]
+    if not failed_clients:
+        return
+
+    names = [client.name for client in failed_clients]
+    first_client = failed_clients[0]
+    if len(failed_clients) == 1:
+        subject = _subject(first_client)
+        detail = _failure_sentence(first_client.login)
+    else:
+        subject = Subject("cluster", ", ".join(names))
+        detail = _failure_sentence(first_client.login, first_client.name)
+    # a public address can lead to any node, so only a direct connection proves that a node refuses logins
+    refusing_nodes = tuple(client.name for client in failed_clients if not client.is_public)
+    accounts = (results.account,) if results.account else ()
+    yield node_finding(
+        title=f"Clients cannot log in through {listing(names)}",
+        detail=detail,
+        subject=subject,
+        nodes=_node_names(failed_clients),
+        evidence=(_step_evidence(client.name, "login", client.login) for client in failed_clients),
+        remedies=_DIAGNOSE,
+        claims=(Claim(ClaimKind.LOGIN_FAILS, refusing_nodes, accounts),) if refusing_nodes else (),
+    )
 
 
 @check(
@@ -103,33 +137,68 @@ def probe_messages(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `symphony-doctor probe` shows a time in each column of the messages.
     """
     results = cluster.probe.get()
-    clients = {each.name: each for each in results.clients if each.login.is_passed}
-    steps = [(one, clients[name], step) for one in clients.values() for name, step in one.messages]
-    yield from _unknown(results, ((one, step) for one, _, step in steps))
-    greetings = [node.greeting.value for node in cluster.nodes if isinstance(node.greeting, Seen)]
-    if not cluster.nodes or (cluster.size == 1 and any(each.cluster for each in greetings)):
+    clients_by_name = {client.name: client for client in results.clients if client.login.is_passed}
+    clients = list(clients_by_name.values())
+    exchanges: list[_Exchange] = []
+    for client in clients:
+        exchanges += [_Exchange(client, clients_by_name[name], step) for name, step in client.messages]
+    yield from _gaps_of_steps(results, [_ClientStep(exchange.client, exchange.step) for exchange in exchanges])
+    if _may_lack_nodes(cluster):
         yield Gap(None, _NO_PAIRS)
-    failed = [each for each in steps if each[2].is_fault]
-    # a public address fails with the node that it leads to
-    failed = [each for each in failed if not (each[0].is_public or each[1].is_public)] or failed
-    while failed:
-        # the client with most failures explains all of its own
-        counts = {name: sum(name in {one.name, other.name} for one, other, _ in failed) for name in clients}
-        worst = clients[max(counts, key=counts.__getitem__)]
-        own = [each for each in failed if worst in each[:2]]
-        failed = [each for each in failed if worst not in each[:2]]
-        others = [each for each in clients.values() if each is not worst and any(each in pair[:2] for pair in own)]
-        others = [each for each in others if not each.is_public] or others
-        partners = listing(each.name for each in others) if others else "each other"
-        yield node_finding(
-            title=f"Clients of {worst.name} cannot exchange messages with {partners}",
-            detail=_sentence(own[0][2]),
-            subject=_subject(worst),
-            # a public address can lead to a node that the probe could not log in to
-            nodes=_nodes((worst, *(_refusing(results) if worst.is_public else others))),
-            evidence=(_entry(one.name, f"message to {other.name}", step) for one, other, step in own),
-            remedies=_DIAGNOSE,
-        )
+
+    failures = [exchange for exchange in exchanges if exchange.step.is_fault]
+    # a public address fails with the node that it leads to, so it counts only if the nodes reach each other
+    between_nodes = [failure for failure in failures if not failure.client.is_public and not failure.partner.is_public]
+    unexplained = between_nodes or failures
+    # blame the client with the most failures for all of them, and repeat that with the other failures
+    while unexplained:
+        culprit = _client_with_most_failures(clients, unexplained)
+        its_failures = [failure for failure in unexplained if failure.involves(culprit)]
+        yield _lost_messages_finding(results, clients, culprit, its_failures)
+        unexplained = [failure for failure in unexplained if not failure.involves(culprit)]
+
+
+def _may_lack_nodes(cluster: Cluster) -> bool:
+    """Tell whether the probe found no node, or only one although its server belongs to a cluster."""
+    is_clustered = any(isinstance(node.greeting, Seen) and node.greeting.value.cluster for node in cluster.nodes)
+    return not cluster.nodes or (cluster.size == 1 and is_clustered)
+
+
+def _client_with_most_failures(clients: list[ProbeClient], failures: list[_Exchange]) -> ProbeClient:
+    """Return the client that is involved in the most failed exchanges; the first one in a tie."""
+
+    def failure_count(client: ProbeClient) -> int:
+        return sum(failure.involves(client) for failure in failures)
+
+    return max(clients, key=failure_count)
+
+
+def _lost_messages_finding(
+    results: ProbeResults, clients: list[ProbeClient], culprit: ProbeClient, failures: list[_Exchange]
+) -> Finding:
+    """Return the finding that one client cannot exchange messages with its partners in some ``failures``.
+
+    Public addresses are named as partners only if no node is one.
+    """
+    partners = []
+    for client in clients:
+        is_involved = any(failure.involves(client) for failure in failures)
+        if is_involved and client is not culprit:
+            partners.append(client)
+    named_partners = [partner for partner in partners if not partner.is_public] or partners
+    partner_names = listing(partner.name for partner in named_partners) if named_partners else "each other"
+    # a public address can lead to a node that the probe could not log in to
+    other_suspects = _nodes_refusing_login(results) if culprit.is_public else named_partners
+    return node_finding(
+        title=f"Clients of {culprit.name} cannot exchange messages with {partner_names}",
+        detail=_failure_sentence(failures[0].step),
+        subject=_subject(culprit),
+        nodes=_node_names((culprit, *other_suspects)),
+        evidence=(
+            _step_evidence(client.name, f"message to {partner.name}", step) for client, partner, step in failures
+        ),
+        remedies=_DIAGNOSE,
+    )
 
 
 @check(
@@ -158,39 +227,57 @@ def probe_bucket(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     results = cluster.probe.get()
     bucket = results.bucket
-    clients = [each for each in results.clients if each.login.is_passed]
+    clients = [client for client in results.clients if client.login.is_passed]
     if bucket.create.is_fault:
         yield node_finding(
             title=f"A bucket with {plural(bucket.replicas, 'replica')} cannot be created",
-            detail=_sentence(bucket.create),
+            detail=_failure_sentence(bucket.create),
             subject=Subject("cluster", "new bucket"),
             nodes=(node.name for node in cluster.nodes),
-            evidence=_entry(bucket.name, "create", bucket.create),
+            evidence=_step_evidence(bucket.name, "create", bucket.create),
             remedies=_DIAGNOSE,
         )
         return
     if not bucket.create.is_passed:
-        yield Gap(None, bucket.create.failure or (Missing.of(Reason.INTERRUPTED) if clients else _NO_CLIENT))
+        why_not_tried = Missing.of(Reason.INTERRUPTED) if clients else _NO_CLIENT
+        yield Gap(None, bucket.create.failure or why_not_tried)
         return
-    writes = [(each, each.write) for each in clients]
-    reads = [(each, each.read) for each in clients]
-    yield from _unknown(results, (*writes, *reads) if any(step.is_passed for _, step in writes) else writes)
-    failed = {
-        verb: found
-        for verb, steps in (("written", writes), ("read", reads))
-        if (found := [(client, step) for client, step in steps if step.is_fault])
-    }
-    if failed:
-        through = list(dict.fromkeys(client for steps in failed.values() for client, _ in steps))
-        yield node_finding(
-            title=f"A new bucket cannot be {' or '.join(failed)} through {listing(each.name for each in through)}",
-            detail=_sentence(next(iter(failed.values()))[0][1]),
-            subject=Subject("cluster", "new bucket"),
-            # a node that is down can be the one that was to lead the bucket
-            nodes=_nodes((*through, *_refusing(results))),
-            evidence=(_entry(each.name, verb, step) for verb, steps in failed.items() for each, step in steps),
-            remedies=_DIAGNOSE,
-        )
+
+    writes = [_ClientStep(client, client.write) for client in clients]
+    reads = [_ClientStep(client, client.read) for client in clients]
+    # without any written key there is nothing to read, so the reads are not gaps then
+    has_written_key = any(write.step.is_passed for write in writes)
+    expected_steps = writes + reads if has_written_key else writes
+    yield from _gaps_of_steps(results, expected_steps)
+
+    failed_writes = [write for write in writes if write.step.is_fault]
+    failed_reads = [read for read in reads if read.step.is_fault]
+    if failed_writes or failed_reads:
+        yield _unusable_bucket_finding(results, failed_writes, failed_reads)
+
+
+def _unusable_bucket_finding(
+    results: ProbeResults, failed_writes: list[_ClientStep], failed_reads: list[_ClientStep]
+) -> Finding:
+    """Return the finding that the probe's bucket was created, but that some clients cannot write or read it."""
+    operations = []
+    evidence: list[EvidenceEntry] = []
+    for operation, failed_steps in (("written", failed_writes), ("read", failed_reads)):
+        if failed_steps:
+            operations.append(operation)
+            evidence += [_step_evidence(client.name, operation, step) for client, step in failed_steps]
+    failures = failed_writes + failed_reads
+    clients = list(dict.fromkeys(failure.client for failure in failures))
+    client_names = listing(client.name for client in clients)
+    return node_finding(
+        title=f"A new bucket cannot be {' or '.join(operations)} through {client_names}",
+        detail=_failure_sentence(failures[0].step),
+        subject=Subject("cluster", "new bucket"),
+        # a node that is down can be the one that was to lead the bucket
+        nodes=_node_names((*clients, *_nodes_refusing_login(results))),
+        evidence=evidence,
+        remedies=_DIAGNOSE,
+    )
 
 
 @check(
@@ -217,31 +304,40 @@ def probe_bucket_left(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats kv ls` shows no bucket whose name begins with `symphony_doctor_probe_`.
     """
     results = cluster.probe.get()
-    if not any(each.login.is_passed for each in results.clients):
+    if not any(client.login.is_passed for client in results.clients):
         yield Gap(None, _NO_CLIENT)
-    for name, step in ((results.bucket.name, results.bucket.remove), *results.bucket.leftovers):
-        if step.failure is not None:
+    # the probe removes its own bucket, and those that killed probes have left
+    removals = [(results.bucket.name, results.bucket.remove), *results.bucket.leftovers]
+    for name, removal in removals:
+        if removal.failure is not None:
             yield cluster_finding(
                 title=f"The temporary bucket {name} may remain",
-                detail=_sentence(step),
+                detail=_failure_sentence(removal),
                 subject=Subject("bucket", name, results.account or None),
-                evidence=_entry(name, "remove", step),
+                evidence=_step_evidence(name, "remove", removal),
                 remedies=Remedy("Run the probe again when the cluster is healthy", (Doctor("probe"),)),
             )
 
 
-def _unknown(results: ProbeResults, steps: Iterable[tuple[ProbeClient, ProbeStep]]) -> Iterator[Gap]:
-    """Yield a gap for each step without a result, or one gap if there was no connection."""
-    if not any(each.login.is_passed for each in results.clients):
+def _is_inconclusive(step: ProbeStep) -> bool:
+    """Tell whether a step shows neither that the cluster works nor that it is faulty."""
+    return not step.is_passed and not step.is_fault
+
+
+def _gaps_of_steps(results: ProbeResults, steps: Iterable[_ClientStep]) -> Iterator[Gap]:
+    """Yield a gap for each node without a login, and for each inconclusive step; only one if no login succeeded."""
+    if not any(client.login.is_passed for client in results.clients):
         yield Gap(None, _NO_CLIENT)
         return
-    lacking = (each for each in results.clients if not each.is_public and not each.login.is_passed)
-    yield from (Gap(each.name, each.login.failure or _NO_CLIENT) for each in lacking)
-    yield from dict.fromkeys(_gap(client, step) for client, step in steps if not (step.is_passed or step.is_fault))
+    for client in results.clients:
+        if not client.is_public and not client.login.is_passed:
+            yield Gap(client.name, client.login.failure or _NO_CLIENT)
+    yield from dict.fromkeys(_gap(client, step) for client, step in steps if _is_inconclusive(step))
 
 
-def _refusing(results: ProbeResults) -> list[ProbeClient]:
-    return [each for each in results.clients if each.login.is_fault and not each.is_public]
+def _nodes_refusing_login(results: ProbeResults) -> list[ProbeClient]:
+    """Return the clients that connect directly to a node, and whose login has failed."""
+    return [client for client in results.clients if client.login.is_fault and not client.is_public]
 
 
 def _gap(client: ProbeClient, step: ProbeStep) -> Gap:
@@ -252,14 +348,19 @@ def _subject(client: ProbeClient) -> Subject:
     return Subject("address" if client.is_public else "node", client.name)
 
 
-def _nodes(clients: Iterable[ProbeClient]) -> tuple[str, ...]:
-    names = (each.node if each.is_public else each.name for each in clients)
+def _node_names(clients: Iterable[ProbeClient]) -> tuple[str, ...]:
+    """Return the distinct nodes of some clients. A public address counts as the node that it led to, if known."""
+    names = (client.node if client.is_public else client.name for client in clients)
     return tuple(dict.fromkeys(filter(None, names)))
 
 
-def _sentence(step: ProbeStep, place: str = "") -> str:
-    return f"Reason{f' for {place}' if place else ''}: {step.failure.why}." if step.failure is not None else ""
+def _failure_sentence(step: ProbeStep, place: str = "") -> str:
+    """Return the reason of a failed step as a sentence that can name the ``place``; empty if it has not failed."""
+    if step.failure is None:
+        return ""
+    label = f"Reason for {place}" if place else "Reason"
+    return f"{label}: {step.failure.why}."
 
 
-def _entry(source: str, where: str, step: ProbeStep) -> EvidenceEntry:
+def _step_evidence(source: str, where: str, step: ProbeStep) -> EvidenceEntry:
     return EvidenceEntry(source, where, "success", step.failure.why if step.failure is not None else "")

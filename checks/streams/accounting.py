@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import cache
+from itertools import chain
+from typing import NamedTuple
 
 from symphony_doctor.api import (
     Claim,
@@ -15,6 +17,7 @@ from symphony_doctor.api import (
     Gap,
     Iterator,
     Kind,
+    Mapping,
     Nats,
     Remedy,
     RequestEffect,
@@ -23,6 +26,7 @@ from symphony_doctor.api import (
     Severity,
     Stream,
     StreamState,
+    Subject,
     check,
     plural,
     size_words,
@@ -64,8 +68,10 @@ from ..remedies.requests import with_request
 _CAUSES = (*UNUSABLE, *AT_RISK)
 
 
-_LEAST_EXPECTED = 10
-"""Removed messages that a consumer with a filter probably selected, from which on it is reported."""
+_MIN_PROBABLE_LOSS = 10
+"""A consumer with a filter is reported once it has probably selected this many of the removed messages."""
+
+_MAX_NAMED_CONSUMERS = 20
 
 
 @check(
@@ -96,90 +102,117 @@ def messages_stuck(cluster: Cluster, *, unread_seconds: float = 600.0) -> Iterat
     """
     gaps = tuple(delivery_gaps(cluster))
     yield from gaps
-    readers = _by_stream(cluster)
-    before = _by_stream(earlier_sample(cluster))
-    for key, own in readers.items():
-        stream = own[0].stream
-        state = own[0].state
-        # the hidden consumers of mirrors, and consumers without a leader, count too
-        is_complete = not gaps and len(own) >= state.consumers
-        stuck = _stuck(own, before.get(key, ()), reported_at(cluster)) if is_complete else 0
-        if giving_up := [each for each in own if _given_up(each) or (stuck and _hides_given_up(each))]:
-            yield _given_up_finding(cluster, giving_up, stuck)
-        elif stuck and _selects_part(own):
-            yield _unselected(cluster, stream, state, own, stuck)
-        elif stuck and all(each.delivery.sequence <= _end(each) for each in own):  # else CO006 has the cause
-            yield _passed(cluster, own, stuck)
-    for stream, state in _unread(cluster, "workqueue") if not gaps else ():
-        if state.messages and 0 < state.first_at < cluster.observed_at - unread_seconds:
-            yield _unselected(cluster, stream, state, (), state.messages)
+    readers_by_stream = _readers_by_stream(cluster)
+    earlier_readers = _readers_by_stream(earlier_sample(cluster))
+    for key, readers in readers_by_stream.items():
+        stream = readers[0].stream
+        state = readers[0].state
+        # the stream also counts the hidden consumers of mirrors, and consumers without a leader
+        are_all_consumers_known = not gaps and len(readers) >= state.consumers
+        stuck_count = 0
+        if are_all_consumers_known:
+            stuck_count = _count_stuck(readers, earlier_readers.get(key, ()), reported_at(cluster))
+
+        giving_up = [
+            reader for reader in readers if _count_given_up(reader) or (stuck_count and _may_hide_given_up(reader))
+        ]
+        if giving_up:
+            yield _given_up_finding(cluster, giving_up, stuck_count)
+        elif stuck_count and _may_leave_out_subject(readers):
+            yield _unselected_finding(cluster, stream, state, readers, stuck_count)
+        elif stuck_count:
+            # CO006 reports a consumer that is ahead of its stream, which is then the cause
+            is_any_ahead = any(reader.delivery.sequence > _stream_end(reader) for reader in readers)
+            if not is_any_ahead:
+                yield _passed_finding(cluster, readers, stuck_count)
+
+    if gaps:
+        return  # a stream that seems to have no consumer may have one on a server that did not report
+    for stream, state in _streams_without_reader(cluster, "workqueue"):
+        has_old_message = state.messages and 0 < state.first_at < cluster.observed_at - unread_seconds
+        if has_old_message:
+            yield _unselected_finding(cluster, stream, state, (), state.messages)
 
 
-def _unread(cluster: Cluster, policy: str) -> Iterator[tuple[Stream, StreamState]]:
-    """Yield the streams with a retention policy that neither a consumer nor another stream reads."""
-    found = [
-        (each, state)
-        for each in cluster.streams
+def _streams_without_reader(cluster: Cluster, policy: str) -> Iterator[tuple[Stream, StreamState]]:
+    """Yield each stream with this retention policy that no consumer, mirror or source reads, with its state."""
+    candidates = []
+    for stream in cluster.streams:
         # buckets, and the server's own streams for MQTT
-        if not each.name.startswith(("KV_", "OBJ_", "$"))
-        and (state := retention.led_state(each)) is not None
-        and not state.consumers
-        and retention.setting(each.config, "retention") == policy
-    ]
-    if found:
-        # a replica counts only its own consumers, and not those of mirrors
-        read = {(each.account, each.stream) for _, each in reported_consumers(cluster)}
-        copied = {name for each in cluster.streams for name in (each.config.mirror, *each.config.sources)}
-        yield from (
-            each for each in found if (each[0].account, each[0].name) not in read and each[0].name not in copied
-        )
+        if stream.name.startswith(("KV_", "OBJ_", "$")):
+            continue
+        state = retention.led_state(stream)
+        if state is not None and not state.consumers and retention.setting(stream.config, "retention") == policy:
+            candidates.append((stream, state))
+    if not candidates:
+        return
+
+    # the leader counts only the consumers on its own server, and not those of mirrors
+    with_consumer = {(consumer.account, consumer.stream) for _, consumer in reported_consumers(cluster)}
+    origin_names: set[str | None] = set()
+    for stream in cluster.streams:
+        origin_names.update((stream.config.mirror, *stream.config.sources))
+    for stream, state in candidates:
+        if (stream.account, stream.name) not in with_consumer and stream.name not in origin_names:
+            yield stream, state
 
 
-def _by_stream(cluster: Cluster) -> dict[tuple[str, str], list[Reader]]:
-    found: dict[tuple[str, str], dict[str, Reader]] = {}
-    for each in deliveries(cluster):
-        # during an election, two servers can report a consumer
-        found.setdefault((each.stream.account, each.stream.name), {})[each.consumer.name] = each
-    return {key: [own[name] for name in sorted(own)] for key, own in found.items()}
+def _readers_by_stream(cluster: Cluster) -> dict[tuple[str, str], list[Reader]]:
+    """Return the consumers of each stream, sorted by name. The key is the account and the name of the stream."""
+    by_stream: dict[tuple[str, str], dict[str, Reader]] = {}
+    for reader in deliveries(cluster):
+        # during an election, two servers can report the same consumer
+        by_name = by_stream.setdefault((reader.stream.account, reader.stream.name), {})
+        by_name[reader.consumer.name] = reader
+    return {
+        key: sorted(by_name.values(), key=lambda reader: reader.consumer.name) for key, by_name in by_stream.items()
+    }
 
 
-def _given_up(reader: Reader) -> int:
-    """Return the least number of messages in the stream that used up max_deliver."""
+def _count_given_up(reader: Reader) -> int:
+    """Return the least number of messages in the stream that a consumer gave up after max_deliver attempts."""
     delivery = reader.delivery
+    if not delivery.max_deliver:
+        return 0
     state = reader.state
-    passed = min(state.messages, delivery.sequence - state.first_sequence + 1)
-    return max(0, min(delivery.redelivered - reader.consumer.unacknowledged, passed)) if delivery.max_deliver else 0
+    passed_and_still_stored = min(state.messages, delivery.sequence - state.first_sequence + 1)
+    redelivered_and_not_in_flight = delivery.redelivered - reader.consumer.unacknowledged
+    return max(0, min(redelivered_and_not_in_flight, passed_and_still_stored))
 
 
-def _hides_given_up(reader: Reader) -> bool:
+def _may_hide_given_up(reader: Reader) -> bool:
     """Tell whether a consumer may have given up messages: with one attempt, the server does not count them."""
     return reader.delivery.max_deliver == 1 and reader.delivery.sequence >= reader.state.first_sequence
 
 
-def _stuck(readers: Sequence[Reader], before: Sequence[Reader], now: float) -> int:
+def _count_stuck(readers: Sequence[Reader], earlier_readers: Sequence[Reader], now: float) -> int:
     """Return the least number of messages of a work queue or interest stream that no consumer has to deliver.
 
-    The stream and its consumers are not read at the same instant, so their numbers alone prove nothing on a busy
-    stream. Its first message does, if it stays although no consumer is waiting for it.
+    ``readers`` are all consumers of the stream. The stream and its consumers are not read at the same instant, so
+    their numbers prove something only while the stream is quiet. On a busy stream, the proof is a first message that
+    stays although every consumer is past it.
     """
     state = readers[0].state
-    # schedules stay in a stream by design
-    if (
-        not state.messages
-        or not retention.removes_acknowledged(state.config)
-        or retention.setting(state.config, "allow_msg_schedules")
-    ):
+    if not state.messages or not retention.removes_acknowledged(state.config):
         return 0
-    surplus = state.messages - sum(each.consumer.waiting + each.consumer.unacknowledged for each in readers)
+    if retention.setting(state.config, "allow_msg_schedules"):
+        return 0  # schedules stay in a stream by design
+    owed = sum(reader.consumer.waiting + reader.consumer.unacknowledged for reader in readers)
+    surplus = state.messages - owed
+    both_samples = (*readers, *earlier_readers)
+
     first = state.first_sequence
-    if all(first <= each.state.last_sequence and _is_past(each, first) for each in (*readers, *before)):
+    is_first_stuck = all(first <= reader.state.last_sequence and _is_past(reader, first) for reader in both_samples)
+    if is_first_stuck:
         return max(1, surplus)
-    is_quiet = now - max(state.last_at, *(each.consumer.active_at for each in readers)) > timing.REPLICATION
-    contents = {(each.state.messages, each.state.last_sequence) for each in (*readers, *before)}
-    return max(0, surplus) if is_quiet and len(contents) == 1 else 0
+
+    last_activity = max(state.last_at, *(reader.consumer.active_at for reader in readers))
+    contents = {(reader.state.messages, reader.state.last_sequence) for reader in both_samples}
+    is_quiet = now - last_activity > timing.REPLICATION and len(contents) == 1
+    return max(0, surplus) if is_quiet else 0
 
 
-def _end(reader: Reader) -> int:
+def _stream_end(reader: Reader) -> int:
     """Return the stream's last sequence. A busy consumer is ahead of a state that was read before its own."""
     return max(reader.state.last_sequence, reader.delivery.stream_end)
 
@@ -191,76 +224,102 @@ def _is_past(reader: Reader, sequence: int) -> bool:
     return consumer.acknowledged >= sequence or (is_delivered and not consumer.unacknowledged)
 
 
-def _selects_part(readers: Sequence[Reader]) -> bool:
+def _may_leave_out_subject(readers: Sequence[Reader]) -> bool:
     """Tell whether the filters of all consumers together may leave out a subject of their stream."""
-    filters = [one for each in readers for one in each.delivery.filters or (">",)]
+    filters: list[str] = []
+    for reader in readers:
+        filters += reader.delivery.filters or (">",)  # a consumer without a filter selects everything
     return not selects_all(filters, stored_subjects(readers[0].stream.config))
 
 
-def _finding(
+def _stream_finding(
     cluster: Cluster,
     stream: Stream,
     state: StreamState,
     readers: Sequence[Reader],
     title: str,
-    words: str,
+    detail: str,
     *remedies: Remedy,
 ) -> Finding:
-    """Return a finding on a whole stream. ``words`` is the cause, as a sentence."""
-    leader = by_server_name(cluster).get(state.leader)
-    nodes = tuple(sorted({each.node for each in readers})) or ((leader.name,) if leader else ())
-    is_blocked = retention.refuses_when_full(stream.config) and retention.reached_limit(state) is not None
-    refusal = Claim(ClaimKind.WRITE_FAILS, accounts=(stream.account,), streams=((stream.account, stream.name),))
+    """Return a finding on undelivered messages of a stream, with the numbers of its consumers as evidence.
+
+    It is placed on the nodes that lead these consumers; without any, on the stream's leader. It is an error if the
+    stream is full and refuses new messages.
+    """
+    if readers:
+        nodes = sorted({reader.node for reader in readers})
+        evidence = [_consumer_evidence(reader, state) for reader in readers[:_MAX_NAMED_CONSUMERS]]
+    else:
+        leader = by_server_name(cluster).get(state.leader)
+        nodes = [leader.name] if leader else []
+        evidence = [EvidenceEntry(node, "JSZ", "a consumer", "none") for node in nodes]
+
+    claims: tuple[Claim, ...] = ()
+    refuses_writes = retention.refuses_when_full(stream.config) and retention.reached_limit(state) is not None
+    if refuses_writes:
+        detail += " The stream is full and refuses new messages."
+        claims = (Claim(ClaimKind.WRITE_FAILS, accounts=(stream.account,), streams=((stream.account, stream.name),)),)
     return node_finding(
         title=title,
-        detail=words + (" The stream is full and refuses new messages." if is_blocked else ""),
+        detail=detail,
         subject=subject_of(stream),
         nodes=nodes,
-        evidence=tuple(
-            EvidenceEntry(
-                each.node,
-                f"JSZ, consumer {each.consumer.name}",
-                "each message is waiting, in flight or acknowledged",
-                f"{each.consumer.waiting:,} waiting, {each.consumer.unacknowledged:,} in flight, "
-                f"{each.delivery.redelivered:,} redelivered; the stream has {state.messages:,}",
-            )
-            for each in readers[:20]
-        )
-        or tuple(EvidenceEntry(node, "JSZ", "a consumer", "none") for node in nodes),
+        evidence=evidence,
         remedies=remedies,
-        severity=Severity.ERROR if is_blocked else None,
-        claims=(refusal,) if is_blocked else (),
+        severity=Severity.ERROR if refuses_writes else None,
+        claims=claims,
     )
 
 
-def _given_up_finding(cluster: Cluster, readers: Sequence[Reader], stuck: int) -> Finding:
-    worst = max(readers, key=_given_up)
-    stream = worst.stream
-    count = _given_up(worst) or stuck
-    others = [each.consumer.name for each in readers if each is not worst]
-    words = (
-        f"The server recorded no acknowledgement of {verb(count, 'it', 'them')} in "
-        f"{plural(worst.delivery.max_deliver, 'attempt')} (max_deliver). The stream still has "
-        f"{verb(count, 'it', 'them')}, but there is no further delivery."
-    ) + (f" The same applies to {listing(others)}." if others else "")
-    title = f"Consumer {worst.consumer.name} gave up {plural(count, 'message')} of stream {stream.name}"
+def _consumer_evidence(reader: Reader, state: StreamState) -> EvidenceEntry:
+    """Return the message counts of a consumer, next to that of its stream."""
+    return EvidenceEntry(
+        reader.node,
+        f"JSZ, consumer {reader.consumer.name}",
+        "each message is waiting, in flight or acknowledged",
+        f"{reader.consumer.waiting:,} waiting, {reader.consumer.unacknowledged:,} in flight, "
+        f"{reader.delivery.redelivered:,} redelivered; the stream has {state.messages:,}",
+    )
+
+
+def _given_up_finding(cluster: Cluster, readers: Sequence[Reader], stuck_count: int) -> Finding:
+    """Return the finding that consumers gave up messages after max_deliver attempts. It names the one with the most.
+
+    With only one attempt, the server does not count these messages. The stream's ``stuck_count`` is reported then.
+    """
+    worst = max(readers, key=_count_given_up)
+    count = _count_given_up(worst) or stuck_count
+    them = verb(count, "it", "them")
+    detail = (
+        f"The server recorded no acknowledgement of {them} in {plural(worst.delivery.max_deliver, 'attempt')} "
+        f"(max_deliver). The stream still has {them}, but there is no further delivery."
+    )
+    other_names = [reader.consumer.name for reader in readers if reader is not worst]
+    if other_names:
+        detail += f" The same applies to {listing(other_names)}."
+    title = f"Consumer {worst.consumer.name} gave up {plural(count, 'message')} of stream {worst.stream.name}"
     remedies = deliver_again(cluster, worst, "Find the cause, or the consumer gives them up again")
-    return _finding(cluster, stream, worst.state, readers, title, words, *remedies)
+    return _stream_finding(cluster, worst.stream, worst.state, readers, title, detail, *remedies)
 
 
-def _unselected(cluster: Cluster, stream: Stream, state: StreamState, readers: Sequence[Reader], count: int) -> Finding:
-    filters = [one for each in readers for one in each.delivery.filters]
-    words = f"Its consumers select only {listing(filters)}." if readers else "The work queue has no consumer."
+def _unselected_finding(
+    cluster: Cluster, stream: Stream, state: StreamState, readers: Sequence[Reader], count: int
+) -> Finding:
+    """Return the finding that no consumer selects ``count`` messages of a stream. ``readers`` may be empty."""
     title = f"Stream {stream.name} has {plural(count, 'message')} that no consumer selects"
-    remedy = Remedy(
+    filters = list(chain.from_iterable(reader.delivery.filters for reader in readers))
+    detail = f"Its consumers select only {listing(filters)}." if readers else "The work queue has no consumer."
+    has_passed_stored_message = any(reader.delivery.sequence >= state.first_sequence for reader in readers)
+    if has_passed_stored_message:
+        detail += " A filter that is added later does not select the messages that its consumer has passed: create"
+        detail += " that consumer again."
+    detail += " No client receives these messages."
+    list_subjects = Remedy(
         "List the subjects of the messages",
         (show("stream", "subjects", name=stream.name),),
         preconditions=(login(cluster, stream.account),),
         follow_ups=("Start the client that processes them, or create a consumer with these subjects as its filter",),
     )
-    if any(each.delivery.sequence >= state.first_sequence for each in readers):
-        words += " A filter that is added later does not select the messages that its consumer has passed: create"
-        words += " that consumer again."
     purge = Remedy(
         "Purge only these subjects (`nats stream purge --subject`)",
         (),
@@ -268,37 +327,42 @@ def _unselected(cluster: Cluster, stream: Stream, state: StreamState, readers: S
         is_alternative=True,
         condition="their consumer was removed on purpose",
     )
-    return _finding(
-        cluster, stream, state, readers, title, f"{words} No client receives these messages.", remedy, purge
-    )
+    return _stream_finding(cluster, stream, state, readers, title, detail, list_subjects, purge)
 
 
 def _is_leaving_2_10(cluster: Cluster) -> bool:
-    """Tell whether only some servers run 2.10. Each of these removes messages alone; newer ones await a proposal."""
+    """Tell whether some servers run NATS 2.10, and others a newer version.
+
+    With 2.10, each server removes acknowledged messages by itself. Newer servers wait for a Raft proposal to do so.
+    """
     versions = [node.version.value for node in cluster.nodes if isinstance(node.version, Seen)]
     are_old = [version in server_versions.UNPROPOSED_REMOVALS for version in versions]
     return any(are_old) and not all(are_old)
 
 
-def _passed(cluster: Cluster, readers: Sequence[Reader], count: int) -> Finding:
+def _passed_finding(cluster: Cluster, readers: Sequence[Reader], count: int) -> Finding:
+    """Return the finding that a stream keeps ``count`` messages although all its consumers are past them.
+
+    During an upgrade from NATS 2.10, these are acknowledged messages, which must not be delivered again.
+    """
     stream = readers[0].stream
     state = readers[0].state
-    words = (
-        "They are neither waiting nor in flight. Either they were acknowledged and not removed, or a consumer skipped "
-        f"them. The stream begins at sequence {state.first_sequence}."
-    )
-    furthest = max(readers, key=lambda each: each.delivery.sequence)
     title = f"Stream {stream.name} keeps {plural(count, 'message')} that its consumers have passed"
     if _is_leaving_2_10(cluster):
-        words = "While a consumer's leader runs NATS 2.10, newer servers do not remove acknowledged messages."
+        detail = "While a consumer's leader runs NATS 2.10, newer servers do not remove acknowledged messages."
         remedy = Remedy(
             "Complete the upgrade",
             (),
             preconditions=("Do not create the consumer again: it would repeat finished work",),
         )
-        return _finding(cluster, stream, state, readers, title, words, remedy)
+        return _stream_finding(cluster, stream, state, readers, title, detail, remedy)
+    detail = (
+        "They are neither waiting nor in flight. Either they were acknowledged and not removed, or a consumer skipped "
+        f"them. The stream begins at sequence {state.first_sequence}."
+    )
+    furthest = max(readers, key=lambda reader: reader.delivery.sequence)
     remedies = deliver_again(cluster, furthest, "Make sure that the client can process a message twice")
-    return _finding(cluster, stream, state, readers, title, words, *remedies)
+    return _stream_finding(cluster, stream, state, readers, title, detail, *remedies)
 
 
 @check(
@@ -326,22 +390,25 @@ def consumer_ahead(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats consumer info STREAM CONSUMER` shows a last delivered stream sequence that the stream has.
     """
     yield from delivery_gaps(cluster)
-    earlier = deliveries(earlier_sample(cluster))
-    before = {consumer_key(each.consumer): each.delivery.sequence for each in earlier}
-    for each in deliveries(cluster):
-        consumer = each.consumer
-        position = each.delivery.sequence
-        last = _end(each)
-        if min(position, before.get(consumer_key(consumer), position)) <= last:
+    earlier_readers = deliveries(earlier_sample(cluster))
+    earlier_positions = {consumer_key(reader.consumer): reader.delivery.sequence for reader in earlier_readers}
+    for reader in deliveries(cluster):
+        consumer = reader.consumer
+        position = reader.delivery.sequence
+        earlier_position = earlier_positions.get(consumer_key(consumer), position)
+        stream_end = _stream_end(reader)
+        # a busy consumer can seem ahead in one sample, so its earlier position must be beyond the end too
+        is_ahead = min(position, earlier_position) > stream_end
+        if not is_ahead:
             continue
+        lead = plural(position - stream_end, "message")
         yield node_finding(
-            title=f"Consumer {consumer.name} is ahead of stream {consumer.stream} "
-            f"by {plural(position - last, 'message')}",
-            detail=f"It is at sequence {position}, and the stream ends at {last}. It will skip the next "
-            f"{plural(position - last, 'message')}, and may have skipped some already.",
+            title=f"Consumer {consumer.name} is ahead of stream {consumer.stream} by {lead}",
+            detail=f"It is at sequence {position}, and the stream ends at {stream_end}. It will skip the next "
+            f"{lead}, and may have skipped some already.",
             subject=consumer_subject(consumer),
-            evidence=EvidenceEntry(each.node, "JSZ", f"a delivered sequence of at most {last}", str(position)),
-            remedies=deliver_again(cluster, each),
+            evidence=EvidenceEntry(reader.node, "JSZ", f"a delivered sequence of at most {stream_end}", str(position)),
+            remedies=deliver_again(cluster, reader),
         )
 
 
@@ -374,46 +441,86 @@ def messages_removed_unread(cluster: Cluster, *, recent_seconds: float = 60.0) -
     """
     gaps = tuple(delivery_gaps(cluster))
     yield from gaps
-    for stream, state in _unread(cluster, "interest") if not gaps else ():
-        is_written = state.last_sequence > 0 and cluster.observed_at - state.last_at < recent_seconds
-        if is_written and not state.messages and not retention.setting(stream.config, "republish.dest"):
-            yield _discarding(cluster, stream, state)
+    # with gaps, a stream that seems to have no consumer may have one on a server that did not report
+    if not gaps:
+        for stream, state in _streams_without_reader(cluster, "interest"):
+            is_written = state.last_sequence > 0 and cluster.observed_at - state.last_at < recent_seconds
+            if is_written and not state.messages and not retention.setting(stream.config, "republish.dest"):
+                yield _discarding_finding(cluster, stream, state)
+
     links = Links(cluster)
-    mirrors = cache(lambda: by_key((subject_of(each.origin), each.stream) for each in links if each.is_mirror))
-    earlier = earlier_deliveries(cluster)
-    for each in deliveries(cluster):
-        state = each.state
-        removed = state.first_sequence - 1 - each.delivery.sequence
-        skipped = _skipped(cluster, each, earlier.get(consumer_key(each.consumer)))
-        key = _removing_limit(state) if max(removed, skipped) > 0 and each.consumer.is_durable else None
-        if key is None or (key == "max_age" and not _has_aged(state, reported_at(cluster))):
-            continue
-        is_exact = selects_all(each.delivery.filters, links.subjects(each.stream))
-        # a filter passes sequences by design
-        skipped = skipped if is_exact else 0
-        if not is_exact and removed * each.consumer.waiting < _LEAST_EXPECTED * max(1, state.messages):
-            continue
-        copies = mirrors().get(subject_of(each.stream), ())
-        yield _removed(cluster, each, key, copies, skipped, is_exact=is_exact and not (skipped and not earlier))
+
+    @cache
+    def mirrors_by_origin() -> Mapping[Subject, Sequence[Stream]]:
+        return by_key((subject_of(link.origin), link.stream) for link in links if link.is_mirror)
+
+    earlier_by_consumer = earlier_deliveries(cluster)
+    for reader in deliveries(cluster):
+        loss = _loss_by_limit(cluster, links, reader, earlier_by_consumer)
+        if loss is not None:
+            mirrors = mirrors_by_origin().get(subject_of(reader.stream), ())
+            yield _removed_finding(cluster, reader, loss, mirrors)
 
 
-def _skipped(cluster: Cluster, reader: Reader, before: Delivery | None) -> int:
-    """Return the sequences that a consumer far behind has passed without a delivery, since the earlier sample.
+class _LossByLimit(NamedTuple):
+    """How a consumer loses messages to a limit of its stream."""
 
-    With one sample, it counts from sequence 1, although the consumer may have begun later.
+    setting: str
+    """the limit that removes them: max_msgs, max_bytes or max_age"""
+    skipped: int
+    """the sequences that the consumer has passed without a delivery"""
+    is_count_exact: bool
+    """without this, the number of lost messages is only an upper bound"""
+
+
+def _loss_by_limit(
+    cluster: Cluster, links: Links, reader: Reader, earlier_by_consumer: Mapping[tuple[str, str, str], Delivery | None]
+) -> _LossByLimit | None:
+    """Return how a limit of its stream removes messages that a durable consumer has not delivered; else ``None``.
+
+    Either the stream begins after the consumer's next sequence, or the consumer has skipped sequences.
     """
     state = reader.state
-    is_behind = 2 * reader.consumer.waiting > state.messages
-    is_new = before is None and isinstance(cluster.earlier, Seen)
-    may_pass = state.deleted or reader.delivery.policy == "last_per_subject"
-    if not is_behind or is_new or may_pass or not is_active(cluster, reader.consumer):
+    removed = state.first_sequence - 1 - reader.delivery.sequence
+    skipped = _count_skipped(cluster, reader, earlier_by_consumer.get(consumer_key(reader.consumer)))
+    has_missed_sequences = removed > 0 or skipped > 0
+    if not has_missed_sequences or not reader.consumer.is_durable:
+        return None
+    setting = _removing_limit(state)
+    if setting is None:
+        return None
+    if setting == "max_age" and not _has_reached_max_age(state, reported_at(cluster)):
+        return None  # something else has removed them
+
+    if selects_all(reader.delivery.filters, links.subjects(reader.stream)):
+        # with one sample, the skipped sequences include those before the consumer began
+        is_overestimated = skipped > 0 and not earlier_by_consumer
+        return _LossByLimit(setting, skipped, is_count_exact=not is_overestimated)
+
+    # a filter passes sequences by design. Assume that it selects the same share of removed and remaining messages
+    is_loss_probable = removed * reader.consumer.waiting >= _MIN_PROBABLE_LOSS * max(1, state.messages)
+    return _LossByLimit(setting, skipped=0, is_count_exact=False) if is_loss_probable else None
+
+
+def _count_skipped(cluster: Cluster, reader: Reader, earlier: Delivery | None) -> int:
+    """Count the sequences that an active consumer, which is far behind, has passed without a delivery.
+
+    The count begins at the ``earlier`` sample. With one sample it begins at sequence 1, although the consumer may have
+    begun later.
+    """
+    state = reader.state
+    is_far_behind = 2 * reader.consumer.waiting > state.messages
+    is_new_since_earlier = earlier is None and isinstance(cluster.earlier, Seen)
+    skips_by_design = state.deleted or reader.delivery.policy == "last_per_subject"
+    if not is_far_behind or is_new_since_earlier or skips_by_design or not is_active(cluster, reader.consumer):
         return 0
-    delivered, passed = progress(reader.delivery, before)
+    delivered, passed = progress(reader.delivery, earlier)
     return max(0, passed - delivered)
 
 
-def _discarding(cluster: Cluster, stream: Stream, state: StreamState) -> Finding:
-    words = (
+def _discarding_finding(cluster: Cluster, stream: Stream, state: StreamState) -> Finding:
+    """Return the finding that an interest stream without a consumer keeps none of its new messages."""
+    detail = (
         "It has interest retention, so it acknowledges each message and removes it at once. It has discarded "
         f"up to {plural(state.last_sequence, 'message')}."
     )
@@ -423,71 +530,114 @@ def _discarding(cluster: Cluster, stream: Stream, state: StreamState) -> Finding
         (show("stream", "info", name=stream.name),),
         preconditions=(login(cluster, stream.account),),
     )
-    return _finding(cluster, stream, state, (), title, words, remedy)
+    return _stream_finding(cluster, stream, state, (), title, detail, remedy)
 
 
 def _removing_limit(state: StreamState) -> str | None:
-    """Return the limit that removes the first messages of a stream; ``None`` if newer messages replace them."""
+    """Return the name of the limit that removes the oldest messages of a stream, or ``None`` if none does.
+
+    A stream that replaces older values of a subject, such as a bucket, loses nothing that way. It gives ``None`` too.
+    """
     config = state.config
-    if config.name.startswith(("KV_", "OBJ_")) or retention.setting(config, "max_msgs_per_subject").isdecimal():
+    is_bucket = config.name.startswith(("KV_", "OBJ_"))
+    if is_bucket or retention.setting(config, "max_msgs_per_subject").isdecimal():
         return None
-    reached = None if retention.refuses_when_full(config) else retention.reached_limit(state)
-    return reached or ("max_age" if retention.setting(config, "max_age") else None)
+    if not retention.refuses_when_full(config):
+        reached_limit = retention.reached_limit(state)
+        if reached_limit:
+            return reached_limit
+    return "max_age" if retention.setting(config, "max_age") else None
 
 
-def _has_aged(state: StreamState, now: float) -> bool:
-    """Tell whether the times of a stream point to max_age. Clients, schedules and TTLs remove messages too."""
-    age = retention.limit(state.config, "max_age") / timing.NANOSECONDS
-    if state.messages and any(retention.setting(state.config, it) for it in ("allow_msg_schedules", "allow_msg_ttl")):
-        return now - state.first_at >= age / 2 and now - state.created_at >= age
-    return now - (state.created_at if state.messages else state.last_at) >= age
+def _has_reached_max_age(state: StreamState, now: float) -> bool:
+    """Tell whether a stream is so old that max_age can have removed its messages.
+
+    Clients, schedules and TTLs remove messages too. With the last two, the first message must be old as well.
+    """
+    max_age = retention.limit(state.config, "max_age") / timing.NANOSECONDS
+    if not state.messages:
+        return now - state.last_at >= max_age
+    is_stream_old = now - state.created_at >= max_age
+    has_other_expiry = any(retention.setting(state.config, key) for key in ("allow_msg_schedules", "allow_msg_ttl"))
+    if has_other_expiry:
+        return is_stream_old and now - state.first_at >= max_age / 2
+    return is_stream_old
 
 
-def _removed(
-    cluster: Cluster, reader: Reader, key: str, mirrors: Sequence[Stream], skipped: int, *, is_exact: bool
-) -> Finding:
+def _removed_finding(cluster: Cluster, reader: Reader, loss: _LossByLimit, mirrors: Sequence[Stream]) -> Finding:
+    """Return the finding that a limit removed messages before a consumer delivered them.
+
+    ``mirrors`` are those of the stream. One of them may still have the messages.
+    """
     consumer = reader.consumer
     stream = reader.stream
-    first = reader.delivery.sequence + 1
-    last = reader.state.first_sequence - 1
-    value = int(retention.limit(stream.config, key))
-    shown = {"max_age": duration(value / timing.NANOSECONDS), "max_bytes": size_words(value)}.get(key, f"{value:,}")
-    user = (login(cluster, stream.account),)
-    double = Remedy(
-        f"Double {key}, so that the waiting messages stay",
-        (_doubled(stream, key, value),),
-        preconditions=user,
-        follow_ups=("Start the client, or add workers",),
-    )
-    kept = [each for each in mirrors if each.state and each.state.messages and each.state.first_sequence <= last]
-    count = max(0, last - first + 1) + skipped
-    bound = "up to " if not is_exact else "at least " if skipped else ""
-    what = "keeps removing messages that are waiting" if skipped else f"removed the sequences {first} to {last}"
+    first_removed = reader.delivery.sequence + 1
+    last_removed = reader.state.first_sequence - 1
+    count = max(0, last_removed - first_removed + 1) + loss.skipped
+    if loss.skipped:
+        bound = "at least "
+        effect = "keeps removing messages that are waiting"
+        expected = "a delivery for each sequence"
+        actual = f"{loss.skipped:,} passed without one"
+    else:
+        bound = ""
+        effect = f"removed the sequences {first_removed} to {last_removed}"
+        expected = f"a first sequence of at most {first_removed}"
+        actual = str(reader.state.first_sequence)
+    if not loss.is_count_exact:
+        bound = "up to "
+    limit = int(retention.limit(stream.config, loss.setting))
     return node_finding(
         title=f"Stream {stream.name} removed {bound}{plural(count, 'message')} "
         f"before consumer {consumer.name} delivered {verb(count, 'it', 'them')}",
-        detail=f"Its limit {key} of {shown} {what}, so the client will not get them. "
-        f"{plural(consumer.waiting, 'message')} {verb(consumer.waiting, 'is', 'are')} still waiting.",
+        detail=f"Its limit {loss.setting} of {_format_limit(loss.setting, limit)} {effect}, so the client will not "
+        f"get them. {plural(consumer.waiting, 'message')} {verb(consumer.waiting, 'is', 'are')} still waiting.",
         subject=consumer_subject(consumer),
-        evidence=EvidenceEntry(reader.node, "JSZ", "a delivery for each sequence", f"{skipped:,} passed without one")
-        if skipped
-        else EvidenceEntry(reader.node, "JSZ", f"a first sequence of at most {first}", str(last + 1)),
-        remedies=(
-            with_request(double, "update", stream, **{key: 2 * value}),
-            *(
-                Remedy(
-                    f"Read the removed messages from mirror {each.name}, which still has some or all of them",
-                    (show("stream", "info", name=each.name),),
-                    preconditions=(login(cluster, each.account),),
-                )
-                for each in kept[:1]
-            ),
-            Remedy("Check whether a client still uses the consumer", (consumer_info(consumer),), preconditions=user),
-        ),
+        evidence=EvidenceEntry(reader.node, "JSZ", expected, actual),
+        remedies=_removed_remedies(cluster, reader, loss.setting, limit, mirrors),
     )
 
 
-def _doubled(stream: Stream, key: str, value: int) -> Nats:
-    if key == "max_age":
-        return edit_stream(stream.name, stream.config, "--max-age", f"{-(-2 * value // timing.NANOSECONDS)}s")
-    return edit_stream(stream.name, stream.config, f"--{key.replace('_', '-')}", 2 * value)
+def _format_limit(setting: str, limit: int) -> str:
+    """Return the value of a stream's limit as a duration, a size or a count."""
+    if setting == "max_age":
+        return duration(limit / timing.NANOSECONDS)
+    if setting == "max_bytes":
+        return size_words(limit)
+    return f"{limit:,}"
+
+
+def _removed_remedies(
+    cluster: Cluster, reader: Reader, setting: str, limit: int, mirrors: Sequence[Stream]
+) -> Iterator[Remedy]:
+    """Yield the remedies for messages that a limit removed unread: double it, read a mirror, and check the client."""
+    stream = reader.stream
+    credentials = (login(cluster, stream.account),)
+    double_limit = Remedy(
+        f"Double {setting}, so that the waiting messages stay",
+        (_double_limit_command(stream, setting, limit),),
+        preconditions=credentials,
+        follow_ups=("Start the client, or add workers",),
+    )
+    yield with_request(double_limit, "update", stream, **{setting: 2 * limit})
+    for mirror in mirrors:
+        state = mirror.state
+        has_removed_messages = state and state.messages and state.first_sequence < reader.state.first_sequence
+        if has_removed_messages:
+            yield Remedy(
+                f"Read the removed messages from mirror {mirror.name}, which still has some or all of them",
+                (show("stream", "info", name=mirror.name),),
+                preconditions=(login(cluster, mirror.account),),
+            )
+            break
+    yield Remedy(
+        "Check whether a client still uses the consumer", (consumer_info(reader.consumer),), preconditions=credentials
+    )
+
+
+def _double_limit_command(stream: Stream, setting: str, limit: int) -> Nats:
+    """Return the nats command that doubles a limit of a stream. The value of max_age is in nanoseconds."""
+    if setting == "max_age":
+        seconds_rounded_up = -(-2 * limit // timing.NANOSECONDS)
+        return edit_stream(stream.name, stream.config, "--max-age", f"{seconds_rounded_up}s")
+    return edit_stream(stream.name, stream.config, f"--{setting.replace('_', '-')}", 2 * limit)

@@ -38,7 +38,7 @@ from ..remedies.restoring import is_saved, restore_from_backup
     needs=(Kind.STREAMS,),
     explained_by=(
         # empty buckets must not take the place of those that can still be saved
-        *anywhere(*(each.code for each in AT_RISK)),
+        *anywhere(*(cause.code for cause in AT_RISK)),
         *anywhere("DL006", "DL007", "QU001", "ID008", "ID009", "ID004", "JS006", "CF002"),
         # Symphony's own account
         *of_same_account("AC008", "AC005", "AC001", "AC003", "AC012"),
@@ -62,50 +62,68 @@ def system_bucket_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats kv ls` in the Symphony account lists all seven.
     """
-    values, gaps = known(cluster, lambda node: node.streams)
+    streams_by_node, all_gaps = known(cluster, lambda node: node.streams)
     # an encrypted store hides the configurations of its streams, but not their names
-    gaps = tuple(each for each in gaps if each.missing.reason is not Reason.ENCRYPTED)
+    gaps = [gap for gap in all_gaps if gap.missing.reason is not Reason.ENCRYPTED]
     yield from gaps
+    if gaps or not streams_by_node:
+        return  # a node that was not read may have the only replica of a bucket
+
     account = cluster.symphony_account
-    owned = {stream.name for stream in cluster.streams if stream.config.mirror is None and stream.account == account}
-    for node in cluster.nodes:
-        if isinstance(node.stream_directories, Seen) and not isinstance(node.jetstream, Seen):
-            owned.update(
-                each.name
-                for each in node.stream_directories.value
-                if each.encrypted and account in {each.account, None}
-            )
-    missing = [bucket for bucket in SYSTEM_BUCKETS if bucket not in owned]
-    # what a node that was not looked at may hold alone, as one of R=1, cannot be called missing
-    if not missing or not values or gaps:
-        return
+    existing = _stream_names_in(cluster, account)
+    missing = [bucket for bucket in SYSTEM_BUCKETS if bucket not in existing]
     if len(missing) == len(SYSTEM_BUCKETS):
-        yield _buckets_missing(cluster, Subject("account", account or "symphony"), "The system buckets do not", values)
+        yield _finding(cluster, Subject("account", account or "symphony"), streams_by_node)
         return
     for bucket in missing:
-        yield _buckets_missing(cluster, Subject("stream", bucket, account), f"System bucket {bucket} does not", values)
+        yield _finding(cluster, Subject("stream", bucket, account), streams_by_node)
 
 
-def _buckets_missing(cluster: Cluster, subject: Subject, what: str, values: Mapping[str, Seen[object]]) -> Finding:
-    nodes = tuple(sorted(values))
+def _stream_names_in(cluster: Cluster, account: str | None) -> set[str]:
+    """Return the names of an account's streams, without mirrors.
+
+    Where no server reports, the names of encrypted directories count too. With ``None``, they count in any account.
+    """
+    names = {stream.name for stream in cluster.streams if stream.config.mirror is None and stream.account == account}
+    for node in cluster.nodes:
+        if not isinstance(node.stream_directories, Seen) or isinstance(node.jetstream, Seen):
+            continue
+        for directory in node.stream_directories.value:
+            if directory.encrypted and account in {directory.account, None}:
+                names.add(directory.name)
+    return names
+
+
+def _finding(cluster: Cluster, subject: Subject, streams_by_node: Mapping[str, Seen[object]]) -> Finding:
+    """Return the finding that a system bucket is missing; or all of them, if the subject is the account."""
+    nodes = sorted(streams_by_node)
     key = cluster.symphony_account
     account = f"account {account_words(cluster, key)}" if key else "the Symphony account"
+    buckets: tuple[str, ...]
+    if subject.kind == "stream":
+        buckets = (subject.name,)
+        title = f"System bucket {subject.name} does not exist"
+        detail = f"Symphony needs it in {account}. It may have been deleted or lost, or never created."
+    else:
+        buckets = SYSTEM_BUCKETS
+        title = "The system buckets do not exist"
+        detail = f"Symphony needs seven system buckets in {account}: {', '.join(SYSTEM_BUCKETS)}."
     return node_finding(
-        title=f"{what} exist",
-        detail=(
-            f"Symphony needs it in {account}. It may have been deleted or lost, or never created."
-            if subject.kind == "stream"
-            else f"Symphony needs seven system buckets in {account}: {', '.join(SYSTEM_BUCKETS)}."
-        ),
+        title=title,
+        detail=detail,
         subject=subject,
-        evidence=(EvidenceEntry(node, values[node].where, subject.name, "missing") for node in nodes),
-        remedies=_remedies(cluster, nodes[0], (subject.name,) if subject.kind == "stream" else SYSTEM_BUCKETS),
+        evidence=(EvidenceEntry(node, streams_by_node[node].where, subject.name, "missing") for node in nodes),
+        remedies=_remedies(cluster, nodes[0], buckets),
     )
 
 
 def _remedies(cluster: Cluster, node: str, buckets: tuple[str, ...]) -> tuple[Remedy, ...]:
-    # they keep the messages of the former bucket, and do not follow a new one
-    mirrors = [each for each in cluster.streams if each.name in buckets and each.config.mirror is not None]
+    """Return the remedies that restore missing buckets from a backup, or let Symphony on ``node`` create empty ones.
+
+    The restore comes first only if a backup is known to have the buckets.
+    """
+    # mirrors keep the messages of the former bucket, and do not follow a new one
+    mirrors = [stream for stream in cluster.streams if stream.name in buckets and stream.config.mirror is not None]
     create = Remedy(
         f"Restart Symphony on {node} while the cluster has a quorum, so that it creates the missing buckets",
         restart_commands((node,)),
@@ -114,12 +132,16 @@ def _remedies(cluster: Cluster, node: str, buckets: tuple[str, ...]) -> tuple[Re
         costs=("The buckets come back without their former data",),
     )
     if cluster.symphony_account is None:
-        return (create,)
+        return (create,)  # a restore needs the account
     streams = [StreamKey(cluster.symphony_account, bucket) for bucket in buckets]
     # a bucket that Symphony has created again is in the way of the restore
     restore = with_precondition(restore_from_backup(cluster, streams), "Do not restart any node before the restore")
     if is_saved(cluster, streams):
         return restore, create
-    holders = {name for each in mirrors for name in each.listed_by | each.assigned}
-    reading = read_first(cluster, Kind.NATS_CONFIG, "whether their mirrors can be rebuilt", holders)
-    return *(each for each in reading if each.commands), create, restore
+
+    mirror_nodes: set[str] = set()
+    for mirror in mirrors:
+        mirror_nodes |= mirror.listed_by | mirror.assigned
+    read_configs = read_first(cluster, Kind.NATS_CONFIG, "whether their mirrors can be rebuilt", mirror_nodes)
+    runnable_reads = [remedy for remedy in read_configs if remedy.commands]
+    return *runnable_reads, create, restore

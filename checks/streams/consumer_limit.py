@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from symphony_doctor.api import (
     Cluster,
     EvidenceEntry,
@@ -51,39 +53,55 @@ def consumer_limit(cluster: Cluster, *, most_percent: float = 90.0) -> Iterator[
     Verify: `nats stream info STREAM` shows the maximum and the number of consumers.
     """
     yield from gaps_of(cluster, Kind.SERVER, Kind.JETSTREAM)
-    limits = []
+    defaults = []
     for node in cluster.nodes:
         setting = effective.effective_settings(node).get(effective.DEFAULT_MAX_CONSUMERS)
         if setting is not None and int(setting.value) > 0:
-            limits.append((node, setting))
-    if not limits:
+            defaults.append(_DefaultLimit(int(setting.value), node, setting))
+    if not defaults:
         return
-    node, lowest = min(limits, key=lambda pair: int(pair[1].value))
-    least_reported = most_percent * int(lowest.value) / 100
+
+    # each server can become the meta leader, which applies its own limit
+    lowest = min(defaults, key=lambda default: default.max_consumers)
+    warning_threshold = most_percent * lowest.max_consumers / 100
     for stream in cluster.streams:
-        if stream.state and stream.state.consumers >= least_reported and not has_consumer_limit(cluster, stream):
-            yield _finding(cluster, stream, stream.state.consumers, node, lowest)
+        if stream.state and stream.state.consumers >= warning_threshold and not has_consumer_limit(cluster, stream):
+            yield _finding(cluster, stream, stream.state.consumers, lowest)
 
 
-def _finding(cluster: Cluster, stream: Stream, count: int, node: Node, setting: effective.EffectiveSetting) -> Finding:
-    limit = int(setting.value)
+class _DefaultLimit(NamedTuple):
+    """The value of default_max_consumers on a node, and the setting that it comes from."""
+
+    max_consumers: int
+    node: Node
+    setting: effective.EffectiveSetting
+
+
+def _finding(cluster: Cluster, stream: Stream, count: int, default: _DefaultLimit) -> Finding:
+    """Return the finding that a stream's ``count`` of consumers has reached the default limit; a warning if only near.
+
+    The remedy gives the stream a limit of its own, twice as high.
+    """
+    limit, node, setting = default
+    is_reached = count >= limit
+    new_consumers = "New consumers" if is_reached else "At the limit, new consumers"
     origin = "" if setting.origin is effective.Origin.UNKNOWN else f" It comes from {setting.origin.value}."
-    wanted = 2 * max(count, limit)
+    new_limit = 2 * max(count, limit)
     remedy = Remedy(
-        f"Set max_consumers of the stream to {wanted:,}; -1 does not help",
+        f"Set max_consumers of the stream to {new_limit:,}; -1 does not help",
         # `kv edit` has no such option
-        (edit_stream(stream.name, stream.config, "--max-consumers", wanted, bucket_option=""),),
+        (edit_stream(stream.name, stream.config, "--max-consumers", new_limit, bucket_option=""),),
         preconditions=(login(cluster, stream.account),),
     )
     return node_finding(
         title=f"Stream {stream.name} has {consumer_count_words(cluster, stream)} consumers; "
         f"the default limit is {limit:,}",
-        detail=f"{'New' if count >= limit else 'At the limit, new'} consumers will fail with err_code 10026. "
+        detail=f"{new_consumers} will fail with err_code 10026. "
         f"Neither the stream nor its account sets a limit, so default_max_consumers applies.{origin}",
         subject=subject_of(stream),
         evidence=EvidenceEntry(node.name, node.server.where, f"fewer than default_max_consumers {limit}", str(count)),
-        remedies=with_request(remedy, "update", stream, max_consumers=wanted),
-        severity=None if count >= limit else Severity.WARNING,
+        remedies=with_request(remedy, "update", stream, max_consumers=new_limit),
+        severity=None if is_reached else Severity.WARNING,
         decision="Decide whether the stream needs so many consumers",
         from_settings=(setting.key,),
     )

@@ -41,11 +41,12 @@ from ..common.wording import account_words, by_server_name, listing, login
 from ..remedies.commands import nats, option, report, show
 from ..remedies.requests import with_request
 
-_STARTED = 60.0
+_RECONNECT_SECONDS = 60.0
 """Seconds in which clients come back to a server that was restarted."""
 
-_MAX_NAMED = 20
+_MAX_NAMED_CONSUMERS = 20
 _EPHEMERAL_FACTOR = 10
+"""Ephemeral consumers are reported only from this multiple of the limit, because the server removes them itself."""
 
 
 @check(
@@ -76,40 +77,48 @@ def consumer_stalled(cluster: Cluster, *, idle_seconds: float = 30.0, least_limi
     Verify: `nats consumer info STREAM CONSUMER` shows fewer outstanding acks than the maximum.
     """
     yield from consumer_gaps(cluster)
-    samples = reported_consumers(earlier_sample(cluster))
-    earlier = {consumer_key(each): each for _, each in samples}
-    for node, each in led_consumers(cluster):
-        if each.is_paused or not each.waiting or not 0 < each.limit <= each.unacknowledged:
+    earlier_reports = reported_consumers(earlier_sample(cluster))
+    earlier_consumers = {consumer_key(consumer): consumer for _, consumer in earlier_reports}
+    for node, consumer in led_consumers(cluster):
+        is_at_limit = 0 < consumer.limit <= consumer.unacknowledged
+        is_blocked = is_at_limit and consumer.waiting and not consumer.is_paused
+        if not is_blocked:
             continue
-        idle = reported_at(cluster, node) - each.active_at
-        before = earlier.get(consumer_key(each))
-        is_still = before is not None and each.limit >= least_limit and _position(before) == _position(each)
-        if idle < idle_seconds and not is_still:
-            continue
-        yield node_finding(
-            title=f"Consumer {each.name} of stream {each.stream} is stalled: {each.unacknowledged} of "
-            f"{each.limit} messages are unacknowledged",
-            detail=f"{plural(each.waiting, 'message')} {'is' if each.waiting == 1 else 'are'} waiting. The server has "
-            f"recorded no acknowledgement for {duration(idle)}.",
-            subject=consumer_subject(each),
-            evidence=EvidenceEntry(
-                node,
-                "JSZ",
-                f"fewer unacknowledged messages than max_ack_pending {each.limit}",
-                str(each.unacknowledged),
-            ),
-            remedies=(
-                Remedy(
-                    "Check whether the client acknowledges its messages, and may publish to $JS.ACK",
-                    (consumer_info(each),),
-                    preconditions=(login(cluster, each.account),),
-                ),
-                Remedy(
-                    "List the connections of the account, with system-account credentials",
-                    (report("connections", *option("--account", each.account)),),
-                ),
-            ),
-        )
+        idle = reported_at(cluster, node) - consumer.active_at
+        earlier = earlier_consumers.get(consumer_key(consumer))
+        is_unchanged = earlier is not None and _position(earlier) == _position(consumer)
+        # a consumer with a low limit processes one message after the other, so two equal samples prove nothing
+        is_stalled_between_samples = is_unchanged and consumer.limit >= least_limit
+        if idle >= idle_seconds or is_stalled_between_samples:
+            yield _stalled_finding(cluster, node, consumer, idle)
+
+
+def _stalled_finding(cluster: Cluster, node: str, consumer: Consumer, idle_seconds: float) -> Finding:
+    """Return the finding that a consumer, led by ``node``, has reached max_ack_pending and delivers nothing."""
+    check_client = Remedy(
+        "Check whether the client acknowledges its messages, and may publish to $JS.ACK",
+        (consumer_info(consumer),),
+        preconditions=(login(cluster, consumer.account),),
+    )
+    list_connections = Remedy(
+        "List the connections of the account, with system-account credentials",
+        (report("connections", *option("--account", consumer.account)),),
+    )
+    expected = f"fewer unacknowledged messages than max_ack_pending {consumer.limit}"
+    return node_finding(
+        title=f"Consumer {consumer.name} of stream {consumer.stream} is stalled: {consumer.unacknowledged} of "
+        f"{consumer.limit} messages are unacknowledged",
+        detail=f"{_waiting_sentence(consumer)} The server has "
+        f"recorded no acknowledgement for {duration(idle_seconds)}.",
+        subject=consumer_subject(consumer),
+        evidence=EvidenceEntry(node, "JSZ", expected, str(consumer.unacknowledged)),
+        remedies=(check_client, list_connections),
+    )
+
+
+def _waiting_sentence(consumer: Consumer) -> str:
+    are = "is" if consumer.waiting == 1 else "are"
+    return f"{plural(consumer.waiting, 'message')} {are} waiting."
 
 
 @check(
@@ -150,44 +159,72 @@ def consumer_unhealthy(
     Verify: `nats consumer info STREAM CONSUMER` shows a leader and current replicas.
     """
     yield from consumer_gaps(cluster)
-    nodes = by_server_name(cluster)
-    nodes = {peer_id(name): node for name, node in nodes.items()} | nodes
-    leaderless: dict[tuple[str, str, str], dict[str, Consumer]] = {}
-    led = set()
-    for node, each in reported_consumers(cluster):
-        if not each.leader and cluster.size > 1:
-            leaderless.setdefault(consumer_key(each), {})[node] = each
+    node_names = _node_names_by_peer(cluster)
+    keys_with_leader = set()
+    leaderless_reports: dict[tuple[str, str, str], dict[str, Consumer]] = {}
+    for node, consumer in reported_consumers(cluster):
+        if not consumer.leader and cluster.size > 1:
+            leaderless_reports.setdefault(consumer_key(consumer), {})[node] = consumer
             continue
-        led.add(consumer_key(each))
-        idle = reported_at(cluster, node) - each.active_at
-        has_room = not each.limit or each.unacknowledged < each.limit
-        is_stuck = each.has_client and each.waiting and has_room and not each.is_paused and not each.has_conditions
-        if each.unheard:
-            missing = tuple(sorted(nodes[name].name if name in nodes else name for name in each.unheard))
-            yield _unhealthy(cluster, each, missing, f"has no healthy replica on {listing(missing)}", "unreachable")
-        elif is_stuck and idle >= idle_seconds:
-            yield _unhealthy(
-                cluster, each, (node,), "delivers nothing to a waiting client", f"idle for {duration(idle)}"
-            )
-    without = [every for key, every in sorted(leaderless.items()) if key not in led]
-    young = tuple(electing(cluster, settling_seconds)) if without else ()
-    yield from young
-    for every in without if not young else ():
-        each = next(iter(every.values()))
-        yield _unhealthy(cluster, each, tuple(sorted(every)), "has no leader", "no leader")
+        keys_with_leader.add(consumer_key(consumer))
+        idle = reported_at(cluster, node) - consumer.active_at
+        if consumer.unheard:
+            unreachable = tuple(sorted(node_names.get(peer, peer) for peer in consumer.unheard))
+            fault = f"has no healthy replica on {listing(unreachable)}"
+            yield _unhealthy_finding(cluster, consumer, unreachable, fault, "unreachable")
+        elif _should_deliver(consumer) and idle >= idle_seconds:
+            fault = "delivers nothing to a waiting client"
+            yield _unhealthy_finding(cluster, consumer, (node,), fault, f"idle for {duration(idle)}")
+
+    # a consumer is leaderless only if none of its servers reports a leader
+    leaderless_keys = sorted(leaderless_reports.keys() - keys_with_leader)
+    if not leaderless_keys:
+        return
+    election_gaps = tuple(electing(cluster, settling_seconds))
+    if election_gaps:
+        yield from election_gaps
+        return
+    for key in leaderless_keys:
+        reports_by_node = leaderless_reports[key]
+        first_report = next(iter(reports_by_node.values()))
+        yield _unhealthy_finding(cluster, first_report, tuple(sorted(reports_by_node)), "has no leader", "no leader")
 
 
-def _unhealthy(cluster: Cluster, consumer: Consumer, nodes: tuple[str, ...], what: str, actual: str) -> Finding:
-    user = f"with credentials of account {account_words(cluster, consumer.account)}"
-    remedy = Remedy(f"Check whether the consumer has a leader now, {user}", (consumer_info(consumer),))
-    if consumer.leader and not consumer.stream.startswith(("-", "@")):
+def _node_names_by_peer(cluster: Cluster) -> dict[str, str]:
+    """Return the name of each node by its server name and by its peer ID. A leader can report a peer by either."""
+    by_name = {server: node.name for server, node in by_server_name(cluster).items()}
+    by_id = {peer_id(server): node_name for server, node_name in by_name.items()}
+    return by_id | by_name
+
+
+def _should_deliver(consumer: Consumer) -> bool:
+    """Tell whether a client and messages are waiting, and no limit, pause or condition holds the messages back."""
+    has_demand = consumer.has_client and bool(consumer.waiting)
+    is_below_limit = not consumer.limit or consumer.unacknowledged < consumer.limit
+    return has_demand and is_below_limit and not consumer.is_paused and not consumer.has_conditions
+
+
+def _unhealthy_finding(
+    cluster: Cluster, consumer: Consumer, nodes: tuple[str, ...], fault: str, actual: str
+) -> Finding:
+    """Return the finding on an unhealthy consumer. ``fault`` completes the title, and ``actual`` is the evidence.
+
+    A consumer with a leader is asked to elect a new one. That is automatic only if a follower is reachable.
+    """
+    credentials = f"with credentials of account {account_words(cluster, consumer.account)}"
+    # the nats command would take such a name for an option or for a file of arguments
+    is_name_safe = not consumer.stream.startswith(("-", "@"))
+    if consumer.leader and is_name_safe:
         step_down = nats("consumer", "cluster", "step-down", consumer.stream, name=consumer.name)
-        remedy = Remedy(f"Make the consumer elect a new leader, {user}", (step_down,))
-        if len(consumer.followers) > len(consumer.unheard):
+        remedy = Remedy(f"Make the consumer elect a new leader, {credentials}", (step_down,))
+        has_reachable_follower = len(consumer.followers) > len(consumer.unheard)
+        if has_reachable_follower:
             remedy = with_request(remedy, "step-down-consumer", consumer)
+    else:
+        remedy = Remedy(f"Check whether the consumer has a leader now, {credentials}", (consumer_info(consumer),))
     return node_finding(
-        title=f"Consumer {consumer.name} of stream {consumer.stream} {what}",
-        detail=f"{plural(consumer.waiting, 'message')} {'is' if consumer.waiting == 1 else 'are'} waiting.",
+        title=f"Consumer {consumer.name} of stream {consumer.stream} {fault}",
+        detail=_waiting_sentence(consumer),
         subject=consumer_subject(consumer),
         nodes=nodes,
         evidence=(EvidenceEntry(node, "JSZ", "a healthy consumer", actual) for node in nodes),
@@ -221,32 +258,48 @@ def consumers_abandoned(cluster: Cluster, *, most: int = 100, idle_seconds: floa
     """
     gaps = tuple(consumer_gaps(cluster))
     yield from gaps
-    found: dict[tuple[str, str], list[tuple[str, Consumer]]] = {}
-    young = {node.name for node in cluster.nodes if is_young(cluster, node.name, _STARTED)}
-    for node, each in led_consumers(cluster):
-        if not each.has_client and node not in young and reported_at(cluster, node) - each.active_at >= idle_seconds:
-            found.setdefault((each.account, each.stream), []).append((node, each))
-    at_least = "at least " if gaps or young else ""
-    for (account, stream), consumers in sorted(found.items()):
-        # each new leader restarts the timer that removes an ephemeral one; older bundles do not tell them apart
-        lasting = sum(each.is_durable or each.is_kept or each.delivery is None for _, each in consumers)
-        if lasting <= most and len(consumers) <= _EPHEMERAL_FACTOR * most:
+    # the clients of a server that has just restarted may not be back yet
+    restarted_nodes = {node.name for node in cluster.nodes if is_young(cluster, node.name, _RECONNECT_SECONDS)}
+    unused_by_stream: dict[tuple[str, str], list[tuple[str, Consumer]]] = {}
+    for node, consumer in led_consumers(cluster):
+        if consumer.has_client or node in restarted_nodes:
             continue
-        yield node_finding(
-            title=f"Stream {stream} has {at_least}{len(consumers):,} consumers that no client uses",
-            detail="They use memory and can slow down the cluster.",
-            subject=Subject("stream", stream, account),
-            nodes=sorted({node for node, _ in consumers}),
-            evidence=(
-                EvidenceEntry(node, "JSZ", "a client that waits for messages", f"none for consumer {each.name}")
-                for node, each in consumers[:_MAX_NAMED]
-            ),
-            remedies=Remedy(
-                "List the consumers, and delete those that no client needs",
-                (show("consumer", "report", name=stream),),
-                preconditions=(login(cluster, account),),
-            ),
-        )
+        if reported_at(cluster, node) - consumer.active_at >= idle_seconds:
+            unused_by_stream.setdefault((consumer.account, consumer.stream), []).append((node, consumer))
+
+    is_count_partial = bool(gaps or restarted_nodes)
+    for (account, stream), unused in sorted(unused_by_stream.items()):
+        persistent_count = sum(_is_persistent(consumer) for _, consumer in unused)
+        # each new leader restarts the timer that removes an ephemeral consumer, so very many of them count too
+        if persistent_count > most or len(unused) > _EPHEMERAL_FACTOR * most:
+            yield _abandoned_finding(cluster, account, stream, unused, is_count_partial=is_count_partial)
+
+
+def _is_persistent(consumer: Consumer) -> bool:
+    """Tell whether the server keeps an unused consumer. An older bundle does not show that, so there all count."""
+    return consumer.is_durable or consumer.is_kept or consumer.delivery is None
+
+
+def _abandoned_finding(
+    cluster: Cluster, account: str, stream: str, unused: list[tuple[str, Consumer]], *, is_count_partial: bool
+) -> Finding:
+    """Return the finding on the ``unused`` consumers of a stream, each given with the node that leads it."""
+    at_least = "at least " if is_count_partial else ""
+    return node_finding(
+        title=f"Stream {stream} has {at_least}{len(unused):,} consumers that no client uses",
+        detail="They use memory and can slow down the cluster.",
+        subject=Subject("stream", stream, account),
+        nodes=sorted({node for node, _ in unused}),
+        evidence=(
+            EvidenceEntry(node, "JSZ", "a client that waits for messages", f"none for consumer {consumer.name}")
+            for node, consumer in unused[:_MAX_NAMED_CONSUMERS]
+        ),
+        remedies=Remedy(
+            "List the consumers, and delete those that no client needs",
+            (show("consumer", "report", name=stream),),
+            preconditions=(login(cluster, account),),
+        ),
+    )
 
 
 @check(
@@ -277,30 +330,36 @@ def messages_redelivered(
     Verify: `nats consumer info STREAM CONSUMER` shows no redelivered messages.
     """
     yield from consumer_gaps(cluster)
-    earlier = earlier_deliveries(cluster)
-    for node, each in led_consumers(cluster):
-        idle = reported_at(cluster, node) - each.active_at
-        before = earlier.get(consumer_key(each))
-        delivered, passed = progress(each.delivery, before)
-        is_repeating = delivered - passed >= max(least_repeated, passed)
-        if each.repeated >= least_repeated and idle <= recent_seconds:
+    earlier_by_consumer = earlier_deliveries(cluster)
+    for node, consumer in led_consumers(cluster):
+        idle = reported_at(cluster, node) - consumer.active_at
+        repeats_unacknowledged = consumer.repeated >= least_repeated and idle <= recent_seconds
+
+        # both numbers count from the earlier sample, or without one from the creation of the consumer
+        earlier = earlier_by_consumer.get(consumer_key(consumer))
+        delivery_count, new_messages = progress(consumer.delivery, earlier)
+        repetitions = delivery_count - new_messages
+        mostly_repeats = repetitions >= max(least_repeated, new_messages)
+
+        if repeats_unacknowledged:
             detail = (
                 "The server delivers the same messages again, and has recorded no acknowledgement of "
-                f"{plural(each.unacknowledged, 'message')} after position {each.acknowledged}."
+                f"{plural(consumer.unacknowledged, 'message')} after position {consumer.acknowledged}."
             )
-            yield _repeats(cluster, node, each, each.repeated, detail)
-        elif is_repeating and before is not None:
+            yield _redelivery_finding(cluster, node, consumer, consumer.repeated, detail)
+        elif mostly_repeats and earlier is not None:
             detail = (
-                f"It made {delivered:,} deliveries for at most {plural(passed, 'new message')} in "
+                f"It made {delivery_count:,} deliveries for at most {plural(new_messages, 'new message')} in "
                 f"{seconds_between(cluster):.0f} s. The server records no acknowledgement within ack_wait."
             )
-            yield _repeats(cluster, node, each, delivered - passed, detail)
-        elif is_repeating and is_active(cluster, each) and isinstance(cluster.earlier, Missing):
-            # the counters run since its creation, and the client may be correct by now
-            yield Gap(None, Missing.of(Reason.UNCONFIRMED, detail=f"consumer {each.name} repeats its deliveries"))
+            yield _redelivery_finding(cluster, node, consumer, repetitions, detail)
+        elif mostly_repeats and is_active(cluster, consumer) and isinstance(cluster.earlier, Missing):
+            # the repetitions may be old, so only a second sample can show that they continue
+            yield Gap(None, Missing.of(Reason.UNCONFIRMED, detail=f"consumer {consumer.name} repeats its deliveries"))
 
 
-def _repeats(cluster: Cluster, node: str, consumer: Consumer, count: int, detail: str) -> Finding:
+def _redelivery_finding(cluster: Cluster, node: str, consumer: Consumer, count: int, detail: str) -> Finding:
+    """Return the finding that a consumer, led by ``node``, has repeated ``count`` deliveries."""
     return node_finding(
         title=f"Consumer {consumer.name} of stream {consumer.stream} redelivered {plural(count, 'time')}",
         detail=detail,
@@ -315,4 +374,5 @@ def _repeats(cluster: Cluster, node: str, consumer: Consumer, count: int, detail
 
 
 def _position(consumer: Consumer) -> tuple[int, int, float]:
+    """Return the values of a consumer that change with any delivery or acknowledgement."""
     return consumer.acknowledged, consumer.unacknowledged, consumer.active_at

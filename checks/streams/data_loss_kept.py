@@ -63,7 +63,7 @@ def streams_kept(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats stream ls -a` lists the streams, and the directory is gone.
     """
     yield from gaps_of(cluster, Kind.STORE)
-    uncompared = []
+    uncompared_points = []
     for node in cluster.nodes:
         if not isinstance(node.store, Seen):
             continue
@@ -71,17 +71,22 @@ def streams_kept(cluster: Cluster) -> Iterator[Finding | Gap]:
         for point in (*store.restore_points, *store.second_copies):
             if point.streams is None:
                 yield Gap(node.name, Missing.of(Reason.UNKNOWN, point.path, detail="the streams that the doctor kept"))
-        paths = [point.path for point in store.restore_points if point.streams and not _lost_in(point)]
-        uncompared += [EvidenceEntry(node.name, path, "removed after a comparison", "not compared") for path in paths]
-        second_copies = {(node.name, copy.path): _lost_in(copy) for copy in store.second_copies if copy.streams}
+        # the doctor removes a restore point once it has found nothing missing, so these were not compared yet
+        uncompared_points += [
+            EvidenceEntry(node.name, point.path, "removed after a comparison", "not compared")
+            for point in store.restore_points
+            if point.streams and not _lost_streams_in(point)
+        ]
+        second_copies = {(node.name, copy.path): _lost_streams_in(copy) for copy in store.second_copies if copy.streams}
         if second_copies:
-            yield _second_copies(node.name, second_copies)
+            yield _second_copies_finding(node.name, second_copies)
 
-    # the restore compares all other restore points too
-    if lost := lost_streams(cluster):
-        yield _lost(cluster, lost)
-    elif uncompared:
-        yield _uncompared(uncompared)
+    # the restore of lost streams compares all other restore points too, so these need no finding of their own
+    lost = lost_streams(cluster)
+    if lost:
+        yield _deleted_data_finding(cluster, lost)
+    elif uncompared_points:
+        yield _uncompared_finding(uncompared_points)
 
 
 def lost_streams(cluster: Cluster) -> _StreamsByPlace:
@@ -90,23 +95,27 @@ def lost_streams(cluster: Cluster) -> _StreamsByPlace:
     for node in cluster.nodes:
         points = node.store.value.restore_points if isinstance(node.store, Seen) else ()
         for point in points:
-            if streams := _lost_in(point):
+            if streams := _lost_streams_in(point):
                 lost[node.name, point.path] = streams
     return lost
 
 
-def _lost_in(point: RestorePoint) -> tuple[StreamKey, ...]:
+def _lost_streams_in(point: RestorePoint) -> tuple[StreamKey, ...]:
     return tuple(StreamKey(stream.account, stream.name) for stream in point.streams or () if stream.is_lost)
 
 
-def _evidence(kept: _StreamsByPlace) -> list[EvidenceEntry]:
+def _evidence(streams_by_place: _StreamsByPlace) -> list[EvidenceEntry]:
     entries: list[EvidenceEntry] = []
-    for (node, path), streams in kept.items():
+    for (node, path), streams in streams_by_place.items():
         entries += stream_evidence(node, path, "in the cluster", streams)
     return entries[:MAX_EVIDENCE]
 
 
-def _lost(cluster: Cluster, lost: _StreamsByPlace) -> Finding:
+def _deleted_data_finding(cluster: Cluster, lost: _StreamsByPlace) -> Finding:
+    """Return the finding that servers deleted data, with the remedy that restores it from the restore points.
+
+    If a stream has messages in the cluster, the operator must choose between replacing and merging them.
+    """
     streams = distinct_streams(lost.values())
     nodes = tuple(dict.fromkeys(node for node, _ in lost))
     remedies = [
@@ -118,7 +127,8 @@ def _lost(cluster: Cluster, lost: _StreamsByPlace) -> Finding:
             needs_system_account=True,
         )
     ]
-    if in_use := [key for key in streams if _has_messages(cluster, key)]:
+    in_use = [key for key in streams if _has_messages(cluster, key)]
+    if in_use:
         condition = f"the cluster has other messages in {stream_names(in_use)}"
         remedies += (
             Remedy(
@@ -126,7 +136,7 @@ def _lost(cluster: Cluster, lost: _StreamsByPlace) -> Finding:
                 (),
                 condition=condition,
             ),
-            _merge(condition=f"{condition}, and you want to keep them", follow_ups=("Delete the kept copy",)),
+            _merge_remedy(condition=f"{condition}, and you want to keep them", follow_ups=("Delete the kept copy",)),
         )
     return node_finding(
         title=f"{listing(nodes)} deleted data of {plural(len(streams), 'stream')}; the doctor has kept a copy",
@@ -138,7 +148,7 @@ def _lost(cluster: Cluster, lost: _StreamsByPlace) -> Finding:
     )
 
 
-def _merge(*, condition: str = "", follow_ups: tuple[str, ...]) -> Remedy:
+def _merge_remedy(*, condition: str = "", follow_ups: tuple[str, ...]) -> Remedy:
     note = f"{doctor_command('checks explain DL009')} shows how to read the copy"
     return Remedy("Publish the missing messages again", (), condition=condition, follow_ups=follow_ups, notes=(note,))
 
@@ -148,7 +158,8 @@ def _has_messages(cluster: Cluster, key: StreamKey) -> bool:
     return stream is not None and stream.state is not None and stream.state.last_sequence > 0
 
 
-def _uncompared(points: Sequence[EvidenceEntry]) -> Finding:
+def _uncompared_finding(points: Sequence[EvidenceEntry]) -> Finding:
+    """Return the note on restore points that were not yet compared with their stores, given as evidence entries."""
     nodes = tuple(dict.fromkeys(point.source for point in points))
     return node_finding(
         title=f"{listing(nodes)} {verb(len(nodes), 'has', 'have')} a restore point that is not compared yet",
@@ -164,13 +175,14 @@ def _uncompared(points: Sequence[EvidenceEntry]) -> Finding:
     )
 
 
-def _second_copies(node: str, copies: _StreamsByPlace) -> Finding:
+def _second_copies_finding(node: str, copies: _StreamsByPlace) -> Finding:
+    """Return the warning that a node keeps second copies of streams, with other messages than the cluster has."""
     streams = distinct_streams(copies.values())
     return node_finding(
         title=f"{node} keeps a second copy of {stream_names(streams)}",
         detail="It can have acknowledged messages that the cluster lacks. Only the owner of a stream can merge them.",
         evidence=_evidence(copies),
-        remedies=_merge(follow_ups=(f"Delete {listing(path for _, path in copies)} on {node}",)),
+        remedies=_merge_remedy(follow_ups=(f"Delete {listing(path for _, path in copies)} on {node}",)),
         severity=Severity.WARNING,
         is_independent=True,
     )

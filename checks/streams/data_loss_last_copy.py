@@ -114,60 +114,63 @@ def _unreachable_findings(cluster: Cluster, prediction: Prediction, restart_seco
 
     A node that went down less than ``restart_seconds`` ago is expected to return.
     """
-    streams_by_holders = _unreachable_streams(cluster, prediction, restart_seconds)
+    streams_by_replica_nodes = _unreachable_streams(cluster, prediction, restart_seconds)
     renamed_by_peer_name = _renamed_servers(cluster, prediction)
     on_any_disk = held_by(cluster, *(node.name for node in cluster.nodes))
     deleted: list[StreamKey] = []
-    for holders, streams in sorted(streams_by_holders.items()):
-        are_all_renamed = all(holder in renamed_by_peer_name for holder in holders)
+    for replica_nodes, streams in sorted(streams_by_replica_nodes.items()):
+        are_all_renamed = all(name in renamed_by_peer_name for name in replica_nodes)
         if are_all_renamed and on_any_disk.isdisjoint(streams):
             deleted += streams
         elif are_all_renamed and not unread(cluster, Kind.STORE):
-            servers = [renamed_by_peer_name[holder] for holder in holders]
-            yield _of_former_names(holders, tuple(sorted(streams)), sorted(servers))
+            servers = [renamed_by_peer_name[name] for name in replica_nodes]
+            yield _former_name_finding(replica_nodes, tuple(sorted(streams)), sorted(servers))
         else:
-            yield _only_copy_finding(cluster, holders, tuple(sorted(streams)), renamed_by_peer_name)
+            yield _only_copy_finding(cluster, replica_nodes, tuple(sorted(streams)), renamed_by_peer_name)
     if deleted:
         former_names = {server.node: server.former_name for server in renamed_by_peer_name.values()}
-        yield _deleted_by_renaming(cluster, former_names, tuple(sorted(deleted)))
+        yield _deleted_by_renaming_finding(cluster, former_names, tuple(sorted(deleted)))
 
 
 def _only_copy_finding(
-    cluster: Cluster, holders: tuple[str, ...], streams: tuple[StreamKey, ...], renamed: Mapping[str, _RenamedServer]
+    cluster: Cluster,
+    replica_nodes: tuple[str, ...],
+    streams: tuple[StreamKey, ...],
+    renamed: Mapping[str, _RenamedServer],
 ) -> Finding:
-    """Return the finding that some streams are only on the ``holders``, which are down, removed or renamed.
+    """Return the finding that some streams are only on ``replica_nodes``, which are down, removed or renamed.
 
     ``renamed`` has the running servers that may have been renamed, by their previous peer name. If a relevant store was
     not read, the title only claims that the streams are placed there, and the remedy is to read it. Otherwise the
-    remedy is to replace or start the holders.
+    remedy is to replace or start these nodes.
     """
-    # the disk of a holder may have been replaced; and if one server was renamed, any other may have been too
-    is_any_renamed = any(holder in renamed for holder in holders)
-    nodes_to_read = [name for name in unread(cluster, Kind.STORE) if name in holders or is_any_renamed]
+    # the disk of such a node may have been replaced; and if one server was renamed, any other may have been too
+    is_any_renamed = any(name in renamed for name in replica_nodes)
+    nodes_to_read = [name for name in unread(cluster, Kind.STORE) if name in replica_nodes or is_any_renamed]
     if nodes_to_read:
         verb_phrase = f"{verb(len(streams), 'is', 'are')} placed"
         loss = f"that can lose {stream_names(streams)}"
-        nodes = tuple(renamed[holder].node if holder in renamed else holder for holder in holders)
+        nodes = tuple(renamed[name].node if name in renamed else name for name in replica_nodes)
         remedies = [find_out(cluster, nodes_to_read, "whether the data is still there")]
     else:
         verb_phrase = verb(len(streams), "exists", "exist")
         loss = f"the only {verb(len(streams), 'copy', 'copies')} of {stream_names(streams)} would be lost"
-        nodes = holders
-        remedies = [*_replace_holders(cluster, holders), bring_back(cluster, holders, streams)]
-        remedies += _give_up_removed(cluster, holders, streams, renamed)
+        nodes = replica_nodes
+        remedies = [*_replace_lost_machines(cluster, replica_nodes), bring_back(cluster, replica_nodes, streams)]
+        remedies += _give_up_removed(cluster, replica_nodes, streams, renamed)
     return node_finding(
-        title=f"{plural(len(streams), 'stream')} {verb_phrase} only on {listing(holders)}",
-        detail=f"Do not replace, rename or remove {listing(holders)}: {loss}.",
-        subject=Subject("node", ", ".join(holders)),
+        title=f"{plural(len(streams), 'stream')} {verb_phrase} only on {listing(replica_nodes)}",
+        detail=f"Do not replace, rename or remove {listing(replica_nodes)}: {loss}.",
+        subject=Subject("node", ", ".join(replica_nodes)),
         nodes=nodes,
-        evidence=stream_evidence(holders[0], "the state of the meta group", "a copy on a running node", streams),
+        evidence=stream_evidence(replica_nodes[0], "the state of the meta group", "a copy on a running node", streams),
         remedies=remedies,
-        claims=() if nodes_to_read else (claim_on(ClaimKind.ONLY_COPY, streams, holders),),
+        claims=() if nodes_to_read else (claim_on(ClaimKind.ONLY_COPY, streams, replica_nodes),),
     )
 
 
-def _of_former_names(
-    holders: tuple[str, ...], streams: tuple[StreamKey, ...], servers: list[_RenamedServer]
+def _former_name_finding(
+    replica_nodes: tuple[str, ...], streams: tuple[StreamKey, ...], servers: list[_RenamedServer]
 ) -> Finding:
     """Return the finding on streams that are still on the disks of some servers, which run under new names."""
     nodes = tuple(server.node for server in servers)
@@ -177,7 +180,7 @@ def _of_former_names(
         f"of {listing(nodes)}",
         detail=f"Do not replace or remove {listing(nodes)}. Under a new name, a server with JetStream deletes its "
         f"copies of {stream_names(streams)}.",
-        subject=Subject("node", ", ".join(holders)),
+        subject=Subject("node", ", ".join(replica_nodes)),
         nodes=nodes,
         evidence=stream_evidence(nodes[0], "the state of the meta group", "assigned to this server name", streams),
         remedies=edit("nats.config", nodes, f"set server_name back to {former_names}"),
@@ -185,30 +188,35 @@ def _of_former_names(
 
 
 def _give_up_removed(
-    cluster: Cluster, holders: tuple[str, ...], streams: tuple[StreamKey, ...], renamed: Mapping[str, _RenamedServer]
+    cluster: Cluster,
+    replica_nodes: tuple[str, ...],
+    streams: tuple[StreamKey, ...],
+    renamed: Mapping[str, _RenamedServer],
 ) -> tuple[Remedy, ...]:
-    """Return the remedy that removes ``holders`` that are no nodes any more; nothing if it has no quorum for that.
+    """Return the remedy that removes peers which are no longer nodes of the cluster, and gives up their streams.
 
-    QU004 has the same way out for a node that is down.
+    Return nothing if one of ``replica_nodes`` is still a node, perhaps under a new name, or if the running nodes
+    have no quorum for the removal. QU004 has the same remedy for a node that is down.
     """
     quorum = quorum_of(cluster)
-    up = {node.name for node in cluster.nodes if node.is_up}
-    if any(cluster.node(name) or name in renamed for name in holders) or quorum.votes(up) < quorum.needed:
+    running = {node.name for node in cluster.nodes if node.is_up}
+    is_any_still_a_node = any(cluster.node(name) or name in renamed for name in replica_nodes)
+    if is_any_still_a_node or quorum.votes(running) < quorum.needed:
         return ()
     follow_up = (
         f"Restore {stream_names(streams)} from a backup, or delete and create {verb(len(streams), 'it', 'them')} again"
     )
     cost = f"The messages of {stream_names(streams)}"
-    return (replace(give_up_nodes(cluster, holders), follow_ups=(follow_up,), costs=(cost,)),)
+    return (replace(give_up_nodes(cluster, replica_nodes), follow_ups=(follow_up,), costs=(cost,)),)
 
 
 def _emptied_disk_finding(
     cluster: Cluster, name: str, streams: tuple[StreamKey, ...], *, has_other_store: bool
 ) -> Finding:
     """Return the finding on a stopped node whose disk is empty, and that had the only copies of some streams."""
+    emptied = "store" if has_other_store else "disk"
     return node_finding(
-        title=f"{name} had the only copy of {plural(len(streams), 'stream')}, "
-        f"and its {'store' if has_other_store else 'disk'} is now empty",
+        title=f"{name} had the only copy of {plural(len(streams), 'stream')}, and its {emptied} is now empty",
         detail=f"If {name} starts now, {stream_names(streams)} will be created again without data. "
         "Restore its storage from a backup first.",
         nodes=(name,),
@@ -236,13 +244,13 @@ def _pending_rename_finding(cluster: Cluster, name: str, streams: tuple[StreamKe
     )
 
 
-def _replace_holders(cluster: Cluster, holders: tuple[str, ...]) -> tuple[Remedy, ...]:
-    """Return the remedy that replaces lost machines; nothing if the host of one of the ``holders`` may be reachable.
+def _replace_lost_machines(cluster: Cluster, replica_nodes: tuple[str, ...]) -> tuple[Remedy, ...]:
+    """Return the remedy that replaces lost machines; nothing if the host of one of them may be reachable.
 
-    ``holders`` are the names of the absent peers with the only copies of some streams. One that is no longer a node of
-    the cluster counts as unreachable.
+    ``replica_nodes`` are the names of the absent peers with the only copies of some streams. One that is no longer a
+    node of the cluster counts as unreachable.
     """
-    for name in holders:
+    for name in replica_nodes:
         node = cluster.node(name)
         if node is not None and not is_host_unreachable(cluster, node):
             return ()
@@ -270,7 +278,9 @@ def _renamed_servers(cluster: Cluster, prediction: Prediction) -> dict[str, _Ren
     return renamed
 
 
-def _deleted_by_renaming(cluster: Cluster, former_names: dict[str, str], streams: tuple[StreamKey, ...]) -> Finding:
+def _deleted_by_renaming_finding(
+    cluster: Cluster, former_names: dict[str, str], streams: tuple[StreamKey, ...]
+) -> Finding:
     """Return the finding that servers deleted streams when they started under new names.
 
     ``former_names`` has the previous server_name by node.
@@ -351,12 +361,12 @@ def _unreachable_streams(
         is_removed = are_nodes_known and peer not in configured_peers
         return is_removed or peer in down_name_by_peer
 
-    streams_by_holders: dict[tuple[str, ...], list[StreamKey]] = {}
+    streams_by_replica_nodes: dict[tuple[str, ...], list[StreamKey]] = {}
     for key, peers in prediction.copies.items():
         if not peers or not all(is_unreachable(peer) for peer in peers):
             continue
         if peers & returning_peers or key in streams_of_renamed:
             continue
-        holders = tuple(sorted(down_name_by_peer.get(peer) or prediction.peer_name(peer) for peer in peers))
-        streams_by_holders.setdefault(holders, []).append(key)
-    return streams_by_holders
+        replica_nodes = tuple(sorted(down_name_by_peer.get(peer) or prediction.peer_name(peer) for peer in peers))
+        streams_by_replica_nodes.setdefault(replica_nodes, []).append(key)
+    return streams_by_replica_nodes

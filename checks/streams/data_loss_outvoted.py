@@ -88,6 +88,8 @@ def empty_majority(cluster: Cluster) -> Iterator[Finding | Gap]:
     if prediction.maybe_outvoted:
         detail = f"a replica of {stream_names(prediction.maybe_outvoted)} has more messages than its leader"
         yield Gap(None, Missing.of(Reason.UNCONFIRMED, detail=detail))
+
+    # an interrupted repair leaves the marker file unfinished-copy on the nodes that were to get a copy of a store
     marked = [node for node in cluster.nodes if awaits_copy(node)]
     # a node that was started by hand and follows a leader is filled by replication
     joined = [node for node in marked if node.is_up and _has_joined(cluster, prediction, node)]
@@ -97,9 +99,11 @@ def empty_majority(cluster: Cluster) -> Iterator[Finding | Gap]:
     if waiting:
         yield _unfinished_copy_finding(cluster, prediction, waiting)
         return
+
     empty = prediction.empty_majority
     # a directory without storage/ may be a mere copy of the configuration, so the state of its server must be known
-    if empty and all(isinstance(node.running, Seen) for node in cluster.nodes if node.name in empty):
+    are_states_known = all(isinstance(node.running, Seen) for node in cluster.nodes if node.name in empty)
+    if empty and are_states_known:
         yield _empty_majority_finding(cluster, prediction)
 
 
@@ -152,7 +156,7 @@ def _empty_majority_finding(cluster: Cluster, prediction: Prediction) -> Finding
     start in order, the empty ones last. For new machines, `join --replace` is offered before either.
     """
     empty = prediction.empty_majority
-    holders = prediction.holders
+    nodes_with_data = prediction.holders
     not_started = [name for name in empty if not node_of(cluster, name).is_up]
     if not_started:
         advice = f"Do not start {listing(not_started)} before you copy the storage there."
@@ -160,24 +164,26 @@ def _empty_majority_finding(cluster: Cluster, prediction: Prediction) -> Finding
         advice = f"Stop {listing(empty)} now, and copy the storage there."
 
     remedies = list(_fill_new_machines(cluster, prediction))
-    if has_all_replicated_streams(cluster, holders[0]):
-        remedies.append(copy_storage(cluster, holders[0], empty))
+    if has_all_replicated_streams(cluster, nodes_with_data[0]):
+        remedies.append(copy_storage(cluster, nodes_with_data[0], empty))
     else:
-        remedies.append(start_in_order(cluster, (*_newest_first(cluster, holders), *empty)))
+        remedies.append(start_in_order(cluster, (*_newest_first(cluster, nodes_with_data), *empty)))
 
+    streams = held_by(cluster, *nodes_with_data)
     evidence = []
     for node in cluster.nodes:
-        actual = "present" if node.name in holders else "missing"
+        actual = "present" if node.name in nodes_with_data else "missing"
         evidence.append(EvidenceEntry(node.name, node.store.where, "the state of the meta group", actual))
     return node_finding(
         title=f"{listing(empty)} {verb(len(empty), 'has an empty store', 'have empty stores')} and would outvote "
-        f"{listing(holders)}",
-        detail=f"{listing(holders)} {verb(len(holders), 'has', 'have')} the only copy of the data. {advice}",
+        f"{listing(nodes_with_data)}",
+        detail=f"{listing(nodes_with_data)} {verb(len(nodes_with_data), 'has', 'have')} the only copy of the data. "
+        f"{advice}",
         subject=Subject("cluster", "storage"),
         nodes=empty,
         evidence=evidence,
         remedies=remedies,
-        claims=(claim_on(ClaimKind.ONLY_COPY, held, holders),) if (held := held_by(cluster, *holders)) else (),
+        claims=(claim_on(ClaimKind.ONLY_COPY, streams, nodes_with_data),) if streams else (),
     )
 
 
@@ -272,10 +278,18 @@ def mixed_restore(cluster: Cluster, *, seconds_apart: float = 20.0) -> Iterator[
         # the data of a running server is safe, because it votes in the next election
         if copy.node not in running:
             newer_copies.setdefault(copy.node, {})[copy.stream] = copy
-    if not newer_copies:
-        return
+    if newer_copies:
+        yield _mixed_restore_finding(cluster, stores, newer_copies)
 
-    # report the node with the most such copies
+
+def _mixed_restore_finding(
+    cluster: Cluster, stores: Mapping[str, Store], newer_copies: Mapping[str, Mapping[StreamKey, _NewerCopy]]
+) -> Finding:
+    """Return the finding on the node with the most replicas that are newer than those of the majority.
+
+    ``stores`` and ``newer_copies`` are by node. The remedy copies that node's store to all others, if that loses
+    nothing. Otherwise it starts the nodes one at a time, from the newest store to the oldest.
+    """
     newest_node = max(newer_copies, key=lambda name: (len(newer_copies[name]), name))
     others = tuple(name for name in sorted(stores) if name != newest_node)
     streams = sorted(newer_copies[newest_node])
@@ -289,7 +303,7 @@ def mixed_restore(cluster: Cluster, *, seconds_apart: float = 20.0) -> Iterator[
         remedy = copy_storage(cluster, newest_node, others)
     else:
         remedy = start_in_order(cluster, _newest_first(cluster, stores))
-    yield node_finding(
+    return node_finding(
         title=f"The stores are from different times: the newest data is only on {listing(newest_nodes)}",
         detail=f"Do not start the nodes yet. {listing(outvoting or others)} would outvote {listing(newest_nodes)}, "
         f"and the newest messages of {stream_names(streams)} would be deleted.",

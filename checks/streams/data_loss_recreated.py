@@ -69,10 +69,14 @@ def recreated_on(node: Node) -> tuple[StreamKey, ...]:
 
 
 def _finding(cluster: Cluster, node: Node, streams: tuple[StreamKey, ...]) -> Finding:
+    """Return the finding that a node has created streams again without their messages.
+
+    It calls the messages lost only if the node has no other store, restore point or disk that may have them.
+    """
     store = node.store.get()
     began = time_words(store.began_at)
-    has_copies = bool(store.unused or store.restore_points or store.replaced or store.unmounted)
-    outcome = "are not in it" if has_copies else "are lost"
+    may_have_copy = bool(store.unused or store.restore_points or store.replaced or store.unmounted)
+    outcome = "are not in it" if may_have_copy else "are lost"
     return node_finding(
         title=f"{node.name} lost the only replica of {plural(len(streams), 'stream')}, which came back empty",
         detail=f"Its store is new since {began}. Any earlier messages of {stream_names(streams)} {outcome}.",
@@ -87,7 +91,7 @@ def _finding(cluster: Cluster, node: Node, streams: tuple[StreamKey, ...]) -> Fi
                 is_alternative=True,
             ),
         ),
-        claims=() if has_copies else (claim_on(ClaimKind.LOST, streams),),
+        claims=() if may_have_copy else (claim_on(ClaimKind.LOST, streams),),
     )
 
 
@@ -96,9 +100,13 @@ def _restore(cluster: Cluster, node: Node, streams: tuple[StreamKey, ...]) -> Re
     store = node.store.get()
     if isinstance(cluster.backups, Seen):
         backups = cluster.backups.value
-        earlier = tuple(backup for backup in backups.streams if backup.started_at < store.began_at)
-        cluster = replace(cluster, backups=replace(cluster.backups, value=replace(backups, streams=earlier)))
-    in_use = [StreamKey(first.account, first.stream) for first in store.recreated if first.last_sequence]
-    restore = restore_from_backup(cluster, streams, replaces=bool(in_use))
-    costs = (f"The messages that {stream_names(in_use)} received since the loss",) if in_use else ()
+        from_before_loss = tuple(backup for backup in backups.streams if backup.started_at < store.began_at)
+        cluster = replace(cluster, backups=replace(cluster.backups, value=replace(backups, streams=from_before_loss)))
+    with_new_messages = [
+        StreamKey(position.account, position.stream) for position in store.recreated if position.last_sequence
+    ]
+    restore = restore_from_backup(cluster, streams, replaces=bool(with_new_messages))
+    costs = (
+        (f"The messages that {stream_names(with_new_messages)} received since the loss",) if with_new_messages else ()
+    )
     return replace(restore, costs=(*restore.costs, *costs))

@@ -100,7 +100,7 @@ def standalone_streams(cluster: Cluster) -> Iterator[Finding | Gap]:
         return
     names = tuple(sorted(unassigned_by_node))
     streams = distinct_streams(unassigned_by_node.values())
-    # if the nodes have different NATS operators: those with the one to keep, and the others
+    # if the nodes have different NATS operators: the nodes whose operator the cluster keeps, and the other nodes
     kept, foreign = kept_and_foreign(cluster)
     has_mixed_identities = any(name in kept for name in names) and any(name in foreign for name in names)
     detail = _deletion_warning(cluster, names, streams)
@@ -196,27 +196,29 @@ def _saving_remedies(
     5. A stream is replicated: `fix` keeps its files, and restores them.
     6. Otherwise: the same, or `join` for a single instance. The printed steps back up the streams and restore them.
     """
-    if remedies := _system_account_remedies(cluster, names):
-        return remedies
+    system_account_remedies = _system_account_remedies(cluster, names)
+    if system_account_remedies:
+        return system_account_remedies
     is_new_cluster = not Prediction(cluster).assignments
-    kept_holders = tuple(name for name in names if name not in foreign)
-    foreign_holders = tuple(name for name in names if name in foreign)
-    if not kept_holders:
+    kept_nodes_with_streams = tuple(name for name in names if name not in foreign)
+    foreign_nodes_with_streams = tuple(name for name in names if name in foreign)
+    if not kept_nodes_with_streams:
         return (share_identity(cluster, kept, foreign),)
-    if foreign_holders:
-        primary = source_of(cluster, kept_holders)
+    if foreign_nodes_with_streams:
+        primary = source_of(cluster, kept_nodes_with_streams)
         # join needs the primary running; started beside another kept node, it would get a leader and delete its streams
         can_primary_run = len(kept) == 1 or any(node.is_up for node in cluster.nodes if node.name == primary)
-        if len(kept_holders) == 1 and can_primary_run:
+        if len(kept_nodes_with_streams) == 1 and can_primary_run:
             directories = join_arguments(cluster, primary)
             if directories is not None:
-                return (keep_one(cluster, primary, foreign_holders, directories),)
+                return (keep_one(cluster, primary, foreign_nodes_with_streams, directories),)
         if is_new_cluster:
             # save only the streams of the identity that is kept
-            kept_streams = held_by(cluster, *kept_holders)
-            names = kept_holders
+            kept_streams = held_by(cluster, *kept_nodes_with_streams)
+            names = kept_nodes_with_streams
             streams = tuple(key for key in streams if key in kept_streams)
-    if preparation := prepare_start(cluster, names):
+    preparation = prepare_start(cluster, names)
+    if preparation:
         return (preparation,)
     if _is_any_replicated(cluster, streams):
         # a server that runs alone does not load replicated streams, so it cannot back them up
@@ -254,12 +256,12 @@ def _backup_remedy(
         if node_streams:
             streams_by_node[name] = node_streams
     # the node with the most streams comes first: of equally long copies, its copy is restored
-    holders = sorted(streams_by_node, key=lambda name: (-len(streams_by_node[name]), name))
-    remedy = back_up_and_restore(cluster, {name: streams_by_node[name] for name in holders}, is_new=is_new_cluster)
-    is_instance_becoming_cluster = is_new_cluster and len(holders) == 1 and cluster.size > 1
+    source_nodes = sorted(streams_by_node, key=lambda name: (-len(streams_by_node[name]), name))
+    remedy = back_up_and_restore(cluster, {name: streams_by_node[name] for name in source_nodes}, is_new=is_new_cluster)
+    is_instance_becoming_cluster = is_new_cluster and len(source_nodes) == 1 and cluster.size > 1
     if is_instance_becoming_cluster:
         # the doctor can do it without a backup, as `symphony-doctor join` does
-        return replace(remedy, action="cluster.join", parameters=(("primary", holders[0]),))
+        return replace(remedy, action="cluster.join", parameters=(("primary", source_nodes[0]),))
     return remedy
 
 

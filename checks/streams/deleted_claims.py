@@ -1,4 +1,4 @@
-"""Claims that were deleted while their pods still run."""
+"""PersistentVolumeClaims that were deleted while their pods still run."""
 
 from __future__ import annotations
 
@@ -47,38 +47,51 @@ def claim_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `kubectl get pvc` lists a bound claim for each pod.
     """
     pods = yield from require(cluster, lambda node: node.pod)
-    claims = {
-        name: mount.deleted_claim for name, pod in pods.items() for mount in pod.value.mounts if mount.deleted_claim
-    }
+    deleted_claims: dict[str, str] = {}
+    for name, seen in pods.items():
+        for mount in seen.value.mounts:
+            if mount.deleted_claim:
+                deleted_claims[name] = mount.deleted_claim
+
     for node in cluster.nodes:
-        if node.name in claims and isinstance(node.pod, Seen) and not node.pod.value.is_terminating:
-            pod = node.pod.value
-            yield node_finding(
-                title=f"PersistentVolumeClaim {claims[node.name]} of pod {pod.name} was deleted",
-                detail="It stays only as long as the pod. The next pod starts with an empty volume.",
-                evidence=EvidenceEntry(node.name, node.pod.where, "a bound claim", "Terminating"),
-                remedies=_replace_volume(cluster, node, pod, is_only_one=len(claims) == 1),
-            )
+        if node.name not in deleted_claims or not isinstance(node.pod, Seen):
+            continue
+        pod = node.pod.value
+        if pod.is_terminating:
+            continue  # the volume is being removed already
+        yield node_finding(
+            title=f"PersistentVolumeClaim {deleted_claims[node.name]} of pod {pod.name} was deleted",
+            detail="It stays only as long as the pod. The next pod starts with an empty volume.",
+            evidence=EvidenceEntry(node.name, node.pod.where, "a bound claim", "Terminating"),
+            remedies=_replace_volume(cluster, node, pod, is_only_deleted_claim=len(deleted_claims) == 1),
+        )
 
 
-def _replace_volume(cluster: Cluster, node: Node, pod: Pod, *, is_only_one: bool) -> Remedy:
-    """Return the deletion of a pod if the other nodes are known to have all its data; otherwise how to save that."""
+def _replace_volume(cluster: Cluster, node: Node, pod: Pod, *, is_only_deleted_claim: bool) -> Remedy:
+    """Return the remedy that deletes a pod, if the other nodes are known to have all its data.
+
+    Otherwise return the remedy that saves the data first.
+    """
     kubectl = ("kubectl", "-n", pod.namespace)
     risks = lost_with(cluster, Operation.REPLACE, (node.name,))
-    are_all_up = all(other.is_up for other in cluster.nodes if other is not node)
-    if is_only_one and are_all_up and not risks:
-        in_sync = Wait(Goal.CURRENT.value, minutes=10)
+    are_others_up = all(other.is_up for other in cluster.nodes if other is not node)
+    can_others_refill = is_only_deleted_claim and are_others_up and not risks
+    if can_others_refill:
+        wait_until_in_sync = Wait(Goal.CURRENT.value, minutes=10)
         return Remedy(
             "Delete the pod while all replicas are in sync. It gets a new volume, and copies them from the others",
-            (in_sync, Run((*kubectl, "delete", f"pod/{pod.name}")), in_sync),
+            (wait_until_in_sync, Run((*kubectl, "delete", f"pod/{pod.name}")), wait_until_in_sync),
             Risk.DISRUPTIVE,
             preconditions=(f"Get the system account with {doctor_command('credentials')}, and save a backup",),
             follow_ups=(f"Before any other restart, let {doctor_command('run')} compare the copies",),
             costs=("The new copy of an interest stream can lack messages. They are lost if it becomes the leader",),
         )
-    lost = [risk.words for risk in risks if isinstance(risk, OnlyCopy)]
+    warning = f"Do not delete pod {pod.name}"
+    only_copies = [risk.words for risk in risks if isinstance(risk, OnlyCopy)]
+    if only_copies:
+        warning += f": that loses {listing(only_copies)}"
     return Remedy(
         f"Save the data with {doctor_command('backup save', 'DIRECTORY')}, and give each stream several replicas",
         (Inspect((*kubectl, "get", "persistentvolumeclaims")),),
-        preconditions=(f"Do not delete pod {pod.name}" + (f": that loses {listing(lost)}" if lost else ""),),
+        preconditions=(warning,),
     )

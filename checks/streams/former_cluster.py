@@ -57,58 +57,72 @@ def cluster_renamed(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats stream edit STREAM --replicas 3` succeeds.
     """
     yield from gaps_of(cluster, Kind.CLUSTER_NAME)
-    by_name = streams_by_former_name(cluster)
-    if not by_name:
+    streams_by_name = streams_by_former_name(cluster)
+    if not streams_by_name:
         return
-    former = max(sorted(by_name), key=lambda name: len(by_name[name]))
-    streams = distinct_streams(by_name.values())
-    newer = _assigned_clusters(cluster).keys() - {*by_name[former]}
-    configs = (stream.config for key in streams if (stream := cluster.stream(key.account, key.name)) is not None)
-    blocks_repair = any(config.is_file and config.num_replicas < replicas_wanted(cluster.size) for config in configs)
-    names = [node.name for node in cluster.nodes]
-    costs = ["Clients have no service while the nodes are down"]
-    if newer:
-        costs.append(f"The same problem then affects {stream_names(sorted(newer))}")
+
+    streams = distinct_streams(streams_by_name.values())
+    blocks_repair = any(_needs_more_replicas(cluster, key) for key in streams)
+    recreate_streams = Remedy(
+        "Back up, delete and restore these streams", (), Risk.DESTRUCTIVE, condition="the new name must stay"
+    )
     yield node_finding(
         title=f"The cluster was renamed: {plural(len(streams), 'stream')} still "
-        f"{verb(len(streams), 'belongs', 'belong')} to {listing(sorted(by_name))}",
+        f"{verb(len(streams), 'belongs', 'belong')} to {listing(sorted(streams_by_name))}",
         detail=f"The servers will refuse more replicas for {stream_names(streams)}, "
         "with 'no suitable peers for placement'.",
         subject=Subject("cluster", "former name"),
-        nodes=names,
+        nodes=(node.name for node in cluster.nodes),
         evidence=stream_evidence("cluster", "the state of the meta group", "the current cluster.name", streams),
-        remedies=(
-            Remedy(
-                f"Set cluster.name back to {former} in nats.config on all nodes, while all are stopped",
-                (
-                    *on_each(names, Stop()),
-                    *on_each(names, Edit(("nats.config",), SettingChange("cluster.name"))),
-                    *on_each(names, Start()),
-                    Wait(minutes=3),
-                ),
-                Risk.DISRUPTIVE,
-                costs=tuple(costs),
-            ),
-            Remedy(
-                "Back up, delete and restore these streams", (), Risk.DESTRUCTIVE, condition="the new name must stay"
-            ),
-        ),
+        remedies=(_rename_back(cluster, streams_by_name), recreate_streams),
         severity=Severity.ERROR if blocks_repair else None,
     )
 
 
+def _needs_more_replicas(cluster: Cluster, key: StreamKey) -> bool:
+    stream = cluster.stream(key.account, key.name)
+    return stream is not None and stream.config.is_file and stream.config.num_replicas < replicas_wanted(cluster.size)
+
+
+def _rename_back(cluster: Cluster, streams_by_name: dict[str, list[StreamKey]]) -> Remedy:
+    """Return the remedy that gives the cluster the former name with the most streams.
+
+    All nodes stop together, because nodes with different cluster names refuse each other.
+    """
+    former_name = max(sorted(streams_by_name), key=lambda name: len(streams_by_name[name]))
+    costs = ["Clients have no service while the nodes are down"]
+    other_streams = _assigned_clusters(cluster).keys() - set(streams_by_name[former_name])
+    if other_streams:
+        costs.append(f"The same problem then affects {stream_names(sorted(other_streams))}")
+    nodes = [node.name for node in cluster.nodes]
+    return Remedy(
+        f"Set cluster.name back to {former_name} in nats.config on all nodes, while all are stopped",
+        (
+            *on_each(nodes, Stop()),
+            *on_each(nodes, Edit(("nats.config",), SettingChange("cluster.name"))),
+            *on_each(nodes, Start()),
+            Wait(minutes=3),
+        ),
+        Risk.DISRUPTIVE,
+        costs=tuple(costs),
+    )
+
+
 def streams_by_former_name(cluster: Cluster) -> dict[str, list[StreamKey]]:
-    """Return the streams that are assigned to another cluster name than all nodes have, by that name."""
-    names = {node.cluster_name.value if isinstance(node.cluster_name, Seen) else None for node in cluster.nodes}
-    by_name: dict[str, list[StreamKey]] = {}
-    if len(names - {None}) != 1 or has_gateways(cluster):
-        return by_name
+    """Return the streams that are assigned to another cluster name than all nodes have, by that name.
+
+    The result is empty if the nodes do not agree on a name, or if gateways may lead to a cluster with the other name.
+    """
+    configured_names = {node.cluster_name.value for node in cluster.nodes if isinstance(node.cluster_name, Seen)}
+    if len(configured_names - {None}) != 1 or has_gateways(cluster):
+        return {}
     # a changed file has no effect before the next start
-    running = {node.greeting.value.cluster for node in cluster.nodes if isinstance(node.greeting, Seen)}
+    running_names = {node.greeting.value.cluster for node in cluster.nodes if isinstance(node.greeting, Seen)}
+    streams_by_name: dict[str, list[StreamKey]] = {}
     for key, name in _assigned_clusters(cluster).items():
-        if name not in names and name not in running:
-            by_name.setdefault(name, []).append(key)
-    return by_name
+        if name not in configured_names and name not in running_names:
+            streams_by_name.setdefault(name, []).append(key)
+    return streams_by_name
 
 
 def _assigned_clusters(cluster: Cluster) -> dict[StreamKey, str]:

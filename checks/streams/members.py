@@ -68,50 +68,77 @@ def members_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats server report jetstream` lists all nodes as peers, and `nats stream info STREAM` all replicas.
     """
     yield from gaps_of(cluster, Kind.JETSTREAM, Kind.SERVER_NAME, Kind.STREAMS)
-    is_reported = any(isinstance(node.jetstream, Seen) for node in cluster.nodes)
-    outside = _reported_outside(cluster) if is_reported else _stored_outside(cluster)
-    streams = [each for each in cluster.streams if _lacks_members(cluster, each)]
-    streams += () if is_reported else _assigned_too_few(cluster)
-    for node in outside:
-        yield _outside(node, quorum_of(cluster).size, streams, "JSZ, meta_cluster" if is_reported else _LOG)
-    if not outside:
-        verdicts = preflight_scaling(cluster, ((each, each.config.num_replicas) for each in streams))
-        yield from (_too_few(cluster, stream, verdict) for stream, verdict in zip(streams, verdicts, strict=True))
+    short_streams = [stream for stream in cluster.streams if _leader_reports_too_few(cluster, stream)]
+    do_servers_report = any(isinstance(node.jetstream, Seen) for node in cluster.nodes)
+    if do_servers_report:
+        non_peers = _non_peers_by_reports(cluster)
+        where = "JSZ, meta_cluster"
+    else:
+        non_peers = _non_peers_by_meta_logs(cluster)
+        short_streams += _streams_with_too_few_assigned(cluster)
+        where = _LOG
+
+    if non_peers:
+        # the streams get their replicas back when these nodes are peers again, so they need no finding of their own
+        for node in non_peers:
+            yield _non_peer_finding(node, quorum_of(cluster).size, short_streams, where)
+        return
+    preflights = preflight_scaling(cluster, ((stream, stream.config.num_replicas) for stream in short_streams))
+    for stream, preflight in zip(short_streams, preflights, strict=True):
+        yield _too_few_members_finding(cluster, stream, preflight)
 
 
-def _reported_outside(cluster: Cluster) -> list[Node]:
+def _non_peers_by_reports(cluster: Cluster) -> list[Node]:
+    """Return the nodes that run clustered JetStream, and that the servers do not list as peers of the meta group."""
     members = quorum_of(cluster).members
-    return [
-        node
-        for node in cluster.nodes
-        if node.is_up and node.name not in members and isinstance(node.jetstream, Seen)
-        and node.jetstream.value.enabled and node.jetstream.value.meta is not None
-    ]  # fmt: skip
+    return [node for node in cluster.nodes if node.name not in members and _runs_clustered_jetstream(node)]
 
 
-def _stored_outside(cluster: Cluster) -> list[Node]:
-    """Return the nodes that are not peers by the disks. Their response to an account shows that they have routes."""
-    metas = [meta.value for _, meta in running_meta_stores(cluster) if len(meta.value.peers) == meta.value.size]
-    return [
-        node
-        for node in cluster.nodes
-        if isinstance(node.ping, Seen) and isinstance(node.jetstream_enabled, Seen) and node.jetstream_enabled.value
-        and 0 < len(metas) < 2 * sum(peer_id(node.peer_name) not in each.peers for each in metas)
-        and not any(node.name in each.assigned for each in cluster.streams)
-    ]  # fmt: skip
+def _runs_clustered_jetstream(node: Node) -> bool:
+    if not node.is_up or not isinstance(node.jetstream, Seen):
+        return False
+    return node.jetstream.value.enabled and node.jetstream.value.meta is not None
 
 
-def _assigned_too_few(cluster: Cluster) -> Iterator[Stream]:
-    """Yield the streams to which the meta log assigns too few peers, if all nodes could take a replica."""
-    metas = [meta.value for _, meta in running_meta_stores(cluster) if meta.value.assignments]
-    newest = max(metas, key=lambda each: each.index, default=None)
-    for each in newest.assignments or () if newest is not None and len(newest.peers) >= cluster.size else ():
-        stream = cluster.stream(each.account, each.stream) if len(each.peers) < each.replicas <= cluster.size else None
-        if stream is not None and len(stream.assigned) == len(each.peers) > 0:
+def _non_peers_by_meta_logs(cluster: Cluster) -> list[Node]:
+    """Return the nodes with JetStream that most logs of the meta group do not list as peers, and that have no streams.
+
+    Only a log that names all its peers counts. A node must have responded to a ping, which shows that it has routes.
+    """
+    logs = [log.value for _, log in running_meta_stores(cluster) if len(log.value.peers) == log.value.size]
+    non_peers = []
+    for node in cluster.nodes:
+        has_jetstream = isinstance(node.jetstream_enabled, Seen) and node.jetstream_enabled.value
+        if not isinstance(node.ping, Seen) or not has_jetstream:
+            continue
+        logs_without_node = sum(peer_id(node.peer_name) not in log.peers for log in logs)
+        is_missing_in_most = 2 * logs_without_node > len(logs)
+        if is_missing_in_most and not any(node.name in stream.assigned for stream in cluster.streams):
+            non_peers.append(node)
+    return non_peers
+
+
+def _streams_with_too_few_assigned(cluster: Cluster) -> Iterator[Stream]:
+    """Yield the streams to which the newest log of the meta group assigns fewer peers than they have replicas.
+
+    Yield nothing unless all nodes are peers, so that each could take a replica.
+    """
+    logs = [log.value for _, log in running_meta_stores(cluster) if log.value.assignments]
+    newest_log = max(logs, key=lambda log: log.index, default=None)
+    if newest_log is None or len(newest_log.peers) < cluster.size:
+        return
+    for assignment in newest_log.assignments or ():
+        could_have_more_peers = len(assignment.peers) < assignment.replicas <= cluster.size
+        if not could_have_more_peers:
+            continue
+        stream = cluster.stream(assignment.account, assignment.stream)
+        are_peers_known_nodes = stream is not None and len(stream.assigned) == len(assignment.peers) > 0
+        if stream is not None and are_peers_known_nodes:
             yield stream
 
 
-def _lacks_members(cluster: Cluster, stream: Stream) -> bool:
+def _leader_reports_too_few(cluster: Cluster, stream: Stream) -> bool:
+    """Tell whether a stream that is not new has fewer members than replicas, although the cluster has enough nodes."""
     state = stream.state
     return (
         state is not None
@@ -121,27 +148,39 @@ def _lacks_members(cluster: Cluster, stream: Stream) -> bool:
     )
 
 
-def _outside(node: Node, size: int, streams: list[Stream], where: str) -> Finding:
-    names = listing(each.name for each in streams)
+def _non_peer_finding(node: Node, peer_count: int, short_streams: list[Stream], where: str) -> Finding:
+    """Return the finding that a running node is not a peer of the meta group, with the streams that lack a replica."""
+    detail = "It was removed as a peer, and the meta group places no streams on it."
+    if short_streams:
+        names = listing(stream.name for stream in short_streams)
+        detail += f" {names} {verb(len(short_streams), 'is', 'are')} missing a replica."
+    actual = f"not one of its {plural(peer_count, 'peer')}"
     return node_finding(
         title=f"{node.name} is running but is not a peer of the meta group",
-        detail="It was removed as a peer, and the meta group places no streams on it."
-        + (f" {names} {verb(len(streams), 'is', 'are')} missing a replica." if streams else ""),
-        evidence=EvidenceEntry(node.name, where, "a peer of the meta group", f"not one of its {plural(size, 'peer')}"),
+        detail=detail,
+        evidence=EvidenceEntry(node.name, where, "a peer of the meta group", actual),
         remedies=Remedy(f"Wait 5 minutes until the meta leader adds {node.name} again", (_WAIT_FOR_PEERS,)),
     )
 
 
-def _too_few(cluster: Cluster, stream: Stream, verdict: Verdict) -> Finding:
-    state = stream.state
-    members = [state.leader, *(each.label for each in state.replicas)] if state else sorted(stream.assigned)
-    knows_peers = any(isinstance(each, Seen) for node in cluster.nodes for each in (node.jetstream, node.store))
+def _too_few_members_finding(cluster: Cluster, stream: Stream, preflight: Verdict) -> Finding:
+    """Return the finding that a stream has fewer members than replicas.
+
+    Its remedy adds replicas only if a server or a store shows the peers of the meta group. Otherwise a node that is
+    not a peer can be the cause.
+    """
+    if stream.state:
+        members = [stream.state.leader, *(replica.label for replica in stream.state.replicas)]
+        where = "JSZ"
+    else:
+        members = sorted(stream.assigned)
+        where = _LOG
+    are_peers_known = any(isinstance(node.jetstream, Seen) or isinstance(node.store, Seen) for node in cluster.nodes)
+    remedies = add_missing_replicas(cluster, stream, len(members), preflight) if are_peers_known else _ASK_FOR_PEERS
     return cluster_finding(
         title=f"Stream {stream.name} has {len(members)} of {stream.config.num_replicas} configured replicas",
         detail="A replica was removed and not replaced. Servers do not add it later.",
         subject=subject_of(stream),
-        evidence=EvidenceEntry(
-            members[0], "JSZ" if state else _LOG, f"{stream.config.num_replicas} replicas", listing(members)
-        ),
-        remedies=add_missing_replicas(cluster, stream, len(members), verdict) if knows_peers else _ASK_FOR_PEERS,
+        evidence=EvidenceEntry(members[0], where, f"{stream.config.num_replicas} replicas", listing(members)),
+        remedies=remedies,
     )

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
@@ -41,13 +43,13 @@ from ..remedies.commands import CHECK_SERVERS, remove_peer, rescue
 from ..remedies.lost_machines import replace_machines
 from ..remedies.replacing import form_again, has_no_stream
 
-_PACKETS = (1472, 1172)
+_PING_BYTES = (1472, 1172)
 """Bytes in a ping that fills an Ethernet frame of 1,500 bytes, and in one that passes through any usual tunnel."""
 
 _META_LEADER = Subject("cluster", "meta leader")
-_NO_LEADER = (
-    "The meta group has no leader",
-    "Streams cannot be created or changed until a majority of the peers is up, connected and able to store.",
+_NO_LEADER_TITLE = "The meta group has no leader"
+_NO_LEADER_DETAIL = (
+    "Streams cannot be created or changed until a majority of the peers is up, connected and able to store."
 )
 
 
@@ -93,105 +95,166 @@ def meta_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterator
 
     Verify: `nats server report jetstream` marks one server as the leader.
     """
-    values = yield from require(cluster, lambda node: node.jetstream)
-    if not values:
-        yield from _by_listings(cluster)
-    leaders = {node: seen.value.meta.leader for node, seen in values.items() if seen.value.meta is not None}
-    named = {leader for leader in leaders.values() if leader}
-    if len(named) == 1:
+    servers = yield from require(cluster, lambda node: node.jetstream)
+    if not servers:
+        yield from _leaderless_by_stream_listings(cluster)
+
+    leader_by_node = {node: seen.value.meta.leader for node, seen in servers.items() if seen.value.meta is not None}
+    if not leader_by_node:
+        return  # no server reports on the meta group
+    leaders = {leader for leader in leader_by_node.values() if leader}
+    if len(leaders) == 1:
         # a server that has just come back learns the leader from its first heartbeat
-        leaders = {
-            node: leader for node, leader in leaders.items() if leader or not is_young(cluster, node, settling_seconds)
+        leader_by_node = {
+            node: leader
+            for node, leader in leader_by_node.items()
+            if leader or not is_young(cluster, node, settling_seconds)
         }
-    without = sorted(node for node, leader in leaders.items() if not leader)
-    young = tuple(electing(cluster, settling_seconds)) if leaders and not named else ()
-    yield from young
-    if young or not leaders or (len(named) == 1 and not without):
+        if all(leader_by_node.values()):
+            return  # all servers follow the same leader
+
+    if leaders:
+        yield _disagreement_finding(cluster, leader_by_node)
         return
-    evidence = tuple(
+    election_gaps = tuple(electing(cluster, settling_seconds))
+    if election_gaps:
+        yield from election_gaps
+        return
+    have_all_reported = all(node.name in servers for node in cluster.nodes if node.is_up)
+    yield _no_leader_finding(cluster, leader_by_node, have_all_reported=have_all_reported)
+
+
+def _leader_evidence(leader_by_node: dict[str, str]) -> tuple[EvidenceEntry, ...]:
+    """Return an evidence entry for each node, with the meta leader that it follows."""
+    return tuple(
         EvidenceEntry(node, "JSZ", "the same leader on all servers", leader or "no leader")
-        for node, leader in sorted(leaders.items())
+        for node, leader in sorted(leader_by_node.items())
     )
-    is_alone = not named and not has_gateways(cluster)
-    if is_alone and quorum_of(cluster).size > cluster.size and has_no_stream(cluster, cluster.nodes):
-        yield _never_formed(cluster, evidence)
-        return
-    are_asked = all(node.name in values for node in cluster.nodes if node.is_up)
-    # a majority that is up needs no forced quorum, whatever else keeps it from an election
-    lacks_majority = are_asked and len(leaders) < quorum_of(cluster).needed
-    if not named:
-        title, detail = _NO_LEADER
-    elif len(named) == 1:
-        title = f"{listing(without)} {verb(len(without), 'sees', 'see')} no meta leader"
-        detail = f"The other servers follow {min(named)}, which {listing(without)} may be unable to reach."
+
+
+def _disagreement_finding(cluster: Cluster, leader_by_node: dict[str, str]) -> Finding:
+    """Return the finding that the servers follow different meta leaders, or that some do not see the only one.
+
+    In ``leader_by_node``, the leader is empty for a node that sees none.
+    """
+    leaders = sorted({leader for leader in leader_by_node.values() if leader})
+    if len(leaders) == 1:
+        nodes = sorted(node for node, leader in leader_by_node.items() if not leader)
+        title = f"{listing(nodes)} {verb(len(nodes), 'sees', 'see')} no meta leader"
+        detail = f"The other servers follow {leaders[0]}, which {listing(nodes)} may be unable to reach."
+        remedies = [*_packet_loss_remedies(cluster, nodes[0]), CHECK_SERVERS]
     else:
+        nodes = sorted(leader_by_node)
         title = "The cluster is split: the servers follow different meta leaders"
-        detail = f"{listing(sorted(named))} each lead some of the servers."
-    yield node_finding(
+        detail = f"{listing(leaders)} each lead some of the servers."
+        remedies = [CHECK_SERVERS]
+    return node_finding(
         title=title,
         detail=detail,
         subject=_META_LEADER,
-        nodes=tuple(without) if len(named) == 1 else tuple(sorted(leaders)),
-        evidence=evidence,
-        remedies=(
-            *(_try_packets(cluster, without[0]) if len(named) == 1 else ()),
-            CHECK_SERVERS,
-            # behind a gateway that is down, the other peers may have a leader: a forced quorum would be a second one
-            *(rescue(cluster, len(leaders) // 2 + 1) if is_alone and lacks_majority else ()),
-        ),
+        nodes=nodes,
+        evidence=_leader_evidence(leader_by_node),
+        remedies=remedies,
     )
 
 
-def _by_listings(cluster: Cluster) -> Iterator[Finding]:
-    """Report that servers refuse to list an account's streams: only the meta leader does that."""
-    results = [each.streams for each in cluster.listings]
-    refused = [each for each in results if isinstance(each, Missing) and each.reason is Reason.NO_META_LEADER]
-    if refused and len(refused) == len(results):
+def _no_leader_finding(cluster: Cluster, leader_by_node: dict[str, str], *, have_all_reported: bool) -> Finding:
+    """Return the finding that none of the reporting servers, the keys of ``leader_by_node``, sees a meta leader.
+
+    A new cluster that waits for too many peers gets a finding of its own. A forced quorum is offered only if all
+    running nodes have reported, and they are too few for an election.
+    """
+    evidence = _leader_evidence(leader_by_node)
+    remedies = [CHECK_SERVERS]
+    # behind a gateway that is down, the other peers may have a leader: a forced quorum would be a second one
+    if not has_gateways(cluster):
+        quorum = quorum_of(cluster)
+        expects_extra_peers = quorum.size > cluster.size
+        if expects_extra_peers and has_no_stream(cluster, cluster.nodes):
+            return _never_formed_finding(cluster, evidence)
+        # a majority that is up needs no forced quorum, whatever else keeps it from an election
+        running_peers = len(leader_by_node)
+        if have_all_reported and running_peers < quorum.needed:
+            remedies += rescue(cluster, running_peers // 2 + 1)
+    return node_finding(
+        title=_NO_LEADER_TITLE,
+        detail=_NO_LEADER_DETAIL,
+        subject=_META_LEADER,
+        nodes=sorted(leader_by_node),
+        evidence=evidence,
+        remedies=remedies,
+    )
+
+
+def _leaderless_by_stream_listings(cluster: Cluster) -> Iterator[Finding]:
+    """Yield a finding if every request to list an account's streams was refused for lack of a meta leader.
+
+    Only the meta leader responds to that request, so this works without the system account.
+    """
+    responses = [stream_listing.streams for stream_listing in cluster.listings]
+    refusals = [
+        response for response in responses if isinstance(response, Missing) and response.reason is Reason.NO_META_LEADER
+    ]
+    if refusals and len(refusals) == len(responses):
         yield node_finding(
-            title=_NO_LEADER[0],
-            detail=_NO_LEADER[1],
+            title=_NO_LEADER_TITLE,
+            detail=_NO_LEADER_DETAIL,
             subject=_META_LEADER,
             nodes=(node.name for node in cluster.nodes if node.is_up),
-            evidence=EvidenceEntry(refused[0].where, "STREAM.LIST", "the streams of the account", refused[0].why),
+            evidence=EvidenceEntry(refusals[0].where, "STREAM.LIST", "the streams of the account", refusals[0].why),
             remedies=CHECK_SERVERS,
         )
 
 
-def _try_packets(cluster: Cluster, name: str) -> Iterator[Remedy]:
-    """Try packets of two sizes where routes are open but carry nothing: a tunnel may drop the larger ones."""
+def _packet_loss_remedies(cluster: Cluster, name: str) -> Iterator[Remedy]:
+    """Yield the remedy that pings a peer with a large and a smaller packet, from a node that sees no meta leader.
+
+    A tunnel that drops large packets leaves the routes open, although they carry nothing. So this applies only if the
+    node has routes to all running nodes.
+    """
     node = cluster.node(name)
-    others = [other for other in cluster.nodes if other.name != name and other.is_up]
-    if node is None or not others or not all(are_connected(node, other) for other in others):
+    peers = [other for other in cluster.nodes if other.name != name and other.is_up]
+    if node is None or not peers:
         return
-    host = host_of(address_of(cluster, others[0].name) or "")
+    if not all(are_connected(node, peer) for peer in peers):
+        return
+    host = host_of(address_of(cluster, peers[0].name) or "")
     if not host or is_loopback(host):
-        return
+        return  # there is no known network path to test
+    pings = tuple(
+        Inspect(("ping", "-M", "do", "-c", "3", "-s", str(size), host), is_inside=True, node=name)
+        for size in _PING_BYTES
+    )
     yield Remedy(
         f"Check on {name} whether large packets are lost: its routes are open, but it sees no leader",
-        tuple(
-            Inspect(("ping", "-M", "do", "-c", "3", "-s", str(size), host), is_inside=True, node=name)
-            for size in _PACKETS
-        ),
+        pings,
         follow_ups=("If only the second ping gets replies, set a lower MTU on the network interfaces of all nodes",),
     )
 
 
-def _never_formed(cluster: Cluster, evidence: tuple[EvidenceEntry, ...]) -> Finding:
-    """Report a new cluster that waits for peers which do not exist."""
-    surplus = [node.name for node in cluster.nodes if len(items_of(node.configured_routes)) > cluster.size]
+def _never_formed_finding(cluster: Cluster, evidence: tuple[EvidenceEntry, ...]) -> Finding:
+    """Return the finding on a new cluster that waits for peers which do not exist."""
+    with_extra_routes = [node.name for node in cluster.nodes if len(items_of(node.configured_routes)) > cluster.size]
+    if with_extra_routes:
+        cause = f"{listing(with_extra_routes)} {verb(len(with_extra_routes), 'lists', 'list')} a node more than once."
+    else:
+        cause = "There were more routes then."
     return node_finding(
         title=f"The meta group waits for {quorum_of(cluster).size} peers, but the cluster has "
         f"{plural(cluster.size, 'node')}",
-        detail="At its first start, a server expects a peer for each route in nats.config. "
-        + (
-            f"{listing(surplus)} {verb(len(surplus), 'lists', 'list')} a node more than once."
-            if surplus
-            else "There were more routes then."
-        ),
+        detail=f"At its first start, a server expects a peer for each route in nats.config. {cause}",
         subject=_META_LEADER,
         evidence=evidence,
         remedies=form_again(cluster.nodes),
     )
+
+
+class _MetaReport(NamedTuple):
+    """The meta group as one node knows it, and where that was read."""
+
+    node: str
+    where: str
+    meta: MetaView
 
 
 @check(
@@ -222,84 +285,134 @@ def meta_ghost_peer(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server report jetstream` lists only the nodes of the cluster.
     """
-    values = yield from require(cluster, lambda node: node.jetstream)
-    names, nameless = known(cluster, lambda node: node.server_name)
-    yield from nameless
-    found = _leading(values, names) if values else _stored(cluster)
-    if found is None or has_gateways(cluster):
+    servers = yield from require(cluster, lambda node: node.jetstream)
+    names_by_node, name_gaps = known(cluster, lambda node: node.server_name)
+    yield from name_gaps
+    report = _report_of_meta_leader(servers, names_by_node) if servers else _report_from_disk(cluster)
+    # with gateways, an unknown peer can belong to another cluster
+    if report is None or has_gateways(cluster):
         return
-    leader, where, meta = found
-    # a node whose own name is not known may be called by that of the peer it is
-    at_home = {peer_id(name) for name in (*(seen.value for seen in names.values()), *(n.name for n in cluster.nodes))}
-    strangers = [replica for replica in meta.replicas if _id(replica) not in at_home and _is_silent(replica)]
-    peers = {_id(replica) for replica in meta.replicas}
-    # one of them may be the node that told no name
-    if any(peer_id(gap.node) not in peers for gap in nameless if gap.node is not None):
-        return
-    at_home_names = [seen.value for seen in names.values()]
-    are_distinct = len(set(at_home_names)) == len(at_home_names)
-    needed = meta.size // 2 + 1
-    up = sum(not node.is_down for node in cluster.nodes)
-    is_tight = bool(strangers) and up <= needed
-    # the routes of one node can lack a peer by mistake
-    reading = () if values else read_first(cluster, Kind.NATS_CONFIG, "whether their routes lead to this peer")
-    outvoted = [loss.words for loss in Holdings(cluster).outvoted_streams()] if strangers else []
-    for replica in strangers:
-        label = replica.label if replica.has_name else name_of_peer(_id(replica), at_home_names) or replica.label
-        removal = remove_peer(label, _id(replica), replica.label)
-        if outvoted:
-            removal = replace(removal, costs=(*removal.costs, f"This can lose {listing(outvoted)}"))
-        yield node_finding(
-            title=f"Stale peer {label} still counts in the meta group"
-            + ("; no other node may fail" if is_tight else ""),
-            detail=(
-                "Its node was removed, renamed or lost. "
-                f"With this peer, the quorum is {needed} of {meta.size} peers, and {up} nodes are up."
-                + (" If one more node fails, the quorum will be lost." if is_tight else "")
-            ),
-            # its name is forgotten when the servers restart, its id is not
-            subject=Subject("node", _id(replica)),
-            nodes=(replica.label,),
-            evidence=EvidenceEntry(leader, f"{where}, meta_cluster", "the nodes of the cluster", _state(replica)),
-            # of two servers with one name, one needs this peer back
-            remedies=reading or ((*replace_machines(cluster), removal) if are_distinct else CHECK_SERVERS),
-            severity=Severity.ERROR if is_tight else None,
-        )
+
+    peer_ids = {_peer_id_of(peer) for peer in report.meta.replicas}
+    nodes_without_name = [gap.node for gap in name_gaps if gap.node is not None]
+    if any(peer_id(node) not in peer_ids for node in nodes_without_name):
+        return  # a peer that seems stale may be the node whose server name is unknown
+
+    server_names = [seen.value for seen in names_by_node.values()]
+    # a node whose server name is unknown may be called by the name of its peer
+    ids_of_nodes = {peer_id(name) for name in server_names} | {peer_id(node.name) for node in cluster.nodes}
+    stale_peers = [
+        peer for peer in report.meta.replicas if _peer_id_of(peer) not in ids_of_nodes and _is_unreachable(peer)
+    ]
+    if stale_peers:
+        yield from _stale_peer_findings(cluster, report, stale_peers, server_names, is_from_disk=not servers)
 
 
-def _leading(values: dict[str, Seen[JetStream]], names: dict[str, Seen[str]]) -> tuple[str, str, MetaView] | None:
-    """Return the node that leads the meta group, and its view: only the leader's is true."""
-    for node, seen in sorted(values.items()):
+def _stale_peer_findings(
+    cluster: Cluster, report: _MetaReport, stale_peers: list[Replica], server_names: list[str], *, is_from_disk: bool
+) -> Iterator[Finding]:
+    """Yield a finding for each stale peer of the meta group, with the remedy that removes it where that is safe."""
+    read_routes: tuple[Remedy, ...] = ()
+    if is_from_disk:
+        # the routes of one node can lack a peer by mistake, so all of them must be read before a removal
+        read_routes = read_first(cluster, Kind.NATS_CONFIG, "whether their routes lead to this peer")
+    has_duplicate_name = len(set(server_names)) < len(server_names)
+    streams_at_risk = [loss.words for loss in Holdings(cluster).outvoted_streams()]
+    for peer in stale_peers:
+        label = peer.label
+        if not peer.has_name:
+            label = name_of_peer(_peer_id_of(peer), server_names) or peer.label
+        removal = remove_peer(label, _peer_id_of(peer), peer.label)
+        if streams_at_risk:
+            removal = replace(removal, costs=(*removal.costs, f"This can lose {listing(streams_at_risk)}"))
+        if read_routes:
+            remedies = read_routes
+        elif has_duplicate_name:
+            remedies = (CHECK_SERVERS,)  # of two servers with one name, one needs this peer back
+        else:
+            remedies = (*replace_machines(cluster), removal)
+        yield _stale_peer_finding(cluster, report, peer, label, remedies)
+
+
+def _stale_peer_finding(
+    cluster: Cluster, report: _MetaReport, peer: Replica, label: str, remedies: tuple[Remedy, ...]
+) -> Finding:
+    """Return the finding on one stale peer. It is an error if the quorum cannot afford the failure of another node."""
+    quorum = report.meta.size // 2 + 1
+    nodes_up = sum(not node.is_down for node in cluster.nodes)
+    has_no_spare_node = nodes_up <= quorum
+    title = f"Stale peer {label} still counts in the meta group"
+    detail = (
+        "Its node was removed, renamed or lost. "
+        f"With this peer, the quorum is {quorum} of {report.meta.size} peers, and {nodes_up} nodes are up."
+    )
+    if has_no_spare_node:
+        title += "; no other node may fail"
+        detail += " If one more node fails, the quorum will be lost."
+    return node_finding(
+        title=title,
+        detail=detail,
+        # the servers forget the name of the peer when they restart, but not its ID
+        subject=Subject("node", _peer_id_of(peer)),
+        nodes=(peer.label,),
+        evidence=EvidenceEntry(
+            report.node, f"{report.where}, meta_cluster", "the nodes of the cluster", _describe_peer(peer)
+        ),
+        remedies=remedies,
+        severity=Severity.ERROR if has_no_spare_node else None,
+    )
+
+
+def _report_of_meta_leader(
+    servers: dict[str, Seen[JetStream]], server_names: dict[str, Seen[str]]
+) -> _MetaReport | None:
+    """Return the report of the node that leads the meta group, or ``None``. Only the leader knows its peers' state."""
+    for node, seen in sorted(servers.items()):
         meta = seen.value.meta
-        if meta is not None and meta.leader and node in names and meta.leader == names[node].value:
-            return node, seen.where, meta
+        if meta is None or not meta.leader:
+            continue
+        if node in server_names and meta.leader == server_names[node].value:
+            return _MetaReport(node, seen.where, meta)
     return None
 
 
-def _stored(cluster: Cluster) -> tuple[str, str, MetaView] | None:
-    """Return the peers on the disk of a running node, where no server can be asked. All count as offline."""
-    if not any(stream.assigned for stream in cluster.streams) or not all(node.is_up for node in cluster.nodes):
+def _report_from_disk(cluster: Cluster) -> _MetaReport | None:
+    """Return the peers in the newest log of the meta group on any disk, for a cluster whose servers give no report.
+
+    The log does not show which peers are reachable, so all are marked as offline. Return ``None`` unless all nodes
+    are up, and a log was read that assigns streams.
+    """
+    has_assignments = any(stream.assigned for stream in cluster.streams)
+    if not has_assignments or not all(node.is_up for node in cluster.nodes):
         return None
-    read = running_meta_stores(cluster)
-    if not read:
+    logs_by_node = dict(running_meta_stores(cluster))
+    if not logs_by_node:
         return None
-    name, meta = max(read, key=lambda each: each[1].value.index)
+    newest_node = max(logs_by_node, key=lambda node: logs_by_node[node].value.index)
+    log = logs_by_node[newest_node]
     peers = tuple(
         Replica(f"(peerID: {peer})", current=False, offline=True, active=0, lag=0, peer=peer)
-        for peer in meta.value.peers
+        for peer in log.value.peers
     )
-    return name, meta.where, MetaView("", meta.value.size, peers)
+    return _MetaReport(newest_node, log.where, MetaView("", log.value.size, peers))
 
 
-def _id(replica: Replica) -> str:
+def _peer_id_of(replica: Replica) -> str:
     return replica.peer or peer_id(replica.name)
 
 
-def _is_silent(replica: Replica) -> bool:
-    """Return whether the leader does not hear it; never connected since the leader started is active 0."""
-    return replica.offline or (not replica.current and (replica.active > timing.LOST_QUORUM or replica.active == 0))
+def _is_unreachable(replica: Replica) -> bool:
+    """Tell whether the leader has no contact with a peer. ``active`` is 0 if it had none since its own start."""
+    lacks_recent_contact = replica.active > timing.LOST_QUORUM or replica.active == 0
+    return replica.offline or (not replica.current and lacks_recent_contact)
 
 
-def _state(replica: Replica) -> str:
-    silence = "never connected" if replica.active == 0 else f"unreachable for {replica.active:.0f} s"
-    return f"{replica.label} ({_id(replica)}): {'offline' if replica.offline else silence}"
+def _describe_peer(replica: Replica) -> str:
+    """Return the name and the ID of an unreachable peer, with the state that its leader reports."""
+    if replica.offline:
+        state = "offline"
+    elif replica.active == 0:
+        state = "never connected"
+    else:
+        state = f"unreachable for {replica.active:.0f} s"
+    return f"{replica.label} ({_peer_id_of(replica)}): {state}"

@@ -59,34 +59,38 @@ def meta_leader_unstable(
     Verify: the log contains no further 'new metadata leader'.
     """
     logs = yield from require(cluster, lambda node: node.log)
-    found = {
-        node: event
-        for node, event in recent_events(cluster, logs, LogKind.META_LEADER, recent_seconds)
-        if event.lasted is not None
-        and event.lasted >= lasts_seconds
-        and event.count - _starts(cluster, event) >= least_elections
-    }
-    if found:
-        most = max(found.values(), key=lambda each: each.count)
-        yield node_finding(
-            title=f"The meta group elected {most.count} leaders in {minute_words(most.lasted or 0.0)}",
-            detail="The leaders may respond too slowly. During each election, streams cannot be created or changed.",
-            subject=Subject("cluster", "meta leader"),
-            evidence=logged_lines(found.items(), "a leader that stays"),
-            remedies=Remedy(
-                "Find out which node was the leader before each election, and check its load and its network",
-                (
-                    LIST_SERVERS,
-                    ReadLog(grep=("metadata leader",), node=next(iter(found))),
-                ),
-            ),
-        )
+    # a log event sums up a series of equal lines, here one for each election
+    elections_by_node: dict[str, LogEvent] = {}
+    for node, elections in recent_events(cluster, logs, LogKind.META_LEADER, recent_seconds):
+        has_lasted = elections.lasted is not None and elections.lasted >= lasts_seconds
+        if has_lasted and elections.count - _count_starts_during(cluster, elections) >= least_elections:
+            elections_by_node[node] = elections
+    if not elections_by_node:
+        return
 
-
-def _starts(cluster: Cluster, event: LogEvent) -> int:
-    """Count the starts of servers since the first of these elections: each can cause one."""
-    first = event.first_at or 0.0
-    return sum(
-        max([last_start(node) >= first, *(sum(at >= first for at in log.starts) for log in items_of(node.log))])
-        for node in cluster.nodes
+    longest_series = max(elections_by_node.values(), key=lambda elections: elections.count)
+    first_node = next(iter(elections_by_node))
+    yield node_finding(
+        title=f"The meta group elected {longest_series.count} leaders in {minute_words(longest_series.lasted or 0.0)}",
+        detail="The leaders may respond too slowly. During each election, streams cannot be created or changed.",
+        subject=Subject("cluster", "meta leader"),
+        evidence=logged_lines(elections_by_node.items(), "a leader that stays"),
+        remedies=Remedy(
+            "Find out which node was the leader before each election, and check its load and its network",
+            (LIST_SERVERS, ReadLog(grep=("metadata leader",), node=first_node)),
+        ),
     )
+
+
+def _count_starts_during(cluster: Cluster, elections: LogEvent) -> int:
+    """Count the starts of all servers since the first of these elections. Each start can cause an election."""
+    since = elections.first_at or 0.0
+    total = 0
+    for node in cluster.nodes:
+        # the last start and each log can show the same starts, so only the highest count is added
+        node_starts = int(last_start(node) >= since)
+        for log in items_of(node.log):
+            logged_starts = sum(started_at >= since for started_at in log.starts)
+            node_starts = max(node_starts, logged_starts)
+        total += node_starts
+    return total

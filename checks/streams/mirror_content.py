@@ -35,10 +35,18 @@ from ..common.wording import account_words, by_server_name, login
 from ..remedies.commands import show
 from ..remedies.mirrors import accept_alike, copy_again, expire_alike, purge_removed, reconnect
 
-_EXPIRY = 5.0
+_EXPIRY_TOLERANCE_SECONDS = 5.0
 """Seconds by which two streams with the same max_age can remove a message apart."""
 
-_SHORTEST_GUARD = len("Nats-Batch-Id:1\r\n")
+_SHORTEST_GUARD_HEADER_BYTES = len("Nats-Batch-Id:1\r\n")
+"""The size of the shortest header that guards a write. A mirror drops such headers."""
+
+_DISK_OVERHEAD_BYTES = 14
+"""The bytes that a message takes more on disk than in memory."""
+
+_HEADER_OVERHEAD_BYTES = 4
+"""The further bytes that a message with headers takes on disk."""
+
 _BUCKETS = ("KV_", "OBJ_")
 
 
@@ -76,222 +84,294 @@ def mirror_differs(
     Verify: `nats stream info STREAM` shows the same messages and sequences for the mirror and its origin.
     """
     yield from gaps_of(cluster, Kind.JETSTREAM, Kind.SERVER)
-    comparison = _Comparison(cluster, behind_seconds, young_seconds)
-    namesakes = by_key(comparison.links.namesakes())
+    comparer = _OriginComparer(cluster, behind_seconds, young_seconds)
+    possible_origins_by_name = by_key(comparer.links.namesakes())
     for stream in cluster.streams:
-        config = stream.config
-        own = retention.led_state(stream)
-        if own is None or (config.mirror is None and not config.sources):
+        state = retention.led_state(stream)
+        has_origin = stream.config.mirror is not None or stream.config.sources
+        if state is None or not has_origin:
             continue
-        if (origins := namesakes.get(config.mirror or "")) and all(_is_like(own, each) for each in origins):
+        # a shortcut for most mirrors: if every stream with the origin's name matches, the right one need not be found
+        possible_origins = possible_origins_by_name.get(stream.config.mirror or "")
+        if possible_origins and all(_is_in_sync(state, origin) for origin in possible_origins):
             continue
-        for link in comparison.links.of(stream):
-            origin = retention.led_state(link.origin)
-            if origin is not None and (finding := comparison.judge(link, own, origin)) is not None:
+        for link in comparer.links.of(stream):
+            origin_state = retention.led_state(link.origin)
+            if origin_state is None:
+                continue  # only the report of its leader is up to date
+            finding = comparer.compare(link, state, origin_state)
+            if finding is not None:
                 yield finding
 
 
-class _Comparison:
-    """Compares streams with their origins. Their states were not read at the same instant."""
+class _OriginComparer:
+    """Compares mirrors, and streams with sources, with their origins.
+
+    In all methods, ``state`` is that of the stream that copies, and ``origin`` that of the stream that it copies from.
+    The two were not read at the same instant, so a difference counts only if messages in transit cannot explain it.
+    """
 
     def __init__(self, cluster: Cluster, behind_seconds: float, young_seconds: float) -> None:
         self.links = Links(cluster)
         self._cluster = cluster
         self._now = reported_at(cluster)
-        self._nodes = by_server_name(cluster)
-        self._before = states_before(cluster)
+        self._nodes_by_server = by_server_name(cluster)
+        self._earlier_states = states_before(cluster)
         self._behind_seconds = behind_seconds
         self._young_seconds = young_seconds
 
-    def judge(self, link: Link, own: StreamState, origin: StreamState) -> Finding | None:
-        """Return the finding on one mirror or source."""
-        if retention.removes_acknowledged(origin.config) or (link.is_mirror and is_replaced(own, origin)):
+    def compare(self, link: Link, state: StreamState, origin: StreamState) -> Finding | None:
+        """Return the finding on the first fault of a mirror or source against its origin, or ``None``.
+
+        Both can stall. Only a mirror can also be ahead, keep removed messages, lack messages, or have other values.
+        """
+        if retention.removes_acknowledged(origin.config):
+            return None  # the origin removes what was copied
+        if link.is_mirror and is_replaced(state, origin):
             return None  # JS008 reports a replaced origin
-        if link.is_mirror and self._is_ahead(link, own, origin):
-            return self._ahead(link, own, origin)
-        is_whole = not link.has_start and selects_all(link.filters, self.links.subjects(link.origin))
-        if is_whole and self._is_stalled(link, own, origin):
-            return self._with_sizes(link, self._stalled(link, own, origin))
-        if not link.is_mirror or retention.removes_acknowledged(own.config):
-            return None
-        if (count := self._surplus(own, origin)) > 0 and not _is_archive(own, origin):
-            return self._keeps(link, own, origin, count)
-        if is_whole and (count := self._surplus(origin, own)) > 0 and not _is_cache(own.config, origin.config):
-            return self._with_sizes(link, self._lacks(link, own, origin, count))
-        if self._has_other_values(own, origin) and self._is_view(link, own, origin):
+        if link.is_mirror and self._is_ahead(link, state, origin):
+            return self._ahead_finding(link, state, origin)
+        copies_everything = not link.has_start and selects_all(link.filters, self.links.subjects(link.origin))
+        if copies_everything and self._is_stalled(link, state, origin):
+            return self._with_size_limit(link, self._stalled_finding(link, state, origin))
+        if not link.is_mirror or retention.removes_acknowledged(state.config):
+            return None  # its content need not match that of the origin
+
+        only_in_mirror = self._count_surplus(state, origin)
+        if only_in_mirror > 0 and not _is_archive(state, origin):
+            return self._keeps_removed_finding(link, state, origin, only_in_mirror)
+        only_in_origin = self._count_surplus(origin, state) if copies_everything else 0
+        if only_in_origin > 0 and not _is_cache(state.config, origin.config):
+            return self._with_size_limit(link, self._lacks_messages_finding(link, state, origin, only_in_origin))
+        if self._has_other_values(state, origin) and self._is_view_with_equal_counts(link, state, origin):
             detail = "Their bytes or times differ at equal sequences, as after a restore. Readers may get old keys."
-            return self._finding(link, own, origin, f"has other values than its origin {link.origin.name}", detail)
+            return self._finding(link, state, origin, f"has other values than its origin {link.origin.name}", detail)
         return None
 
-    def _is_view(self, link: Link, own: StreamState, origin: StreamState) -> bool:
+    def _is_view_with_equal_counts(self, link: Link, state: StreamState, origin: StreamState) -> bool:
         """Tell whether a mirror must have exactly the messages of a system bucket, and has as many."""
-        if link.origin.name not in SYSTEM_BUCKETS or not link.is_mirror or _counts(own) != _counts(origin):
+        if link.origin.name not in SYSTEM_BUCKETS or not link.is_mirror or _counts(state) != _counts(origin):
             return False
-        return not (link.filters or link.has_start or _is_cache(own.config, origin.config) or _is_archive(own, origin))
+        if link.filters or link.has_start:
+            return False
+        return not _is_cache(state.config, origin.config) and not _is_archive(state, origin)
 
-    def _has_other_values(self, own: StreamState, origin: StreamState) -> bool:
-        key = origin.account, origin.config.name, own.config.storage
-        newer = self._newer.get(key) if own.created_at < origin.created_at else None
-        return _contradicts(own, origin) or bool(newer and own.stored_bytes not in newer)
+    def _has_other_values(self, state: StreamState, origin: StreamState) -> bool:
+        """Tell whether the size or the times of a mirror show that it has other messages than its origin.
+
+        A mirror that is older than its origin can have the values of a former one. It must then have the size of a view
+        that was created later, if there is one.
+        """
+        if _differs_by_size_or_time(state, origin):
+            return True
+        if state.created_at >= origin.created_at:
+            return False
+        correct_sizes = self._sizes_of_newer_views.get((origin.account, origin.config.name, state.config.storage))
+        return bool(correct_sizes and state.stored_bytes not in correct_sizes)
 
     @cached_property
-    def _newer(self) -> dict[tuple[str, str, str], list[int]]:
-        """Return the bytes of the views that have never followed a former origin, by origin and storage."""
-        states = ((each, retention.led_state(each.stream), retention.led_state(each.origin)) for each in self.links)
-        return by_key(
-            ((origin.account, origin.config.name, own.config.storage), own.stored_bytes)
-            for link, own, origin in states
-            if own and origin and own.created_at > origin.created_at and self._is_view(link, own, origin)
-        )
+    def _sizes_of_newer_views(self) -> dict[tuple[str, str, str], list[int]]:
+        """Return the bytes of the views that are newer than their origin, so that they never followed a former one.
 
-    def _is_ahead(self, link: Link, own: StreamState, origin: StreamState) -> bool:
-        before = self._before.get((own.account, own.config.name))
-        if before is not None:
-            return origin.last_sequence < min(before.last_sequence, own.last_sequence) and not link.has_start
-        # a message that was written between the two responses is newer than the origin's last one
-        is_in_transit = origin.last_at <= own.last_at > self._now - timing.SOURCE_CONTACT
-        return origin.last_sequence < own.last_sequence and not link.has_start and not is_in_transit
+        The key is the account and the name of the origin, and the storage type of the view.
+        """
+        sizes: dict[tuple[str, str, str], list[int]] = {}
+        for link in self.links:
+            view = retention.led_state(link.stream)
+            origin = retention.led_state(link.origin)
+            if not view or not origin:
+                continue
+            if view.created_at > origin.created_at and self._is_view_with_equal_counts(link, view, origin):
+                key = (origin.account, origin.config.name, view.config.storage)
+                sizes.setdefault(key, []).append(view.stored_bytes)
+        return sizes
 
-    def _surplus(self, one: StreamState, other: StreamState) -> int:
-        """Return the least number of messages that one stream has, and that the other has removed or skipped."""
-        age = retention.limit(one.config, "max_age")
-        now = max(self._cluster.observed_at, one.last_at, other.last_at)
-        if age <= retention.limit(other.config, "max_age") and one.first_at + age / timing.NANOSECONDS < now + _EXPIRY:
-            return 0
-        if one.last_sequence < other.last_sequence and _can_shrink(other):
-            return 0
-        return one.messages - other.messages - max(0, one.last_sequence - other.last_sequence)
-
-    def _is_stalled(self, link: Link, own: StreamState, origin: StreamState) -> bool:
-        upstream = next((each for each in own.upstreams if each.name == link.origin.name), None)
-        if (
-            upstream is None
-            or upstream.error
-            or not 0 <= upstream.active <= timing.SOURCE_CONTACT
-            or not origin.messages
-        ):
-            return False  # JS008 reports a lost connection
-        if link.is_mirror:
-            behind = origin.last_sequence - own.last_sequence
-            exists = behind > origin.deleted or origin.messages > own.messages
-        else:
-            # a source has its own sequences, and stores a message with the time of its arrival
-            has_time = bool(own.messages and not retention.removes_acknowledged(own.config)) or not own.last_sequence
-            # it skips a message with the Nats-Msg-Id of one that it has stored within its window
-            is_held_up = upstream.lag or _takes_less(link)
-            window = 0 if is_held_up else retention.number(own.config, "duplicate_window") / timing.NANOSECONDS
-            is_older = origin.last_at - own.last_at > window + self._behind_seconds or _outlives(own, origin)
-            behind = int(has_time and is_older)
-            exists = not origin.deleted
-        is_recent = self._now - origin.last_at < self._behind_seconds
-        # the origin's last message may have been deleted before it was copied
-        if behind <= 0 or not (exists or is_recent or upstream.lag):
+    def _is_ahead(self, link: Link, state: StreamState, origin: StreamState) -> bool:
+        """Tell whether a mirror has sequences beyond the end of its origin, and not just from a later reading."""
+        if link.has_start or state.last_sequence <= origin.last_sequence:
             return False
-        before = self._before.get((own.account, own.config.name), own)
-        return (
-            (not is_recent or origin.last_at - own.last_at > 3 * self._behind_seconds)
-            and before.last_sequence == own.last_sequence
-            and not (retention.refuses_when_full(own.config) and retention.reached_limit(own))
-            and not (self._is_young(own) or self._is_young(origin))
-        )
+        earlier = self._earlier_states.get((state.account, state.config.name))
+        if earlier is not None:
+            return earlier.last_sequence > origin.last_sequence
+        # a message that was written between the two responses is recent, and newer than the origin's last one
+        is_in_transit = state.last_at >= origin.last_at and state.last_at > self._now - timing.SOURCE_CONTACT
+        return not is_in_transit
+
+    def _count_surplus(self, stream: StreamState, other: StreamState) -> int:
+        """Return the least number of messages that a stream has, and that the other has removed or skipped."""
+        max_age = retention.limit(stream.config, "max_age")
+        now = max(self._cluster.observed_at, stream.last_at, other.last_at)
+        first_expires_at = stream.first_at + max_age / timing.NANOSECONDS
+        is_about_to_expire = first_expires_at < now + _EXPIRY_TOLERANCE_SECONDS
+        if is_about_to_expire and max_age <= retention.limit(other.config, "max_age"):
+            return 0  # both remove these messages, but not at the same instant
+        if stream.last_sequence < other.last_sequence and _can_shrink(other):
+            return 0  # a message in transit can have removed them
+        in_transit = max(0, stream.last_sequence - other.last_sequence)
+        return stream.messages - other.messages - in_transit
+
+    def _is_stalled(self, link: Link, state: StreamState, origin: StreamState) -> bool:
+        """Tell whether a mirror or source is connected and behind, and stores nothing new without a visible reason."""
+        upstream = next((upstream for upstream in state.upstreams if upstream.name == link.origin.name), None)
+        if upstream is None or upstream.error or not 0 <= upstream.active <= timing.SOURCE_CONTACT:
+            return False  # JS008 reports a lost connection
+        if not origin.messages:
+            return False
+
+        if link.is_mirror:
+            missing_sequences = origin.last_sequence - state.last_sequence
+            is_behind = missing_sequences > 0
+            is_missing_message_stored = missing_sequences > origin.deleted or origin.messages > state.messages
+        else:
+            is_behind = self._is_source_behind(link, state, origin, reported_lag=upstream.lag)
+            is_missing_message_stored = not origin.deleted
+        is_origin_active = self._now - origin.last_at < self._behind_seconds
+        # the origin's last message may have been deleted before it was copied
+        has_something_to_copy = is_missing_message_stored or is_origin_active or upstream.lag
+        if not is_behind or not has_something_to_copy:
+            return False
+
+        may_be_in_transit = is_origin_active and origin.last_at - state.last_at <= 3 * self._behind_seconds
+        earlier = self._earlier_states.get((state.account, state.config.name), state)
+        makes_progress = earlier.last_sequence != state.last_sequence
+        is_full = retention.refuses_when_full(state.config) and retention.reached_limit(state)
+        if may_be_in_transit or makes_progress or is_full:
+            return False
+        return not self._is_young(state) and not self._is_young(origin)
+
+    def _is_source_behind(self, link: Link, state: StreamState, origin: StreamState, *, reported_lag: int) -> bool:
+        """Tell whether the last message of a stream with sources is clearly older than that of an origin.
+
+        Such a stream has its own sequences, so only the times can be compared. It stamps a message when it arrives.
+        """
+        keeps_last_message = state.messages and not retention.removes_acknowledged(state.config)
+        if state.last_sequence and not keeps_last_message:
+            return False  # the time of its last message is unknown
+        # within its duplicate window, it skips a message with the Nats-Msg-Id of one that it has stored
+        has_other_sign_of_stall = reported_lag or _has_lower_size_limit(link)
+        tolerance = self._behind_seconds
+        if not has_other_sign_of_stall:
+            tolerance += retention.number(state.config, "duplicate_window") / timing.NANOSECONDS
+        return origin.last_at - state.last_at > tolerance or _is_idle_since_origin_was_recreated(state, origin)
 
     def _is_young(self, state: StreamState) -> bool:
-        node = self._nodes.get(state.leader)
+        """Tell whether a stream, its leadership or its leader's server is so new that it may still be connecting."""
+        node = self._nodes_by_server.get(state.leader)
         is_new = self._now - max(state.created_at, state.led_since) < self._young_seconds
         return is_new or (node is not None and is_young(self._cluster, node.name, self._young_seconds))
 
-    def _finding(self, link: Link, own: StreamState, origin: StreamState, what: str, detail: str) -> Finding:
-        node = self._nodes.get(own.leader)
-        nodes = (node.name,) if node is not None else tuple(sorted(link.stream.listed_by))
+    def _finding(self, link: Link, state: StreamState, origin: StreamState, fault: str, detail: str) -> Finding:
+        """Return a finding with the content of both streams as evidence. ``fault`` completes the title.
+
+        The remedy for a mirror is to create it again. A source gets no remedy here.
+        """
+        leader = self._nodes_by_server.get(state.leader)
+        nodes = [leader.name] if leader is not None else sorted(link.stream.listed_by)
         kind = "Mirror" if link.is_mirror else "Stream"
+        expected = f"as {link.origin.name}: {_describe_content(origin)}"
         return node_finding(
-            title=f"{kind} {link.stream.name} of {account_words(self._cluster, own.account)} {what}",
+            title=f"{kind} {link.stream.name} of {account_words(self._cluster, state.account)} {fault}",
             detail=detail,
             subject=subject_of(link.stream),
-            evidence=(
-                EvidenceEntry(each, "JSZ", f"as {link.origin.name}: {_content(origin)}", _content(own))
-                for each in nodes
-            ),
+            evidence=(EvidenceEntry(node, "JSZ", expected, _describe_content(state)) for node in nodes),
             remedies=copy_again(self._cluster, link.stream, link.origin) if link.is_mirror else (),
         )
 
-    def _with_sizes(self, link: Link, found: Finding) -> Finding:
-        """Add a limit that can be the cause of missing messages: no other remedy helps while it stays."""
+    def _with_size_limit(self, link: Link, finding: Finding) -> Finding:
+        """Add a max_msg_size below that of the origin to a finding on missing messages, as a possible cause.
+
+        Raising it becomes the only remedy, because no other one helps while that limit stays.
+        """
+        if not _has_lower_size_limit(link):
+            return finding
         size = retention.limit(link.stream.config, "max_msg_size")
-        if not _takes_less(link):
-            return found
         return replace(
-            found,
-            detail=f"{found.detail} It refuses messages above {size_words(int(size))} (max_msg_size), "
+            finding,
+            detail=f"{finding.detail} It refuses messages above {size_words(int(size))} (max_msg_size), "
             "and its origin does not.",
             remedies=(accept_alike(self._cluster, link.stream, link.origin),),
         )
 
-    def _ahead(self, link: Link, own: StreamState, origin: StreamState) -> Finding:
-        count = plural(own.last_sequence - origin.last_sequence, "message")
+    def _ahead_finding(self, link: Link, state: StreamState, origin: StreamState) -> Finding:
+        """Return the finding that a mirror is ahead of its origin. It may have the only copy of those messages."""
+        count = plural(state.last_sequence - origin.last_sequence, "message")
         detail = (
             f"The origin may have lost its last messages, or was restored or created again. The mirror will skip the "
             f"next {count}, and may have the only copy of the former ones."
         )
         return replace(
-            self._finding(link, own, origin, f"is ahead of its origin {link.origin.name} by {count}", detail),
+            self._finding(link, state, origin, f"is ahead of its origin {link.origin.name} by {count}", detail),
             decision=f"Decide whether {link.origin.name} needs the messages that only its mirror has",
         )
 
-    def _keeps(self, link: Link, own: StreamState, origin: StreamState, count: int) -> Finding:
-        cluster = self._cluster
-        name = link.origin.name
-        age = retention.limit(origin.config, "max_age")
-        readers = (
-            f"Reads of {name} can return them too"
-            if retention.setting(own.config, "mirror_direct")
-            else "Its readers get them"
-        )
-        has_expired = retention.limit(own.config, "max_age") > age
-        cause = (
-            f"They expired there after {duration(age / timing.NANOSECONDS)}"
-            if has_expired
-            else "They were purged or deleted there"
-        )
-        what = f"keeps {plural(count, 'message')} that its origin {name} has removed"
-        found = self._finding(link, own, origin, what, f"{cause}. {readers}.")
-        if has_expired:
-            return replace(found, remedies=(expire_alike(cluster, link.stream, link.origin),))
+    def _keeps_removed_finding(self, link: Link, state: StreamState, origin: StreamState, count: int) -> Finding:
+        """Return the finding that a mirror keeps ``count`` messages which expired or were purged in its origin."""
+        origin_name = link.origin.name
+        fault = f"keeps {plural(count, 'message')} that its origin {origin_name} has removed"
+        if retention.setting(state.config, "mirror_direct"):
+            effect = f"Reads of {origin_name} can return them too."
+        else:
+            effect = "Its readers get them."
+
+        origin_max_age = retention.limit(origin.config, "max_age")
+        have_expired = retention.limit(state.config, "max_age") > origin_max_age
+        if have_expired:
+            detail = f"They expired there after {duration(origin_max_age / timing.NANOSECONDS)}. {effect}"
+            finding = self._finding(link, state, origin, fault, detail)
+            return replace(finding, remedies=(expire_alike(self._cluster, link.stream, link.origin),))
+
+        finding = self._finding(link, state, origin, fault, f"They were purged or deleted there. {effect}")
         # a purge helps only with messages before the origin's first one
-        if origin.first_sequence - own.first_sequence >= count and not retention.setting(own.config, "deny_purge"):
-            purge = purge_removed(cluster, link.stream, link.origin, origin.first_sequence)
-            return replace(found, remedies=(purge, *found.remedies))
-        return found
+        are_all_at_start = origin.first_sequence - state.first_sequence >= count
+        if are_all_at_start and not retention.setting(state.config, "deny_purge"):
+            purge = purge_removed(self._cluster, link.stream, link.origin, origin.first_sequence)
+            return replace(finding, remedies=(purge, *finding.remedies))
+        return finding
 
-    def _lacks(self, link: Link, own: StreamState, origin: StreamState, count: int) -> Finding:
-        what = f"lacks {plural(count, 'message')} of its origin {link.origin.name}"
-        return self._finding(link, own, origin, what, "It has passed their sequences, and does not copy them again.")
+    def _lacks_messages_finding(self, link: Link, state: StreamState, origin: StreamState, count: int) -> Finding:
+        fault = f"lacks {plural(count, 'message')} of its origin {link.origin.name}"
+        return self._finding(link, state, origin, fault, "It has passed their sequences, and does not copy them again.")
 
-    def _stalled(self, link: Link, own: StreamState, origin: StreamState) -> Finding:
-        name = link.origin.name
-        if not link.is_mirror and _outlives(own, origin):
-            detail = "The source waits for the sequence after the last one of the former stream."
-            what = f"lacks {plural(origin.messages, 'message')} of its source {name}, which was created again"
-            remedy = Remedy(
-                f"Give source {name} a new filter_subject that names all its subjects, so that the server copies it "
-                "from its first message",
-                (show("stream", "info", name=link.stream.name),),
-                preconditions=(login(self._cluster, own.account),),
-            )
-            return replace(self._finding(link, own, origin, what, detail), remedies=(remedy,))
-        lag = max(each.lag for each in own.upstreams if each.name == name)
-        behind = origin.last_sequence - own.last_sequence if link.is_mirror else lag
-        what = f"does not follow {name}" + (f": behind by {plural(behind, 'message')}" if behind else "")
-        found = self._finding(link, own, origin, what, "It is connected and reports no error, but stores nothing new.")
-        if own.replicas:
-            return replace(found, remedies=(reconnect(self._cluster, link.stream),))
-        check_it = Remedy(
+    def _stalled_finding(self, link: Link, state: StreamState, origin: StreamState) -> Finding:
+        """Return the finding that a connected mirror or source stores nothing new.
+
+        A replicated stream should elect a new leader, which connects again. Otherwise a mirror must be created again,
+        and for a source only the log can help.
+        """
+        if not link.is_mirror and _is_idle_since_origin_was_recreated(state, origin):
+            return self._recreated_source_finding(link, state, origin)
+        origin_name = link.origin.name
+        if link.is_mirror:
+            behind = origin.last_sequence - state.last_sequence
+        else:
+            behind = max(upstream.lag for upstream in state.upstreams if upstream.name == origin_name)
+        fault = f"does not follow {origin_name}"
+        if behind:
+            fault += f": behind by {plural(behind, 'message')}"
+        detail = "It is connected and reports no error, but stores nothing new."
+        finding = self._finding(link, state, origin, fault, detail)
+        if state.replicas:
+            return replace(finding, remedies=(reconnect(self._cluster, link.stream),))
+        check_log = Remedy(
             "Check the log of its node for errors of this stream", (show("stream", "info", name=link.stream.name),)
         )
-        return replace(found, remedies=found.remedies or (check_it,))
+        return replace(finding, remedies=finding.remedies or (check_log,))
+
+    def _recreated_source_finding(self, link: Link, state: StreamState, origin: StreamState) -> Finding:
+        """Return the finding that a stream copies nothing from a source that was deleted and created again."""
+        origin_name = link.origin.name
+        fault = f"lacks {plural(origin.messages, 'message')} of its source {origin_name}, which was created again"
+        detail = "The source waits for the sequence after the last one of the former stream."
+        remedy = Remedy(
+            f"Give source {origin_name} a new filter_subject that names all its subjects, so that the server copies it "
+            "from its first message",
+            (show("stream", "info", name=link.stream.name),),
+            preconditions=(login(self._cluster, state.account),),
+        )
+        return replace(self._finding(link, state, origin, fault, detail), remedies=(remedy,))
 
 
-def _takes_less(link: Link) -> bool:
+def _has_lower_size_limit(link: Link) -> bool:
     return retention.limit(link.stream.config, "max_msg_size") < retention.limit(link.origin.config, "max_msg_size")
 
 
@@ -299,28 +379,36 @@ def _counts(state: StreamState) -> tuple[int, int]:
     return state.messages, state.last_sequence
 
 
-def _is_like(own: StreamState, origin: StreamState) -> bool:
-    return _counts(own) == _counts(origin) and own.created_at >= origin.created_at and not _contradicts(own, origin)
+def _is_in_sync(mirror: StreamState, origin: StreamState) -> bool:
+    """Tell whether a mirror is not older than its origin, and matches it in counts, size and times."""
+    is_not_older = mirror.created_at >= origin.created_at
+    return is_not_older and _counts(mirror) == _counts(origin) and not _differs_by_size_or_time(mirror, origin)
 
 
-def _contradicts(own: StreamState, origin: StreamState) -> bool:
-    """Tell whether times or bytes rule out that a mirror with the counts of its origin has the same messages.
+def _differs_by_size_or_time(mirror: StreamState, origin: StreamState) -> bool:
+    """Tell whether bytes or times rule out that a mirror with the counts of its origin has the same messages.
 
-    On disk a message takes 14 bytes more, or 18 with headers. A mirror drops the headers that guard a write, and gives
-    a sequence that it skips the present time.
+    A mirror may be smaller by the overhead of a disk, and by the headers that guard a write, which it drops. Its last
+    time may be later, because it gives a sequence that it skips the present time.
     """
-    if not (own.messages and own.first_at and origin.first_at):
+    if not (mirror.messages and mirror.first_at and origin.first_at):
+        return False  # there is nothing to compare
+    if mirror.first_at != origin.first_at or 0 < mirror.last_at < origin.last_at:
+        return True
+    if not origin.config.is_file:
         return False
-    fewer = origin.stored_bytes - own.stored_bytes - 14 * own.messages * (origin.config.is_file - own.config.is_file)
-    has_other_size = origin.config.is_file and (fewer < 0 or (fewer < _SHORTEST_GUARD and fewer % 4 > 0))
-    return has_other_size or own.first_at != origin.first_at or 0 < own.last_at < origin.last_at
+    disk_overhead = 0 if mirror.config.is_file else _DISK_OVERHEAD_BYTES * mirror.messages
+    missing_bytes = origin.stored_bytes - mirror.stored_bytes - disk_overhead
+    may_be_dropped_header = missing_bytes >= _SHORTEST_GUARD_HEADER_BYTES
+    may_be_header_overhead = missing_bytes >= 0 and missing_bytes % _HEADER_OVERHEAD_BYTES == 0
+    return not may_be_dropped_header and not may_be_header_overhead
 
 
-def _outlives(own: StreamState, origin: StreamState) -> bool:
+def _is_idle_since_origin_was_recreated(state: StreamState, origin: StreamState) -> bool:
     """Tell whether a stream with sources has stored nothing since its origin was created again."""
     return (
-        0 < own.last_at < origin.created_at - timing.CLOCK_TOLERANCE < origin.first_at
-        and own.created_at < origin.created_at
+        0 < state.last_at < origin.created_at - timing.CLOCK_TOLERANCE < origin.first_at
+        and state.created_at < origin.created_at
     )
 
 
@@ -344,28 +432,31 @@ def _removing_limits(config: StreamConfig) -> dict[str, float]:
 
 def _is_archive(mirror: StreamState, origin: StreamState) -> bool:
     """Tell whether a mirror keeps more than its origin by design, or keeps only what readers do not see."""
-    config = origin.config
-    own = _removing_limits(mirror.config)
-    wider = {key for key, value in _removing_limits(config).items() if own[key] > value}
-    is_bucket = config.name.startswith(_BUCKETS)
-    if retention.setting(config, "subject_delete_marker_ttl"):
+    if retention.setting(origin.config, "subject_delete_marker_ttl"):
         return True  # a marker replaces each removed key, and stays in the mirror
-    if is_bucket and "max_age" in wider:
-        return False
-    # a TTL of single messages passes at different moments, and the chunks of a deleted object are never read
-    has_ttls = retention.setting(config, "allow_msg_ttl") and (
-        not is_bucket or retention.setting(mirror.config, "allow_msg_ttl")
-    )
-    return bool(wider or has_ttls or (config.name.startswith("OBJ_") and origin.messages))
+    mirror_limits = _removing_limits(mirror.config)
+    wider_limits = {key for key, limit in _removing_limits(origin.config).items() if mirror_limits[key] > limit}
+    is_bucket = origin.config.name.startswith(_BUCKETS)
+    if is_bucket and "max_age" in wider_limits:
+        return False  # readers of the bucket would get expired keys
+    if wider_limits:
+        return True
+    # the TTL of a single message passes at different moments in the two streams
+    if retention.setting(origin.config, "allow_msg_ttl"):
+        keeps_expired_keys = is_bucket and not retention.setting(mirror.config, "allow_msg_ttl")
+        if not keeps_expired_keys:
+            return True
+    # the chunks of a deleted object are never read
+    return origin.config.name.startswith("OBJ_") and bool(origin.messages)
 
 
 def _is_cache(mirror: StreamConfig, origin: StreamConfig) -> bool:
     """Tell whether a mirror keeps less than its origin by design."""
-    theirs = _removing_limits(origin)
-    is_narrower = any(value < theirs[key] for key, value in _removing_limits(mirror).items())
-    is_merging = any(path.endswith(".dest") for path, _ in mirror.settings)
-    return is_narrower or is_merging or bool(retention.setting(mirror, "allow_msg_ttl"))
+    origin_limits = _removing_limits(origin)
+    is_narrower = any(value < origin_limits[key] for key, value in _removing_limits(mirror).items())
+    transforms_subjects = any(path.endswith(".dest") for path, _ in mirror.settings)
+    return is_narrower or transforms_subjects or bool(retention.setting(mirror, "allow_msg_ttl"))
 
 
-def _content(state: StreamState) -> str:
+def _describe_content(state: StreamState) -> str:
     return f"{plural(state.messages, 'message')}, sequences {state.first_sequence} to {state.last_sequence}"

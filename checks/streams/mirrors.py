@@ -1,4 +1,4 @@
-"""Mirrors and sources: whether they hear their origin, and keep up with it."""
+"""Mirrors and sources: whether they are connected to their origin, and in sync with it."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class _Fault(Struct, frozen=True):
     text: str
     catching_up: bool = False
     is_lag: bool = False
-    """the origin was heard, and has messages that are not here yet"""
+    """the origin is connected, and has messages that were not copied yet"""
 
 
 @check(
@@ -84,90 +84,120 @@ def mirror_unhealthy(
     """
     yield from gaps_of(cluster, Kind.JETSTREAM)
     servers = yield from require(cluster, lambda node: node.server)
-    nodes = by_server_name(cluster)
-    states = states_before(cluster)
-    existing = _existing(cluster)
+    nodes_by_server = by_server_name(cluster)
+    earlier_states = states_before(cluster)
+    accounts_by_stream = _accounts_by_stream_name(cluster)
     links = Links(cluster)
-    newest = dict(sorted((name, each.created_at) for name, each in links.namesakes()))
+    newest_creation = _newest_creation_by_name(links)
     has_new_route = _age_of_newest_route(cluster) < young_seconds
+
     for stream in cluster.streams:
         state = stream.state
-        # the leader alone follows the origin: of what the others say nothing is true
-        if state is None or not stream.by_leader or state.leader not in nodes:
+        # only the leader follows the origin, so the reports of other replicas prove nothing
+        if state is None or not stream.by_leader or state.leader not in nodes_by_server:
             continue
-        node = nodes[state.leader].name
-        # each new leader begins anew to look for the origin
-        since = max(state.created_at, state.led_since, servers[node].value.started_at if node in servers else 0.0)
-        young = read_at(cluster, nodes[state.leader].jetstream) - since < young_seconds or has_new_route
-        then = states.get((stream.account, stream.name))
+        leader = nodes_by_server[state.leader]
+
+        # each new leader connects to the origin again, which takes some time
+        server_started_at = servers[leader.name].value.started_at if leader.name in servers else 0.0
+        connecting_since = max(state.created_at, state.led_since, server_started_at)
+        may_be_connecting = read_at(cluster, leader.jetstream) - connecting_since < young_seconds or has_new_route
+        earlier_state = earlier_states.get((stream.account, stream.name))
         faults: dict[str, _Fault] = {}
         for upstream in state.upstreams:
-            fault = _fault(upstream, most_silent_seconds, young=young)
-            if fault is None and upstream.lag > most_lag and not young:
-                fault = _lagging(upstream, upstream_before(then, upstream), seconds_between(cluster))
+            fault = _connection_fault(upstream, most_silent_seconds, may_be_connecting=may_be_connecting)
+            if fault is None and upstream.lag > most_lag and not may_be_connecting:
+                fault = _lag_fault(upstream, upstream_before(earlier_state, upstream), seconds_between(cluster))
             if fault is not None:
                 faults[upstream.name] = fault
-        is_older = 0 < state.first_at < newest.get(stream.config.mirror or "", 0.0)
-        if is_older and (origin := _replaced_origin(links, stream, state)) is not None:
-            yield _outlived(cluster, stream, node, origin)
+
+        # a message that is older than the origin is from a former stream of that name
+        may_predate_origin = 0 < state.first_at < newest_creation.get(stream.config.mirror or "", 0.0)
+        replaced_origin = _replaced_origin(links, stream, state) if may_predate_origin else None
+        if replaced_origin is not None:
+            yield _replaced_origin_finding(cluster, stream, leader.name, replaced_origin)
         elif faults:
-            is_gone = not any(fault.is_lag for fault in faults.values()) and _is_gone(stream, faults, existing)
-            link = next((each for each in links.of(stream) if each.origin.name == next(iter(faults))), None)
-            yield _finding(cluster, stream, node, faults, link, is_gone=is_gone)
+            has_lag = any(fault.is_lag for fault in faults.values())
+            are_origins_gone = not has_lag and _are_origins_gone(stream, faults, accounts_by_stream)
+            yield _out_of_sync_finding(cluster, links, stream, leader.name, faults, are_origins_gone=are_origins_gone)
+
+
+def _newest_creation_by_name(links: Links) -> dict[str, float]:
+    """Return for the name of each possible origin when the newest stream of that name was created, in any account."""
+    creations = sorted((name, state.created_at) for name, state in links.namesakes())
+    return dict(creations)  # the last entry of a name wins
 
 
 def _age_of_newest_route(cluster: Cluster) -> float:
-    """Return the seconds since two servers last connected. An origin can have been out of reach until then."""
-    routes = [route for node in cluster.nodes for route in items_of(node.routes) if route.details]
-    return min((max(connection.age for connection in route.details) for route in routes), default=math.inf)
+    """Return the seconds since two servers last connected. An origin can have been unreachable until then."""
+    youngest = math.inf
+    for node in cluster.nodes:
+        for route in items_of(node.routes):
+            # a route is as old as the oldest of its connections
+            route_age = max((connection.age for connection in route.details), default=math.inf)
+            youngest = min(youngest, route_age)
+    return youngest
 
 
-def _replaced_origin(links: Links, stream: Stream, mirror: StreamState) -> Stream | None:
-    """Return the origin of a mirror if that was deleted and created again."""
-    link = next(links.of(stream), None) if stream.config.mirror is not None else None
-    origin = retention.led_state(link.origin) if link is not None else None
-    return link.origin if link is not None and origin is not None and is_replaced(mirror, origin) else None
+def _replaced_origin(links: Links, stream: Stream, mirror_state: StreamState) -> Stream | None:
+    """Return the origin of a mirror if that origin was deleted and created again; else ``None``."""
+    if stream.config.mirror is None:
+        return None
+    link = next(links.of(stream), None)
+    if link is None:
+        return None
+    origin_state = retention.led_state(link.origin)
+    if origin_state is not None and is_replaced(mirror_state, origin_state):
+        return link.origin
+    return None
 
 
-def _outlived(cluster: Cluster, stream: Stream, node: str, origin: Stream) -> Finding:
-    account = account_words(cluster, stream.account)
-    counts = [plural(each.state.messages if each.state else 0, "message") for each in (stream, origin)]
-    # a replica in memory is filled again from the other replicas
-    is_volatile = not stream.config.is_file and stream.config.num_replicas == 1
+def _replaced_origin_finding(cluster: Cluster, mirror: Stream, node: str, origin: Stream) -> Finding:
+    """Return the finding that a mirror, led by ``node``, still has the messages of a deleted origin."""
+    account = account_words(cluster, mirror.account)
+    mirror_messages = mirror.state.messages if mirror.state else 0
+    origin_messages = origin.state.messages if origin.state else 0
+    remedies = []
+    # with several replicas, a restarted one would get the old messages from the others
+    is_emptied_by_restart = not mirror.config.is_file and mirror.config.num_replicas == 1
+    if is_emptied_by_restart:
+        remedies.append(_empty_by_restart(node))
+    remedies.append(copy_again(cluster, mirror, origin))
     return node_finding(
-        title=f"Stream {stream.name} of {account} mirrors messages of a deleted stream",
+        title=f"Stream {mirror.name} of {account} mirrors messages of a deleted stream",
         detail=f"{origin.name} was deleted and created again, but the mirror still has old messages. It has "
-        f"{counts[0]}, and the new origin has {counts[1]}.",
-        subject=subject_of(stream),
+        f"{plural(mirror_messages, 'message')}, and the new origin has {plural(origin_messages, 'message')}.",
+        subject=subject_of(mirror),
         evidence=EvidenceEntry(node, "JSZ", f"no message older than {origin.name}", "older messages"),
-        remedies=(*((_copy_again(node),) if is_volatile else ()), copy_again(cluster, stream, origin)),
+        remedies=remedies,
     )
 
 
-def _without_origin(cluster: Cluster, stream: Stream, node: str, origin: str) -> Finding:
-    account = account_words(cluster, stream.account)
+def _missing_origin_finding(cluster: Cluster, mirror: Stream, node: str, origin: str) -> Finding:
+    """Return the finding that the origin of a mirror does not exist. The operator decides which of them to keep."""
+    account = account_words(cluster, mirror.account)
+    create_origin = Remedy(
+        f"Create {origin} or restore it from a backup; if it was deleted on purpose, delete {mirror.name} as well",
+        (show("stream", "info", name=mirror.name),),
+        preconditions=(login(cluster, mirror.account),),
+    )
+    remedies = [create_origin, *_restore_origin(cluster, mirror, origin)]
+    # a mirror with messages is their last copy, so only an empty one may be deleted
+    if mirror.state and not mirror.state.messages:
+        remedies.append(_delete_empty(mirror, origin, account))
     return node_finding(
-        title=f"{stream.name} of {account} mirrors {origin}, which does not exist",
+        title=f"{mirror.name} of {account} mirrors {origin}, which does not exist",
         detail="It receives no new messages.",
-        subject=subject_of(stream),
+        subject=subject_of(mirror),
         evidence=EvidenceEntry(node, "JSZ", f"a stream {origin}", "no server lists it"),
-        remedies=(
-            Remedy(
-                f"Create {origin} or restore it from a backup; if it was deleted on purpose, "
-                f"delete {stream.name} as well",
-                (show("stream", "info", name=stream.name),),
-                preconditions=(login(cluster, stream.account),),
-            ),
-            *_restore_origin(cluster, stream, origin),
-            # with messages it is the last copy
-            *((_delete_empty(stream, origin, account),) if stream.state and not stream.state.messages else ()),
-        ),
+        remedies=remedies,
         decision=f"Decide whether to restore {origin} or to delete its mirror",
         is_independent=True,
     )
 
 
 def _restore_origin(cluster: Cluster, mirror: Stream, origin: str) -> tuple[Remedy, ...]:
+    """Return the remedy that restores a mirror's origin from a backup; nothing if it is in another account."""
     if _external_apis(mirror):
         return ()  # the account of the origin is unknown
     restore = restore_from_backup(cluster, (StreamKey(mirror.account, origin),))
@@ -176,11 +206,15 @@ def _restore_origin(cluster: Cluster, mirror: Stream, origin: str) -> tuple[Reme
 
 
 def _external_apis(stream: Stream) -> list[str]:
+    """Return the API prefixes through which a stream reaches origins in other accounts or domains."""
     return [value for path, value in stream.config.settings if path.endswith("external.api")]
 
 
-def _copy_again(node: str) -> Remedy:
-    """Stop and start the node of a mirror in memory. The loss of its messages is the purpose: a restart is refused."""
+def _empty_by_restart(node: str) -> Remedy:
+    """Return the remedy that stops and starts the node of a mirror in memory, which is then copied again.
+
+    A restart step would be refused because it loses messages. Here that loss is the purpose.
+    """
     return Remedy(
         f"Restart Symphony on {node}: the mirror is in memory and is copied again",
         on_each((node,), STOP, START),
@@ -189,6 +223,7 @@ def _copy_again(node: str) -> Remedy:
 
 
 def _delete_empty(stream: Stream, origin: str, account: str) -> Remedy:
+    """Return the remedy that deletes an empty mirror whose origin is no longer needed."""
     by_hand = Remedy(
         f"Delete the empty mirror, with credentials of account {account}",
         (nats("stream", "rm", name=stream.name, options=("-f",)),),
@@ -198,82 +233,106 @@ def _delete_empty(stream: Stream, origin: str, account: str) -> Remedy:
     return with_request(by_hand, "delete-empty", stream)
 
 
-def _fault(upstream: UpstreamState, most_silent: float, *, young: bool) -> _Fault | None:
+def _connection_fault(upstream: UpstreamState, max_idle_seconds: float, *, may_be_connecting: bool) -> _Fault | None:
+    """Return the fault in the connection to one origin: an error, or no recent contact. ``None`` if it is healthy."""
     if upstream.error:
         return _Fault(f"error: {upstream.error}")
-    if upstream.active < 0:
-        return None if young else _Fault("never connected")
-    return _Fault(f"no contact for {upstream.active:.0f} s") if upstream.active > most_silent else None
+    has_never_connected = upstream.active < 0
+    if has_never_connected:
+        return None if may_be_connecting else _Fault("never connected")
+    if upstream.active > max_idle_seconds:
+        return _Fault(f"no contact for {upstream.active:.0f} s")
+    return None
 
 
-def _lagging(upstream: UpstreamState, before: UpstreamState | None, seconds: float) -> _Fault:
-    lag = before.lag if before is not None else None
-    text = f"{plural(upstream.lag, 'message')} behind{trend(lag, upstream.lag, seconds)}"
-    return _Fault(text, catching_up=is_catching_up(lag, upstream.lag), is_lag=True)
+def _lag_fault(upstream: UpstreamState, earlier: UpstreamState | None, seconds: float) -> _Fault:
+    """Return the fault of a stream that is behind its origin, with the trend since a sample ``seconds`` earlier."""
+    earlier_lag = earlier.lag if earlier is not None else None
+    text = f"{plural(upstream.lag, 'message')} behind{trend(earlier_lag, upstream.lag, seconds)}"
+    return _Fault(text, catching_up=is_catching_up(earlier_lag, upstream.lag), is_lag=True)
 
 
-def _existing(cluster: Cluster) -> Mapping[str, frozenset[str]] | None:
-    """Return the accounts that have a stream of each name; ``None`` without a complete list of every server."""
-    if not all(
+def _accounts_by_stream_name(cluster: Cluster) -> Mapping[str, frozenset[str]] | None:
+    """Return the accounts that have a stream of each name; ``None`` unless every server has listed all its streams."""
+    are_lists_complete = all(
         isinstance(node.jetstream, Seen) and node.jetstream.lacking is None and node.jetstream.value.enabled
         for node in cluster.nodes
-    ):
-        return None
-    found = by_key((stream.name, stream.account) for stream in cluster.streams)
-    return {name: frozenset(accounts) for name, accounts in found.items()}
-
-
-def _is_gone(stream: Stream, names: Iterable[str], existing: Mapping[str, frozenset[str]] | None) -> bool:
-    """Return whether none of these origins of a stream exists.
-
-    An external origin can be in any account, and with the API prefix of a JetStream domain in another cluster.
-    """
-    external = _external_apis(stream)
-    if existing is None or any(value.strip('"').startswith("$JS.") for value in external):
-        return False
-    return not any(
-        existing.get(name) if external else stream.account in existing.get(name, frozenset()) for name in names
     )
+    if not are_lists_complete:
+        return None
+    accounts_by_name = by_key((stream.name, stream.account) for stream in cluster.streams)
+    return {name: frozenset(accounts) for name, accounts in accounts_by_name.items()}
 
 
-def _missing(link: Link | None) -> str:
-    """Return a sentence on how far a mirror is behind: one without contact reports no lag."""
+def _are_origins_gone(
+    stream: Stream, origins: Iterable[str], accounts_by_stream: Mapping[str, frozenset[str]] | None
+) -> bool:
+    """Tell whether it is certain that none of these origins of a stream exists.
+
+    An external origin can be in any account. With the API prefix of a JetStream domain, it can be in another cluster.
+    """
+    external_apis = _external_apis(stream)
+    may_be_in_other_cluster = any(prefix.strip('"').startswith("$JS.") for prefix in external_apis)
+    if accounts_by_stream is None or may_be_in_other_cluster:
+        return False
+    if external_apis:
+        return not any(accounts_by_stream.get(origin) for origin in origins)
+    return not any(stream.account in accounts_by_stream.get(origin, frozenset()) for origin in origins)
+
+
+def _backlog_sentence(link: Link | None) -> str:
+    """Return a sentence, with a leading space, on how far a mirror is behind; empty if it is not, or that is unknown.
+
+    A mirror without contact reports no lag, so this compares the last sequences.
+    """
     if link is None or not link.is_mirror:
         return ""
-    own = retention.led_state(link.stream)
+    mirror = retention.led_state(link.stream)
     origin = retention.led_state(link.origin)
-    behind = origin.last_sequence - own.last_sequence if own and origin else 0
-    most = "up to " if link.filters else ""
-    return f" It is behind by {most}{plural(behind, 'message')}." if behind > 0 else ""
+    behind = origin.last_sequence - mirror.last_sequence if mirror and origin else 0
+    if behind <= 0:
+        return ""
+    bound = "up to " if link.filters else ""
+    return f" It is behind by {bound}{plural(behind, 'message')}."
 
 
-def _finding(
-    cluster: Cluster, stream: Stream, node: str, faults: dict[str, _Fault], link: Link | None, *, is_gone: bool
+def _out_of_sync_finding(
+    cluster: Cluster, links: Links, stream: Stream, node: str, faults: dict[str, _Fault], *, are_origins_gone: bool
 ) -> Finding:
-    kind = "mirror" if stream.config.mirror is not None else "source"
-    first = next(iter(faults))
-    if is_gone and stream.config.mirror is not None:
-        return _without_origin(cluster, stream, node, first)
-    is_stalled = (
-        link is not None and link.origin.by_leader and stream.config.num_replicas > 1 and not faults[first].is_lag
+    """Return the finding on a stream, led by ``node``, that has ``faults`` by the name of the origin.
+
+    The title and the remedies are about the first faulty origin. The finding is info if the stream is catching up.
+    """
+    origin_name = next(iter(faults))
+    is_mirror = stream.config.mirror is not None
+    if are_origins_gone and is_mirror:
+        return _missing_origin_finding(cluster, stream, node, origin_name)
+
+    first_fault = faults[origin_name]
+    link = next((link for link in links.of(stream) if link.origin.name == origin_name), None)
+    account = account_words(cluster, stream.account)
+    detail = "Clients may read outdated data from it, or none."
+    remedies = []
+    if not first_fault.is_lag:
+        detail += _backlog_sentence(link)
+        # a new leader connects again, which needs a working origin and another replica to elect
+        has_working_origin = link is not None and link.origin.by_leader
+        if has_working_origin and stream.config.num_replicas > 1:
+            remedies.append(reconnect(cluster, stream))
+    inspect_both = Remedy(
+        f"Check the stream and its origin, with credentials of account {account} and of the origin's account",
+        (show("stream", "info", name=stream.name), show("stream", "info", name=origin_name)),
     )
+    kind = "mirror" if is_mirror else "source"
     return node_finding(
-        title=f"Stream {stream.name} of {account_words(cluster, stream.account)} is out of sync with {first}: "
-        f"{faults[first].text}",
-        detail=f"Clients may read outdated data from it, or none.{'' if faults[first].is_lag else _missing(link)}",
+        title=f"Stream {stream.name} of {account} is out of sync with {origin_name}: {first_fault.text}",
+        detail=detail,
         subject=subject_of(stream),
         evidence=(
             EvidenceEntry(node, f"JSZ, {kind} {name}", "connected, no error, no lag", fault.text)
             for name, fault in sorted(faults.items())
         ),
-        remedies=(
-            *((reconnect(cluster, stream),) if is_stalled else ()),
-            Remedy(
-                f"Check the stream and its origin, with credentials of account "
-                f"{account_words(cluster, stream.account)} and of the origin's account",
-                (show("stream", "info", name=stream.name), show("stream", "info", name=first)),
-            ),
-        ),
+        remedies=(*remedies, inspect_both),
         severity=Severity.INFO if all(fault.catching_up for fault in faults.values()) else None,
-        is_independent=is_gone,
+        is_independent=are_origins_gone,
     )

@@ -1,4 +1,4 @@
-"""The data directories of a node: whether its server may use them, and whether they are whole."""
+"""The data directories of a node: whether its server may use them, and whether they are complete."""
 
 from __future__ import annotations
 
@@ -67,23 +67,26 @@ def data_wrong_owner(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     yield from gaps_of(cluster, Kind.STORE)
     for node in cluster.nodes:
-        denied = denied_data(node)
-        if not denied:
+        denied_entries = denied_data(node)
+        if not denied_entries:
             continue
-        user = node.instance.get().user
-        owner = "root" if denied[0].owner == 0 else f"user {denied[0].owner}"
-        consequence = "It will not start correctly." if node.is_down else "Do not restart it before the repair."
-        title = f"{node.name} cannot use a part of its data"
+        first_entry = denied_entries[0]
+        owner = "root" if first_entry.owner == 0 else f"user {first_entry.owner}"
+        instance = node.instance.get()
+        title = f"{node.name} cannot use a part of its data, because {owner} owns it"
         runs = "runs"
-        start = node.instance.get().start
-        if start is not None and start.changes_user:
+        if instance.start is not None and instance.start.changes_user:
             # the running server has another user, such as root after a start by hand
             title = f"After its next start, {title}"
             runs = "will run"
+        consequence = "It will not start correctly." if node.is_down else "Do not restart it before the repair."
         yield node_finding(
-            title=f"{title}, because {owner} owns it",
-            detail=f"Symphony {runs} as user {user}, and may not write {denied[0].path}. {consequence}",
-            evidence=(EvidenceEntry(node.name, data.path, f"owner {user}", f"owner {data.owner}") for data in denied),
+            title=title,
+            detail=f"Symphony {runs} as user {instance.user}, and may not write {first_entry.path}. {consequence}",
+            evidence=(
+                EvidenceEntry(node.name, entry.path, f"owner {instance.user}", f"owner {entry.owner}")
+                for entry in denied_entries
+            ),
             remedies=rebuild(cluster, node) or owner_repair(node),
         )
 
@@ -123,20 +126,30 @@ def store_torn(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from gaps_of(cluster, Kind.STORE, Kind.STREAMS)
     damages = StoreDamages(cluster)
     for node in cluster.nodes:
-        # a copy of the node's directory can lack any part
-        is_original = isinstance(node.instance, Seen) or isinstance(node.pod, Seen)
-        is_gone = has_vanished_store(node)
-        damage = damages.of(node) if (node.is_up and is_original) or is_gone else StoreDamage()
+        # a copy of the node's directory can lack any part, so only the directory of the running server counts
+        is_live_store = node.is_up and (isinstance(node.instance, Seen) or isinstance(node.pod, Seen))
+        has_vanished = has_vanished_store(node)
+        if not is_live_store and not has_vanished:
+            continue
+        damage = damages.of(node)
         if not damage.exists or _lacks_only_jwts(cluster, node, damage):
             continue
-        reading = read_first(cluster, Kind.STORE, "which stores are intact") if is_gone and damage.obstacle else ()
-        is_whole_loss = is_gone and not _has_interest_stream(cluster, damage)
-        if not reading and not is_whole_loss and _is_left_to_streams(cluster, node, damage):
+
+        # the rebuild of a vanished store can be refused only because the other stores were not read
+        read_other_stores: tuple[Remedy, ...] = ()
+        if has_vanished and damage.obstacle:
+            read_other_stores = read_first(cluster, Kind.STORE, "which stores are intact")
+        needs_whole_rebuild = has_vanished and not _has_interest_stream(cluster, damage)
+        concerns_whole_node = read_other_stores or needs_whole_rebuild
+        if not concerns_whole_node and _is_left_to_js002(cluster, node, damage):
             continue
-        remedy = rebuild(cluster, node) if damage.can_refill else reading
+
+        remedy = rebuild(cluster, node) if damage.can_refill else read_other_stores
+        state = "is incomplete" if _has_content(node) else "has vanished"
         yield node_finding(
-            title=f"The store of {node.name} {'is incomplete' if _has_content(node) else 'has vanished'}",
-            detail=f"{damage.store} lacks {_lacking(damage)}. A plain restart of {node.name} can lose messages.",
+            title=f"The store of {node.name} {state}",
+            detail=f"{damage.store} lacks {_describe_missing_parts(damage)}. "
+            f"A plain restart of {node.name} can lose messages.",
             evidence=list(_evidence(node, damage))[:_MAX_EVIDENCE],
             remedies=remedy or _keep_running(node, damage),
         )
@@ -155,17 +168,24 @@ def _has_interest_stream(cluster: Cluster, damage: StoreDamage) -> bool:
     return any(retention.setting(stream.config, "retention") == "interest" for stream in streams)
 
 
-def _is_left_to_streams(cluster: Cluster, node: Node, damage: StoreDamage) -> bool:
-    """Tell whether JS002 reports all of the damage, and has the better remedies: those for each stream."""
-    streams = [stream for torn in damage.streams if (stream := cluster.stream(torn.key.account, torn.key.name))]
-    are_missing = [node.name not in stream.directories for stream in streams]
+def _is_left_to_js002(cluster: Cluster, node: Node, damage: StoreDamage) -> bool:
+    """Tell whether JS002 reports the damage of a store, and has the better remedies: those for each stream.
+
+    That is so if the node cannot be rebuilt and a stream's directory is missing. Or if only directories of streams
+    are missing, and they need no rebuild.
+    """
+    candidates = (cluster.stream(torn.key.account, torn.key.name) for torn in damage.streams)
+    streams = [stream for stream in candidates if stream]
+    lacks_directory = [node.name not in stream.directories for stream in streams]
     if damage.obstacle:
-        return any(are_missing)
-    if damage.is_meta_torn or not all(are_missing):
+        return any(lacks_directory)
+    if damage.is_meta_torn or not all(lacks_directory):
         return False
     # a server that never started these replicas creates them without a restart
-    is_unlisted = isinstance(node.jetstream, Seen) and not any(node.name in stream.listed_by for stream in streams)
-    return len(streams) == 1 or is_unlisted
+    was_never_started = isinstance(node.jetstream, Seen) and not any(
+        node.name in stream.listed_by for stream in streams
+    )
+    return len(streams) == 1 or was_never_started
 
 
 def _lacks_only_jwts(cluster: Cluster, node: Node, damage: StoreDamage) -> bool:
@@ -180,7 +200,8 @@ def _has_content(node: Node) -> bool:
     return isinstance(node.store, Seen) and bool(node.store.value.accounts)
 
 
-def _lacking(damage: StoreDamage) -> str:
+def _describe_missing_parts(damage: StoreDamage) -> str:
+    """List what a torn store lacks: the state of the meta group, and the messages or Raft logs of streams."""
     without_messages = sum(not torn.has_messages for torn in damage.streams)
     without_log = len(damage.streams) - without_messages
     parts = ["the state of the meta group"] if damage.is_meta_torn else []

@@ -58,58 +58,77 @@ def raft_overloaded(
     Verify: `nats server report jetstream` shows fewer streams and consumers, and `symphony-doctor run` no JS034.
     """
     servers = yield from require(cluster, lambda node: node.server)
-    reported = yield from require(cluster, lambda node: node.jetstream)
-    crowded = {node: seen.value.ha_assets for node, seen in servers.items() if seen.value.ha_assets > most_groups}
-    if crowded:
-        yield _too_many(crowded, most_groups)
-    snapshots = {
-        node: meta.snapshot
-        for node, seen in reported.items()
-        if (meta := seen.value.meta) is not None and meta.snapshot is not None
+    jetstreams = yield from require(cluster, lambda node: node.jetstream)
+
+    groups_by_node = {node: seen.value.ha_assets for node, seen in servers.items()}
+    overloaded = {node: groups for node, groups in groups_by_node.items() if groups > most_groups}
+    if overloaded:
+        yield _too_many_groups_finding(overloaded, most_groups)
+
+    meta_snapshots = {}
+    for node, jetstream in jetstreams.items():
+        meta = jetstream.value.meta
+        if meta is not None and meta.snapshot is not None:
+            meta_snapshots[node] = meta.snapshot
+    slow_snapshots = {
+        node: snapshot.duration
+        for node, snapshot in meta_snapshots.items()
+        if snapshot.duration > most_snapshot_seconds
     }
-    slow = {node: each.duration for node, each in snapshots.items() if each.duration > most_snapshot_seconds}
-    if slow:
-        yield _slow_snapshot(slow, most_snapshot_seconds)
-    for node, seen in servers.items():
-        meta_log = snapshots.get(node)
-        logs = [*(seen.value.raft_logs or ())]
-        logs += [RaftLog("", "_meta_", meta_log.pending_entries, meta_log.pending_bytes)] if meta_log else []
-        if large := [each for each in logs if each.stored_bytes > most_log_bytes]:
-            yield _large_logs(cluster, node, large, most_log_bytes)
+    if slow_snapshots:
+        yield _slow_snapshot_finding(slow_snapshots, most_snapshot_seconds)
+
+    for node, server in servers.items():
+        logs = list(server.value.raft_logs or ())
+        snapshot = meta_snapshots.get(node)
+        if snapshot:
+            # the log of the meta group is what its last snapshot does not cover
+            logs.append(RaftLog("", "_meta_", snapshot.pending_entries, snapshot.pending_bytes))
+        large_logs = [log for log in logs if log.stored_bytes > most_log_bytes]
+        if large_logs:
+            yield _large_logs_finding(cluster, node, large_logs, most_log_bytes)
 
 
-def _too_many(groups: dict[str, int], most: int) -> Finding:
-    count = len(groups)
+def _too_many_groups_finding(groups_by_node: dict[str, int], max_groups: int) -> Finding:
+    """Return one finding on all nodes that have more than ``max_groups`` Raft groups."""
+    have = verb(len(groups_by_node), "has", "have up to")
     return node_finding(
-        title=f"{listing(groups)} {verb(count, 'has', 'have up to')} {max(groups.values()):,} Raft groups",
+        title=f"{listing(groups_by_node)} {have} {max(groups_by_node.values()):,} Raft groups",
         detail="Each replicated stream and consumer is one. After a restart, all of them will elect leaders at once.",
         subject=Subject("cluster", "Raft groups"),
-        evidence=(EvidenceEntry(node, "VARZ", f"at most {most:,}", f"{each:,}") for node, each in groups.items()),
+        evidence=(
+            EvidenceEntry(node, "VARZ", f"at most {max_groups:,}", f"{groups:,}")
+            for node, groups in groups_by_node.items()
+        ),
         remedies=_FIND_CONSUMERS,
     )
 
 
-def _slow_snapshot(seconds: dict[str, float], most: float) -> Finding:
+def _slow_snapshot_finding(seconds_by_node: dict[str, float], max_seconds: float) -> Finding:
+    """Return one finding on all nodes whose last meta snapshot took longer than ``max_seconds``."""
     return node_finding(
-        title=f"The last meta snapshot took {max(seconds.values()):.1f} s on {listing(seconds)}",
+        title=f"The last meta snapshot took {max(seconds_by_node.values()):.1f} s on {listing(seconds_by_node)}",
         detail="Requests that create or change streams and consumers wait meanwhile, and clients may time out.",
         subject=Subject("cluster", "meta snapshot"),
-        evidence=(EvidenceEntry(node, "JSZ", f"at most {most:g} s", f"{each:g} s") for node, each in seconds.items()),
+        evidence=(
+            EvidenceEntry(node, "JSZ", f"at most {max_seconds:g} s", f"{seconds:g} s")
+            for node, seconds in seconds_by_node.items()
+        ),
         remedies=_FIND_CONSUMERS,
     )
 
 
-def _large_logs(cluster: Cluster, node: str, logs: list[RaftLog], most: int) -> Finding:
-    largest = max(logs, key=lambda each: each.stored_bytes)
+def _large_logs_finding(cluster: Cluster, node: str, logs: list[RaftLog], max_bytes: int) -> Finding:
+    """Return the finding on the Raft logs of a node that exceed ``max_bytes``. Its title names the largest."""
+    largest = max(logs, key=lambda log: log.stored_bytes)
+    expected = f"at most {max_bytes:,} bytes"
     return node_finding(
-        title=f"The Raft log of {_owner(cluster, node, largest)} on {node} has grown to "
+        title=f"The Raft log of {_describe_group(cluster, node, largest)} on {node} has grown to "
         f"{size_words(largest.stored_bytes, is_short=True)}",
         detail="The server does not compact it. It can fill the disk, and will make the next start slow.",
         evidence=(
-            EvidenceEntry(
-                node, each.group, f"at most {most:,} bytes", f"{each.stored_bytes:,} bytes in {each.entries:,} entries"
-            )
-            for each in logs
+            EvidenceEntry(node, log.group, expected, f"{log.stored_bytes:,} bytes in {log.entries:,} entries")
+            for log in logs
         ),
         remedies=Remedy(
             f"Look for failed snapshots in the log of {node}, and remove their cause", read_log((node,), 100)
@@ -117,7 +136,10 @@ def _large_logs(cluster: Cluster, node: str, logs: list[RaftLog], most: int) -> 
     )
 
 
-def _owner(cluster: Cluster, name: str, log: RaftLog) -> str:
-    streams = reported_streams(node_of(cluster, name))
-    stream = next((each.config.name for each in streams if each.raft_group == log.group), None)
-    return f"stream {stream}" if stream else f"group {log.group}" if log.account else "the meta group"
+def _describe_group(cluster: Cluster, node: str, log: RaftLog) -> str:
+    """Name what a Raft log belongs to: a stream, another group of an account such as a consumer, or the meta group."""
+    streams = reported_streams(node_of(cluster, node))
+    stream_name = next((state.config.name for state in streams if state.raft_group == log.group), None)
+    if stream_name:
+        return f"stream {stream_name}"
+    return f"group {log.group}" if log.account else "the meta group"

@@ -68,12 +68,13 @@ def new_replica_not_compared(cluster: Cluster) -> Iterator[Finding | Gap]:
         if not streams:
             continue
         if streams == replicas_with_gaps(node):
-            yield _lost_blocks(cluster, node, streams)
+            yield _lost_blocks_finding(cluster, node, streams)
         else:
-            yield _new_store(cluster, node, streams)
+            yield _new_store_finding(cluster, node, streams)
 
 
-def _lost_blocks(cluster: Cluster, node: Node, streams: tuple[StreamKey, ...]) -> Finding:
+def _lost_blocks_finding(cluster: Cluster, node: Node, streams: tuple[StreamKey, ...]) -> Finding:
+    """Return the finding that a node has rebuilt the index of streams whose message blocks lack messages."""
     subject = f"{verb(len(streams), 'Stream', 'Streams')} {stream_names(streams)}"
     return node_finding(
         title=f"{subject} may lack messages on {node.name}, which has rebuilt an index",
@@ -81,11 +82,12 @@ def _lost_blocks(cluster: Cluster, node: Node, streams: tuple[StreamKey, ...]) -
         "store. These can be lost if it becomes the leader.",
         nodes=(node.name,),
         evidence=stream_evidence(node.name, node.store.get().path, "the messages that other nodes store", streams),
-        remedies=_compare(cluster),
+        remedies=_comparison_remedy(cluster),
     )
 
 
-def _new_store(cluster: Cluster, node: Node, streams: tuple[StreamKey, ...]) -> Finding:
+def _new_store_finding(cluster: Cluster, node: Node, streams: tuple[StreamKey, ...]) -> Finding:
+    """Return the finding that a node's new store may have dropped earlier messages of interest streams."""
     store = node.store.get()
     began = time_words(store.began_at)
     subject = f"{verb(len(streams), 'Interest stream', 'Interest streams')} {stream_names(streams)}"
@@ -95,11 +97,11 @@ def _new_store(cluster: Cluster, node: Node, streams: tuple[StreamKey, ...]) -> 
         "earlier messages, which are lost if it becomes the leader.",
         nodes=(node.name,),
         evidence=stream_evidence(node.name, store.path, f"a comparison of the messages from before {began}", streams),
-        remedies=_compare(cluster),
+        remedies=_comparison_remedy(cluster),
     )
 
 
-def _compare(cluster: Cluster) -> Remedy:
+def _comparison_remedy(cluster: Cluster) -> Remedy:
     """Return the remedy that lets the doctor compare the replicas."""
     if has_system_key(cluster, or_operator=True):
         return Remedy("Compare the replicas, with the system account", (), needs_system_account=True)

@@ -55,35 +55,47 @@ def meta_remote_peers(cluster: Cluster) -> Iterator[Finding | Gap]:
     quorum = quorum_of(cluster)
     if not quorum.remote:
         return
-    servers = (node.server.value for node in cluster.nodes if isinstance(node.server, Seen))
-    clusters = sorted({name for server in servers for name in server.gateways or ()})
-    lost = [each.name for each in quorum.remote if each not in quorum.remote_up]
-    is_lost = quorum.votes(quorum.members) < quorum.needed
-    spare = len(quorum.members) - quorum.needed
-    without = (
-        "the nodes would have no quorum, and streams could not be created or changed"
-        if spare < 0
-        else f"the meta group would tolerate {plural(spare, 'failed node') if spare else 'no failed node'}"
-    )
-    names = listing(each.name for each in quorum.remote)
+
+    title = f"The meta group has {quorum.size} peers, but the cluster has {plural(cluster.size, 'node')}"
+    unreachable = [peer.name for peer in quorum.remote if peer not in quorum.remote_up]
+    if unreachable:
+        title += f"; {listing(unreachable)} {verb(len(unreachable), 'is', 'are')} unreachable"
+        advice = "Check the gateways and the servers of the other clusters, and remove no peer that will return"
+    else:
+        advice = "Check that this is intended: independent clusters need leaf nodes with separate domains"
+    evidence = []
+    for peer in quorum.remote:
+        state = "active" if peer in quorum.remote_up else "unreachable"
+        evidence.append(EvidenceEntry(peer.name, "JSZ, meta_cluster", "a node", state))
+
+    remote_clusters = listing(_gateway_names(cluster)) or "other clusters"
+    remote_names = listing(peer.name for peer in quorum.remote)
+    spare_nodes = len(quorum.members) - quorum.needed
+    lacks_quorum = quorum.votes(quorum.members) < quorum.needed
     yield node_finding(
-        title=f"The meta group has {quorum.size} peers, but the cluster has {plural(cluster.size, 'node')}"
-        + (f"; {listing(lost)} {verb(len(lost), 'is', 'are')} unreachable" if lost else ""),
-        detail=f"The gateways to {listing(clusters) or 'other clusters'} add {names}. The quorum is {quorum.needed}. "
-        f"Without {verb(len(quorum.remote), 'this peer', 'these peers')}, {without}.",
+        title=title,
+        detail=f"The gateways to {remote_clusters} add {remote_names}. The quorum is {quorum.needed}. "
+        f"Without {verb(len(quorum.remote), 'this peer', 'these peers')}, {_describe_tolerance(spare_nodes)}.",
         subject=Subject("cluster", "remote peers"),
         nodes=sorted(quorum.members),
-        evidence=(
-            EvidenceEntry(
-                each.name, "JSZ, meta_cluster", "a node", "active" if each in quorum.remote_up else "unreachable"
-            )
-            for each in quorum.remote
-        ),
-        remedies=Remedy(
-            "Check the gateways and the servers of the other clusters, and remove no peer that will return"
-            if lost
-            else "Check that this is intended: independent clusters need leaf nodes with separate domains",
-            (report("gateways"), REPORT_JETSTREAM),
-        ),
-        severity=Severity.ERROR if is_lost else None,
+        evidence=evidence,
+        remedies=Remedy(advice, (report("gateways"), REPORT_JETSTREAM)),
+        severity=Severity.ERROR if lacks_quorum else None,
     )
+
+
+def _gateway_names(cluster: Cluster) -> list[str]:
+    """Return the sorted names of the clusters to which the servers report gateways."""
+    names: set[str] = set()
+    for node in cluster.nodes:
+        if isinstance(node.server, Seen):
+            names.update(node.server.value.gateways or ())
+    return sorted(names)
+
+
+def _describe_tolerance(spare_nodes: int) -> str:
+    """Return a clause on how many nodes could fail. ``spare_nodes`` is negative if the nodes alone have no quorum."""
+    if spare_nodes < 0:
+        return "the nodes would have no quorum, and streams could not be created or changed"
+    failures = plural(spare_nodes, "failed node") if spare_nodes else "no failed node"
+    return f"the meta group would tolerate {failures}"

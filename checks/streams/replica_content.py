@@ -1,6 +1,9 @@
-"""Replicas compared by content: copies of a stream that will not become the same."""
+"""Replicas compared by content: replicas of a stream that have diverged, and will not become the same."""
 
 from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import chain
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
@@ -75,78 +78,129 @@ def replica_diverged(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from gaps_of(cluster, Kind.JETSTREAM, Kind.HEALTH)
     copies = Copies(cluster)
     if copies.doubtful:
-        names = listing(dict.fromkeys(each.name for each in copies.doubtful))
+        names = listing(dict.fromkeys(stream.name for stream in copies.doubtful))
         yield Gap(None, Missing.of(Reason.UNCONFIRMED, detail=f"the replicas of {names} differ"))
-    stored = tuple(_stored_votes(cluster))
+
+    # each divergence divides the replicas of one stream into those that stay and those that must be rebuilt
+    reported_divergences = copies.votes
+    stored_divergences = tuple(_divergences_on_disk(cluster))
     for node in cluster.nodes:
-        if votes := [vote for vote in copies.votes if any(copy.node == node.name for copy in vote.odd)]:
-            yield _finding(node, votes, "JSZ", rebuild(cluster, copies, node, votes))
-        elif votes := [vote for vote in stored if vote.odd[0].node == node.name]:
-            fetch = replace(fetch_again(cluster, node, (vote.stream for vote in votes)), risk=Risk.DESTRUCTIVE)
-            # with its Raft logs the node must not give up a copy that another node needs
-            yield _finding(node, votes, node.store.where, (fetch if len(votes) == len(stored) else _COMPARE,))
+        reported_on_node = _diverged_on(node, reported_divergences)
+        stored_on_node = _diverged_on(node, stored_divergences)
+        if reported_on_node:
+            remedies = rebuild(cluster, copies, node, reported_on_node)
+            yield _finding(node, reported_on_node, "JSZ", remedies)
+        elif stored_on_node:
+            is_only_diverged_node = len(stored_on_node) == len(stored_divergences)
+            # the repair moves the node's Raft logs aside, so it must not give up a replica that another node needs
+            remedy = _discard_and_fetch(cluster, node, stored_on_node) if is_only_diverged_node else _COMPARE
+            yield _finding(node, stored_on_node, node.store.where, (remedy,))
 
 
-def _stored_votes(cluster: Cluster) -> Iterator[Vote]:
-    """Yield the streams of which one store has another history than all others, if no server reports its copies."""
+def _diverged_on(node: Node, divergences: Iterable[Vote]) -> list[Vote]:
+    """Return the divergences in which the replica on a node is one of those that must be rebuilt."""
+    return [divergence for divergence in divergences if node.name in _nodes_of(divergence.odd)]
+
+
+def _nodes_of(replicas: Iterable[Copy]) -> set[str]:
+    return {replica.node for replica in replicas}
+
+
+def _discard_and_fetch(cluster: Cluster, node: Node, divergences: list[Vote]) -> Remedy:
+    """Return the remedy that lets a node fetch its diverged streams again. That loses the messages only it has."""
+    streams = (divergence.stream for divergence in divergences)
+    return replace(fetch_again(cluster, node, streams), risk=Risk.DESTRUCTIVE)
+
+
+def _divergences_on_disk(cluster: Cluster) -> Iterator[Vote]:
+    """Yield a divergence for each stream of which one store has another history than all others.
+
+    This compares only the last message in each store. It is the fallback for a cluster whose nodes are all up, and
+    whose servers do not report their replicas. Interest and work queue streams are not compared.
+    """
     if any(isinstance(node.jetstream, Seen) or not node.is_up for node in cluster.nodes):
         return
-    # a replica that is catching up stamps the gaps of a stream with the present time
-    settled = min((read_at(cluster, it.stream_directories) for it in cluster.nodes), default=0) - timing.NEW_STREAM
+    # a replica that is catching up stamps the gaps of a stream with the present time, so recent times prove nothing
+    first_read_at = min((read_at(cluster, node.stream_directories) for node in cluster.nodes), default=0)
+    settled_before = first_read_at - timing.NEW_STREAM
 
-    def have_diverged(*pair: Copy) -> bool:
-        short, long = sorted(pair, key=lambda each: each.last)
-        return short.last < long.last and 0 < long.last_at < short.last_at < settled
-
-    for key, stored in CopySamples(cluster).stored.items():
+    for key, replicas in CopySamples(cluster).stored.items():
         stream = cluster.stream(*key)
-        if stream is None or len(stored) != stream.config.num_replicas or retention.removes_acknowledged(stream.config):
+        if stream is None or retention.removes_acknowledged(stream.config):
             continue
-        for odd in stored.values():
-            kept = tuple(each for each in stored.values() if each is not odd)
-            agree = len(kept) > 1 and len({(each.last, each.last_at) for each in kept}) == 1
-            if agree and have_diverged(odd, kept[0]):
-                yield Vote(stream, kept, (odd,), "", is_contested=True)
+        if len(replicas) != stream.config.num_replicas:
+            continue  # a replica was not read, or a directory is surplus
+        for suspect in replicas.values():
+            others = tuple(replica for replica in replicas.values() if replica is not suspect)
+            last_messages = {(replica.last, replica.last_at) for replica in others}
+            do_others_agree = len(others) > 1 and len(last_messages) == 1
+            if do_others_agree and _have_diverged(suspect, others[0], settled_before):
+                yield Vote(stream, others, (suspect,), "", is_contested=True)
 
 
-def _finding(node: Node, votes: list[Vote], where: str, remedies: tuple[Remedy, ...]) -> Finding:
-    names = dict.fromkeys(vote.stream.name for vote in votes)
-    kept = tuple(sorted({copy.node for vote in votes for copy in vote.kept}))
-    streams = f"{verb(len(votes), 'Stream', 'Streams')} {listing(names)}"
-    contested = dict.fromkeys(vote.stream.name for vote in votes if vote.is_contested)
-    if contested:
-        most = "most other nodes" if all(len(vote.kept) > len(vote.odd) for vote in votes) else listing(kept)
-        others = "the leader" if all(vote.is_leader_kept for vote in votes) else most
-        title = f"{streams} {verb(len(votes), 'has', 'have')} different messages on {node.name} than on {others}"
+def _have_diverged(first: Copy, second: Copy, settled_before: float) -> bool:
+    """Tell whether the longer of two replicas ends with an older message, so that the shorter is not merely behind."""
+    shorter, longer = sorted((first, second), key=lambda replica: replica.last)
+    return shorter.last < longer.last and 0 < longer.last_at < shorter.last_at < settled_before
+
+
+def _finding(node: Node, divergences: list[Vote], where: str, remedies: tuple[Remedy, ...]) -> Finding:
+    """Return the finding on the diverged replicas of one node. ``where`` is the source of the evidence.
+
+    A stream is contested if no replica is known to have all its messages. The operator then decides which one stays.
+    """
+    count = len(divergences)
+    names = dict.fromkeys(divergence.stream.name for divergence in divergences)
+    streams = f"{verb(count, 'Stream', 'Streams')} {listing(names)}"
+    intact_replicas = chain.from_iterable(divergence.kept for divergence in divergences)
+    intact_nodes = sorted(_nodes_of(intact_replicas))
+
+    # the nodes that have the replicas to keep, and how the title refers to them
+    if all(divergence.is_leader_kept for divergence in divergences):
+        needed_nodes = list(dict.fromkeys(divergence.leader for divergence in divergences))
+        other_side = "the leader"
     else:
-        title = f"{streams} {verb(len(votes), 'lacks', 'lack')} messages on {node.name}"
-    leaders = dict.fromkeys(vote.leader for vote in votes)
-    needed = leaders if all(vote.is_leader_kept for vote in votes) else kept
+        needed_nodes = intact_nodes
+        is_majority_intact = all(len(divergence.kept) > len(divergence.odd) for divergence in divergences)
+        other_side = "most other nodes" if is_majority_intact else listing(intact_nodes)
+
+    contested = dict.fromkeys(divergence.stream.name for divergence in divergences if divergence.is_contested)
+    if contested:
+        title = f"{streams} {verb(count, 'has', 'have')} different messages on {node.name} than on {other_side}"
+        decision = f"Decide which copy of {listing(contested)} stays. Each can have messages that the other lacks"
+    else:
+        title = f"{streams} {verb(count, 'lacks', 'lack')} messages on {node.name}"
+        decision = ""
     return node_finding(
         title=title,
-        detail=f"Do not restart {listing(needed)}. {_explanation(node, votes)}",
+        detail=f"Do not restart {listing(needed_nodes)}. {_explanation(node, divergences)}",
         nodes=(node.name,),
-        evidence=(
-            EvidenceEntry(node.name, where, f"{vote.stream.name} with {other.numbers}, as on {other.node}", own.numbers)
-            for vote in votes[:_MAX_EVIDENCE]
-            for own in vote.odd
-            if own.node == node.name
-            for other in vote.kept
-        ),
+        evidence=_evidence(node, divergences[:_MAX_EVIDENCE], where),
         remedies=remedies,
-        decision=f"Decide which copy of {listing(contested)} stays. Each can have messages that the other lacks"
-        if contested
-        else "",
+        decision=decision,
     )
 
 
-def _explanation(node: Node, votes: list[Vote]) -> str:
-    if all(vote.has_purged for vote in votes):
-        longer = sorted({copy.node for vote in votes for copy in vote.odd})
+def _evidence(node: Node, divergences: list[Vote], where: str) -> Iterator[EvidenceEntry]:
+    """Yield the numbers of each diverged replica on a node, next to those of each replica that stays."""
+    for divergence in divergences:
+        for diverged in divergence.odd:
+            if diverged.node != node.name:
+                continue
+            for intact in divergence.kept:
+                expected = f"{divergence.stream.name} with {intact.numbers}, as on {intact.node}"
+                yield EvidenceEntry(node.name, where, expected, diverged.numbers)
+
+
+def _explanation(node: Node, divergences: list[Vote]) -> str:
+    """Return the sentences on the probable cause of a node's diverged replicas, or else on the danger from them."""
+    if all(divergence.has_purged for divergence in divergences):
+        diverged_replicas = chain.from_iterable(divergence.odd for divergence in divergences)
+        longer = sorted(_nodes_of(diverged_replicas))
         return (
             f"Only {listing(longer)} {verb(len(longer), 'has', 'have')} the first messages. They were probably purged: "
             "NATS before 2.10.28 and 2.11.2 can bring purged messages back after a crash."
         )
-    if any(vote.leader == node.name for vote in votes):
+    if any(divergence.leader == node.name for divergence in divergences):
         return f"{node.name} is the leader, and would replace the messages of the other nodes."
     return f"The replica on {node.name} could become the leader, and messages that it lacks would be deleted."

@@ -72,55 +72,64 @@ def replica_stalled(cluster: Cluster) -> Iterator[Finding | Gap]:
     samples = CopySamples(cluster)
     for node in cluster.nodes:
         yield from gaps_in(node.name, node.store)
+        # JS003 and JS016 judge a server that reports its replicas
         if node.is_down or isinstance(node.jetstream, Seen):
             continue
         yield from gaps_in(node.name, node.running)
-        behind = _copies_behind(cluster, samples, node)
-        if not behind:
+        behind_now = _replicas_behind(cluster, samples, node)
+        if not behind_now:
             continue
-        node_before = node_of(earlier, node.name)
-        if isinstance(node_before.store, Missing):
+        # only a second sample shows whether a replica has stopped, or is catching up
+        earlier_node = node_of(earlier, node.name)
+        if isinstance(earlier_node.store, Missing):
             yield Gap(node.name, Missing.of(Reason.UNCONFIRMED, detail=f"a replica on {node.name} is behind"))
             continue
-        before = _copies_behind(earlier, CopySamples(earlier), node_before)
-        if stalled := {key: copy for key, copy in behind.items() if before.get(key) == copy}:
+        behind_earlier = _replicas_behind(earlier, CopySamples(earlier), earlier_node)
+        stalled = {key: replica for key, replica in behind_now.items() if behind_earlier.get(key) == replica}
+        if stalled:
             yield _finding(node, stalled)
 
 
-def _copies_behind(cluster: Cluster, samples: CopySamples, node: Node) -> dict[tuple[str, str], Copy]:
-    """Return the idle copies of a running node that lack messages which a majority has, by account and stream."""
+def _replicas_behind(cluster: Cluster, samples: CopySamples, node: Node) -> dict[tuple[str, str], Copy]:
+    """Return the idle replicas of a running node that lack messages which a majority has, by account and stream."""
     now = read_at(cluster, node.stream_directories)
     if not node.is_up or now - last_start(node) < _START_SECONDS:
-        return {}
-    # the bundles of several nodes can be of different times
-    peers = {
+        return {}  # it has had no time to catch up
+    # the bundles of several nodes can be of different times, and a store that was read much later is always ahead
+    comparable_nodes = {
         peer.name for peer in cluster.nodes if read_at(cluster, peer.stream_directories) <= now + timing.LOST_QUORUM
     }
     behind = {}
-    for key, copies in samples.stored.items():
+    for key, replicas in samples.stored.items():
         stream = cluster.stream(*key)
-        own = copies.get(node.name)
-        if own is None or stream is None or retention.removes_acknowledged(stream.config):
+        replica = replicas.get(node.name)
+        if replica is None or stream is None or retention.removes_acknowledged(stream.config):
             continue
-        # a surplus directory is not a replica
-        if len(copies) > stream.config.num_replicas or now - own.last_at < timing.LOST_QUORUM:
+        # a surplus directory is not a replica, and this may be the one
+        has_surplus_directory = len(replicas) > stream.config.num_replicas
+        has_recent_message = now - replica.last_at < timing.LOST_QUORUM
+        if has_surplus_directory or has_recent_message:
             continue
-        ahead = {name for name, copy in copies.items() if copy.last > own.last and copy.last_at > own.last_at}
+        nodes_ahead = {
+            name for name, other in replicas.items() if other.last > replica.last and other.last_at > replica.last_at
+        }
+        is_majority_ahead = 2 * len(nodes_ahead & comparable_nodes) > stream.config.num_replicas
         # a store without any message can be that of a stream whose messages have expired
-        if own.last and 2 * len(ahead & peers) > stream.config.num_replicas:
-            behind[key] = own
+        if replica.last and is_majority_ahead:
+            behind[key] = replica
     return behind
 
 
 def _finding(node: Node, stalled: dict[tuple[str, str], Copy]) -> Finding:
+    """Return the finding that a node has stopped writing to some replicas, given by account and stream."""
     names = dict.fromkeys(name for _, name in stalled)
     return node_finding(
         title=f"{node.name} has stopped storing {verb(len(names), 'stream', 'streams')} {listing(names)}",
         detail="The other replicas have newer messages. After a failed write, as on a full disk, a replica stays "
         "disabled until its server restarts.",
         evidence=(
-            EvidenceEntry(node.name, node.store.where, f"the newest messages of {name}", f"up to {copy.last}")
-            for (_, name), copy in stalled.items()
+            EvidenceEntry(node.name, node.store.where, f"the newest messages of {name}", f"up to {replica.last}")
+            for (_, name), replica in stalled.items()
         ),
         remedies=restart((node.name,), "its replicas then catch up"),
     )

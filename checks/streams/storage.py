@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from typing import NamedTuple
+
 from msgspec.structs import replace
 from symphony_doctor.api import (
     AnyStep,
@@ -85,31 +88,41 @@ def storage_nearly_full(
     servers = yield from require(cluster, lambda node: node.jetstream)
     stores = yield from require(cluster, lambda node: node.store)
     yield from gaps_of(cluster, Kind.ACCOUNT_CLAIMS)
-    yield from _accounts(cluster, most_percent, full_percent)
-    for node, jetstream in sorted(servers.items()):
-        yield from _limits(cluster, node, jetstream, most_percent, full_percent)
+
+    yield from _account_limit_findings(cluster, most_percent, full_percent)
+    for name, jetstream in sorted(servers.items()):
+        yield from _server_limit_findings(cluster, name, jetstream, most_percent, full_percent)
     for stream in cluster.streams:
         if stream.state is not None and stream.by_leader and retention.refuses_when_full(stream.config):
-            yield from _stream(cluster, stream, stream.state, most_percent, full_percent)
-    for node, store in sorted(stores.items()):
+            yield from _stream_limit_findings(cluster, stream, stream.state, most_percent, full_percent)
+
+    for name, store in sorted(stores.items()):
+        node = node_of(cluster, name)
         disk = store.value.disk
-        there = node_of(cluster, node)
-        fatal = fatal_line(there) if there.is_down else None
-        if fatal is not None and fatal.reason is FatalReason.DISK:
-            continue  # the checks on nodes that are down name it as the reason
-        if disk is not None and disk.used_percent >= most_percent and disk.free < least_free_bytes:
-            held = servers[node].value.streams if node in servers else ()
-            largest = _largest(cluster, (each for each in held if each.config.is_file), disk.size - disk.free)
-            yield _disk(there, store.value, disk, full_percent, largest)
-        elif disk is not None and disk.used_files_percent >= most_percent and disk.free_files < least_free_files:
-            yield _files(there, store.value, disk, full_percent)
+        # the checks on nodes that are down report a full disk as the reason
+        if _has_stopped_for_full_disk(node) or disk is None:
+            continue
+        lacks_space = disk.used_percent >= most_percent and disk.free < least_free_bytes
+        lacks_inodes = disk.used_files_percent >= most_percent and disk.free_files < least_free_files
+        if lacks_space:
+            states = servers[name].value.streams if name in servers else ()
+            states_on_disk = [state for state in states if state.config.is_file]
+            largest = _largest_streams_text(cluster, states_on_disk, disk.size - disk.free)
+            yield _full_disk_finding(node, store.value, disk, full_percent, largest)
+        elif lacks_inodes:
+            yield _few_inodes_finding(node, store.value, disk, full_percent)
 
 
-def _severity(percent: float, full: float) -> Severity:
-    return Severity.ERROR if percent >= full else Severity.WARNING
+def _has_stopped_for_full_disk(node: Node) -> bool:
+    fatal = fatal_line(node) if node.is_down else None
+    return fatal is not None and fatal.reason is FatalReason.DISK
 
 
-_REACHED = 99.5
+def _severity(percent: float, full_percent: float) -> Severity:
+    return Severity.ERROR if percent >= full_percent else Severity.WARNING
+
+
+_LIMIT_REACHED_PERCENT = 99.5
 """Percent of a limit where the next write fails: the server then stops the replica that it was for."""
 
 
@@ -123,160 +136,231 @@ _LIMIT_STREAM = Remedy(
     follow_ups=("Restart Symphony on each node whose replicas stay stopped, one node at a time",),
 )
 
-_MAX_NAMED = 3
-_NOTABLE = 0.05
+_MAX_NAMED_STREAMS = 3
+_MIN_NAMED_SHARE = 0.05
 """The share of the used space from which on a stream is named."""
 
 
-def _largest(cluster: Cluster, streams: Iterable[StreamState], used: int, *, all_replicas: bool = False) -> str:
-    """Return a sentence, after a space, on the streams that take most of the used bytes; empty if none stands out."""
+def _largest_streams_text(
+    cluster: Cluster, streams: Iterable[StreamState], used_bytes: int, *, all_replicas: bool = False
+) -> str:
+    """Return a sentence on each stream that takes a large share of ``used_bytes``; empty if none stands out.
 
-    def size(state: StreamState) -> int:
-        return state.stored_bytes * (state.config.num_replicas if all_replicas else 1)
+    Each sentence has a leading space. With ``all_replicas``, a stream counts once for each of its replicas.
+    """
 
-    parts = []
-    for state in sorted(streams, key=size, reverse=True)[:_MAX_NAMED]:
-        if used > 0 and size(state) >= _NOTABLE * used:
-            is_limited = any(retention.number(state.config, key) for key in ("max_bytes", "max_msgs", "max_age"))
-            parts.append(
-                f"{state.config.name} of account {account_words(cluster, state.account)} takes "
-                f"{size_words(size(state))} ({min(100, 100 * size(state) // used)} %)"
-                + ("" if is_limited else " and has no limit on its size or age")
-            )
-    return "".join(f" Stream {each}." for each in parts)
+    def size_of(state: StreamState) -> int:
+        replicas = state.config.num_replicas if all_replicas else 1
+        return state.stored_bytes * replicas
 
-
-def _limits(cluster: Cluster, node: str, seen: Seen[JetStream], most: float, full: float) -> Iterator[Finding]:
-    jetstream = seen.value
-    for name, limit, stored, reserved in (
-        ("max_mem", jetstream.max_memory, jetstream.memory, jetstream.reserved_memory),
-        ("max_file", jetstream.max_storage, jetstream.storage, jetstream.reserved_storage),
-    ):
-        if not jetstream.enabled or limit <= 0:
+    text = ""
+    for state in sorted(streams, key=size_of, reverse=True)[:_MAX_NAMED_STREAMS]:
+        size = size_of(state)
+        stands_out = used_bytes > 0 and size >= _MIN_NAMED_SHARE * used_bytes
+        if not stands_out:
             continue
-        used, what = max((stored, "stored"), (reserved, "reserved"))
-        percent = 100 * used / limit
-        if percent < most:
-            continue
-        is_file = name == "max_file"
-        held = (each for each in jetstream.streams if each.config.is_file is is_file)
-        largest = _largest(cluster, held, stored) if what == "stored" else ""
-        raising = raise_limit(cluster, node, name, used, "above the used size, and give all nodes that new value")
-        yield node_finding(
-            title=f"JetStream on {node} is at {percent:.0f} % of {name}: {size_words(used)} {what} of "
-            f"{size_words(limit)}",
-            detail=f"At {name}, the server will refuse new data and new replicas."
-            + largest
-            + (" Replicas that could not write stay stopped until the next start." if what == "stored" else "")
-            + (
-                f" {found}."
-                if what == "reserved" and (found := largest_reservations(jetstream, is_file=is_file))
-                else ""
-            ),
-            subject=Subject("node", node)
-            if what == "stored" and percent >= _REACHED
-            else Subject("setting", f"jetstream.{name} of {node}"),
-            from_settings=(f"jetstream.{name}",),
-            evidence=EvidenceEntry(node, seen.where, f"less than {most:g} % of {name}", f"{percent:.0f} % {what}"),
-            remedies=(raising, replace(_LIMIT_STREAM, restarts_by_hand=(node,)))
-            if largest
-            else (_FIND_LARGEST, raising),
-            severity=_severity(percent, full) if what == "stored" else None,
-            decision=f"Decide whether to raise {name} on all nodes or to delete "
-            + ("data" if what == "stored" else "streams that reserve space"),
+        percent = min(100, 100 * size // used_bytes)
+        is_limited = any(retention.number(state.config, key) for key in ("max_bytes", "max_msgs", "max_age"))
+        remark = "" if is_limited else " and has no limit on its size or age"
+        text += (
+            f" Stream {state.config.name} of account {account_words(cluster, state.account)} takes "
+            f"{size_words(size)} ({percent} %){remark}."
         )
+    return text
 
 
-def _accounts(cluster: Cluster, most: float, full: float) -> Iterator[Finding]:
-    limits = {
-        (account.key, is_file): limit
-        for account in cluster.accounts
-        for is_file, limit in ((False, account.token.max_memory), (True, account.token.max_file))
-        if limit > 0
-    }
-    held: dict[tuple[str, bool], dict[str, int]] = {key: {} for key in limits}
+class _ServerLimit(NamedTuple):
+    """A server's JetStream limit for memory or for files, and the bytes that count against it."""
+
+    setting: str
+    max_bytes: int
+    stored_bytes: int
+    reserved_bytes: int
+
+    @property
+    def used_bytes(self) -> int:
+        """Return the stored or the reserved bytes, whichever is nearer to the limit."""
+        return max(self.stored_bytes, self.reserved_bytes)
+
+    @property
+    def percent(self) -> float:
+        """Return the used share of the limit, which must be positive."""
+        return 100 * self.used_bytes / self.max_bytes
+
+
+def _server_limit_findings(
+    cluster: Cluster, node: str, report: Seen[JetStream], most_percent: float, full_percent: float
+) -> Iterator[Finding]:
+    """Yield a finding for max_mem and for max_file, if a server has stored or reserved ``most_percent`` of it."""
+    jetstream = report.value
+    if not jetstream.enabled:
+        return
+    limits = (
+        _ServerLimit("max_mem", jetstream.max_memory, jetstream.memory, jetstream.reserved_memory),
+        _ServerLimit("max_file", jetstream.max_storage, jetstream.storage, jetstream.reserved_storage),
+    )
+    for limit in limits:
+        if limit.max_bytes > 0 and limit.percent >= most_percent:
+            yield _server_limit_finding(cluster, node, report, limit, most_percent, full_percent)
+
+
+def _server_limit_finding(
+    cluster: Cluster, node: str, report: Seen[JetStream], limit: _ServerLimit, most_percent: float, full_percent: float
+) -> Finding:
+    """Return the finding that a server is near one of its limits, through stored data or through reservations.
+
+    Only stored data can make it an error, because only then do writes fail.
+    """
+    setting = limit.setting
+    is_file = setting == "max_file"
+    subject = Subject("setting", f"jetstream.{setting} of {node}")
+    detail = f"At {setting}, the server will refuse new data and new replicas."
+    raise_setting = raise_limit(
+        cluster, node, setting, limit.used_bytes, "above the used size, and give all nodes that new value"
+    )
+    remedies = (_FIND_LARGEST, raise_setting)
+
+    if limit.stored_bytes >= limit.reserved_bytes:
+        usage = "stored"
+        to_delete = "data"
+        severity = _severity(limit.percent, full_percent)
+        states = [state for state in report.value.streams if state.config.is_file is is_file]
+        largest = _largest_streams_text(cluster, states, limit.stored_bytes)
+        detail += f"{largest} Replicas that could not write stay stopped until the next start."
+        if largest:
+            remedies = (raise_setting, replace(_LIMIT_STREAM, restarts_by_hand=(node,)))
+        if limit.percent >= _LIMIT_REACHED_PERCENT:
+            subject = Subject("node", node)  # the server stops replicas, so the node itself is affected
+    else:
+        usage = "reserved"
+        to_delete = "streams that reserve space"
+        severity = None
+        reservations = largest_reservations(report.value, is_file=is_file)
+        if reservations:
+            detail += f" {reservations}."
+
+    expected = f"less than {most_percent:g} % of {setting}"
+    return node_finding(
+        title=f"JetStream on {node} is at {limit.percent:.0f} % of {setting}: "
+        f"{size_words(limit.used_bytes)} {usage} of {size_words(limit.max_bytes)}",
+        detail=detail,
+        subject=subject,
+        from_settings=(f"jetstream.{setting}",),
+        evidence=EvidenceEntry(node, report.where, expected, f"{limit.percent:.0f} % {usage}"),
+        remedies=remedies,
+        severity=severity,
+        decision=f"Decide whether to raise {setting} on all nodes or to delete {to_delete}",
+    )
+
+
+def _account_limit_findings(cluster: Cluster, most_percent: float, full_percent: float) -> Iterator[Finding]:
+    """Yield a finding for each memory or disk limit in an account's JWT of which ``most_percent`` is used.
+
+    Every replica of a stream counts against the limit.
+    """
+    # all three tables are keyed by the account, and by whether the storage is on disk
+    limits: dict[tuple[str, bool], int] = {}
+    for account in cluster.accounts:
+        if account.token.max_memory > 0:
+            limits[account.key, False] = account.token.max_memory
+        if account.token.max_file > 0:
+            limits[account.key, True] = account.token.max_file
     states: dict[tuple[str, bool], list[StreamState]] = {key: [] for key in limits}
+    bytes_by_leader: dict[tuple[str, bool], Counter[str]] = {key: Counter() for key in limits}
     for stream in cluster.streams:
-        used = held.get((stream.account, stream.config.is_file))
-        if used is not None and stream.state is not None and stream.by_leader:
-            size = stream.state.stored_bytes * stream.config.num_replicas
-            used[stream.state.leader] = used.get(stream.state.leader, 0) + size
-            states[stream.account, stream.config.is_file].append(stream.state)
-    for (account, is_file), used in held.items():
-        limit = limits[account, is_file]
-        stored = sum(used.values())
-        percent = 100 * stored / limit
-        if percent < most:
+        key = (stream.account, stream.config.is_file)
+        if key in limits and stream.state is not None and stream.by_leader:
+            states[key].append(stream.state)
+            bytes_by_leader[key][stream.state.leader] += stream.state.stored_bytes * stream.config.num_replicas
+
+    for key, limit in limits.items():
+        account_key, is_file = key
+        stored_bytes = sum(bytes_by_leader[key].values())
+        percent = 100 * stored_bytes / limit
+        if percent < most_percent:
             continue
         kind = "disk" if is_file else "memory"
-        largest = _largest(cluster, states[account, is_file], stored, all_replicas=True)
+        largest = _largest_streams_text(cluster, states[key], stored_bytes, all_replicas=True)
+        expected = f"less than {most_percent:g} % of {limit} in total"
         yield node_finding(
-            title=f"Account {account_words(cluster, account)} is at {percent:.0f} % of its {kind} limit: "
-            f"{size_words(stored)} of {size_words(limit)}",
+            title=f"Account {account_words(cluster, account_key)} is at {percent:.0f} % of its {kind} limit: "
+            f"{size_words(stored_bytes)} of {size_words(limit)}",
             detail="At the limit in its JWT, the servers will refuse all writes of the account, even with free space."
             + largest,
-            subject=Subject("account", account),
+            subject=Subject("account", account_key),
             evidence=(
-                EvidenceEntry(
-                    leader, "JSZ", f"less than {most:g} % of {limit} in total", f"{size}, all replicas together"
-                )
-                for leader, size in sorted(used.items())
+                EvidenceEntry(leader, "JSZ", expected, f"{size}, all replicas together")
+                for leader, size in sorted(bytes_by_leader[key].items())
             ),
             remedies=Remedy(
                 "Reissue the account's JWT with a larger limit and push it to all servers, or remove data that is "
                 "not needed",
-                push_commands(f"accounts/{account}.jwt"),
+                push_commands(f"accounts/{account_key}.jwt"),
             ),
-            severity=_severity(percent, full),
+            severity=_severity(percent, full_percent),
             decision="Decide whether to raise the limit of the account or to delete data",
         )
 
 
-def _stream(cluster: Cluster, stream: Stream, state: StreamState, most: float, full: float) -> Iterator[Finding]:
-    for key, used in (("max_bytes", state.stored_bytes), ("max_msgs", state.messages)):
-        limit = retention.number(stream.config, key)
-        if limit <= 0 or 100 * used / limit < most:
-            continue
+def _stream_limit_findings(
+    cluster: Cluster, stream: Stream, state: StreamState, most_percent: float, full_percent: float
+) -> Iterator[Finding]:
+    """Yield a finding for max_bytes and for max_msgs, if a stream has used ``most_percent`` of it.
+
+    The remedy doubles the limit.
+    """
+    for setting, used in (("max_bytes", state.stored_bytes), ("max_msgs", state.messages)):
+        limit = retention.number(stream.config, setting)
+        if limit <= 0:
+            continue  # unlimited
         percent = 100 * used / limit
-        amount, of = (size_words(used), size_words(limit)) if key == "max_bytes" else (f"{used:,}", f"{limit:,}")
-        # `kv edit` would reset max_msgs, so it is never used for a bucket that has it
-        option = "--max-bytes" if key == "max_bytes" else "--max-msgs"
+        if percent < most_percent:
+            continue
+        if setting == "max_bytes":
+            usage = f"{size_words(used)} of {size_words(limit)}"
+            option = "--max-bytes"
+        else:
+            usage = f"{used:,} of {limit:,}"
+            option = "--max-msgs"
+        # `kv edit` would reset max_msgs, so edit_stream never uses the bucket option for a bucket that has it
         change = edit_stream(stream.name, stream.config, option, 2 * limit, bucket_option="--max-bucket-size")
         remedy = Remedy(
             "Raise the limit or remove data that is not needed",
             (change,),
             preconditions=(login(cluster, stream.account),),
         )
+        expected = f"less than {most_percent:g} % of {setting} {limit}"
         yield node_finding(
-            title=f"Stream {stream.name} is at {percent:.0f} % of its {key}: {amount} of {of}",
+            title=f"Stream {stream.name} is at {percent:.0f} % of its {setting}: {usage}",
             detail="At the limit, the stream will refuse new messages.",
             subject=subject_of(stream),
-            evidence=EvidenceEntry(state.leader, "JSZ", f"less than {most:g} % of {key} {limit}", f"{used}"),
-            remedies=with_request(remedy, "update", stream, **{key: 2 * limit}),
-            severity=_severity(percent, full),
-            decision=f"Decide whether to raise {key} of the stream or to delete data",
+            evidence=EvidenceEntry(state.leader, "JSZ", expected, f"{used}"),
+            remedies=with_request(remedy, "update", stream, **{setting: 2 * limit}),
+            severity=_severity(percent, full_percent),
+            decision=f"Decide whether to raise {setting} of the stream or to delete data",
         )
 
 
-def _disk(node: Node, store: Store, disk: Disk, full: float, largest: str) -> Finding:
+def _full_disk_finding(node: Node, store: Store, disk: Disk, full_percent: float, largest_streams_text: str) -> Finding:
+    """Return the finding that the disk of a store is nearly full, with commands that show what uses the space."""
     free = disk.free
     percent = disk.used_percent
-    severity = _severity(percent, full)
+    severity = _severity(percent, full_percent)
     commands = [Inspect(("df", "-h", NodePath(store.path)))]
-    if volume := _own_volume(store, disk):
+    if volume := _mount_point(store, disk):
         commands.append(Inspect(("du", "-axh", "-d", "1", NodePath(volume))))
-    # accounts, and the streams of each
+    # a depth of 3 shows the accounts, and the streams of each
     commands.append(Inspect(("du", "-xh", "-d", "3", NodePath(store.path))))
     return node_finding(
         title=f"The storage disk of {node.name} is {percent:.0f} % full: {size_words(free)} left",
-        detail=f"If the disk is full, the server will disable JetStream until it restarts.{largest}",
+        detail=f"If the disk is full, the server will disable JetStream until it restarts.{largest_streams_text}",
         subject=Subject("file", f"{node.name}/storage"),
         evidence=EvidenceEntry(
             node.name, store.path, "free disk space", f"{percent:.1f} % used, {size_words(free)} free"
         ),
         remedies=_make_room(node, severity, f"Free disk space on {node.name}", "what uses it", commands),
         severity=severity,
-        # another limit makes no room, and a finding on it must not hide this node
+        # a change of a JetStream limit frees no disk space, so a finding on a limit must not hide this one
         is_independent=severity is Severity.ERROR,
     )
 
@@ -285,16 +369,19 @@ _FILES_OF_A_STREAM = 100
 """More files than a new stream with a few consumers needs."""
 
 
-def _files(node: Node, store: Store, disk: Disk, full: float) -> Finding:
-    left = plural(disk.free_files, "free inode") if disk.free_files else "no free inodes"
-    severity = Severity.ERROR if disk.free_files < _FILES_OF_A_STREAM else _severity(disk.used_files_percent, full)
+def _few_inodes_finding(node: Node, store: Store, disk: Disk, full_percent: float) -> Finding:
+    """Return the finding that the disk of a store has few free inodes. It is an error if a new stream may not fit."""
+    free_inodes = plural(disk.free_files, "free inode") if disk.free_files else "no free inodes"
+    may_refuse_new_stream = disk.free_files < _FILES_OF_A_STREAM
+    severity = Severity.ERROR if may_refuse_new_stream else _severity(disk.used_files_percent, full_percent)
+    directory = _mount_point(store, disk) or store.path
     commands = (
         Inspect(("df", "-i", NodePath(store.path))),
-        Inspect(("du", "--inodes", "-xd", "3", NodePath(_own_volume(store, disk) or store.path))),
+        Inspect(("du", "--inodes", "-xd", "3", NodePath(directory))),
     )
     task = f"Delete files that are not needed on {node.name}"
     return node_finding(
-        title=f"The storage disk of {node.name} has {left}",
+        title=f"The storage disk of {node.name} has {free_inodes}",
         detail="Each new file needs an inode. Without one, no bucket can be created, "
         f"although {size_words(disk.free)} are free.",
         subject=Subject("file", f"{node.name}/storage"),
@@ -305,15 +392,18 @@ def _files(node: Node, store: Store, disk: Disk, full: float) -> Finding:
     )
 
 
-def _own_volume(store: Store, disk: Disk) -> str:
+def _mount_point(store: Store, disk: Disk) -> str:
     """Return the mount point of a store; empty if it is unknown or the root, which takes too long to measure."""
     mount = disk.mount.rstrip("/")
     return mount if f"{store.real_path or store.path}/".startswith(f"{mount}/") else ""
 
 
 def _make_room(node: Node, severity: Severity, task: str, shown: str, commands: Iterable[AnyStep]) -> Remedy:
-    """Return the remedy for a full disk, with a restart if the server has stopped something that stays stopped."""
-    stopped = _stopped_part(node) if severity is Severity.ERROR else ""
+    """Return the remedy for a full disk: the ``task``, and ``commands`` whose output is described by ``shown``.
+
+    After a failed write, a server keeps JetStream or a replica stopped. The remedy then ends with a restart.
+    """
+    stopped = _stopped_until_restart(node) if severity is Severity.ERROR else ""
     if not stopped:
         return Remedy(f"{task}; these commands show {shown}", on_each((node.name,), *commands))
     return Remedy(
@@ -327,7 +417,7 @@ def _make_room(node: Node, severity: Severity, task: str, shown: str, commands: 
     )
 
 
-def _stopped_part(node: Node) -> str:
+def _stopped_until_restart(node: Node) -> str:
     """Return a clause on what a running server may have stopped after a failed write; empty if nothing."""
     if not node.is_up:
         return ""

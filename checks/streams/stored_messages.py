@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import chain
+
 from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
@@ -40,10 +42,10 @@ from ..remedies.procedures import stored_replicated_streams
 from ..remedies.replicas import rebuild
 from ..remedies.restoring import restore_from_backup
 
-_MAX_STREAMS = 50
+_MAX_EVIDENCE_STREAMS = 50
 """Streams that a finding names in its evidence."""
 
-_MAX_LISTED = 3
+_MAX_DETAIL_STREAMS = 3
 """Streams whose keys a finding's detail names."""
 
 _DAMAGE = {
@@ -81,18 +83,25 @@ def message_block_damaged(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor verify STREAM` shows no JS025.
     """
-    stores, gaps = known(cluster, lambda node: node.stored_copies)
-    verified = [copy for store in stores.values() for copy in store.value.copies if copy.unverified is None]
-    if verified and any(store.value.is_requested for store in stores.values()):
-        # checksums need no other node; JS026 lists what was left out
-        yield from (each for each in (*gaps, *_unverified(stores)) if each.missing.state is not State.NOT_ASKED)
+    stores, store_gaps = known(cluster, lambda node: node.stored_copies)
+    replicas = chain.from_iterable(store.value.copies for store in stores.values())
+    verified = [replica for replica in replicas if replica.unverified is None]
+    is_requested = any(store.value.is_requested for store in stores.values())
+    if verified and is_requested:
+        # a checksum needs no other node, so stores that were left out on purpose are not gaps here; JS026 lists them
+        gaps = (*store_gaps, *_unverified_gaps(stores))
+        yield from (gap for gap in gaps if gap.missing.state is not State.NOT_ASKED)
     else:
-        yield from (*_unasked_as_optional(gaps), *_unverified(stores))
-    found = {name for copy in verified for name in copy.names}
-    for name in sorted({name for store in stores.values() for name in store.value.names} - found):
+        yield from (*_merge_unrequested_gaps(store_gaps), *_unverified_gaps(stores))
+
+    requested_names = set(chain.from_iterable(store.value.names for store in stores.values()))
+    verified_names = set(chain.from_iterable(replica.names for replica in verified))
+    for name in sorted(requested_names - verified_names):
         yield Gap(None, Missing.of(Reason.INVALID, detail=f"no copy of a stream {name} was verified"))
+
     for node in cluster.nodes:
-        if damaged := [each for each in _copies(node) if each.damage]:
+        damaged = [replica for replica in _replicas_on(node) if replica.damage]
+        if damaged:
             yield _finding(cluster, node, damaged, f"{verb(len(damaged), 'is', 'are')} damaged on {node.name}")
 
 
@@ -124,139 +133,218 @@ def replica_content_differs(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor verify STREAM` shows no JS026.
     """
-    stores, gaps = known(cluster, lambda node: node.stored_copies)
-    yield from (*_unasked_as_optional(gaps), *_unverified(stores))
+    stores, store_gaps = known(cluster, lambda node: node.stored_copies)
+    yield from (*_merge_unrequested_gaps(store_gaps), *_unverified_gaps(stores))
     for node in cluster.nodes:
-        odd = [each for each in _copies(node) if each.is_faulty and not each.damage]
-        if odd and not stores[node.name].value.is_requested:
-            # other checks judge the copies whose numbers differ, and know which node ran alone
-            odd = [each for each in odd if _numbers_agree(cluster, each)]
-        if odd:
-            state = f"{verb(len(odd), 'has', 'have')} other content on {node.name} than on other nodes"
-            yield _finding(cluster, node, odd, state)
+        # JS025 reports the replicas with damaged blocks
+        differing = [replica for replica in _replicas_on(node) if replica.is_faulty and not replica.damage]
+        if differing and not stores[node.name].value.is_requested:
+            # other checks judge the replicas whose numbers differ, and know which node ran alone
+            differing = [replica for replica in differing if _do_servers_report_same_numbers(cluster, replica)]
+        if differing:
+            fault = f"{verb(len(differing), 'has', 'have')} other content on {node.name} than on other nodes"
+            yield _finding(cluster, node, differing, fault)
 
 
-def _copies(node: Node) -> tuple[StoredCopy, ...]:
+def _replicas_on(node: Node) -> tuple[StoredCopy, ...]:
     return node.stored_copies.value.copies if isinstance(node.stored_copies, Seen) else ()
 
 
-def _unasked_as_optional(gaps: Iterable[Gap]) -> Iterable[Gap]:
-    """Return the gaps; that of a bundle from an earlier release belongs to no node."""
-    return dict.fromkeys(
-        Gap(None, each.missing) if each.missing.reason is Reason.NOT_REQUESTED else each for each in gaps
-    )
+def _merge_unrequested_gaps(gaps: Iterable[Gap]) -> Iterable[Gap]:
+    """Return the distinct gaps, without a node in those that only say that the comparison was not requested.
+
+    A bundle from an earlier release has such a gap for every node.
+    """
+    merged = [Gap(None, gap.missing) if gap.missing.reason is Reason.NOT_REQUESTED else gap for gap in gaps]
+    return dict.fromkeys(merged)
 
 
-def _unverified(stores: Mapping[str, Seen[StoredCopies]]) -> Iterable[Gap]:
-    """Return a gap for each reason why a copy was not verified. What the doctor leaves out belongs to no node."""
-    return dict.fromkeys(
-        Gap(None if why.state is State.NOT_ASKED else name, why)
-        for name, store in stores.items()
-        for copy in store.value.copies
-        if (why := copy.unverified) is not None and not why.is_absence
-    )
+def _unverified_gaps(stores: Mapping[str, Seen[StoredCopies]]) -> Iterable[Gap]:
+    """Return a gap for each distinct reason why a replica was not verified.
+
+    If the doctor left a replica out on purpose, the gap names no node.
+    """
+    gaps = []
+    for node, store in stores.items():
+        for replica in store.value.copies:
+            reason = replica.unverified
+            if reason is None or reason.is_absence:
+                continue
+            is_left_out = reason.state is State.NOT_ASKED
+            gaps.append(Gap(None if is_left_out else node, reason))
+    return dict.fromkeys(gaps)
 
 
-def _numbers_agree(cluster: Cluster, copy: StoredCopy) -> bool:
-    stream = cluster.stream(copy.account, copy.stream)
+def _do_servers_report_same_numbers(cluster: Cluster, replica: StoredCopy) -> bool:
+    """Tell whether all servers report the same message count and last sequence for the stream of a replica.
+
+    That needs a report from its leader, and from every node that has its directory.
+    """
+    stream = cluster.stream(replica.account, replica.stream)
     if stream is None or not stream.by_leader or not stream.directories <= stream.listed_by:
         return False
-    held = (each for node in cluster.nodes for each in items_of(node.streams))
-    states = (each.state for each in held if (each.account, each.config.name) == (copy.account, copy.stream))
-    return len({each and (each.messages, each.last_sequence) for each in states}) == 1
+    numbers: set[tuple[int, int] | None] = set()
+    for node in cluster.nodes:
+        for report in items_of(node.streams):
+            if report.account == replica.account and report.config.name == replica.stream:
+                state = report.state
+                numbers.add((state.messages, state.last_sequence) if state else None)
+    return len(numbers) == 1
 
 
-def _finding(cluster: Cluster, node: Node, faulty: list[StoredCopy], state: str) -> Finding:
-    streams = f"{verb(len(faulty), 'Stream', 'Streams')} {listing(dict.fromkeys(each.stream for each in faulty))}"
-    named = [each for each in faulty if each.affected.names][:_MAX_LISTED]
-    affected = (f"Affected{f' in {each.stream}' if len(faulty) > 1 else ''}: {_names(each)}." for each in named)
-    contested = dict.fromkeys(each.stream for each in faulty if each.is_contested)
+def _finding(cluster: Cluster, node: Node, faulty: list[StoredCopy], fault: str) -> Finding:
+    """Return one finding on all faulty replicas of a node. ``fault`` completes the title after the stream names."""
+    names = dict.fromkeys(replica.stream for replica in faulty)
+    detail = "A read may fail or return other data when this node serves it."
+    with_affected_names = [replica for replica in faulty if replica.affected.names]
+    for replica in with_affected_names[:_MAX_DETAIL_STREAMS]:
+        place = f" in {replica.stream}" if len(faulty) > 1 else ""
+        detail += f" Affected{place}: {_affected_names(replica)}."
+
+    decision = ""
+    contested = dict.fromkeys(replica.stream for replica in faulty if replica.is_contested)
+    if contested:
+        decision = f"Decide which copy of {listing(contested)} stays. Each can have messages that the other lacks"
     return node_finding(
-        title=f"{streams} {state}",
-        detail=" ".join(("A read may fail or return other data when this node serves it.", *affected)),
+        title=f"{verb(len(faulty), 'Stream', 'Streams')} {listing(names)} {fault}",
+        detail=detail,
         nodes=(node.name,),
-        evidence=(entry for each in faulty[:_MAX_STREAMS] for entry in _evidence(node, each)),
+        evidence=chain.from_iterable(_evidence(node, replica) for replica in faulty[:_MAX_EVIDENCE_STREAMS]),
         remedies=_remedies(cluster, node, faulty),
-        decision=f"Decide which copy of {listing(contested)} stays. Each can have messages that the other lacks"
-        if contested
-        else "",
+        decision=decision,
     )
 
 
-def _names(copy: StoredCopy, most: int = 6) -> str:
-    noun = "key" if copy.stream.startswith("KV_") else "object" if copy.stream.startswith("OBJ_") else "subject"
-    shown = copy.affected.names[:most]
-    count = copy.affected.name_count
+def _affected_names(replica: StoredCopy, max_names: int = 6) -> str:
+    """List the keys, objects or subjects of a replica's faulty messages, such as ``keys a, b and 3 more``."""
+    if replica.stream.startswith("KV_"):
+        noun = "key"
+    elif replica.stream.startswith("OBJ_"):
+        noun = "object"
+    else:
+        noun = "subject"
+    shown = replica.affected.names[:max_names]
+    count = replica.affected.name_count
     more = f" and {count - len(shown):,} more" if count > len(shown) else ""
     return f"{verb(count, noun, f'{noun}s')} {', '.join(shown)}{more}"
 
 
-def _evidence(node: Node, copy: StoredCopy) -> Iterator[EvidenceEntry]:
-    folder = f"{node.stored_copies.where}/{copy.account}/streams/{copy.stream}/msgs"
-    affected = copy.affected
-    for each in copy.damage:
-        found = _DAMAGE[each.kind].format(each.offset)
-        yield EvidenceEntry(node.name, f"{folder}/{each.block}.blk", "an intact block", found)
-    if affected.count:
-        one = affected.first == affected.last
-        sequences = f"sequence {affected.first}" if one else f"sequences {affected.first} to {affected.last}"
-        names = f": {_names(copy, len(affected.names))}" if affected.names else ""
-        found = f"{plural(affected.count, 'message')} missing or different, {sequences}{names}"
-        yield EvidenceEntry(node.name, folder, "all messages", found)
+def _evidence(node: Node, replica: StoredCopy) -> Iterator[EvidenceEntry]:
+    """Yield an evidence entry for each damaged block of a replica, and one for its missing or different messages."""
+    folder = f"{node.stored_copies.where}/{replica.account}/streams/{replica.stream}/msgs"
+    for damage in replica.damage:
+        actual = _DAMAGE[damage.kind].format(damage.offset)
+        yield EvidenceEntry(node.name, f"{folder}/{damage.block}.blk", "an intact block", actual)
+    affected = replica.affected
+    if not affected.count:
+        return
+    is_single = affected.first == affected.last
+    sequences = f"sequence {affected.first}" if is_single else f"sequences {affected.first} to {affected.last}"
+    actual = f"{plural(affected.count, 'message')} missing or different, {sequences}"
+    if affected.names:
+        actual += f": {_affected_names(replica, len(affected.names))}"
+    yield EvidenceEntry(node.name, folder, "all messages", actual)
 
 
 def _remedies(cluster: Cluster, node: Node, faulty: list[StoredCopy]) -> Iterator[Remedy]:
-    """Rebuild the copies that have an intact one elsewhere, and say what is left for the others."""
-    copies = Copies(cluster)
-    stored = {(other.name, each.account, each.stream): each for other in cluster.nodes for each in _copies(other)}
-    votes = {each: _vote(cluster, copies, stored, each) for each in faulty}
-    up = {other.name for other in cluster.nodes if other.is_up}
-    ready = {each: vote for each, vote in votes.items() if vote and any(copy.node in up for copy in vote.kept)}
-    remedies = rebuild(cluster, copies, node, list(ready.values())) if ready else ()
-    for remedy in remedies:
-        # the copy can have the only writes of a time when its node ran alone
-        is_loss = remedy.action != "stream.move-leader" and any(each.is_contested for each in ready)
-        yield replace(remedy, risk=Risk.DESTRUCTIVE, action=None, parameters=()) if is_loss else remedy
-    left = {each: vote for each, vote in votes.items() if each not in ready or not remedies}
-    if waiting := [each.stream for each, vote in left.items() if vote is not None and vote.kept]:
+    """Yield the remedies for the faulty replicas of a node, by what is known of an intact replica of each stream.
+
+    If a running node has one, the faulty replica is rebuilt. If the rebuild is not possible yet, the operator must
+    prepare the other nodes. Without any intact replica, only a backup helps.
+    """
+    reported = Copies(cluster)
+    stored = _stored_replicas(cluster)
+    choices = {replica: _choose_intact_replicas(cluster, reported, stored, replica) for replica in faulty}
+    running_nodes = {other.name for other in cluster.nodes if other.is_up}
+    rebuildable = {
+        replica: choice
+        for replica, choice in choices.items()
+        if choice and _has_intact_replica_on(running_nodes, choice)
+    }
+
+    rebuild_remedies = rebuild(cluster, reported, node, list(rebuildable.values())) if rebuildable else ()
+    # a contested replica can have the only writes of a time when its node ran alone
+    is_any_contested = any(replica.is_contested for replica in rebuildable)
+    for remedy in rebuild_remedies:
+        may_lose_writes = is_any_contested and remedy.action != "stream.move-leader"
+        yield replace(remedy, risk=Risk.DESTRUCTIVE, action=None, parameters=()) if may_lose_writes else remedy
+
+    not_ready: list[str] = []
+    without_intact_replica: list[StreamKey] = []
+    for replica, choice in choices.items():
+        if rebuild_remedies and replica in rebuildable:
+            continue
+        if choice is not None and choice.kept:
+            not_ready.append(replica.stream)
+        else:
+            without_intact_replica.append(StreamKey(replica.account, replica.stream))
+    if not_ready:
         yield Remedy(
-            f"Make sure that the other nodes run, and that an intact copy of {listing(waiting)} leads",
+            f"Make sure that the other nodes run, and that an intact copy of {listing(not_ready)} leads",
             (),
             preconditions=(f"Do not start or restart {node.name} yet",),
             follow_ups=(f"Run {doctor_command('verify')} again, with access to the servers",),
         )
-    if lost := [StreamKey(each.account, each.stream) for each, vote in left.items() if vote is None or not vote.kept]:
-        yield Remedy(
-            f"Run {doctor_command('verify')} on all nodes with a replica: no intact copy of "
-            f"{listing(each.name for each in lost)} is known",
-            (),
-            follow_ups=("If none is intact, write the affected messages again or restore a backup",),
-        )
-    if lost and not (unread(cluster, Kind.STORE) and stored_replicated_streams(cluster.nodes).keys() & lost):
+    if without_intact_replica:
+        yield from _remedies_without_intact_replica(cluster, without_intact_replica)
+
+
+def _stored_replicas(cluster: Cluster) -> dict[tuple[str, str, str], StoredCopy]:
+    """Return the result for each replica in the stores, by node, account and stream."""
+    stored = {}
+    for node in cluster.nodes:
+        for replica in _replicas_on(node):
+            stored[node.name, replica.account, replica.stream] = replica
+    return stored
+
+
+def _has_intact_replica_on(nodes: set[str], choice: Vote) -> bool:
+    return any(replica.node in nodes for replica in choice.kept)
+
+
+def _remedies_without_intact_replica(cluster: Cluster, streams: list[StreamKey]) -> Iterator[Remedy]:
+    """Yield the remedy that searches all nodes for an intact replica, and the last resort of a restore from a backup.
+
+    The restore is not offered while a store that was not read may have an intact replica.
+    """
+    yield Remedy(
+        f"Run {doctor_command('verify')} on all nodes with a replica: no intact copy of "
+        f"{listing(key.name for key in streams)} is known",
+        (),
+        follow_ups=("If none is intact, write the affected messages again or restore a backup",),
+    )
+    may_be_in_unread_store = unread(cluster, Kind.STORE) and stored_replicated_streams(cluster.nodes).keys() & streams
+    if not may_be_in_unread_store:
         yield replace(
-            restore_from_backup(cluster, lost, replaces=True),
+            restore_from_backup(cluster, streams, replaces=True),
             condition="no copy is intact",
             costs=("This also removes the intact messages that were written after the backup",),
             is_last_resort=True,
         )
 
 
-def _vote(
-    cluster: Cluster, copies: Copies, stored: Mapping[tuple[str, str, str], StoredCopy], own: StoredCopy
+def _choose_intact_replicas(
+    cluster: Cluster, reported: Copies, stored: Mapping[tuple[str, str, str], StoredCopy], faulty: StoredCopy
 ) -> Vote | None:
-    """Divide the copies of a replicated stream into the faulty ones and those that stay."""
-    stream = cluster.stream(own.account, own.stream)
+    """Divide all replicas of the stream of a ``faulty`` one into those that stay and those that must be rebuilt.
+
+    ``stored`` has the results from the stores, by node, account and stream. If the faulty replica is contested, it may
+    be the right one, so only a verified replica may stay. Return ``None`` for an unknown or unreplicated stream.
+    """
+    stream = cluster.stream(faulty.account, faulty.stream)
     if stream is None or stream.config.num_replicas == 1:
         return None
-    reported = copies.of(stream)
-    kept = []
-    odd = []
-    for name in sorted(reported.keys() | stream.directories | stream.assigned):
-        copy = reported.get(name, Copy(name, 0, 0.0))
-        found = stored.get((name, own.account, own.stream))
-        if found is not None and found.is_faulty:
-            odd.append(copy)
-        elif not own.is_contested or (found is not None and found.unverified is None):
-            kept.append(copy)
+    reported_by_node = reported.of(stream)
+    to_keep = []
+    to_rebuild = []
+    for node in sorted(reported_by_node.keys() | stream.directories | stream.assigned):
+        replica = reported_by_node.get(node, Copy(node, last=0, last_at=0.0))
+        on_disk = stored.get((node, faulty.account, faulty.stream))
+        is_verified = on_disk is not None and on_disk.unverified is None
+        if on_disk is not None and on_disk.is_faulty:
+            to_rebuild.append(replica)
+        elif is_verified or not faulty.is_contested:
+            to_keep.append(replica)
     leader = by_server_name(cluster).get(stream.state.leader) if stream.state is not None else None
-    return Vote(stream, tuple(kept), tuple(odd), leader.name if leader is not None else "", own.is_contested)
+    leader_name = leader.name if leader is not None else ""
+    return Vote(stream, tuple(to_keep), tuple(to_rebuild), leader_name, faulty.is_contested)

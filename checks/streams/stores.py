@@ -1,11 +1,12 @@
-"""The store of a running server: whether it can be used, whether it lasts, and whether it is the server's own."""
+"""The store of a running server: whether it is usable, survives a reboot, and belongs to that server alone."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from typing import NamedTuple
 
 from symphony_doctor.api import (
+    AnyStep,
     Cluster,
     EvidenceEntry,
     FatalLine,
@@ -58,10 +59,12 @@ from ..remedies.commands import LIST_SERVERS, RESTART, edit_file, restart, toget
 from ..remedies.starting import preparation
 from ..remedies.stores import mount_volume, move_store, use_own_store
 
-_RECENT = 60.0
-"""Seconds for which a line counts though the server reports that it is healthy."""
+_RECENT_SECONDS = 60.0
+"""Seconds for which an error in the log counts, although the server reports that it is healthy."""
 
-_WORDS = {
+_MAX_EVIDENCE = 10
+
+_REASON_TEXTS = {
     FatalReason.OPEN_FILES: "too many open files",
     FatalReason.PERMISSION: "permission denied",
     FatalReason.READ_ONLY: "the file system is read-only",
@@ -101,96 +104,113 @@ def store_failure(cluster: Cluster) -> Iterator[Finding | Gap]:
         if node.is_down:
             continue  # its log says why it does not start
         yield from gaps_in(node.name, node.health)
-        for reason, entries in _failures(cluster, node).items():
-            yield _cannot_use(node, reason, entries)
-        unsupported = _unsupported(cluster, node)
+        for reason, entries in _store_failures(cluster, node).items():
+            yield _store_failure_finding(node, reason, entries)
+        unsupported = _unsupported_streams(cluster, node)
         if unsupported:
-            yield _too_old(cluster, node, unsupported)
+            yield _too_old_finding(cluster, node, unsupported)
 
 
-def _failures(cluster: Cluster, node: Node) -> dict[FatalReason, list[EvidenceEntry]]:
-    """Return what a server or its log reports, by the reason."""
-    found: dict[FatalReason, list[EvidenceEntry]] = {}
-    is_healthy = isinstance(node.health, Seen) and node.health.value.ok
-    for problem in node.health.value.problems if isinstance(node.health, Seen) else ():
-        reason = store_reason(problem)
-        if reason is not None:
-            found.setdefault(reason, []).append(EvidenceEntry(node.name, "HEALTHZ", "ok", problem))
-    for event in events_of((log for log in items_of(node.log) if not log.stopped), LogKind.STORE):
-        is_recent = event.last_at is not None and cluster.observed_at - event.last_at < _RECENT
+def _store_failures(cluster: Cluster, node: Node) -> dict[FatalReason, list[EvidenceEntry]]:
+    """Return the store errors in a server's health check and in its current log, grouped by their reason.
+
+    If the server is healthy again, only recent errors in the log count.
+    """
+    failures: dict[FatalReason, list[EvidenceEntry]] = {}
+    is_healthy = False
+    if isinstance(node.health, Seen):
+        is_healthy = node.health.value.ok
+        for problem in node.health.value.problems:
+            reason = store_reason(problem)
+            if reason is not None:
+                failures.setdefault(reason, []).append(EvidenceEntry(node.name, "HEALTHZ", "ok", problem))
+
+    current_logs = (log for log in items_of(node.log) if not log.stopped)
+    for event in events_of(current_logs, LogKind.STORE):
+        is_recent = event.last_at is not None and cluster.observed_at - event.last_at < _RECENT_SECONDS
         if is_recent or not is_healthy:
             entry = EvidenceEntry(node.name, event.where, "a usable store", event.text)
-            found.setdefault(FatalReason(event.about), []).append(entry)
-    return found
+            failures.setdefault(FatalReason(event.about), []).append(entry)
+    return failures
 
 
-def _cannot_use(node: Node, reason: FatalReason, entries: list[EvidenceEntry]) -> Finding:
-    if is_store_usable(node, reason, entries[-1].actual):
+def _store_failure_finding(node: Node, reason: FatalReason, errors: list[EvidenceEntry]) -> Finding:
+    """Return the finding on a node's store errors of one reason.
+
+    The remedy always ends with a restart, which enables the failed replicas again. If the cause is gone, that is all.
+    """
+    last_error = errors[-1]
+    if is_store_usable(node, reason, last_error.actual):
         return node_finding(
-            title=f"{node.name} has not used its JetStream store since an error: {_WORDS[reason]}",
+            title=f"{node.name} has not used its JetStream store since an error: {_REASON_TEXTS[reason]}",
             detail="The cause seems to be gone. Replicas that the server failed to write stay disabled until it "
             "restarts.",
-            evidence=entries[:10],
+            evidence=errors[:_MAX_EVIDENCE],
             remedies=restart((node.name,), "the server then uses its store again"),
         )
-    step, commands = preparation(node, FatalLine(reason, entries[-1].actual, entries[-1].where, None))
+    task, commands = preparation(node, FatalLine(reason, last_error.actual, last_error.where, None))
     return node_finding(
-        title=f"{node.name} cannot use its JetStream store: {_WORDS[reason]}",
+        title=f"{node.name} cannot use its JetStream store: {_REASON_TEXTS[reason]}",
         detail="Replicas that the server failed to write stay disabled until it restarts.",
         subject=Subject("setting", f"open files of {node.name}") if reason is FatalReason.OPEN_FILES else None,
-        evidence=entries[:10],
+        evidence=errors[:_MAX_EVIDENCE],
         remedies=Remedy(
-            step, on_each((node.name,), *commands, RESTART), Risk.DISRUPTIVE, follow_ups=("Restart Symphony there",)
+            task, on_each((node.name,), *commands, RESTART), Risk.DISRUPTIVE, follow_ups=("Restart Symphony there",)
         ),
     )
 
 
-def _unsupported(cluster: Cluster, node: Node) -> dict[StreamKey, EvidenceEntry]:
-    """Return the streams that a server lacks because it is too old for them."""
-    found: dict[StreamKey, EvidenceEntry] = {}
-    served = {StreamKey(each.account, each.config.name) for each in reported_streams(node)}
+def _unsupported_streams(cluster: Cluster, node: Node) -> dict[StreamKey, EvidenceEntry]:
+    """Return the streams that a server lacks because it is too old for them, each with the evidence.
+
+    Either its log names the stream, or it should have a replica and its API level is below that of the stream.
+    """
+    unsupported: dict[StreamKey, EvidenceEntry] = {}
+    served = {StreamKey(state.account, state.config.name) for state in reported_streams(node)}
     for event in events_of(items_of(node.log), LogKind.UNSUPPORTED):
-        if (key := logged_stream(event.about)) not in served:
-            found[key] = EvidenceEntry(node.name, event.where, "a stream that the server supports", event.text)
+        key = logged_stream(event.about)
+        if key not in served:
+            unsupported[key] = EvidenceEntry(node.name, event.where, "a stream that the server supports", event.text)
+
     if not isinstance(node.jetstream, Seen) or not isinstance(node.server_name, Seen):
-        return found
-    level = node.jetstream.value.api_level
-    name = node.server_name.value
+        return unsupported
+    server_level = node.jetstream.value.api_level
+    if not server_level:
+        return unsupported  # the server reports no API level
     for stream in cluster.streams:
-        key = StreamKey(stream.account, stream.name)
         state = stream.state
-        if state is None or key in served or key in found or state.api_level <= level or not level:
+        if state is None or state.api_level <= server_level:
             continue
-        if any(replica.name == name for replica in state.replicas):
-            found[key] = EvidenceEntry(
-                node.name, "JSZ", f"API level {state.api_level}, which {stream.name} needs", f"API level {level}"
-            )
-    return found
+        key = StreamKey(stream.account, stream.name)
+        is_assigned = any(replica.name == node.server_name.value for replica in state.replicas)
+        if is_assigned and key not in served and key not in unsupported:
+            expected = f"API level {state.api_level}, which {stream.name} needs"
+            unsupported[key] = EvidenceEntry(node.name, "JSZ", expected, f"API level {server_level}")
+    return unsupported
 
 
-def _too_old(cluster: Cluster, node: Node, streams: dict[StreamKey, EvidenceEntry]) -> Finding:
+def _too_old_finding(cluster: Cluster, node: Node, streams: dict[StreamKey, EvidenceEntry]) -> Finding:
+    """Return the finding that a server is too old for some streams, and must be upgraded to the newest version."""
     version = f" {node.version.value}" if isinstance(node.version, Seen) else ""
     names = listing(dict.fromkeys(key.name for key in sorted(streams)))
-    newest = _newest(each.version.value for each in cluster.nodes if isinstance(each.version, Seen))
+    all_versions = [other.version.value for other in cluster.nodes if isinstance(other.version, Seen)]
+    newest_version = max(all_versions, key=_version_numbers, default="")
+    upgrade = f"Upgrade {node.name} to the version of the other nodes"
+    if newest_version:
+        upgrade += f", {newest_version}"
     return node_finding(
         title=f"NATS{version} on {node.name} is too old for {names}",
         detail=f"{names} {verb(len(streams), 'uses a feature', 'use features')} of a newer version. "
         f"{node.name} has no replica until it is upgraded.",
-        evidence=tuple(streams.values())[:10],
-        remedies=Remedy(
-            f"Upgrade {node.name} to the version of the other nodes" + (f", {newest}" if newest else ""),
-            (LIST_SERVERS, Wait("", 5)),
-            Risk.DISRUPTIVE,
-            restarts_by_hand=(node.name,),
-        ),
+        evidence=tuple(streams.values())[:_MAX_EVIDENCE],
+        remedies=Remedy(upgrade, (LIST_SERVERS, Wait("", 5)), Risk.DISRUPTIVE, restarts_by_hand=(node.name,)),
     )
 
 
-def _newest(versions: Iterable[str]) -> str:
-    """Return the newest of some versions, by their numbers."""
-    return max(
-        versions, key=lambda each: [int(part) for part in each.split("-")[0].split(".") if part.isdecimal()], default=""
-    )
+def _version_numbers(version: str) -> list[int]:
+    """Return the numbers of a version, such as ``[2, 11, 0]`` for ``2.11.0-beta``."""
+    release, _, _ = version.partition("-")
+    return [int(part) for part in release.split(".") if part.isdecimal()]
 
 
 @check(
@@ -220,38 +240,46 @@ def store_shared(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats server report jetstream` shows all replicas current.
     """
     stores = yield from require(cluster, lambda node: node.store)
-    reported: set[str] = set()
-    for first in cluster.nodes:
-        sharing = _store_users(first, cluster)
-        if not sharing or first.name in reported:
+    already_reported: set[str] = set()
+    for node in cluster.nodes:
+        sharing_nodes = _store_users(node, cluster)
+        if not sharing_nodes or node.name in already_reported:
             continue
-        path = _path(stores[first.name].value)
-        names = tuple(node.name for node in sharing)
-        reported.update(names)
-        guests = _guests(cluster, sharing, path)
-        running = [node.name for node in guests if not node.is_down]
+        names = [sharer.name for sharer in sharing_nodes]
+        already_reported.update(names)
+
+        path = _shared_path(stores[node.name].value)
+        leaving_nodes = _nodes_that_must_leave(cluster, sharing_nodes, path)
+        running = [leaving.name for leaving in leaving_nodes if not leaving.is_down]
+        if running:
+            warning = f"Stop {listing(running)} now."
+        else:
+            warning = f"Do not start {listing(leaving.name for leaving in leaving_nodes)}."
+        moves = []
+        # a majority that starts with new, empty stores could outvote the node with the data
+        if len(leaving_nodes) < cluster.majority:
+            moves = [use_own_store(leaving, _other_store_dir(leaving)) for leaving in leaving_nodes]
         yield node_finding(
             title=f"{listing(names)} use the same store directory",
-            detail=f"Their servers can overwrite each other's data in {path}. "
-            + (
-                f"Stop {listing(running)} now." if running else f"Do not start {listing(each.name for each in guests)}."
-            ),
+            detail=f"Their servers can overwrite each other's data in {path}. {warning}",
             subject=Subject("setting", "jetstream.store_dir"),
             evidence=(EvidenceEntry(name, stores[name].where, "a separate directory", path) for name in names),
-            remedies=together(
-                *(use_own_store(node, _other_store_dir(node)) for node in guests if len(guests) < cluster.majority)
-            ),
+            remedies=together(*moves),
         )
 
 
-def _guests(cluster: Cluster, sharing: list[Node], path: str) -> list[Node]:
-    """Return the nodes that must leave a shared store. Its owner stays, or another server would delete its streams."""
-    if with_wrong_unit := [node for node in sharing if unit_obstacle(cluster, node)]:
+def _nodes_that_must_leave(cluster: Cluster, sharing: list[Node], path: str) -> list[Node]:
+    """Return the nodes that must leave a shared store. Its owner stays, or another server would delete its streams.
+
+    The first sign that tells the nodes apart decides. Without any, the first node counts as the owner.
+    """
+    with_wrong_unit = [node for node in sharing if unit_obstacle(cluster, node)]
+    if with_wrong_unit:
         return with_wrong_unit
-    outside = [node for node in sharing if not path.startswith(f"{node.directory}/")]
-    linked = [node for node in sharing if node.store.get().path != path]
+    outside_own_directory = [node for node in sharing if not path.startswith(f"{node.directory}/")]
+    through_link = [node for node in sharing if node.store.get().path != path]
     stopped = [node for node in sharing if node.is_down]
-    for suspects in (outside, linked, stopped):
+    for suspects in (outside_own_directory, through_link, stopped):
         if 0 < len(suspects) < len(sharing):
             return suspects
     return sharing[1:]
@@ -259,12 +287,15 @@ def _guests(cluster: Cluster, sharing: list[Node], path: str) -> list[Node]:
 
 def _other_store_dir(node: Node) -> str:
     """Return a store_dir for a node that is not its present one, which can be a link to the shared store."""
-    usual = _lasting(node)
+    usual = _permanent_store_dir(node)
     return f"{usual}-own" if node.store.get().path == f"{usual}/jetstream" else usual
 
 
 def _store_users(node: Node, cluster: Cluster) -> list[Node]:
-    """Return all nodes that use the store of a node; none if it is the only one. A third can prove it for two."""
+    """Return all nodes that use the store of a node, itself included; an empty list if it is the only one.
+
+    Two nodes also count as sharing if each of them is known to share with a third.
+    """
     names = set()
     for sharer in store_sharers(node, cluster.nodes):
         names.add(sharer.name)
@@ -272,7 +303,7 @@ def _store_users(node: Node, cluster: Cluster) -> list[Node]:
     return [user for user in cluster.nodes if user.name in names]
 
 
-def _path(store: Store) -> str:
+def _shared_path(store: Store) -> str:
     """Return the directory as its file server has it, else without links."""
     return (store.disk.share if store.disk is not None else "") or store.real_path or store.path
 
@@ -301,20 +332,30 @@ def store_not_mounted(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `findmnt --target DIRECTORY` names the disk, and `nats server report jetstream` shows all streams.
     """
     stores = yield from require(cluster, lambda node: node.store)
-    # a server that lost its disk while it ran has stored nothing on another one: DL008 reports it
-    used = {name: seen.value for name, seen in stores.items() if not has_vanished_store(node_of(cluster, name))}
-    places = {name: (store.unmounted, store.path) for name, store in used.items() if store.unmounted}
+    # by node: the directory on which nothing is mounted, and the path of the store
+    places: dict[str, tuple[str, str]] = {}
+    for name, seen in stores.items():
+        store = seen.value
+        # a server that lost its disk while it ran has stored nothing on another one: DL008 reports it
+        if store.unmounted and not has_vanished_store(node_of(cluster, name)):
+            places[name] = (store.unmounted, store.path)
     if not places:
         return
-    names = tuple(sorted(places))
-    mounts = dict.fromkeys(places[name][0] for name in names)
+
+    names = sorted(places)
+    mount_by_node = {name: stores[name].value.unmounted for name in names}
+    mounts = dict.fromkeys(mount_by_node.values())
+    read_other_stores = read_first(cluster, Kind.STORE, "which disks have the newest data")
     yield node_finding(
         title=f"{listing(names)} {verb(len(names), 'stores its', 'store their')} data on the wrong disk: "
         f"{listing(mounts)} {verb(len(mounts), 'is', 'are')} not mounted",
         detail="Any former data is on the disk that is not mounted. Do not create streams again.",
         subject=Subject("cluster", "mounts"),
-        evidence=(EvidenceEntry(name, "/etc/fstab", f"a disk on {places[name][0]}", "not mounted") for name in names),
-        remedies=read_first(cluster, Kind.STORE, "which disks have the newest data") or mount_volume(cluster, places),
+        evidence=(
+            EvidenceEntry(name, "/etc/fstab", f"a disk on {mount}", "not mounted")
+            for name, mount in mount_by_node.items()
+        ),
+        remedies=read_other_stores or mount_volume(cluster, places),
         severity=Severity.CRITICAL if len(names) >= cluster.majority else None,
     )
 
@@ -344,32 +385,29 @@ def store_mount_temporary(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `findmnt --fstab --target DIRECTORY` names the disk.
     """
     stores = yield from require(cluster, lambda node: node.store)
-    mounts = {name: seen.value.not_at_boot for name, seen in sorted(stores.items()) if seen.value.not_at_boot}
-    if not mounts:
+    mount_by_node = {name: seen.value.not_at_boot for name, seen in sorted(stores.items()) if seen.value.not_at_boot}
+    if not mount_by_node:
         return
-    names = tuple(mounts)
-    places = listing(dict.fromkeys(mounts.values()))
+
+    names = list(mount_by_node)
+    mounts = dict.fromkeys(mount_by_node.values())
+    commands: list[AnyStep] = []
+    for name, mount in mount_by_node.items():
+        show_uuid = Inspect(("findmnt", "--output", "TARGET,UUID,FSTYPE,FSROOT", NodePath(mount)))
+        commands += on_each((name,), show_uuid, edit_file("/etc/fstab"), Inspect(("findmnt", "--verify")))
     yield node_finding(
-        title=f"{listing(names)} will start without {verb(len(names), 'its', 'their')} data after a reboot: {places} "
-        f"{verb(len({*mounts.values()}), 'is', 'are')} not in /etc/fstab",
+        title=f"{listing(names)} will start without {verb(len(names), 'its', 'their')} data after a reboot: "
+        f"{listing(mounts)} {verb(len(mounts), 'is', 'are')} not in /etc/fstab",
         detail="The disk with the store was mounted by hand. After a reboot, the server will create an empty store "
         "on another disk.",
         subject=Subject("cluster", "/etc/fstab"),
         evidence=(
-            EvidenceEntry(name, "/etc/fstab", f"a line for {mount}", "no such line") for name, mount in mounts.items()
+            EvidenceEntry(name, "/etc/fstab", f"a line for {mount}", "no such line")
+            for name, mount in mount_by_node.items()
         ),
         remedies=Remedy(
-            f"Add {places} to /etc/fstab on {listing(names)}, with the UUID of the disk and without nofail",
-            tuple(
-                command
-                for name, mount in mounts.items()
-                for command in on_each(
-                    (name,),
-                    Inspect(("findmnt", "--output", "TARGET,UUID,FSTYPE,FSROOT", NodePath(mount))),
-                    edit_file("/etc/fstab"),
-                    Inspect(("findmnt", "--verify")),
-                )
-            ),
+            f"Add {listing(mounts)} to /etc/fstab on {listing(names)}, with the UUID of the disk and without nofail",
+            tuple(commands),
         ),
     )
 
@@ -405,51 +443,73 @@ def store_temporary(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats server request jetstream` shows the new store_dir.
     """
     servers = yield from require(cluster, lambda node: node.jetstream)
-    found = {
-        node.name: place
-        for node in cluster.nodes
-        if (place := _temporary_store(node, servers.get(node.name))) is not None
-    }
-    if not found:
+    stores: dict[str, _TemporaryStore] = {}
+    for node in cluster.nodes:
+        store = _temporary_store(node, servers.get(node.name))
+        if store is not None:
+            stores[node.name] = store
+    if not stores:
         return
-    names = tuple(sorted(found))
-    unknown = [name for name in names if found[name][0] == _SYSTEM_TEMPORARY]
-    stores = verb(len(names), "stores", "store")
-    detail = f"A reboot will delete {listing(dict.fromkeys(used for used, _ in found.values()))}."
-    if any(_may_use_former_store(cluster, node_of(cluster, name), found[name][0]) for name in names):
-        stores = "will store"
+
+    names = sorted(stores)
+    is_change_pending = any(_may_use_former_store(cluster, node_of(cluster, name), stores[name].path) for name in names)
+    if is_change_pending:
+        action = "will store"
         detail = "nats.config has no store_dir. After the next start, a reboot will delete the store."
+    else:
+        action = verb(len(names), "stores", "store")
+        paths = dict.fromkeys(store.path for store in stores.values())
+        detail = f"A reboot will delete {listing(paths)}."
     yield node_finding(
-        title=f"{listing(names)} {stores} all data in a temporary directory",
+        title=f"{listing(names)} {action} all data in a temporary directory",
         detail=detail,
         subject=Subject("setting", "jetstream.store_dir"),
         evidence=(
-            EvidenceEntry(name, where, "store_dir in a permanent directory", used)
-            for name, (used, where) in sorted(found.items())
+            EvidenceEntry(name, stores[name].where, "store_dir in a permanent directory", stores[name].path)
+            for name in names
         ),
-        remedies=move_store(
-            ((name, found[name][0], f"{_lasting(node_of(cluster, name))}/jetstream") for name in names), is_set=True
-        )
-        if not unknown
-        else Remedy(
-            f"Find the store of {listing(unknown)} in its log",
-            on_each(unknown, ReadLog(grep=("Store Directory",))),
-            restarts_by_hand=tuple(unknown),
-            follow_ups=(
-                "Stop the node, move that directory to a permanent place, set store_dir to it, and start the node",
-            ),
-        ),
+        remedies=_move_to_permanent_directory(cluster, stores),
     )
 
 
-def _temporary_store(node: Node, seen: Seen[JetStream] | None) -> tuple[str, str] | None:
-    """Return the temporary directory that a node stores in, and where that is seen."""
+class _TemporaryStore(NamedTuple):
+    """The path of a store that a reboot deletes, and where the doctor has read it."""
+
+    path: str
+    where: str
+
+
+def _temporary_store(node: Node, report: Seen[JetStream] | None) -> _TemporaryStore | None:
+    """Return the store of a node if it is temporary: nats.config has no store_dir, or the server reports such a path.
+
+    If no source has the path, it is only described, as ``_SYSTEM_TEMPORARY``.
+    """
     config = node.configured("jetstream.store_dir", "store_dir")
     block = config.value.jetstream if isinstance(config, Seen) else None
-    reported = seen.value.store_dir if seen is not None and seen.value.enabled else ""
     if block is not None and block.enabled and block.store_dir is None:
-        return store_in_use(node) or _SYSTEM_TEMPORARY, block.where
-    return (reported, "JSZ") if _TEMPORARY.fullmatch(reported) else None
+        return _TemporaryStore(store_in_use(node) or _SYSTEM_TEMPORARY, block.where)
+    reported_path = report.value.store_dir if report is not None and report.value.enabled else ""
+    return _TemporaryStore(reported_path, "JSZ") if _TEMPORARY.fullmatch(reported_path) else None
+
+
+def _move_to_permanent_directory(cluster: Cluster, stores: dict[str, _TemporaryStore]) -> Remedy:
+    """Return the remedy that moves temporary stores, given by node. If a path is unknown, it must be found first."""
+    names = sorted(stores)
+    with_unknown_path = [name for name in names if stores[name].path == _SYSTEM_TEMPORARY]
+    if with_unknown_path:
+        return Remedy(
+            f"Find the store of {listing(with_unknown_path)} in its log",
+            on_each(with_unknown_path, ReadLog(grep=("Store Directory",))),
+            restarts_by_hand=tuple(with_unknown_path),
+            follow_ups=(
+                "Stop the node, move that directory to a permanent place, set store_dir to it, and start the node",
+            ),
+        )
+    moves = []
+    for name in names:
+        destination = f"{_permanent_store_dir(node_of(cluster, name))}/jetstream"
+        moves.append((name, stores[name].path, destination))
+    return move_store(moves, is_set=True)
 
 
 def _may_use_former_store(cluster: Cluster, node: Node, used: str) -> bool:
@@ -457,7 +517,7 @@ def _may_use_former_store(cluster: Cluster, node: Node, used: str) -> bool:
     return not _TEMPORARY.fullmatch(used) and bool(is_written_since_start(cluster, node, "nats.config"))
 
 
-def _lasting(node: Node) -> str:
-    """Return a directory for the store: in that of the node, where it is known."""
+def _permanent_store_dir(node: Node) -> str:
+    """Return a store_dir that survives a reboot: storage/ in the node's directory if that is a known local path."""
     directory = node.directory
     return f"{directory}/storage" if directory is not None and "://" not in directory else "/var/lib/nats"

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Final
+from itertools import chain
+from typing import Final, NamedTuple
 
 from symphony_doctor.api import (
     Cluster,
@@ -21,6 +22,7 @@ from symphony_doctor.api import (
     StreamConfig,
     StreamDirectory,
     Subject,
+    Verdict,
     check,
     known,
     plural,
@@ -88,62 +90,91 @@ def config_split(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor run` with all nodes' directories shows no JS010.
     """
-    values = yield from require(cluster, lambda node: node.stream_directories)
-    yield from _unread(cluster, values)
+    directories_by_node = yield from require(cluster, lambda node: node.stream_directories)
+    yield from _unreadable_files(cluster, directories_by_node)
     streams = {(stream.account, stream.name): stream for stream in cluster.streams}
-    for key, directories in _doubtful(values, streams).items():
+    for key, directories in _directories_of_suspect_streams(directories_by_node, streams).items():
         stream = streams[key]
-        copies = {node: _settled(found.config) for node, found in sorted(directories.items()) if found.config}
-        model, source = _model(stream, copies)
-        # of two files that differ neither is known to be right, unless the leader tells
-        tied = not source
-        split = copies if tied else {node: found for node, found in copies.items() if found != model}
-        if split and any(found != model for found in split.values()):
-            paths = {node: f"{found.path(values[node].where)}/meta.inf" for node, found in directories.items()}
-            yield _split(cluster, stream, split, model, source, paths)
+        settings_by_node = {}
+        paths = {}
+        for node, directory in sorted(directories.items()):
+            if directory.config:
+                settings_by_node[node] = _comparable_settings(directory.config)
+                paths[node] = f"{directory.path(directories_by_node[node].where)}/meta.inf"
+
+        reference = _reference_settings(stream, settings_by_node)
+        differing = {node: settings for node, settings in settings_by_node.items() if settings != reference.settings}
+        if not differing:
+            continue  # the files differ only in settings that are ignored
+        # in a tie between the files, none is known to be right, so the finding names all nodes
+        suspects = differing if reference.source else settings_by_node
+        yield _split_finding(cluster, stream, suspects, reference, paths)
 
 
-def _unread(cluster: Cluster, values: _Directories) -> Iterator[Finding | Gap]:
-    for node, seen in sorted(values.items()):
-        # one reason is told once: of a large store all files may have the same
-        gaps = set()
+def _unreadable_files(cluster: Cluster, directories_by_node: _Directories) -> Iterator[Finding | Gap]:
+    """Yield a finding for each damaged meta.inf, and a gap for those that are encrypted or could not be read.
+
+    A node gets one gap for each reason, because all files of a large store can have the same.
+    """
+    for node, seen in sorted(directories_by_node.items()):
+        reported_reasons = set()
         for directory in seen.value:
             if directory.config is not None:
                 continue
             path = directory.path(seen.where)
             if directory.is_broken:
-                yield _broken(cluster, node, f"{path}/meta.inf", directory)
+                yield _damaged_file_finding(cluster, node, f"{path}/meta.inf", directory)
                 continue
             state = State.NOT_ASKED if directory.encrypted else State.UNREADABLE
-            why = "meta.inf is encrypted; only the server can read it" if directory.encrypted else directory.flaw
-            if why is not None and why not in gaps:
-                gaps.add(why)
-                yield Gap(node, Missing(state, why, path))
+            reason = "meta.inf is encrypted; only the server can read it" if directory.encrypted else directory.flaw
+            if reason is not None and reason not in reported_reasons:
+                reported_reasons.add(reason)
+                yield Gap(node, Missing(state, reason, path))
 
 
-def _doubtful(values: _Directories, streams: dict[_Key, Stream]) -> dict[_Key, dict[str, StreamDirectory]]:
-    """Return the streams whose files are not all the same, or not what the leader says, with the file of each node."""
-    first: dict[_Key, StreamConfig] = {
+def _directories_of_suspect_streams(
+    directories_by_node: _Directories, streams: dict[_Key, Stream]
+) -> dict[_Key, dict[str, StreamDirectory]]:
+    """Return the directory on each node for each stream whose configurations are not all equal, sorted by stream."""
+    suspects: dict[_Key, dict[str, StreamDirectory]] = {
+        key: {} for key in sorted(_streams_with_unequal_configs(directories_by_node, streams))
+    }
+    if not suspects:
+        return suspects
+    for node, seen in directories_by_node.items():
+        for directory in seen.value:
+            key = (directory.account, directory.name)
+            if directory.config is not None and key in suspects:
+                suspects[key][node] = directory
+    return suspects
+
+
+def _streams_with_unequal_configs(directories_by_node: _Directories, streams: dict[_Key, Stream]) -> set[_Key]:
+    """Return the streams of which a meta.inf differs from the leader's configuration, or else from the first file.
+
+    This is the fast first pass over all streams. It ignores no settings.
+    """
+    first_configs: dict[_Key, StreamConfig] = {
         key: stream.state.config for key, stream in streams.items() if stream.state is not None and stream.by_leader
     }
-    found: dict[_Key, dict[str, StreamDirectory]] = {}
-    # the stores of most nodes hold the same, and are then one value
-    for store in {id(seen.value): seen.value for seen in values.values()}.values():
+    # nodes whose stores have the same content share one object, which is compared only once
+    distinct_stores = {id(seen.value): seen.value for seen in directories_by_node.values()}
+    unequal = set()
+    for store in distinct_stores.values():
         for directory in store:
-            if directory.config is not None:
-                key = (directory.account, directory.name)
-                other = first.setdefault(key, directory.config)
-                # there are many, and nearly always it is the very same
-                if directory.config is not other and directory.config != other and key in streams:
-                    found[key] = {}
-    for node, seen in values.items() if found else ():
-        for directory in seen.value:
-            if directory.config is not None and (directory.account, directory.name) in found:
-                found[directory.account, directory.name][node] = directory
-    return dict(sorted(found.items()))
+            if directory.config is None:
+                continue
+            key = (directory.account, directory.name)
+            first_config = first_configs.setdefault(key, directory.config)
+            # equal configurations are nearly always the same object, and that test is much faster
+            is_equal = directory.config is first_config or directory.config == first_config
+            if not is_equal and key in streams:
+                unequal.add(key)
+    return unequal
 
 
-def _broken(cluster: Cluster, node: str, path: str, directory: StreamDirectory) -> Finding:
+def _damaged_file_finding(cluster: Cluster, node: str, path: str, directory: StreamDirectory) -> Finding:
+    """Return the finding that a stream's meta.inf is damaged on a node, with the remedy that rewrites the file."""
     remedy = restart((node,), "if the other nodes are up, it copies the stream from its leader and rewrites the file")
     stream = cluster.stream(directory.account, directory.name)
     if stream is not None and stream.config.num_replicas == 1 and node in stream.listed_by:
@@ -158,7 +189,8 @@ def _broken(cluster: Cluster, node: str, path: str, directory: StreamDirectory) 
     )
 
 
-def _settled(config: StreamConfig) -> _Settings:
+def _comparable_settings(config: StreamConfig) -> _Settings:
+    """Return the settings of a stream without those that can differ between healthy nodes."""
     ignored = {"num_replicas"}
     if any(key.startswith("sources") for key in config.shown):
         # before 2.14, each server fills in a default for such a stream, so two versions differ
@@ -166,58 +198,76 @@ def _settled(config: StreamConfig) -> _Settings:
     return {key: value for key, value in config.shown.items() if key not in ignored}
 
 
-def _model(stream: Stream, copies: dict[str, _Settings]) -> tuple[_Settings, str]:
-    """Return the configuration that holds and who has it: the leader, else the most files; nobody in a tie."""
+class _Reference(NamedTuple):
+    """The settings that the files of a stream are compared with."""
+
+    settings: _Settings
+    source: str
+    """where they were read; empty if no version is known to be right"""
+
+
+def _reference_settings(stream: Stream, settings_by_node: dict[str, _Settings]) -> _Reference:
+    """Return the settings that count for a stream: those of its leader, or else those that most files have."""
     if stream.state is not None and stream.by_leader:
-        return _settled(stream.state.config), f"JSZ of {stream.state.leader}"
-    counted = {node: sum(found == each for each in copies.values()) for node, found in copies.items()}
-    if not counted:
-        return {}, "no node"
-    model = max(counted, key=lambda node: counted[node])
-    others = [count for node, count in counted.items() if copies[node] != copies[model]]
-    return copies[model], "" if others and max(others) == counted[model] else f"meta.inf of {model}"
+        return _Reference(_comparable_settings(stream.state.config), f"JSZ of {stream.state.leader}")
+    if not settings_by_node:
+        return _Reference({}, "no node")
+    all_settings = list(settings_by_node.values())
+    equal_files = {node: all_settings.count(settings) for node, settings in settings_by_node.items()}
+    majority_node = max(equal_files, key=lambda node: equal_files[node])
+    majority_settings = settings_by_node[majority_node]
+    is_tie = any(
+        equal_files[node] == equal_files[majority_node] and settings != majority_settings
+        for node, settings in settings_by_node.items()
+    )
+    source = "" if is_tie else f"meta.inf of {majority_node}"
+    return _Reference(majority_settings, source)
 
 
-def _split(
-    cluster: Cluster,
-    stream: Stream,
-    split: dict[str, _Settings],
-    model: _Settings,
-    source: str,
-    paths: dict[str, str],
+def _split_finding(
+    cluster: Cluster, stream: Stream, suspects: dict[str, _Settings], reference: _Reference, paths: dict[str, str]
 ) -> Finding:
-    nodes = tuple(sorted(split))
-    keys = sorted({key for settings in split.values() for key in _differing(settings, model)})
+    """Return the finding that the meta.inf of a stream differs on some nodes. ``suspects`` has their settings.
+
+    If the reference has no source, no version is known to be right, and the finding only lists the differences.
+    """
+    nodes = sorted(suspects)
+    keys_by_node = {node: _differing_keys(suspects[node], reference.settings) for node in nodes}
+    all_keys = sorted(set(chain.from_iterable(keys_by_node.values())))
+    if reference.source:
+        place = f"on {listing(nodes)}"
+        detail = (
+            f"The cluster uses the configuration in {reference.source}. "
+            f"{listing(nodes)} would start with a different one."
+        )
+        expected = {key: f"{key} {reference.settings.get(key, _UNSET)} ({reference.source})" for key in all_keys}
+    else:
+        place = f"between {listing(nodes)}"
+        detail = "The files do not show which configuration is correct. Only the stream's leader has this information."
+        expected = {key: f"the same {key} on all nodes" for key in all_keys}
+        keys_by_node = dict.fromkeys(nodes, all_keys)
+
+    evidence = []
+    for node in nodes:
+        for key in keys_by_node[node]:
+            actual = f"{key} {suspects[node].get(key, _UNSET)}"
+            evidence.append(EvidenceEntry(node, paths[node], expected[key], actual))
     return node_finding(
-        title=f"The on-disk configuration of stream {stream.name} differs {'on' if source else 'between'} "
-        f"{listing(nodes)}: {listing(keys)}",
-        detail=(
-            f"The cluster uses the configuration in {source}. {listing(nodes)} would start with a different one."
-            if source
-            else "The files do not show which configuration is correct. Only the stream's leader has this information."
-        ),
+        title=f"The on-disk configuration of stream {stream.name} differs {place}: {listing(all_keys)}",
+        detail=detail,
         subject=subject_of(stream),
         nodes=nodes,
-        evidence=(
-            EvidenceEntry(
-                node,
-                paths[node],
-                f"{key} {model.get(key, _UNSET)} ({source})" if source else f"the same {key} on all nodes",
-                f"{key} {settings.get(key, _UNSET)}",
-            )
-            for node, settings in sorted(split.items())
-            for key in (_differing(settings, model) if source else keys)
-        ),
-        # a start with the file as it is would apply its limits: each member writes the file anew, without a restart
+        evidence=evidence,
+        # a restart would apply the limits in the file. Reapplying lets each member rewrite it without a restart
         remedies=resubmit(cluster, stream),
     )
 
 
-def _differing(one: _Settings, other: _Settings) -> list[str]:
-    return sorted(key for key in one.keys() | other.keys() if one.get(key) != other.get(key))
+def _differing_keys(settings: _Settings, other: _Settings) -> list[str]:
+    return sorted(key for key in settings.keys() | other.keys() if settings.get(key) != other.get(key))
 
 
-_TWO: Final = 2
+_TWO_NODES: Final = 2
 _ADD_NODE = Remedy(
     "Add a third node, or bring the removed one back",
     (LIST_SERVERS,),
@@ -250,36 +300,48 @@ def replicas_too_high(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats stream info STREAM` shows the replicas, all of them current.
     """
     yield from gaps_of(cluster, Kind.STREAMS)
-    _, unrouted = known(cluster, lambda node: node.configured_routes)
-    if len(unrouted) == cluster.size and not any(isinstance(node.jetstream, Seen) for node in cluster.nodes):
-        yield from unrouted  # there may be more nodes
+    _, route_gaps = known(cluster, lambda node: node.configured_routes)
+    are_all_routes_unknown = len(route_gaps) == cluster.size
+    if are_all_routes_unknown and not any(isinstance(node.jetstream, Seen) for node in cluster.nodes):
+        yield from route_gaps  # the cluster may have more nodes than the doctor knows
         return
+
     wanted = replicas_wanted(cluster.size)
-    limits = ((each, wanted if each.config.is_file else max(1, cluster.size)) for each in cluster.streams)
-    high = [(stream, most) for stream, most in limits if stream.config.num_replicas > most]
-    if cluster.size == 1:
-        # a server that runs alone does not load these streams, and may only have lost its cluster block: see DL007
-        high = [(stream, most) for stream, most in high if stream.state is not None]
-    for (stream, most), verdict in zip(high, preflight_scaling(cluster, high), strict=True):
-        had = stream.config.num_replicas
-        nodes = tuple(sorted(stream.listed_by or stream.directories))
-        if had > cluster.size:
-            title = f"Stream {stream.name} has {had} replicas, but the cluster has only {plural(cluster.size, 'node')}"
-            detail = "Some replicas are always missing."
-        else:
-            title = f"Stream {stream.name} has {had} replicas; expected {most}"
-            detail = "More nodes than necessary must confirm every write."
-        yield node_finding(
-            title=title,
-            detail=detail,
-            subject=subject_of(stream),
-            nodes=nodes,
-            evidence=EvidenceEntry(
-                nodes[0] if nodes else "",
-                "JSZ" if stream.state is not None else "meta.inf",
-                f"num_replicas {most}",
-                f"num_replicas {had}",
-            ),
-            # nothing is lost by too many: to give some up is for people to decide
-            remedies=_ADD_NODE if cluster.size == _TWO else fewer_replicas(cluster, stream, verdict),
-        )
+    too_high: list[tuple[Stream, int]] = []
+    for stream in cluster.streams:
+        max_replicas = wanted if stream.config.is_file else max(1, cluster.size)
+        # a server that runs alone does not load replicated streams, and may only have lost its cluster block: see DL007
+        is_unloaded_on_single_node = cluster.size == 1 and stream.state is None
+        if stream.config.num_replicas > max_replicas and not is_unloaded_on_single_node:
+            too_high.append((stream, max_replicas))
+
+    preflights = preflight_scaling(cluster, too_high)
+    for (stream, max_replicas), preflight in zip(too_high, preflights, strict=True):
+        yield _too_many_replicas_finding(cluster, stream, max_replicas, preflight)
+
+
+def _too_many_replicas_finding(cluster: Cluster, stream: Stream, max_replicas: int, preflight: Verdict) -> Finding:
+    """Return the finding that a stream has more than ``max_replicas``.
+
+    With two nodes, scaling down would leave a single copy, so the remedy is to add a node instead.
+    """
+    replicas = stream.config.num_replicas
+    if replicas > cluster.size:
+        title = f"Stream {stream.name} has {replicas} replicas, but the cluster has only {plural(cluster.size, 'node')}"
+        detail = "Some replicas are always missing."
+    else:
+        title = f"Stream {stream.name} has {replicas} replicas; expected {max_replicas}"
+        detail = "More nodes than necessary must confirm every write."
+    nodes = sorted(stream.listed_by or stream.directories)
+    first_node = nodes[0] if nodes else ""
+    where = "JSZ" if stream.state is not None else "meta.inf"
+    # too many replicas lose nothing, so it is for the operator to decide whether to give some up
+    remedies = _ADD_NODE if cluster.size == _TWO_NODES else fewer_replicas(cluster, stream, preflight)
+    return node_finding(
+        title=title,
+        detail=detail,
+        subject=subject_of(stream),
+        nodes=nodes,
+        evidence=EvidenceEntry(first_node, where, f"num_replicas {max_replicas}", f"num_replicas {replicas}"),
+        remedies=remedies,
+    )

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from symphony_doctor.api import (
     Claim,
     ClaimKind,
@@ -77,46 +79,71 @@ def stream_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterat
     Verify: `nats stream info STREAM` shows a leader.
     """
     yield from gaps_of(cluster, Kind.JETSTREAM)
-    unanswered = {(each.account, name) for each in cluster.listings for name in each.unanswered}
-    leaderless = [
-        stream
-        for stream in cluster.streams
-        if (stream.state is not None or (stream.account, stream.name) in unanswered)
-        and not stream.leaders
-        and stream.config.num_replicas > 1
-        and not _is_being_created(cluster, stream)
-    ]
-    young = tuple(electing(cluster, settling_seconds)) if leaderless else ()
-    yield from young
-    for stream in leaderless if not young else ():
-        nodes = tuple(sorted(stream.listed_by or stream.assigned))
-        where = "JSZ" if stream.listed_by else "STREAM.LIST"
+    unanswered = _streams_without_response(cluster)
+    leaderless = []
+    for stream in cluster.streams:
+        if stream.leaders or stream.config.num_replicas <= 1:
+            continue  # it has a leader, or needs no election
+        was_asked = stream.state is not None or (stream.account, stream.name) in unanswered
+        if was_asked and not _is_being_created(cluster, stream):
+            leaderless.append(stream)
+    if not leaderless:
+        return
+
+    election_gaps = tuple(electing(cluster, settling_seconds))
+    if election_gaps:
+        yield from election_gaps
+        return
+    for stream in leaderless:
+        yield _leaderless_finding(cluster, stream)
+
+
+def _streams_without_response(cluster: Cluster) -> set[tuple[str, str]]:
+    """Return the account and name of each stream for which no leader responded to STREAM.LIST."""
+    streams: set[tuple[str, str]] = set()
+    for listing in cluster.listings:
+        streams.update((listing.account, name) for name in listing.unanswered)
+    return streams
+
+
+def _leaderless_finding(cluster: Cluster, stream: Stream) -> Finding:
+    """Return the finding that a stream has no leader. That writes fail is certain only if its servers report so."""
+    nodes = tuple(sorted(stream.listed_by or stream.assigned))
+    claims: tuple[Claim, ...] = ()
+    if stream.listed_by:
+        where = "JSZ"
+        refuse = "refuse"
+        claims = (Claim(ClaimKind.WRITE_FAILS, nodes, (stream.account,), ((stream.account, stream.name),)),)
+    else:
         # a listing that got no response does not tell which servers lack a leader
-        refuse = "refuse" if stream.listed_by else "may refuse"
-        detail = f"The servers {refuse} writes until a majority of its replicas is up, connected and able to store."
-        claim = Claim(ClaimKind.WRITE_FAILS, nodes, (stream.account,), ((stream.account, stream.name),))
+        where = "STREAM.LIST"
+        refuse = "may refuse"
+    detail = f"The servers {refuse} writes until a majority of its replicas is up, connected and able to store."
+
+    if all(node.is_up for node in cluster.nodes):
+        advice = "Look for replicas that do not respond or whose storage is full, and check their logs"
+    else:
         advice = "Find the nodes that are down and start them"
-        if all(node.is_up for node in cluster.nodes):
-            advice = "Look for replicas that do not respond or whose storage is full, and check their logs"
-        remedies = [Remedy(advice, (REPORT_JETSTREAM, LIST_SERVERS))]
-        if stream.config.num_replicas == PAIR < cluster.size:
-            detail = f"{detail} {TWO_REPLICAS}"
-            remedies.append(Remedy("Scale it to 3 replicas", (), condition="it has a leader again"))
-        yield node_finding(
-            title=f"Stream {stream.name} has no leader",
-            detail=detail,
-            subject=subject_of(stream),
-            evidence=(EvidenceEntry(node, where, "a leader", "none") for node in nodes),
-            remedies=remedies,
-            claims=(claim,) if stream.listed_by else (),
-        )
+    remedies = [Remedy(advice, (REPORT_JETSTREAM, LIST_SERVERS))]
+    could_have_third_replica = stream.config.num_replicas == PAIR and cluster.size > PAIR
+    if could_have_third_replica:
+        detail += f" {TWO_REPLICAS}"
+        remedies.append(Remedy("Scale it to 3 replicas", (), condition="it has a leader again"))
+    return node_finding(
+        title=f"Stream {stream.name} has no leader",
+        detail=detail,
+        subject=subject_of(stream),
+        evidence=(EvidenceEntry(node, where, "a leader", "none") for node in nodes),
+        remedies=remedies,
+        claims=claims,
+    )
 
 
 def _is_being_created(cluster: Cluster, stream: Stream) -> bool:
-    """Return whether a stream is in its first election, which every node can take part in."""
+    """Tell whether a stream is new and empty, and no node is down that could hold up its first election."""
     state = stream.state
-    is_first = state is not None and not state.last_sequence and is_new(state, reported_at(cluster))
-    return is_first and not any(node.is_down for node in cluster.nodes)
+    is_new_and_empty = state is not None and not state.last_sequence and is_new(state, reported_at(cluster))
+    return is_new_and_empty and not any(node.is_down for node in cluster.nodes)
 
 
 @check(
@@ -148,34 +175,53 @@ def leader_moves(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     earlier = cluster.earlier.get()
     yield from gaps_of(cluster, Kind.JETSTREAM)
-    moved = [*_moved_meta(cluster, earlier), *_moved_streams(cluster, earlier)]
-    if moved:
-        seconds = seconds_between(cluster)
-        servers = by_server_name(cluster)
-        yield node_finding(
-            title=f"{plural(len(moved), 'leader')} changed within {seconds:.0f} s",
-            detail="A single change is harmless. Repeated changes mean that a leader does not respond in time.",
-            subject=Subject("cluster", cluster.name),
-            nodes=sorted({node.name for name, _, now in moved if (node := servers.get(now))}),
-            evidence=(
-                EvidenceEntry(now, f"JSZ, {what}", f"led by {before}, as {seconds:.0f} s earlier", f"led by {now}")
-                for what, before, now in moved
-            ),
-            remedies=Remedy("Show the current leaders", (REPORT_JETSTREAM,)),
+    changes = [*_meta_leader_changes(cluster, earlier), *_stream_leader_changes(cluster, earlier)]
+    if not changes:
+        return
+
+    seconds = seconds_between(cluster)
+    nodes_by_server = by_server_name(cluster)
+    new_leaders = {change.new_leader for change in changes}
+    evidence = [
+        EvidenceEntry(
+            new_leader, f"JSZ, {group}", f"led by {old_leader}, as {seconds:.0f} s earlier", f"led by {new_leader}"
         )
+        for group, old_leader, new_leader in changes
+    ]
+    yield node_finding(
+        title=f"{plural(len(changes), 'leader')} changed within {seconds:.0f} s",
+        detail="A single change is harmless. Repeated changes mean that a leader does not respond in time.",
+        subject=Subject("cluster", cluster.name),
+        nodes=sorted({nodes_by_server[server].name for server in new_leaders if server in nodes_by_server}),
+        evidence=evidence,
+        remedies=Remedy("Show the current leaders", (REPORT_JETSTREAM,)),
+    )
 
 
-def _moved_streams(cluster: Cluster, earlier: Cluster) -> Iterator[tuple[str, str, str]]:
-    """Yield (which stream, the leader of then, the leader of now)."""
+class _LeaderChange(NamedTuple):
+    """A Raft group, as the evidence names it, with the servers that led it in the earlier and the latest sample."""
+
+    group: str
+    old_leader: str
+    new_leader: str
+
+
+def _stream_leader_changes(cluster: Cluster, earlier: Cluster) -> Iterator[_LeaderChange]:
+    """Yield a change for each stream that has another leader than in the earlier sample."""
     for stream in cluster.streams:
-        then = earlier.stream(stream.account, stream.name)
-        # one that several servers claim to lead is split, which is another problem
-        if then is not None and len(then.leaders) == len(stream.leaders) == 1 and then.leaders != stream.leaders:
-            what = f"{stream.name} of {account_words(cluster, stream.account)}"
-            yield what, then.leaders[0], stream.leaders[0]
+        earlier_stream = earlier.stream(stream.account, stream.name)
+        if earlier_stream is None:
+            continue
+        # a stream that several servers claim to lead is split, which is another problem
+        has_one_leader = len(earlier_stream.leaders) == len(stream.leaders) == 1
+        if has_one_leader and earlier_stream.leaders != stream.leaders:
+            group = f"{stream.name} of {account_words(cluster, stream.account)}"
+            yield _LeaderChange(group, earlier_stream.leaders[0], stream.leaders[0])
 
 
-def _moved_meta(cluster: Cluster, earlier: Cluster) -> Iterator[tuple[str, str, str]]:
-    then, now = ({meta_leader(node) for node in each.nodes} - {""} for each in (earlier, cluster))
-    if len(then) == len(now) == 1 and then != now:
-        yield "meta_cluster", then.pop(), now.pop()
+def _meta_leader_changes(cluster: Cluster, earlier: Cluster) -> Iterator[_LeaderChange]:
+    """Yield the change of the meta leader, if the servers agree on one in each sample, and it is another."""
+    old_leaders = {meta_leader(node) for node in earlier.nodes} - {""}
+    new_leaders = {meta_leader(node) for node in cluster.nodes} - {""}
+    if len(old_leaders) == len(new_leaders) == 1 and old_leaders != new_leaders:
+        yield _LeaderChange("meta_cluster", old_leaders.pop(), new_leaders.pop())

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
+from itertools import chain
+from typing import NamedTuple
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
@@ -23,6 +25,7 @@ from symphony_doctor.api import (
     Severity,
     Stream,
     StreamKey,
+    Verdict,
     check,
     known,
     plural,
@@ -107,54 +110,98 @@ def replicas_too_low(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     yield from gaps_of(cluster, Kind.STREAMS)
     wanted = replicas_wanted(cluster.size)
-    down = {node.name for node in cluster.nodes if node.is_down}
-    off = {name for name, seen in known(cluster, lambda node: node.jetstream_enabled)[0].items() if not seen.value}
-    low: list[Stream] = []
+    scalable: list[Stream] = []
     for stream in cluster.streams:
-        if not stream.config.is_file or stream.config.num_replicas >= wanted:
+        has_too_few = stream.config.is_file and stream.config.num_replicas < wanted
+        if not has_too_few:
             continue
         if can_replicate(stream.config):
-            low.append(stream)
+            scalable.append(stream)
         else:
-            yield _single_by_rule(cluster, stream)
-    recreated = {key for node in cluster.nodes for key in recreated_on(node)}
-    misplaced = {key for keys in streams_by_former_name(cluster).values() for key in keys}
-    for stream, verdict in zip(low, preflight_scaling(cluster, ((each, wanted) for each in low)), strict=True):
-        had = stream.config.num_replicas
-        awaited = sorted(down | off) if cluster.size - len(down | off) < wanted else []
-        holders = _holders(cluster, stream)
-        scale = set_replicas(cluster, stream, verdict)
+            yield _async_stream_finding(cluster, stream)
+
+    # one preflight for all streams, because their new replicas share the free space
+    preflights = preflight_scaling(cluster, ((stream, wanted) for stream in scalable))
+    context = _scaling_context(cluster, wanted)
+    for stream, preflight in zip(scalable, preflights, strict=True):
+        yield _too_few_replicas_finding(cluster, stream, preflight, context)
+
+
+class _ScalingContext(NamedTuple):
+    """The facts about a cluster that decide how and when any of its streams can get more replicas."""
+
+    wanted_replicas: int
+    down_nodes: set[str]
+    awaited_nodes: list[str]
+    """the nodes that are down or run without JetStream, if the others are too few for the wanted replicas"""
+    recreated_streams: set[StreamKey]
+    """the streams that lost their only replica and came back empty (DL010)"""
+    streams_of_former_cluster: set[StreamKey]
+    """the streams that the servers refuse to scale because the cluster was renamed (JS041)"""
+
+
+def _scaling_context(cluster: Cluster, wanted_replicas: int) -> _ScalingContext:
+    """Gather, once for all streams, what can delay or forbid the scaling of a stream."""
+    down_nodes = {node.name for node in cluster.nodes if node.is_down}
+    enabled_by_node, _ = known(cluster, lambda node: node.jetstream_enabled)
+    without_jetstream = {name for name, enabled in enabled_by_node.items() if not enabled.value}
+    unusable_nodes = down_nodes | without_jetstream
+    has_enough_nodes = cluster.size - len(unusable_nodes) >= wanted_replicas
+    return _ScalingContext(
+        wanted_replicas=wanted_replicas,
+        down_nodes=down_nodes,
+        awaited_nodes=[] if has_enough_nodes else sorted(unusable_nodes),
+        recreated_streams=set(chain.from_iterable(recreated_on(node) for node in cluster.nodes)),
+        streams_of_former_cluster=set(chain.from_iterable(streams_by_former_name(cluster).values())),
+    )
+
+
+def _too_few_replicas_finding(
+    cluster: Cluster, stream: Stream, preflight: Verdict, context: _ScalingContext
+) -> Finding:
+    """Return the finding on a stream with too few replicas: what is at risk, and the remedy that scales it.
+
+    The remedy waits for the nodes that it needs, and for the repair of any finding that must come first.
+    """
+    replicas = stream.config.num_replicas
+    wanted = context.wanted_replicas
+    nodes = _replica_nodes(cluster, stream)
+    scale = set_replicas(cluster, stream, preflight)
+    awaited_nodes = context.awaited_nodes
+    claims: tuple[Claim, ...] = ()
+    if replicas == 1 and context.down_nodes.issuperset(nodes):
+        detail = f"{listing(nodes)} is down. The stream is unavailable until it is up again."
+        awaited_nodes = list(nodes)
+        claims = (claim_on(ClaimKind.WRITE_FAILS, (_key(stream),)),)
+    elif replicas == 1:
+        detail, claims = _single_replica_risk(stream, nodes)
+    elif replicas == PAIR:
+        detail = TWO_REPLICAS
+    else:
         detail = "The stream tolerates fewer failed nodes than the cluster."
-        claims: tuple[Claim, ...] = ()
-        if had == 1 and down.issuperset(holders):
-            detail = f"{listing(holders)} is down. The stream is unavailable until it is up again."
-            awaited = list(holders)
-            claims = (claim_on(ClaimKind.WRITE_FAILS, (_key(stream),)),)
-        elif had == 1:
-            detail, claims = _single_replica_risk(stream, holders)
-        elif had == PAIR:
-            detail = TWO_REPLICAS
-        if _key(stream) in recreated:
-            # with more replicas, no evidence of the loss is left
-            detail = f"{stream.name} lost its only replica, and came back empty. More replicas would hide that."
-            scale = replace(scale, after=("DL010",), is_choice=True)
-            claims = ()
-        if _key(stream) in misplaced:
-            scale = Remedy(scale.title, (), after=(*scale.after, "JS041"))
-        scale = _when_ready(scale, awaited, down)
-        yield node_finding(
-            title=f"Stream {stream.name} has {plural(had, 'replica')}; expected {wanted}",
-            detail=detail,
-            subject=subject_of(stream),
-            nodes=holders,
-            evidence=EvidenceEntry(holders[0], _config_source(stream), f"num_replicas {wanted}", f"num_replicas {had}"),
-            remedies=scale,
-            claims=claims,
-        )
+
+    if _key(stream) in context.recreated_streams:
+        # with more replicas, no evidence of the loss is left, so the operator must choose that
+        detail = f"{stream.name} lost its only replica, and came back empty. More replicas would hide that."
+        scale = replace(scale, after=("DL010",), is_choice=True)
+        claims = ()
+    if _key(stream) in context.streams_of_former_cluster:
+        # the servers would refuse the commands until the cluster has its former name
+        scale = Remedy(scale.title, (), after=(*scale.after, "JS041"))
+
+    return node_finding(
+        title=f"Stream {stream.name} has {plural(replicas, 'replica')}; expected {wanted}",
+        detail=detail,
+        subject=subject_of(stream),
+        nodes=nodes,
+        evidence=EvidenceEntry(nodes[0], _config_source(stream), f"num_replicas {wanted}", f"num_replicas {replicas}"),
+        remedies=_blocked_until_ready(scale, awaited_nodes, context.down_nodes),
+        claims=claims,
+    )
 
 
-def _when_ready(scale: Remedy, awaited: list[str], down: set[str]) -> Remedy:
-    """Let a remedy wait for the ``awaited`` nodes, which are ``down`` or run without JetStream."""
+def _blocked_until_ready(scale: Remedy, awaited: list[str], down: set[str]) -> Remedy:
+    """Return a remedy that waits for the ``awaited`` nodes, which are ``down`` or run without JetStream."""
     if not awaited:
         return scale
     if down.issuperset(awaited):
@@ -164,43 +211,48 @@ def _when_ready(scale: Remedy, awaited: list[str], down: set[str]) -> Remedy:
     return with_blocker(scale, blocker)
 
 
-def _single_replica_risk(stream: Stream, holders: tuple[str, ...]) -> tuple[str, tuple[Claim, ...]]:
-    """Return the detail for a stream with one replica, and its claim.
+def _single_replica_risk(stream: Stream, nodes: tuple[str, ...]) -> tuple[str, tuple[Claim, ...]]:
+    """Return the detail for a stream with one replica, and the claim that ``nodes`` have its only copy, if certain.
 
     The data of a mirror is also in its origin. A stream that only a log names, or that several disks have, may be
     anywhere.
     """
-    if stream.config.mirror is not None or len(holders) > 1 or holders[0] not in stream.directories | stream.listed_by:
-        return f"If {listing(holders)} fails, the stream will be unavailable.", ()
-    claim = claim_on(ClaimKind.ONLY_COPY, (_key(stream),), holders)
-    return f"If the disk of {holders[0]} fails, the data of the stream would be lost.", (claim,)
+    is_only_copy = (
+        stream.config.mirror is None and len(nodes) <= 1 and nodes[0] in stream.directories | stream.listed_by
+    )
+    if not is_only_copy:
+        return f"If {listing(nodes)} fails, the stream will be unavailable.", ()
+    claim = claim_on(ClaimKind.ONLY_COPY, (_key(stream),), nodes)
+    return f"If the disk of {nodes[0]} fails, the data of the stream would be lost.", (claim,)
 
 
 def _key(stream: Stream) -> StreamKey:
     return StreamKey(stream.account, stream.name)
 
 
-def _holders(cluster: Cluster, stream: Stream) -> tuple[str, ...]:
+def _replica_nodes(cluster: Cluster, stream: Stream) -> tuple[str, ...]:
+    """Return the nodes with a replica of a stream, from the most reliable evidence that names any."""
     members = set(members_of(cluster, stream)) or stream.assigned or stream.directories or stream.listed_by
     return tuple(sorted(members))
 
 
 def _config_source(stream: Stream) -> str:
+    """Return where the configuration of a stream was read, for an evidence entry."""
     if stream.state is not None:
         return "JSZ"
     return "log of the meta group" if stream.assigned else "meta.inf"
 
 
-def _single_by_rule(cluster: Cluster, stream: Stream) -> Finding:
-    """Return the note on a stream whose owner chose a setting that rules out replicas."""
-    holders = _holders(cluster, stream)
-    detail, claims = _single_replica_risk(stream, holders)
+def _async_stream_finding(cluster: Cluster, stream: Stream) -> Finding:
+    """Return the note on a stream that cannot have more replicas, because its owner chose persist_mode async."""
+    nodes = _replica_nodes(cluster, stream)
+    detail, claims = _single_replica_risk(stream, nodes)
     return node_finding(
         title=f"Stream {stream.name} has 1 replica; persist_mode async allows no more",
         detail=detail,
         subject=subject_of(stream),
-        nodes=holders,
-        evidence=EvidenceEntry(holders[0], _config_source(stream), "persist_mode default", "persist_mode async"),
+        nodes=nodes,
+        evidence=EvidenceEntry(nodes[0], _config_source(stream), "persist_mode default", "persist_mode async"),
         remedies=Remedy("Back up the stream regularly, or move its data to a new stream without persist_mode", ()),
         severity=Severity.INFO,
         claims=claims,
@@ -246,71 +298,124 @@ def stream_directory_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: the directory is there, and `nats stream info STREAM` shows every replica current.
     """
     yield from gaps_of(cluster, Kind.STREAM_DIRECTORIES, Kind.STREAMS)
-    led = _led_without_files(cluster)
-    missing = tuple(_missing_directories(cluster))
-    rejoin = _rejoin(cluster, missing)
-    for stream, lacking, unread in missing:
-        have = sorted(stream.directories)
-        state = f"only {listing(have)} {verb(len(have), 'has', 'have')} its files" if have else "no node has its files"
-        if unread:
-            state = f"{listing(lacking)} {verb(len(lacking), 'has', 'have')} no files of it. "
-            state += f"The store of {listing(unread)} was not read"
-        remedies = _directory_remedies(cluster, stream, lacking, unread, sum(led[it] for it in lacking))
-        nodes = [node_of(cluster, name) for name in lacking]
-        if not all(isinstance(each.jetstream, Seen) or each.is_down for each in nodes) and (have or unread):
-            first = rejoin or (_read_stores(cluster, lacking, unread) if unread else _ask_servers(lacking))
-            remedies = (first, *(each for each in remedies if each.action and stream.by_leader))
-        elif have and all(each.is_down for each in nodes):
-            remedies = (Remedy(f"Check again when {listing(lacking)} {verb(len(lacking), 'is', 'are')} up", ()),)
-        yield node_finding(
-            title=f"The files of stream {stream.name} are missing on {listing(lacking)}",
-            detail=f"The stream has {plural(stream.config.num_replicas, 'replica')}, but {state}.",
-            subject=subject_of(stream),
-            nodes=lacking,
-            evidence=(
-                EvidenceEntry(
-                    node,
-                    node_of(cluster, node).stream_directories.where,
-                    f"{short_key(stream.account)}/streams/{stream.name}/",
-                    "missing" if node in lacking else "present",
-                )
-                for node in sorted((*lacking, *have))
-            ),
-            remedies=remedies,
-            claims=(claim_on(ClaimKind.ONLY_COPY, (_key(stream),), have),) if have and not unread else (),
-        )
+    led_without_files = _count_led_without_files(cluster)
+    all_missing = tuple(_missing_directories(cluster))
+    rebuild_node = _rebuild_only_affected_node(cluster, all_missing)
+    for missing in all_missing:
+        led_count = sum(led_without_files[node] for node in missing.lacking_nodes)
+        remedies = _missing_files_remedies(cluster, missing, led_count, rebuild_node)
+        yield _missing_files_finding(cluster, missing, remedies)
 
 
-_Missing = tuple[Stream, tuple[str, ...], tuple[str, ...]]
-"""A stream, its members that lack its directory, and those whose store was not read."""
+class _MissingFiles(NamedTuple):
+    """A stream whose directory is missing on nodes that should have a replica."""
+
+    stream: Stream
+    lacking_nodes: tuple[str, ...]
+    unread_nodes: tuple[str, ...]
+    """the other nodes that should have a replica, and whose store was not read"""
 
 
-def _missing_directories(cluster: Cluster) -> Iterator[_Missing]:
+def _missing_directories(cluster: Cluster) -> Iterator[_MissingFiles]:
+    """Yield each stream on disk whose directory is missing in a store that was read and should have it.
+
+    A stream that is so new that a node may not have created its directory yet does not count.
+    """
     stores = {node.name: node.stream_directories for node in cluster.nodes}
-    listed = {name for name, each in stores.items() if isinstance(each, Seen) or is_absent(each)}
+    read_nodes = {name for name, store in stores.items() if isinstance(store, Seen) or is_absent(store)}
     # a pod is read as its own user, so the directory of another user can hide the files: see JS037
-    listed -= {node.name for node in cluster.nodes if denied_data(node) and isinstance(node.pod, Seen)}
-    unlisted = {name: accounts for name, each in stores.items() if (accounts := unlisted_accounts(each))}
-    has_log = any(stream.assigned for stream in cluster.streams)
+    read_nodes -= {node.name for node in cluster.nodes if denied_data(node) and isinstance(node.pod, Seen)}
+    unlisted_by_node = {name: unlisted_accounts(store) for name, store in stores.items()}
+    has_meta_log = any(stream.assigned for stream in cluster.streams)
     prediction = Prediction(cluster)
+
     for stream in cluster.streams:
-        if listed <= stream.directories or not stream.config.is_file:
-            continue  # nearly all
-        is_placed = stream.by_leader or stream.assigned
-        if not is_placed and (stream.config.num_replicas == 1 or (has_log and stream.state is None)):
-            continue
-        read = listed.difference(node for node, accounts in unlisted.items() if stream.account in accounts)
-        absent = _expected_directories(cluster, prediction, stream, read) - stream.directories
-        if lacking := sorted(it for it in absent & read if not is_new(stream.state, read_at(cluster, stores[it]))):
-            yield stream, tuple(lacking), tuple(sorted(absent - read))
+        if read_nodes <= stream.directories or not stream.config.is_file:
+            continue  # the usual case: no directory can be missing
+        are_members_known = stream.by_leader or stream.assigned
+        is_only_on_disk = has_meta_log and stream.state is None
+        if not are_members_known and (stream.config.num_replicas == 1 or is_only_on_disk):
+            continue  # nothing shows that another node should have it
+        listed_nodes = {name for name in read_nodes if stream.account not in unlisted_by_node[name]}
+        without_directory = _expected_nodes(cluster, prediction, stream, listed_nodes) - stream.directories
+        lacking_nodes = sorted(
+            name
+            for name in without_directory & listed_nodes
+            if not is_new(stream.state, read_at(cluster, stores[name]))
+        )
+        if lacking_nodes:
+            unread_nodes = sorted(without_directory - listed_nodes)
+            yield _MissingFiles(stream, tuple(lacking_nodes), tuple(unread_nodes))
 
 
-def _rejoin(cluster: Cluster, missing: tuple[_Missing, ...]) -> Remedy | None:
-    """Return one remedy for all missing directories, if they are on one node: its stop concerns each of them."""
-    nodes = {name for _, lacking, unread in missing for name in (*lacking, *unread)}
-    if len(nodes) != 1:
+def _missing_files_finding(cluster: Cluster, missing: _MissingFiles, remedies: tuple[Remedy, ...]) -> Finding:
+    """Return the finding on a stream's missing directories. It names the only copies if all stores were read."""
+    stream, lacking, unread = missing
+    with_files = sorted(stream.directories)
+    claims: tuple[Claim, ...] = ()
+    if unread:
+        state = f"{listing(lacking)} {verb(len(lacking), 'has', 'have')} no files of it. "
+        state += f"The store of {listing(unread)} was not read"
+    elif with_files:
+        state = f"only {listing(with_files)} {verb(len(with_files), 'has', 'have')} its files"
+        claims = (claim_on(ClaimKind.ONLY_COPY, (_key(stream),), with_files),)
+    else:
+        state = "no node has its files"
+    path = f"{short_key(stream.account)}/streams/{stream.name}/"
+    evidence = []
+    for node in sorted((*lacking, *with_files)):
+        actual = "missing" if node in lacking else "present"
+        evidence.append(EvidenceEntry(node, node_of(cluster, node).stream_directories.where, path, actual))
+    return node_finding(
+        title=f"The files of stream {stream.name} are missing on {listing(lacking)}",
+        detail=f"The stream has {plural(stream.config.num_replicas, 'replica')}, but {state}.",
+        subject=subject_of(stream),
+        nodes=lacking,
+        evidence=evidence,
+        remedies=remedies,
+        claims=claims,
+    )
+
+
+def _missing_files_remedies(
+    cluster: Cluster, missing: _MissingFiles, led_count: int, rebuild_node: Remedy | None
+) -> tuple[Remedy, ...]:
+    """Return the remedies for a stream's missing directories, as far as the state of the lacking nodes is known.
+
+    ``led_count`` is the number of streams that the lacking nodes lead without their files. ``rebuild_node`` is the
+    remedy that repairs all streams at once, if there is one.
+    """
+    stream, lacking, unread = missing
+    repairs = _directory_repairs(cluster, missing, led_count)
+    lacking_nodes = [node_of(cluster, name) for name in lacking]
+    is_state_known = all(isinstance(node.jetstream, Seen) or node.is_down for node in lacking_nodes)
+    may_have_other_copy = stream.directories or unread
+    if not is_state_known and may_have_other_copy:
+        # a restart by hand is not advised before it is known which copies are complete
+        if rebuild_node:
+            first_step = rebuild_node
+        elif unread:
+            first_step = _read_stores(cluster, lacking, unread)
+        else:
+            first_step = _ask_servers(lacking)
+        automatic_repairs = [repair for repair in repairs if repair.action and stream.by_leader]
+        return (first_step, *automatic_repairs)
+    if stream.directories and all(node.is_down for node in lacking_nodes):
+        return (Remedy(f"Check again when {listing(lacking)} {verb(len(lacking), 'is', 'are')} up", ()),)
+    return repairs
+
+
+def _rebuild_only_affected_node(cluster: Cluster, all_missing: tuple[_MissingFiles, ...]) -> Remedy | None:
+    """Return the remedy that rebuilds a node's store, if only that node lacks files and its peers can refill it.
+
+    The node must stop for the repair, which concerns all these streams. So they share one remedy.
+    """
+    affected_nodes: set[str] = set()
+    for missing in all_missing:
+        affected_nodes.update(missing.lacking_nodes, missing.unread_nodes)
+    if len(affected_nodes) != 1:
         return None
-    node = node_of(cluster, *nodes)
+    node = node_of(cluster, affected_nodes.pop())
     return rebuild(cluster, node) if StoreDamages(cluster).of(node).can_refill else None
 
 
@@ -327,90 +432,108 @@ def _before_restart(lacking: Iterable[str], remedy: Remedy) -> Remedy:
     return with_precondition(remedy, f"Do not restart {listing(lacking)} yet")
 
 
-def _led_without_files(cluster: Cluster) -> Counter[str]:
-    """Count the streams that each node leads and whose directory it does not have."""
-    nodes = by_server_name(cluster)
-    found = Counter[str]()
+def _count_led_without_files(cluster: Cluster) -> Counter[str]:
+    """Count for each node the streams that it leads although their directory is missing in its store."""
+    nodes_by_server = by_server_name(cluster)
+    counts = Counter[str]()
     for stream in cluster.streams:
         if not stream.config.is_file or stream.state is None or not stream.by_leader:
+            continue  # it has no files by design, or no known leader
+        leader = nodes_by_server.get(stream.state.leader)
+        if leader is None or leader.name in stream.directories:
             continue
-        leader = nodes.get(stream.state.leader)
-        if (
-            leader is not None
-            and leader.name not in stream.directories
-            and isinstance(leader.stream_directories, Seen)
-            and stream.account not in unlisted_accounts(leader.stream_directories)
-            and not is_new(stream.state, read_at(cluster, leader.stream_directories))
-        ):
-            found[leader.name] += 1
-    return found
+        store = leader.stream_directories
+        is_account_listed = isinstance(store, Seen) and stream.account not in unlisted_accounts(store)
+        if is_account_listed and not is_new(stream.state, read_at(cluster, store)):
+            counts[leader.name] += 1
+    return counts
 
 
-def _directory_remedies(
-    cluster: Cluster, stream: Stream, nodes: tuple[str, ...], unread: tuple[str, ...], led: int
-) -> tuple[Remedy, ...]:
-    leader = by_server_name(cluster).get(stream.state.leader) if stream.state is not None and stream.by_leader else None
-    whole = sorted(stream.directories.intersection(members_of(cluster, stream)))
-    if (
-        leader is not None
-        and whole
-        and retention.removes_acknowledged(stream.config)
-        and stream.listed_by >= {*nodes, *whole}
-    ):
-        # after a restart, such a copy can be current with a part of the messages
-        source = None if leader.name in whole else node_of(cluster, whole[0])
-        anew = refill(cluster, stream, source)
-        if anew.action is None:
-            return (anew,)
-        # it takes the place of a restart, and ``nodes`` makes it need the same consent
-        anew = replace(anew, parameters=(*anew.parameters, ("nodes", ",".join(nodes))), is_choice=False)
-        return (replace(anew, follow_ups=(*anew.follow_ups, "Scale it back also after error 10051")),)
-    may_lead = leader.name in nodes if leader is not None else not stream.directories
-    if may_lead and unread and not stream.directories:
-        return (_read_stores(cluster, nodes, unread),)
-    if may_lead:
-        return (_from_whole_copy(cluster, stream, nodes, led),)
-    fetch = restart(nodes, "it then copies the stream from its leader")
-    if stream.listed_by & set(nodes):
-        # a server that lost the files under it fails to write any configuration into them until it is restarted
-        return (fetch,)
-    return resubmit(cluster, stream), fetch
+def _directory_repairs(cluster: Cluster, missing: _MissingFiles, led_count: int) -> tuple[Remedy, ...]:
+    """Return the remedies that bring a stream's files back to the nodes that lack them.
 
-
-def _from_whole_copy(cluster: Cluster, stream: Stream, lacking: tuple[str, ...], led: int) -> Remedy:
-    """Let a node with all files lead, then restart: the leader lacks them, and could win again with what is left.
-
-    ``led`` counts all streams that these nodes lead without their files: a restart concerns each of them.
+    A restarted follower copies the stream from its leader. That is not enough for an interest or work queue stream,
+    or if a lacking node may be the leader. ``led_count`` is the number of streams that those nodes lead without files.
     """
-    account = account_words(cluster, stream.account)
-    whole = [name for name in members_of(cluster, stream) if name not in lacking and name in stream.directories]
-    if not whole:
-        return _save_open_files(cluster, stream)
-    running = [name for name in whole if not node_of(cluster, name).is_down]
-    if not running:
-        return _before_restart(lacking, Remedy(f"Start {listing(whole)}, which has all files", ()))
-    source = node_of(cluster, running[0]).peer_name
-    move = nats("stream", "cluster", "step-down", name=stream.name, options=(*option("--preferred", source), "-f"))
-    parameters = (("account", stream.account), ("leader", source), ("stream", stream.name))
-    action = ("stream.move-leader", parameters)
-    title = f"Make {source} the leader, because it has all files, with credentials of account {account}"
-    if led > 1:
-        warning = f"Do not restart {listing(lacking)} before you have done this for all {led} streams without files"
-        return Remedy(title, (move,), Risk.DISRUPTIVE, *action, preconditions=(warning,))
-    return Remedy(
-        title,
-        (
-            replace(move, heading=f"1. Make {source} the leader"),
-            *(replace(each, is_prepared=each.operation is not None) for each in restart_commands(lacking)),
-        ),
-        Risk.DISRUPTIVE,
-        *action,
-        follow_ups=(f"Restart {listing(lacking)}",),
+    stream, lacking, unread = missing
+    leader = None
+    if stream.state is not None and stream.by_leader:
+        leader = by_server_name(cluster).get(stream.state.leader)
+    intact = sorted(stream.directories.intersection(members_of(cluster, stream)))
+
+    # after a restart, a replica of an interest or work queue stream can be current with a part of the messages
+    if leader is not None and intact and retention.removes_acknowledged(stream.config):
+        do_all_serve_it = stream.listed_by >= {*lacking, *intact}
+        if do_all_serve_it:
+            source = None if leader.name in intact else node_of(cluster, intact[0])
+            return (_in_place_of_restart(refill(cluster, stream, source), lacking),)
+
+    may_lacking_node_lead = leader.name in lacking if leader is not None else not stream.directories
+    if may_lacking_node_lead:
+        may_unread_store_have_last_copy = unread and not stream.directories
+        if may_unread_store_have_last_copy:
+            return (_read_stores(cluster, lacking, unread),)
+        return (_move_leader_to_intact_copy(cluster, stream, lacking, led_count),)
+
+    restart_lacking = restart(lacking, "it then copies the stream from its leader")
+    if stream.listed_by & set(lacking):
+        # a running server that lost the files cannot write a reapplied configuration until it is restarted
+        return (restart_lacking,)
+    return resubmit(cluster, stream), restart_lacking
+
+
+def _in_place_of_restart(refill_remedy: Remedy, nodes: tuple[str, ...]) -> Remedy:
+    """Adapt an automatic refill of a stream, so that it takes the place of a restart of ``nodes``.
+
+    With the parameter ``nodes``, it needs the same permit as the restart. A remedy without an action stays unchanged.
+    """
+    if refill_remedy.action is None:
+        return refill_remedy
+    return replace(
+        refill_remedy,
+        parameters=(*refill_remedy.parameters, ("nodes", ",".join(nodes))),
+        is_choice=False,
+        follow_ups=(*refill_remedy.follow_ups, "Scale it back also after error 10051"),
     )
 
 
+def _move_leader_to_intact_copy(cluster: Cluster, stream: Stream, lacking: tuple[str, ...], led_count: int) -> Remedy:
+    """Return the remedy that lets a node with all files lead a stream, before the ``lacking`` nodes restart.
+
+    Otherwise the leader without files could win again, with a part of the messages. ``led_count`` is the number of
+    streams that the lacking nodes lead without their files. With several, the restart must wait for all of them.
+    """
+    intact = [name for name in members_of(cluster, stream) if name not in lacking and name in stream.directories]
+    if not intact:
+        return _save_open_files(cluster, stream)
+    running = [name for name in intact if not node_of(cluster, name).is_down]
+    if not running:
+        return _before_restart(lacking, Remedy(f"Start {listing(intact)}, which has all files", ()))
+
+    new_leader = node_of(cluster, running[0]).peer_name
+    account = account_words(cluster, stream.account)
+    title = f"Make {new_leader} the leader, because it has all files, with credentials of account {account}"
+    options = (*option("--preferred", new_leader), "-f")
+    step_down = nats("stream", "cluster", "step-down", name=stream.name, options=options)
+    action = "stream.move-leader"
+    parameters = (("account", stream.account), ("leader", new_leader), ("stream", stream.name))
+    if led_count > 1:
+        warning = (
+            f"Do not restart {listing(lacking)} before you have done this for all {led_count} streams without files"
+        )
+        return Remedy(title, (step_down,), Risk.DISRUPTIVE, action, parameters, preconditions=(warning,))
+
+    # the new leader is the preparation that makes these restarts safe
+    restarts = [replace(command, is_prepared=command.operation is not None) for command in restart_commands(lacking)]
+    commands = (replace(step_down, heading=f"1. Make {new_leader} the leader"), *restarts)
+    return Remedy(title, commands, Risk.DISRUPTIVE, action, parameters, follow_ups=(f"Restart {listing(lacking)}",))
+
+
 def _save_open_files(cluster: Cluster, stream: Stream) -> Remedy:
-    """Make a stream anew of which no disk has the files."""
+    """Return the remedy that backs up, deletes and restores a stream of which no disk has the files.
+
+    The running server still has the deleted files open, so a backup can read the messages until it restarts.
+    """
     key = _key(stream)
     return Remedy(
         "Back up the stream now, then delete and restore it, with credentials of account "
@@ -426,19 +549,27 @@ def _save_open_files(cluster: Cluster, stream: Stream) -> Remedy:
     )
 
 
-def _expected_directories(
-    cluster: Cluster, prediction: Prediction, stream: Stream, listing_nodes: set[str]
-) -> set[str]:
+def _expected_nodes(cluster: Cluster, prediction: Prediction, stream: Stream, listed_nodes: set[str]) -> set[str]:
+    """Return the nodes that should have the directory of a stream; an empty set if that is unknown.
+
+    The members that its leader or the meta group names count first. Without them, the number of replicas decides.
+    ``listed_nodes`` are the nodes whose stream directories were read.
+    """
     members = set(members_of(cluster, stream) or stream.assigned)
     if members:
         return members
-    if stream.state is None and (logged := (prediction.assignments or {}).get(_key(stream))):
-        # a node that is known only by its address may be any peer
-        named = (node.name for node in cluster.nodes if isinstance(node.server_name, Seen))
-        return {*prediction.node_names} - {name for name in named if prediction.peer(name) not in logged.peers}
-    if stream.config.num_replicas >= cluster.size:
-        return {node.name for node in cluster.nodes}
-    # which nodes are members is not known: short only if fewer have it than must, among all
-    if len(listing_nodes) == cluster.size and len(stream.directories) < stream.config.num_replicas:
+
+    if stream.state is None:
+        assignment = (prediction.assignments or {}).get(_key(stream))
+        if assignment:
+            # a node that is known only by its address may be any peer, so only nodes with a name are ruled out
+            named_nodes = [node.name for node in cluster.nodes if isinstance(node.server_name, Seen)]
+            non_members = {name for name in named_nodes if prediction.peer(name) not in assignment.peers}
+            return set(prediction.node_names) - non_members
+
+    belongs_on_all_nodes = stream.config.num_replicas >= cluster.size
+    # if all stores together have too few directories, any node may be the member that lacks one
+    has_too_few = len(listed_nodes) == cluster.size and len(stream.directories) < stream.config.num_replicas
+    if belongs_on_all_nodes or has_too_few:
         return {node.name for node in cluster.nodes}
     return set()

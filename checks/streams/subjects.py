@@ -102,9 +102,10 @@ def stream_takes_requests(cluster: Cluster) -> Iterator[Finding | Gap]:
         yield from unreported_gaps
         unreported_gaps.clear()
         services = _services_on(subjects, services_by_account.get(stream.account, {}))
-        if services or any(
-            overlap(subject, _SYMPHONY_SERVICES) and subject.startswith("cirata.") for subject in subjects
-        ):
+        takes_symphony_requests = any(
+            subject.startswith("cirata.") and overlap(subject, _SYMPHONY_SERVICES) for subject in subjects
+        )
+        if services or takes_symphony_requests:
             yield _takes_requests(cluster, stream, services)
 
 

@@ -12,6 +12,7 @@ from symphony_doctor.api import (
     Remedy,
     RequestEffect,
     Severity,
+    Stream,
     check,
 )
 from symphony_doctor.internal_api import cluster_finding, gaps_of
@@ -21,7 +22,7 @@ from ..remedies.commands import show
 from .data_loss_kept import lost_streams
 from .data_loss_wording import distinct_streams
 
-_CLOSED = '"_symphony_doctor.closed.'
+_CLOSED_SUBJECT_PREFIX = '"_symphony_doctor.closed.'
 """The beginning of the only subject of a closed stream, as JSON."""
 
 
@@ -48,20 +49,19 @@ def restore_unfinished(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats stream info STREAM` shows the former subjects.
     """
     yield from gaps_of(cluster, Kind.STREAMS)
-    # DL009 continues the restore of these
-    kept = {(key.account, key.name) for key in distinct_streams(lost_streams(cluster).values())}
+    # DL009 continues the restore of the streams that come from a restore point
+    from_restore_points = {(key.account, key.name) for key in distinct_streams(lost_streams(cluster).values())}
     for stream in cluster.streams:
-        if (stream.account, stream.name) in kept:
+        if (stream.account, stream.name) in from_restore_points or not _is_closed(stream):
             continue
-        if not any(path == "subjects.0" and value.startswith(_CLOSED) for path, value in stream.config.settings):
-            continue
+        replica_nodes = sorted(stream.listed_by or stream.directories)
         yield cluster_finding(
             title=f"The restore of stream {stream.name} is not finished",
             detail="The stream will accept no messages until then, and may have only a part of its data.",
             subject=subject_of(stream),
             evidence=(
                 EvidenceEntry(node, "subjects of the stream", "its own subjects", stream.config.shown["subjects.0"])
-                for node in sorted(stream.listed_by or stream.directories)[:1]
+                for node in replica_nodes[:1]
             ),
             remedies=Remedy(
                 "Run the same symphony-doctor backup restore again, which continues where it stopped",
@@ -69,3 +69,9 @@ def restore_unfinished(cluster: Cluster) -> Iterator[Finding | Gap]:
                 condition="it is not running any more",
             ),
         )
+
+
+def _is_closed(stream: Stream) -> bool:
+    """Tell whether a restore has replaced the subjects of a stream, so that no client can publish to it."""
+    settings = stream.config.settings
+    return any(path == "subjects.0" and value.startswith(_CLOSED_SUBJECT_PREFIX) for path, value in settings)

@@ -40,22 +40,25 @@ def scaling_unfinished(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     yield from gaps_of(cluster, Kind.STREAMS)
     for stream in cluster.streams:
-        mark = mark_in(stream.config)
-        if mark is None:
+        # the value of the metadata key, which the doctor removes when it has finished
+        scaling = mark_in(stream.config)
+        if scaling is None:
             continue
-        detail = "Its consumers may have too few replicas."
-        if mark.is_held:
+        if scaling.is_held:
             detail = "It has limits retention in place of interest retention, so it keeps acknowledged messages."
         elif stream.config.mirror or stream.config.sources:
             detail = "It may not follow its origin."
+        else:
+            detail = "Its consumers may have too few replicas."
+        replica_nodes = sorted(stream.listed_by or stream.directories)
         parameters = (("account", stream.account), ("stream", stream.name))
         yield cluster_finding(
-            title=f"The scaling of stream {stream.name} to {plural(mark.replicas, 'replica')} is not finished",
+            title=f"The scaling of stream {stream.name} to {plural(scaling.replicas, 'replica')} is not finished",
             detail=detail,
             subject=subject_of(stream),
             evidence=(
-                EvidenceEntry(node, "metadata of the stream", "no key symphony-doctor.scaling", mark.text)
-                for node in sorted(stream.listed_by or stream.directories)[:1]
+                EvidenceEntry(node, "metadata of the stream", "no key symphony-doctor.scaling", scaling.text)
+                for node in replica_nodes[:1]
             ),
             remedies=Remedy("Finish the scaling", (), Risk.SAFE, "stream.finish-scaling", parameters),
         )

@@ -17,7 +17,7 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
-from symphony_doctor.internal_api import by_key, gaps_of, logged_errors, missed_streams, node_finding, unloaded_streams
+from symphony_doctor.internal_api import gaps_of, logged_errors, missed_streams, node_finding, unloaded_streams
 
 from ..common.causes import (
     AT_RISK,
@@ -75,21 +75,31 @@ def stream_not_loaded(cluster: Cluster, *, settling_seconds: int = 10) -> Iterat
     Verify: `nats stream info STREAM` shows a leader and current replicas.
     """
     yield from gaps_of(cluster, Kind.HEALTH)
-    nodes_by_stream = by_key((key, node) for node in cluster.nodes for key in unloaded_streams(node))
-    if nodes_by_stream and (young := tuple(electing(cluster, settling_seconds))):
-        yield from young
+    nodes_by_stream: dict[tuple[str, str], list[Node]] = {}
+    for node in cluster.nodes:
+        for key in unloaded_streams(node):
+            nodes_by_stream.setdefault(key, []).append(node)
+    if not nodes_by_stream:
         return
-    reasons = {node.name: missed_streams(node.health) for node in cluster.nodes}
+    startup_gaps = tuple(electing(cluster, settling_seconds))
+    if startup_gaps:
+        yield from startup_gaps
+        return
+
+    health_reasons = {node.name: missed_streams(node.health) for node in cluster.nodes}
     for (account, name), nodes in sorted(nodes_by_stream.items()):
-        stream = cluster.stream(account, name)
-        is_served = stream is not None and bool(stream.listed_by)
         failures = {}
         for node in nodes:
-            if failure := _load_failure(node, account, name, reasons[node.name][account, name]):
+            failure = _load_failure(node, account, name, health_reasons[node.name][account, name])
+            if failure:
                 failures[node.name] = failure
-        if not is_served or any(_LACK_OF_ROOM in failure.actual for failure in failures.values()):
-            names = [node.name for node in nodes]
-            yield _finding(cluster, Subject("stream", name, account), names, failures)
+        stream = cluster.stream(account, name)
+        is_loaded_elsewhere = stream is not None and bool(stream.listed_by)
+        is_refused_for_limit = any(_LACK_OF_ROOM in failure.actual for failure in failures.values())
+        # JS003 reports a single replica that is missing for another reason
+        if is_refused_for_limit or not is_loaded_elsewhere:
+            node_names = [node.name for node in nodes]
+            yield _finding(cluster, Subject("stream", name, account), node_names, failures)
 
 
 def _load_failure(node: Node, account: str, stream: str, health_reason: str) -> EvidenceEntry | None:
@@ -103,38 +113,36 @@ def _load_failure(node: Node, account: str, stream: str, health_reason: str) -> 
 
 
 def _finding(cluster: Cluster, subject: Subject, nodes: list[str], failures: dict[str, EvidenceEntry]) -> Finding:
+    """Return the finding that ``nodes`` have not loaded a stream. ``failures`` has the known reasons, by node.
+
+    With a known reason, a plain restart would fail in the same way, so the remedy removes the cause first.
+    """
     detail = f"The stream is assigned to {verb(len(nodes), 'this node', 'these nodes')}."
-    remedies: tuple[Remedy, ...] = (
-        restart(nodes, "the server then tries to load the stream again"),
-        check_log(nodes, 200),
-    )
     if failures:
-        node, failure = min(failures.items())
-        detail += f" Reported by {node}: {failure.actual}."
-        # the next start fails in the same way
-        cause = (
-            "Raise the storage limit of the account or the server"
-            if _LACK_OF_ROOM in failure.actual
-            else "Correct that error"
+        first_node = min(failures)
+        error = failures[first_node].actual
+        detail += f" Reported by {first_node}: {error}."
+        task = (
+            "Raise the storage limit of the account or the server" if _LACK_OF_ROOM in error else "Correct that error"
         )
-        remedies = (
-            Remedy(
-                cause,
-                read_log((node,), 200),
-                restarts_by_hand=tuple(nodes),
-                preconditions=("Do not delete the stream",),
-                follow_ups=(f"Restart {listing(nodes)}, one node at a time",),
-            ),
+        remove_cause = Remedy(
+            task,
+            read_log((first_node,), 200),
+            restarts_by_hand=tuple(nodes),
+            preconditions=("Do not delete the stream",),
+            follow_ups=(f"Restart {listing(nodes)}, one node at a time",),
         )
+        remedies = [remove_cause]
+    else:
+        remedies = [restart(nodes, "the server then tries to load the stream again"), check_log(nodes, 200)]
+    not_loaded = [EvidenceEntry(name, "HEALTHZ", "a loaded stream", "not loaded") for name in nodes]
     finding = node_finding(
         title=f"Stream {subject.name} of account {account_words(cluster, subject.account or '')} "
         f"is not loaded on {listing(nodes)}",
         detail=detail,
         subject=subject,
-        evidence=(
-            *(EvidenceEntry(name, "HEALTHZ", "a loaded stream", "not loaded") for name in nodes),
-            *failures.values(),
-        ),
+        evidence=(*not_loaded, *failures.values()),
         remedies=remedies,
     )
+    # it is the cause of an unhealthy server, and of the stream's missing files, replicas and leader
     return replace(finding, explains=("SV004", "JS002", "JS003", "JS004"))

@@ -57,10 +57,13 @@ def store_vanished(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     yield from gaps_of(cluster, Kind.STORE, Kind.STREAMS)
     vanished = VanishedStores(cluster)
-    if not vanished.nodes or not (risk := _risk(cluster, vanished)):
+    if not vanished.nodes:
         return
-    names = listing(vanished.names)
+    risk = _risk_of_restart(cluster, vanished)
+    if not risk:
+        return  # JS038 reports a store that the other nodes can fill again
     count = len(vanished.names)
+    names = listing(vanished.names)
     yield node_finding(
         title=f"The {verb(count, 'store', 'stores')} of {names} {verb(count, 'has', 'have')} vanished",
         detail=f"{storage_of(vanished.nodes[-1])}/jetstream is missing or empty under the running server. {risk}.",
@@ -78,19 +81,21 @@ def _evidence(vanished: VanishedStores) -> Iterator[EvidenceEntry]:
         yield EvidenceEntry("cluster", f"account {copy.account}", "a copy in an intact store", f"none of {copy.words}")
 
 
-def _risk(cluster: Cluster, vanished: VanishedStores) -> str:
-    """Return why the nodes must not restart empty. Empty if they may, or if that is unknown: JS038 reports these."""
+def _risk_of_restart(cluster: Cluster, vanished: VanishedStores) -> str:
+    """Return why the nodes with vanished stores must not restart empty; an empty string if no reason is known."""
     stores = [node.store.value for node in vanished.nodes if isinstance(node.store, Seen)]
-    if mounts := [store.unmounted for store in stores if store.unmounted]:
-        return f"The disk for {listing(dict.fromkeys(mounts))} is not mounted"
+    unmounted = dict.fromkeys(store.unmounted for store in stores if store.unmounted)
+    if unmounted:
+        return f"The disk for {listing(unmounted)} is not mounted"
     if not vanished.others:
         return "No store has the data, so a restart would lose it"
-    others = listing(node.name for node in vanished.others)
+    other_nodes = listing(node.name for node in vanished.others)
     if len(vanished.others) < cluster.majority:
-        return f"After a plain restart, even of one node at a time, empty stores can outvote {others}"
-    if lost := vanished.only_copies():
-        return f"A restart would lose {listing((copy.words for copy in lost), 3)}"
-    is_read = all(isinstance(node.store, Seen) for node in vanished.others)
-    if len(vanished.nodes) > 1 and is_read and not vanished.can_peers_refill:
-        return f"Some streams have no quorum of intact replicas on {others}"
+        return f"After a plain restart, even of one node at a time, empty stores can outvote {other_nodes}"
+    only_copies = [copy.words for copy in vanished.only_copies()]
+    if only_copies:
+        return f"A restart would lose {listing(only_copies, 3)}"
+    are_other_stores_read = all(isinstance(node.store, Seen) for node in vanished.others)
+    if len(vanished.nodes) > 1 and are_other_stores_read and not vanished.can_peers_refill:
+        return f"Some streams have no quorum of intact replicas on {other_nodes}"
     return ""
