@@ -35,26 +35,28 @@ class Token(Struct, frozen=True):
 
 
 class Cursor:
-    """A text, where its lines begin, and the offset ``at`` that is read next."""
+    """A text, the starts of its lines, and the ``offset`` that is read next."""
 
     def __init__(self, text: str, file: str, *, first_line: int = 1) -> None:
         self.text = text
         self.file = file
         self._first_line = first_line
-        self._lines = [0, *(match.end() for match in re.finditer("\n", text))]
-        self.at = 0
+        self._line_starts = [0, *(match.end() for match in re.finditer("\n", text))]
+        self.offset = 0
 
     def position(self, offset: int) -> Position:
         """Return line and column of an offset."""
-        line = bisect_right(self._lines, offset)
-        return Position(self.file, line - 1 + self._first_line, offset - self._lines[line - 1] + 1)
+        line = bisect_right(self._line_starts, offset)
+        return Position(self.file, line - 1 + self._first_line, offset - self._line_starts[line - 1] + 1)
 
-    def fail(self, expected: str, at: int | None = None) -> NoReturn:
-        """Raise ``FormatError`` at an offset. The error names the kind of text found, never its value."""
-        offset = self.at if at is None else at
-        raise FormatError(self.position(offset), expected, self._found(offset))
+    def fail(self, expected: str, offset: int | None = None) -> NoReturn:
+        """Raise ``FormatError`` at an offset, by default the current one. The error never quotes a value."""
+        if offset is None:
+            offset = self.offset
+        raise FormatError(self.position(offset), expected, self._describe_character(offset))
 
-    def _found(self, offset: int) -> str:
+    def _describe_character(self, offset: int) -> str:
+        """Describe the character at an offset for an error, without revealing a letter or a digit of a secret."""
         if offset >= len(self.text):
             return "the end of the file"
         character = self.text[offset]
@@ -66,13 +68,13 @@ class Cursor:
 
     def skip(self, pattern: re.Pattern[str]) -> None:
         """Skip white space of one kind, and comments."""
-        while match := pattern.match(self.text, self.at) or COMMENT.match(self.text, self.at):
-            self.at = match.end()
+        while match := pattern.match(self.text, self.offset) or COMMENT.match(self.text, self.offset):
+            self.offset = match.end()
 
     def peek(self) -> str:
         """Return the next character, the empty string at the end."""
-        return self.text[self.at] if self.at < len(self.text) else ""
+        return self.text[self.offset] if self.offset < len(self.text) else ""
 
     def token(self, kind: str, value: str, offset: int) -> Token:
         """Return the token from ``offset`` to the current position."""
-        return Token(kind, value, offset, self.at)
+        return Token(kind, value, offset, self.offset)

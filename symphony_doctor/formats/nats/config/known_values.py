@@ -2,6 +2,11 @@
 
 An option that is not here is masked. So that no new option is forgotten, tests/unit/formats/test_harmless.py demands
 that each is either here or in its list of secret options.
+
+This table is separate from ``option_kinds``, because whether a value may be shown depends on its whole path. For
+example, ``permissions`` is validated alike everywhere, but is masked inside ``users``. This table also has blocks
+that
+are not validated, such as the imports and exports of accounts.
 """
 
 from __future__ import annotations

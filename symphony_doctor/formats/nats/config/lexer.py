@@ -12,7 +12,13 @@ from collections.abc import Generator, Iterator
 from typing import Final
 
 from symphony_doctor.formats.nats.config.cursor import BLANK, COMMENT, SPACE, WHITE, Cursor, Token
-from symphony_doctor.formats.nats.config.scalars import bare, block, double, number, single
+from symphony_doctor.formats.nats.config.scalars import (
+    read_bare,
+    read_block,
+    read_double_quoted,
+    read_number,
+    read_single_quoted,
+)
 from symphony_doctor.formats.patterns import lazy_pattern
 
 MAX_LEVELS: Final = 200
@@ -32,194 +38,240 @@ _INCLUDE_VALUE: Final = lazy_pattern(r"'([^']*)'|\"([^\"]*)\"|(?![\[{(\\\d'\"-])
 
 
 class Source(Cursor):
-    """The tokenizer for one file."""
+    """The tokenizer for one file.
+
+    Its methods share ``levels``, the stack of what is open at the current offset: ``top`` for the file, ``braces`` for
+    braces around the whole file as in JSON, ``map`` and ``array``.
+    """
+
+    _is_value_complete = True
+    """False if the last value has only opened a map or an array."""
 
     def tokens(self) -> Iterator[Token]:
         """Yield the tokens; raise ``FormatError`` where the server would refuse the text."""
         levels = ["top"]
-        while True:
-            context = levels[-1]
-            if context == "array":
-                yield from self._array_value(levels)
-            elif context == "map":
-                yield from self._map_item(levels)
-            elif not (yield from self._top_item(levels)):
-                return
+        has_more = True
+        while has_more:
+            if levels[-1] == "array":
+                yield from self._read_array_item(levels)
+            elif levels[-1] == "map":
+                yield from self._read_map_item(levels)
+            else:
+                has_more = yield from self._read_top_item(levels)
 
-    def _top_item(self, levels: list[str]) -> Generator[Token, None, bool]:
-        """Read a key and its value at the top level, or inside braces around the whole file."""
+    def _read_top_item(self, levels: list[str]) -> Generator[Token, None, bool]:
+        """Yield the tokens of the next setting at the top level, and return false at the end of the file.
+
+        A file can be enclosed in braces, as JSON is. Such a brace only changes ``levels``, the stack of open blocks.
+        """
         self.skip(SPACE)
         character = self.peek()
         if not character:
             return False  # the server accepts the end of the file for the missing closing brace
         if character == "{":
-            if len(levels) >= MAX_LEVELS:
-                self.fail(f"at most {MAX_LEVELS} levels of nesting")
-            levels.append("braces")
-            self.at += 1
+            self._open_level(levels, "braces")
             return True
         if character == "}" and levels[-1] == "braces":
-            self._end_of_braces(levels)
+            self._close_outer_braces(levels)
             return True
         if character == "/":
             self.fail("a key")
-        yield from self._key_and_value(levels, in_map=False)
-        if levels[-1] in {"top", "braces"} and self.peek():
-            self._end_of_top_value(levels)
+        yield from self._read_key_and_value(levels, in_map=False)
+        has_opened_block = levels[-1] not in {"top", "braces"}
+        if not has_opened_block and self.peek():
+            self._finish_top_value(levels)
         elif levels[-1] == "braces":
             self.fail("a closing brace '}'")
         return True
 
-    def _end_of_top_value(self, levels: list[str]) -> None:
-        braced = levels[-1] == "braces"
-        self._pass(_BLANK_OR_SLASH)
-        if braced:
+    def _open_level(self, levels: list[str], level: str) -> None:
+        """Consume an opening brace or bracket, and push its level."""
+        if len(levels) >= MAX_LEVELS:
+            self.fail(f"at most {MAX_LEVELS} levels of nesting")
+        levels.append(level)
+        self.offset += 1
+
+    def _finish_top_value(self, levels: list[str]) -> None:
+        """Consume the blanks, the comment and the separator after a top-level value. Fail if anything else follows."""
+        is_in_braces = levels[-1] == "braces"
+        self._skip_once(_BLANK_OR_SLASH)  # the server accepts a lone slash for a comma
+        if is_in_braces:
             self.skip(_BLANK_OR_SLASH)
-        self._pass(COMMENT)
+        self._skip_once(COMMENT)
         character = self.peek()
-        if character == "}" and braced:
-            self._end_of_braces(levels)
+        if character == "}" and is_in_braces:
+            self._close_outer_braces(levels)
         elif character in {"\r", "\n", ",", ";", "}"}:
-            self.at += 1
+            self.offset += 1
         elif character:
             self.fail("the value to end here: a new line, a comma or a comment")
-        elif braced:
+        elif is_in_braces:  # the file ends here
             self.fail("a closing brace '}'")
 
-    def _pass(self, pattern: re.Pattern[str]) -> None:
-        match = pattern.match(self.text, self.at)
-        self.at = match.end() if match else self.at
+    def _skip_once(self, pattern: re.Pattern[str]) -> None:
+        match = pattern.match(self.text, self.offset)
+        self.offset = match.end() if match else self.offset
 
-    def _end_of_braces(self, levels: list[str]) -> None:
+    def _close_outer_braces(self, levels: list[str]) -> None:
         """Consume the closing braces, possibly nested, of a file that is enclosed in braces."""
         while True:
             levels.pop()
-            self.at += 1
+            self.offset += 1
             if levels[-1] != "braces":
                 return
-            self._pass(_BETWEEN_BLOCKS)
-            if self.peek() in {",", ";"} or COMMENT.match(self.text, self.at):
-                self.at += self.peek() in {",", ";"}
+            self._skip_once(_BETWEEN_BLOCKS)
+            # after a separator or a comment, more settings can follow in the enclosing braces
+            if self.peek() in {",", ";"}:
+                self.offset += 1
+                return
+            if COMMENT.match(self.text, self.offset):
                 return
             if self.peek() != "}":
                 self.fail("a closing brace '}'")
 
-    def _map_item(self, levels: list[str]) -> Iterator[Token]:
+    def _read_map_item(self, levels: list[str]) -> Iterator[Token]:
+        """Yield the tokens of the next setting in a map, or the token for the map's closing brace.
+
+        If the value opens another map or an array, later calls read its content, and the separator after it.
+        """
         self.skip(SPACE)
         character = self.peek()
         if character == "}":
-            offset = self.at
-            self.at += 1
+            offset = self.offset
+            self.offset += 1
             yield self.token("MAP_END", "}", offset)
-            self._leave(levels)
+            self._close_level(levels)
             return
         if not character:
             self.fail("a closing brace '}'")
         if character == "]":
             self.fail("a key or a closing brace '}'")
-        yield from self._key_and_value(levels, in_map=True)
-        if levels[-1] == "map" and self._ended_value:
-            self._end_of_item("map")
+        yield from self._read_key_and_value(levels, in_map=True)
+        if self._is_value_complete:
+            self._finish_item("map")
 
-    def _end_of_item(self, level: str) -> None:
+    def _finish_item(self, level: str) -> None:
+        """Consume the separator after an item of a map or an array. The last item needs none."""
         separators, closing, expected = _ENDS[level]
         self.skip(BLANK)
         if self.peek() in separators:
-            self.at += 1
+            self.offset += 1
         elif self.peek() != closing:
             self.fail(expected)
 
-    def _array_value(self, levels: list[str]) -> Iterator[Token]:
+    def _read_array_item(self, levels: list[str]) -> Iterator[Token]:
+        """Yield the token of the next value in an array, or the token for the array's closing bracket.
+
+        If the value opens a map or another array, later calls read its content, and the separator after it.
+        """
         self.skip(SPACE)
         character = self.peek()
-        offset = self.at
+        offset = self.offset
         if character == "]":
-            self.at += 1
+            self.offset += 1
             yield self.token("ARRAY_END", "]", offset)
-            self._leave(levels)
+            self._close_level(levels)
             return
         if not character:
             self.fail("a closing bracket ']'")
         if character in {",", "/"}:
             self.fail("a value")
-        yield from self._value(levels)
-        if levels[-1] == "array" and self._ended_value:
-            self._end_of_item("array")
+        yield from self._read_value(levels)
+        if self._is_value_complete:
+            self._finish_item("array")
 
-    def _leave(self, levels: list[str]) -> None:
+    def _close_level(self, levels: list[str]) -> None:
         """Close an array or a map, and finish it as a value of the enclosing level."""
         levels.pop()
-        self._ended_value = True
+        self._is_value_complete = True
         if levels[-1] in _ENDS:
-            self._end_of_item(levels[-1])
+            self._finish_item(levels[-1])
         else:
-            self._end_of_top_value(levels)
+            self._finish_top_value(levels)
 
-    def _key_and_value(self, levels: list[str], *, in_map: bool) -> Iterator[Token]:
-        offset = self.at
-        if self.peek() in {"=", ":"}:
-            self.fail("a key")
-        slash = in_map and self.peek() == "/"  # no comment begins here: the server drops it
-        self.at += slash
-        quoted = None if slash else _QUOTED_KEY.match(self.text, offset)
-        match = quoted or (_KEY_AFTER_SLASH if slash else _KEY).match(self.text, self.at)
-        if match is None or (quoted is None and not slash and self.peek() in {'"', "'"}):
-            self.fail("a key, or the end of its quotes")
-        self.at = match.end()
-        key = next(filter(None, match.groups()), "") if quoted else match[0]
-        space = SPACE.match(self.text, self.at)
-        if not quoted and key.lower() == "include" and space:
-            yield self._include()
+    def _read_key_and_value(self, levels: list[str], *, in_map: bool) -> Iterator[Token]:
+        """Yield a key and the first token of its value, or one token for an ``include``.
+
+        The ``=`` or ``:`` between them is optional. Only in a map, the value may begin on the line after that sign.
+        """
+        key, is_quoted = self._read_key(in_map=in_map)
+        is_include = not is_quoted and key.text.lower() == "include" and SPACE.match(self.text, self.offset)
+        if is_include:
+            yield self._read_include()
             return
-        begun = self.token("KEY", key, offset)
-        self.at = space.end() if space else self.at
-        separated = self.peek() in {"=", ":"}
-        if separated and self.peek():
-            self.at += 1
-            self._pass(SPACE if in_map else BLANK)
-        if not self.peek() and not in_map:
-            if separated:  # at the very end the server accepts the empty string for the value
-                yield begun
-                yield self.token("BARE", "", self.at)
-            elif key != "}":  # one stray brace is tolerated, for files that look like JSON
+        self._skip_once(SPACE)
+        has_sign = self.peek() in {"=", ":"}
+        if has_sign:
+            self.offset += 1
+            self._skip_once(SPACE if in_map else BLANK)
+        is_end_of_file = not self.peek()
+        if is_end_of_file and not in_map:
+            if has_sign:  # at the very end the server accepts the empty string for the value
+                yield key
+                yield self.token("BARE", "", self.offset)
+            elif key.text != "}":  # one stray brace is tolerated, for files that look like JSON
                 self.fail("a value")
             return
         if in_map and self.peek() in {",", "}"}:
             self.fail("a value")
-        yield begun
-        yield from self._value(levels)
+        yield key
+        yield from self._read_value(levels)
 
-    def _include(self) -> Token:
-        self._pass(BLANK)
-        offset = self.at
-        match = None if self.peek() in {"\r", "\n"} else _INCLUDE_VALUE.match(self.text, offset)
+    def _read_key(self, *, in_map: bool) -> tuple[Token, bool]:
+        """Consume a key. Return its token, and whether it was in quotes."""
+        start = self.offset
+        character = self.peek()
+        if character in {"=", ":"}:
+            self.fail("a key")
+        is_quoted = character in {'"', "'"}
+        if is_quoted:
+            pattern = _QUOTED_KEY
+        elif in_map and character == "/":
+            self.offset += 1  # a single slash begins no comment: the server drops it
+            pattern = _KEY_AFTER_SLASH
+        else:
+            pattern = _KEY
+        match = pattern.match(self.text, self.offset)
+        if match is None:
+            self.fail("a key, or the end of its quotes")
+        self.offset = match.end()
+        key = match[0][1:-1] if is_quoted else match[0]
+        return self.token("KEY", key, start), is_quoted
+
+    def _read_include(self) -> Token:
+        """Consume the path after the word ``include``, which must be on the same line, and return its token."""
+        self._skip_once(BLANK)
+        start = self.offset
+        match = None if self.peek() in {"\r", "\n"} else _INCLUDE_VALUE.match(self.text, start)
         if match is None:
             self.fail("the file to include, with or without quotes")
-        self.at = match.end()
-        self._ended_value = True
-        return self.token("INCLUDE", next((each for each in match.groups() if each is not None), ""), offset)
+        self.offset = match.end()
+        self._is_value_complete = True
+        single_quoted, double_quoted, bare = match.groups()
+        return self.token("INCLUDE", single_quoted or double_quoted or bare or "", start)
 
-    _ended_value = True
-
-    def _value(self, levels: list[str]) -> Iterator[Token]:
-        offset = self.at
+    def _read_value(self, levels: list[str]) -> Iterator[Token]:
+        """Yield the token of a scalar, or the token that opens a map or an array. The first character decides."""
+        start = self.offset
         character = self.peek()
-        self._ended_value = character not in {"[", "{"}
-        if character in {"[", "{"} and character:
-            if len(levels) >= MAX_LEVELS:
-                self.fail(f"at most {MAX_LEVELS} levels of nesting")
-            self.at += 1
-            levels.append("array" if character == "[" else "map")
-            yield self.token("ARRAY_START" if character == "[" else "MAP_START", character, offset)
+        self._is_value_complete = character not in {"[", "{"}
+        if character == "[":
+            self._open_level(levels, "array")
+            yield self.token("ARRAY_START", character, start)
+        elif character == "{":
+            self._open_level(levels, "map")
+            yield self.token("MAP_START", character, start)
         elif character == "'":
-            yield single(self)
+            yield read_single_quoted(self)
         elif character == '"':
-            yield double(self)
+            yield read_double_quoted(self)
         elif character == "(":
-            yield block(self)
+            yield read_block(self)
         elif character == "-" or character.isdecimal():
-            yield number(self)
-        elif character in {".", "\r", "\n"} or not character:
-            self.fail("a value" if character != "." else "a value: a number starts with a digit")
+            yield read_number(self)
+        elif character == ".":
+            self.fail("a value: a number starts with a digit")
+        elif character in {"\r", "\n", ""}:
+            self.fail("a value")
         else:
-            yield bare(self)
+            yield read_bare(self)

@@ -1,20 +1,25 @@
-"""The keys of each block of a nats.config, and what kind of value each of them takes (nats-server, opts.go)."""
+"""The keys of each block of a nats.config, and what kind of value each of them takes (nats-server, opts.go).
+
+A kind is a function that validates a value. It returns ``None`` for a valid one, and otherwise describes what the
+server expects.
+"""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
 from functools import partial
+from itertools import chain
 from typing import Final, TypeAlias
 
 from symphony_doctor.formats.nats import nkey
-from symphony_doctor.formats.nats.config.tree import Array, Map, Scalar, Unknown, Value
+from symphony_doctor.formats.nats.config.tree import Array, Map, Scalar, Unknown, Value, one_or_many
 from symphony_doctor.formats.nats.jwt import JwtError, decode
 from symphony_doctor.formats.patterns import lazy_pattern
 
-Verdict: TypeAlias = str | None
+Expectation: TypeAlias = str | None
 """A description of the expected value; ``None`` if the value is valid."""
-Kind: TypeAlias = Callable[[Value], Verdict]
+Kind: TypeAlias = Callable[[Value], Expectation]
 
 _DURATION: Final = lazy_pattern(r"[-+]?(?:0|(?:(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:ns|us|µs|μs|ms|s|m|h))+)")
 _PART: Final = lazy_pattern(r"([0-9]+(?:\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h)")
@@ -59,114 +64,119 @@ def scalar(value: Value | None) -> object:
     return value.value if isinstance(value, Scalar) else None
 
 
-def _text(value: Value) -> Verdict:
+def _text(value: Value) -> Expectation:
     return None if isinstance(scalar(value), str) else "a string, with quotes if it could be a number"
 
 
-def _number(value: Value) -> Verdict:
-    found = scalar(value)
-    return None if isinstance(found, int) and not isinstance(found, bool) else "a whole number without quotes"
+def _number(value: Value) -> Expectation:
+    content = scalar(value)
+    return None if isinstance(content, int) and not isinstance(content, bool) else "a whole number without quotes"
 
 
-def _flag(value: Value) -> Verdict:
+def _flag(value: Value) -> Expectation:
     return None if isinstance(scalar(value), bool) else "true or false without quotes"
 
 
-def _duration(value: Value) -> Verdict:
-    found = scalar(value)
-    if isinstance(found, str):
-        return None if _DURATION.fullmatch(found) else 'a duration such as "2m" or "1.9s"'
+def _duration(value: Value) -> Expectation:
+    content = scalar(value)
+    if isinstance(content, str):
+        return None if _DURATION.fullmatch(content) else 'a duration such as "2m" or "1.9s"'
     return _number(value) and 'a duration such as "2m"'
 
 
-def _quoted_duration(value: Value) -> Verdict:
-    found = scalar(value)
-    ok = isinstance(found, str) and _DURATION.fullmatch(found)
-    return None if ok else 'a duration in quotes such as "2m": without quotes 2m is the number 2000000'
+def _quoted_duration(value: Value) -> Expectation:
+    content = scalar(value)
+    is_valid = isinstance(content, str) and _DURATION.fullmatch(content)
+    return None if is_valid else 'a duration in quotes such as "2m": without quotes 2m is the number 2000000'
 
 
-def _size(value: Value) -> Verdict:
-    found = scalar(value)
-    if isinstance(found, str):
-        return None if not found or _SIZE.fullmatch(found) else "a size such as 10G, or in quotes with K, M, G or T"
+def _size(value: Value) -> Expectation:
+    content = scalar(value)
+    if isinstance(content, str):
+        return None if not content or _SIZE.fullmatch(content) else "a size such as 10G, or in quotes with K, M, G or T"
     return _number(value) and "a size such as 10G"
 
 
-def _map(value: Value) -> Verdict:
+def _map(value: Value) -> Expectation:
     return None if isinstance(value, Map) else "a map { ... }"
 
 
-def _texts(value: Value) -> Verdict:
+def _texts(value: Value) -> Expectation:
     if isinstance(value, Array):
         return None if all(isinstance(scalar(item), str) for item in value.items) else "only strings in the list"
     return "a list [ ... ] of strings"
 
 
-def _text_or_texts(value: Value) -> Verdict:
+def _text_or_texts(value: Value) -> Expectation:
     return _texts(value) if isinstance(value, Array) else _text(value) and "a string or a list of strings"
 
 
-def _anything(_value: Value) -> Verdict:
+def _anything(_value: Value) -> Expectation:
     return None
 
 
-def _listen(value: Value) -> Verdict:
-    found = scalar(value)
-    if isinstance(found, int) and not isinstance(found, bool):
-        return None
-    match = re.fullmatch(r"(?:\[[^\[\]]*\]|[^:\[\]]*):[-+]?[0-9]{1,18}", found) if isinstance(found, str) else None
-    return None if match else "a port, or host:port"
+def _listen(value: Value) -> Expectation:
+    address = scalar(value)
+    is_port = isinstance(address, int) and not isinstance(address, bool)
+    is_host_and_port = isinstance(address, str) and re.fullmatch(
+        r"(?:\[[^\[\]]*\]|[^:\[\]]*):[-+]?[0-9]{1,18}", address
+    )
+    return None if is_port or is_host_and_port else "a port, or host:port"
 
 
-def _name_without_spaces(value: Value) -> Verdict:
-    found = scalar(value)
-    return _text(value) or ("a name without spaces" if " " in str(found) else None)
+def _name_without_spaces(value: Value) -> Expectation:
+    content = scalar(value)
+    return _text(value) or ("a name without spaces" if " " in str(content) else None)
 
 
-def routes(value: Value) -> Verdict:
+def routes(value: Value) -> Expectation:
     """Expect the list of a cluster's routes."""
     if not isinstance(value, Array):
         return "a list [ ... ] of routes"
     for item in value.items:
-        found = scalar(item)
-        if not isinstance(found, str) or not _is_url(found):
+        url = scalar(item)
+        if not isinstance(url, str) or not _is_url(url):
             return "routes such as nats-route://host:6222"
     return None
 
 
 def _is_url(text: str) -> bool:
-    """Tell whether Go's url.Parse takes it; a missing scheme or host is found only when it is dialled."""
+    """Tell whether Go's url.Parse accepts a text. The server notices a missing scheme or host only when it dials."""
     text = text.strip()
-    if re.search(r"[\x00-\x1f\x7f]|%(?![0-9A-Fa-f]{2})", text):
+    has_control_or_bad_escape = re.search(r"[\x00-\x1f\x7f]|%(?![0-9A-Fa-f]{2})", text)
+    if has_control_or_bad_escape:
         return False
-    if not re.match(r"[A-Za-z][A-Za-z0-9+.-]*:", text):
-        return ":" not in text.partition("/")[0]
+    has_scheme = re.match(r"[A-Za-z][A-Za-z0-9+.-]*:", text)
+    if not has_scheme:
+        first_segment, _, _ = text.partition("/")
+        return ":" not in first_segment
     host = re.match(r"[A-Za-z][A-Za-z0-9+.-]*://(?:[^/?#]*@)?([^/?#]*)", text)
     return host is None or bool(re.fullmatch(r"(?:\[[^\[\]]*\]|[^\[\]: <>\"{}|\\^`]*)(?::[0-9]*)?", host[1]))
 
 
-def _jetstream(value: Value) -> Verdict:
-    found = scalar(value)
-    if isinstance(found, bool) or isinstance(value, Map):
+def _jetstream(value: Value) -> Expectation:
+    content = scalar(value)
+    if isinstance(content, bool) or isinstance(value, Map):
         return None
-    known = isinstance(found, str) and found.lower() in {"enabled", "enable", "disabled", "disable"}
-    return None if known else "enabled, disabled, true, false or a map { ... }"
+    is_switch_word = isinstance(content, str) and content.lower() in {"enabled", "enable", "disabled", "disable"}
+    return None if is_switch_word else "enabled, disabled, true, false or a map { ... }"
 
 
-def _sync(value: Value) -> Verdict:
+def _sync(value: Value) -> Expectation:
     return None if str(scalar(value)).lower() == "always" else _duration(value)
 
 
-def _resolver(value: Value) -> Verdict:
-    found = scalar(value)
-    if isinstance(found, str):
-        known = re.search(r"mem", found, re.IGNORECASE) or re.search(r"url\(\s*\"?[a-z]+://", found, re.IGNORECASE)
-        return None if known else 'MEMORY, URL("...") or a map with type and dir'
+def _resolver(value: Value) -> Expectation:
+    text = scalar(value)
+    if isinstance(text, str):
+        is_memory = re.search(r"mem", text, re.IGNORECASE)
+        is_url = re.search(r"url\(\s*\"?[a-z]+://", text, re.IGNORECASE)
+        return None if is_memory or is_url else 'MEMORY, URL("...") or a map with type and dir'
     return _map(value) and "MEMORY, URL(...) or a map with type and dir"
 
 
-def _operator(value: Value) -> Verdict:
-    for item in value.items if isinstance(value, Array) else (value,):
+def _operator(value: Value) -> Expectation:
+    for item in one_or_many(value):
         text = scalar(item)
         # anything else is the path of a file, which this parser does not read
         if isinstance(text, str) and text.startswith("eyJ") and (flaw := _jwt(text, "operator")):
@@ -174,13 +184,13 @@ def _operator(value: Value) -> Verdict:
     return _text_or_texts(value)
 
 
-def account_jwt(value: Value) -> Verdict:
+def account_jwt(value: Value) -> Expectation:
     """Expect the JWT of an account, as resolver_preload holds it."""
     text = scalar(value)
     return _jwt(text if isinstance(text, str) else "", "account")
 
 
-def _jwt(text: str, kind: str) -> Verdict:
+def _jwt(text: str, kind: str) -> Expectation:
     try:
         jwt = decode(text, kind=kind)
     except JwtError as error:
@@ -188,7 +198,7 @@ def _jwt(text: str, kind: str) -> Verdict:
     return None if jwt.signature_valid else f"a JWT of kind {kind} with a valid signature"
 
 
-def _maps(value: Value) -> Verdict:
+def _maps(value: Value) -> Expectation:
     if isinstance(value, Array) and all(isinstance(item, Map | Unknown) for item in value.items):
         return None
     return "a list [ ... ] of maps { ... }"
@@ -197,85 +207,85 @@ def _maps(value: Value) -> Verdict:
 def _one_of(*words: str) -> Kind:
     """Expect one of the given words, case-sensitively."""
 
-    def judge(value: Value) -> Verdict:
+    def judge(value: Value) -> Expectation:
         return None if scalar(value) in words else f"{', '.join(words[:-1])} or {words[-1]}"
 
     return judge
 
 
-def _each_of(known: frozenset[str], what: str) -> Kind:
+def _each_of(valid_names: frozenset[str], description: str) -> Kind:
     """Expect a list of names that the server knows."""
 
-    def judge(value: Value) -> Verdict:
+    def judge(value: Value) -> Expectation:
         if not isinstance(value, Array) or not value.items:
-            return f"a list [ ... ] of {what}"
-        unknown = [item for item in value.items if not isinstance(item, Unknown) and scalar(item) not in known]
-        return f"{what} that the server knows" if unknown else None
+            return f"a list [ ... ] of {description}"
+        unknown = [item for item in value.items if not isinstance(item, Unknown) and scalar(item) not in valid_names]
+        return f"{description} that the server knows" if unknown else None
 
     return judge
 
 
-def _timeout(value: Value) -> Verdict:
+def _timeout(value: Value) -> Expectation:
     """Expect a number of seconds or a valid duration. Old servers read any string as 1 second."""
-    found = scalar(value)
-    if isinstance(found, int | float) and not isinstance(found, bool):
+    content = scalar(value)
+    if isinstance(content, int | float) and not isinstance(content, bool):
         return None
-    return None if isinstance(found, str) and _DURATION.fullmatch(found) else 'a number of seconds, or "2s"'
+    return None if isinstance(content, str) and _DURATION.fullmatch(content) else 'a number of seconds, or "2s"'
 
 
-def _handshake_first(value: Value) -> Verdict:
-    found = scalar(value)
-    if isinstance(found, bool):
+def _handshake_first(value: Value) -> Expectation:
+    content = scalar(value)
+    if isinstance(content, bool):
         return None
     words = {"true", "on", "false", "off", "auto", "auto_fallback"}
-    known = isinstance(found, str) and (found.lower() in words or _DURATION.fullmatch(found))
-    return None if known else "true, false, auto or a duration in quotes"
+    is_valid_text = isinstance(content, str) and (content.lower() in words or _DURATION.fullmatch(content))
+    return None if is_valid_text else "true, false, auto or a duration in quotes"
 
 
-def _min_version(value: Value) -> Verdict:
+def _min_version(value: Value) -> Expectation:
     return None if scalar(value) in {"1.2", "1.3"} else '"1.2" or "1.3" in quotes'
 
 
-def _compression(value: Value) -> Verdict:
+def _compression(value: Value) -> Expectation:
     """Expect a string, a boolean or a map. The server validates the mode only when it starts."""
     if isinstance(value, Map):
         return None
     return None if isinstance(scalar(value), str | bool) else "a mode such as s2_fast, true, false or a map { ... }"
 
 
-def _durations(value: Value) -> Verdict:
+def _durations(value: Value) -> Expectation:
     if isinstance(value, Array):
-        found = [scalar(item) for item in value.items if not isinstance(item, Unknown)]
-        if all(isinstance(each, str) and _DURATION.fullmatch(each) for each in found):
+        texts = [scalar(item) for item in value.items if not isinstance(item, Unknown)]
+        if all(isinstance(text, str) and _DURATION.fullmatch(text) for text in texts):
             return None
     return 'a list [ ... ] of durations in quotes such as "10ms"'
 
 
-def _pinned(value: Value) -> Verdict:
-    found = [scalar(item) for item in value.items] if isinstance(value, Array) else [None]
-    if all(isinstance(each, str) and re.fullmatch("[A-Fa-f0-9]{64}", each) for each in found):
+def _certificate_digests(value: Value) -> Expectation:
+    digests = [scalar(item) for item in value.items] if isinstance(value, Array) else [None]
+    if all(isinstance(digest, str) and re.fullmatch("[A-Fa-f0-9]{64}", digest) for digest in digests):
         return None
     return "a list [ ... ] of SHA-256 digests in hexadecimal"
 
 
-def _cipher(value: Value) -> Verdict:
+def _cipher(value: Value) -> Expectation:
     return None if str(scalar(value)).lower() in {"aes", "chacha", "chachapoly"} else "aes or chachapoly"
 
 
-def _is_subject(text: object) -> bool:
+def _is_single_subject(text: object) -> bool:
     parts = text.split(".") if isinstance(text, str) else [""]
     return all(part and not re.search(r"[ \t\n\r\f]", part) for part in parts) and ">" not in parts[:-1]
 
 
 def is_subject(text: object, *, queue: bool = False) -> bool:
     """Tell whether the server accepts a subject, with a queue group behind it where that is allowed."""
-    if _is_subject(text):
+    if _is_single_subject(text):
         return True
     fields = text.split() if queue and isinstance(text, str) else []
-    return len(fields) == 2 and all(map(_is_subject, fields))  # noqa: PLR2004 - a subject and its queue
+    return len(fields) == 2 and all(map(_is_single_subject, fields))  # noqa: PLR2004 - a subject and its queue
 
 
-def _subjects(value: Value, *, queue: bool, or_map: bool = False) -> Verdict:
+def _subjects(value: Value, *, queue: bool, or_map: bool = False) -> Expectation:
     if or_map and isinstance(value, Map):
         return None
     items = value.items if isinstance(value, Array) else (value,)
@@ -286,65 +296,67 @@ def _subjects(value: Value, *, queue: bool, or_map: bool = False) -> Verdict:
 
 _publish_subjects: Final = partial(_subjects, queue=False)
 _subscribe_subjects: Final = partial(_subjects, queue=True)
-_published: Final = partial(_publish_subjects, or_map=True)
-_subscribed: Final = partial(_subscribe_subjects, or_map=True)
+_publish_permission: Final = partial(_publish_subjects, or_map=True)
+_subscribe_permission: Final = partial(_subscribe_subjects, or_map=True)
 
 
-def _connection_types(value: Value) -> Verdict:
-    expected = _text_or_texts(value)
-    items = value.items if isinstance(value, Array) else (value,)
-    unknown = any(str(scalar(item)).upper() not in _CONNECTION_TYPES for item in items if not isinstance(item, Unknown))
-    return expected or ("STANDARD, WEBSOCKET, LEAFNODE, MQTT or another type of connection" if unknown else None)
+def _connection_types(value: Value) -> Expectation:
+    if expected := _text_or_texts(value):
+        return expected
+    names = [str(scalar(item)).upper() for item in one_or_many(value) if not isinstance(item, Unknown)]
+    if _CONNECTION_TYPES.issuperset(names):
+        return None
+    return "STANDARD, WEBSOCKET, LEAFNODE, MQTT or another type of connection"
 
 
 def _public_key(kind: nkey.Kind) -> Kind:
     """Expect the public key of an nkey."""
 
-    def judge(value: Value) -> Verdict:
-        found = scalar(value)
-        return None if isinstance(found, str) and nkey.is_public(found, kind) else f"a public nkey ({kind.letter}...)"
+    def judge(value: Value) -> Expectation:
+        key = scalar(value)
+        return None if isinstance(key, str) and nkey.is_public(key, kind) else f"a public nkey ({kind.letter}...)"
 
     return judge
 
 
-def _flag_or_map(value: Value) -> Verdict:
+def _flag_or_map(value: Value) -> Expectation:
     return None if isinstance(value, Map) else _flag(value) and "true, false or a map { ... }"
 
 
-def _text_or_map(value: Value) -> Verdict:
+def _text_or_map(value: Value) -> Expectation:
     return None if isinstance(value, Map) else _text(value) and "a string or a map { ... }"
 
 
-def _mappings(value: Value) -> Verdict:
+def _mappings(value: Value) -> Expectation:
     if isinstance(value, Map) and all(entry.referenced or is_subject(entry.key) for entry in value.entries):
         return None
     return "a map { ... } from valid subjects"
 
 
-def _trusted(value: Value) -> Verdict:
+def _operator_keys(value: Value) -> Expectation:
     items = value.items if isinstance(value, Array) else (value,)
     keys = [scalar(item) for item in items if not isinstance(item, Unknown)]
-    ok = all(isinstance(key, str) and nkey.is_public(key, nkey.Kind.OPERATOR) for key in keys)
-    return None if ok else "public keys of operators"
+    are_valid = all(isinstance(key, str) and nkey.is_public(key, nkey.Kind.OPERATOR) for key in keys)
+    return None if are_valid else "public keys of operators"
 
 
-def _leaf_version(value: Value) -> Verdict:
+def _leaf_version(value: Value) -> Expectation:
     match = re.fullmatch(r"v?([0-9]{1,9})\.([0-9]{1,9})\.([0-9]{1,9})(?:-.*)?", str(scalar(value)))
     return None if match and tuple(map(int, match.groups())) >= (2, 8, 0) else "a version from 2.8.0 on"
 
 
-def _urls(value: Value) -> Verdict:
-    found = [scalar(item) for item in value.items] if isinstance(value, Array) else [scalar(value)]
-    ok = all(isinstance(each, str) and _is_url(each) for each in found)
-    return None if ok else "a URL such as nats://host:7422, or a list of them"
+def _urls(value: Value) -> Expectation:
+    urls = map(scalar, one_or_many(value))
+    are_valid = all(isinstance(url, str) and _is_url(url) for url in urls)
+    return None if are_valid else "a URL such as nats://host:7422, or a list of them"
 
 
-def _accounts(value: Value) -> Verdict:
+def _accounts(value: Value) -> Expectation:
     # the server ignores a single string
     return None if isinstance(value, Map) or isinstance(scalar(value), str) else _texts(value) and "a map of accounts"
 
 
-def _texts_by_name(value: Value) -> Verdict:
+def _texts_by_name(value: Value) -> Expectation:
     if isinstance(value, Map) and all(isinstance(scalar(entry.value), str) for entry in value.entries):
         return None
     return "a map { ... } of strings"
@@ -357,7 +369,7 @@ _TLS: Final[Mapping[str, Kind]] = {
     "verify_and_map": _flag, "verify_cert_and_check_known_urls": _flag, "allow_insecure_cipher_suites": _flag,
     "cipher_suites": _each_of(_CIPHERS, "cipher suites"), "curve_preferences": _each_of(_CURVES, "curves"),
     "timeout": _timeout, "connection_rate_limit": _number,
-    "pinned_certs": _pinned, "cert_store": _text, "cert_match_by": _text, "cert_match": _text,
+    "pinned_certs": _certificate_digests, "cert_store": _text, "cert_match_by": _text, "cert_match": _text,
     "ca_certs_match": _text_or_texts, "handshake_first": _handshake_first, "first": _handshake_first,
     "immediate": _handshake_first, "cert_match_skip_invalid": _flag, "ocsp_peer": _flag_or_map, "certs": _maps,
     "certificates": _maps, "min_version": _min_version,
@@ -419,7 +431,7 @@ TOP: Final[Mapping[str, Kind]] = {
     "account_resolver": _resolver, "accounts_resolver": _resolver, "resolver_tls": _map,
     "resolver_preload": _map, "resolver_pinned_accounts": _text_or_texts, "no_auth_user": _text,
     "system_account": _text, "system": _text, "no_system_account": _flag, "no_system": _flag,
-    "no_sys_acc": _flag, "no_header_support": _flag, "trusted": _trusted, "trusted_keys": _trusted,
+    "no_sys_acc": _flag, "no_header_support": _flag, "trusted": _operator_keys, "trusted_keys": _operator_keys,
     "connect_error_reports": _number, "reconnect_error_reports": _number, "websocket": _map, "ws": _map,
     "mqtt": _map, "server_tags": _text_or_texts, "server_metadata": _texts_by_name, "feature_flags": _map,
     "default_js_domain": _map, "ocsp_cache": _anything, "no_fast_producer_stall": _flag,
@@ -427,8 +439,9 @@ TOP: Final[Mapping[str, Kind]] = {
 }  # fmt: skip
 
 _PERMISSIONS: Final[Mapping[str, Kind]] = {
-    "pub": _published, "publish": _published, "import": _published, "sub": _subscribed, "subscribe": _subscribed,
-    "export": _subscribed, "publish_allow_responses": _flag_or_map, "allow_responses": _flag_or_map,
+    "pub": _publish_permission, "publish": _publish_permission, "import": _publish_permission,
+    "sub": _subscribe_permission, "subscribe": _subscribe_permission, "export": _subscribe_permission,
+    "publish_allow_responses": _flag_or_map, "allow_responses": _flag_or_map,
 }  # fmt: skip
 
 _AUTHORIZATION: Final[Mapping[str, Kind]] = {
@@ -547,11 +560,13 @@ def block_of(outer: Mapping[str, Kind], name: str) -> Mapping[str, Kind] | None:
     """Return the known keys of a block, or of each map in a list; ``None`` if they are not validated."""
     if outer is TOP:
         return BLOCKS.get(name)
-    return next((inner.get(name) for table, inner in _INNER if table is outer), None)
+    for table, inner_blocks in _INNER:
+        if table is outer:
+            return inner_blocks.get(name)
+    return None
 
 
 RESOLVERS: Final = frozenset({"resolver", "account_resolver", "accounts_resolver"})
 DURATIONS: Final = frozenset({_duration, _sync})
-DURATION_KEYS: Final = frozenset(
-    key for block in (TOP, *BLOCKS.values()) for key, kind in block.items() if kind in DURATIONS
-)
+_OPTIONS_AND_KINDS: Final = tuple(chain.from_iterable(block.items() for block in (TOP, *BLOCKS.values())))
+DURATION_KEYS: Final = frozenset(key for key, kind in _OPTIONS_AND_KINDS if kind in DURATIONS)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 
 from msgspec import Struct
@@ -19,7 +19,7 @@ from symphony_doctor.formats.nats.config.option_kinds import (
     routes,
     scalar,
 )
-from symphony_doctor.formats.nats.config.tree import Array, Entry, Map, Scalar, Unknown, has_unknown
+from symphony_doctor.formats.nats.config.tree import Array, Entry, Map, Scalar, Unknown, has_unknown, one_or_many
 from symphony_doctor.formats.position import Position
 from symphony_doctor.formats.secrets.harmless import is_key_name
 
@@ -42,8 +42,8 @@ def problems(config: Map) -> tuple[Problem, ...]:
     """Return everything that the server refuses, in the order of the file."""
     if not config.entries and config.unread is None:
         return (Problem(config.position, "the file sets nothing", warning=True),)
-    found = [*_block(config, TOP), *_stores(config)]
-    return tuple(sorted(found, key=lambda problem: (problem.position, problem.message)))
+    unsorted = [*_check_block(config, TOP), *_check_store_dir(config)]
+    return tuple(sorted(unsorted, key=lambda problem: (problem.position, problem.message)))
 
 
 def without_variables(config: Map) -> Map:
@@ -52,51 +52,61 @@ def without_variables(config: Map) -> Map:
     return Map(tuple(options), config.position, config.unread)
 
 
-def _block(config: Map, known: Mapping[str, Kind]) -> Iterator[Problem]:
-    last = {entry.key: entry for entry in config.entries}
-    for entry in last.values():
+def _last_entries(block: Map) -> Iterable[Entry]:
+    """Return the last entry of each key, which is the one that the server uses."""
+    return {entry.key: entry for entry in block.entries}.values()
+
+
+def _check_block(block: Map, kinds: Mapping[str, Kind]) -> Iterator[Problem]:
+    """Yield the unknown keys and invalid values of a block. ``kinds`` has the validator of each allowed key."""
+    for entry in _last_entries(block):
         name = entry.key.lower()
-        kind = known.get(name)
-        if kind is None:
-            if not entry.referenced and entry.key.startswith("\ufeff"):
-                yield Problem(
-                    entry.position, "the file begins with a byte order mark, which nats-server does not accept"
-                )
-            elif not entry.referenced:
-                shown = entry.key if is_key_name(entry.key) else "this key"
-                yield Problem(entry.position, f"unknown field {shown}")
-            continue
-        yield from _entry(entry, name, kind, block_of(known, name))
+        kind = kinds.get(name)
+        if kind is not None:
+            yield from _check_entry(entry, name, kind, block_of(kinds, name))
+        elif entry.referenced:
+            continue  # the key defines a variable, and so can have any name
+        elif entry.key.startswith("\ufeff"):
+            yield Problem(entry.position, "the file begins with a byte order mark, which nats-server does not accept")
+        else:
+            shown_key = entry.key if is_key_name(entry.key) else "this key"  # it could be a password
+            yield Problem(entry.position, f"unknown field {shown_key}")
 
 
-def _entry(entry: Entry, name: str, kind: Kind, inner: Mapping[str, Kind] | None) -> Iterator[Problem]:
+def _check_entry(entry: Entry, name: str, kind: Kind, inner_kinds: Mapping[str, Kind] | None) -> Iterator[Problem]:
+    """Yield the problem of one option's value or, if the value is of the right kind, the problems inside it.
+
+    ``kind`` returns what the server expects if the value is invalid. ``inner_kinds`` has the validators for the keys
+    of a nested block; without them, that block is not checked.
+    """
     value = entry.value
     expected = kind(value)
     if expected is not None:
+        # a value with an unresolved variable can be valid for the server
         if not has_unknown(value):
             yield Problem(value.position, f"{name}: expected {expected}")
         return
     if kind in DURATIONS and isinstance(scalar(value), int):
         yield Problem(value.position, f"{name}: expected a duration with a unit, such as 10s", warning=True)
-    if isinstance(value, Map):
-        own = _OWN_RULES.get(name)
-        yield from own(value) if own else _block(value, inner) if inner else ()
-    elif isinstance(value, Array):
-        for item in value.items:
-            yield from _block(item, inner) if inner and isinstance(item, Map) else ()
-        if kind is routes:
-            yield from _duplicate_routes(value)
+    if isinstance(value, Map) and name in _SPECIAL_BLOCKS:
+        yield from _SPECIAL_BLOCKS[name](value)
+    elif inner_kinds:
+        for item in one_or_many(value):
+            if isinstance(item, Map):
+                yield from _check_block(item, inner_kinds)
+    if kind is routes and isinstance(value, Array):
+        yield from _check_duplicate_routes(value)
 
 
-def _accounts(value: Map) -> Iterator[Problem]:
-    for entry in {entry.key: entry for entry in value.entries}.values():
+def _check_accounts(value: Map) -> Iterator[Problem]:
+    for entry in _last_entries(value):
         if isinstance(entry.value, Map):
-            yield from _block(entry.value, ACCOUNT)
+            yield from _check_block(entry.value, ACCOUNT)
         elif not entry.referenced and not isinstance(entry.value, Unknown):
             yield Problem(entry.value.position, "accounts: expected a map { ... } for each account")
 
 
-def _duplicate_routes(value: Array) -> Iterator[Problem]:
+def _check_duplicate_routes(value: Array) -> Iterator[Problem]:
     seen: set[object] = set()
     for item in value.items:
         if scalar(item) in seen:
@@ -105,40 +115,53 @@ def _duplicate_routes(value: Array) -> Iterator[Problem]:
             seen.add(scalar(item))
 
 
-def _resolver_block(value: Map) -> Iterator[Problem]:
-    wrong = False
+def _check_resolver(block: Map) -> Iterator[Problem]:
+    """Yield the invalid values of a resolver block or, if all are valid and known, a conflict between them."""
+    is_valid = True
+    settings: dict[str, str] = {}
     for key, kind in RESOLVER.items():
-        found = value.get(key, fold_case=False)
-        expected = kind(found) if found is not None and not isinstance(found, Unknown) else None
-        if found is not None and expected is not None:
-            wrong = True
-            yield Problem(found.position, f"resolver {key}: expected {expected}")
-    if wrong or has_unknown(value):
-        return
-    text = {key: str(scalar(found)) for key in RESOLVER if (found := value.get(key, fold_case=False)) is not None}
-    kind_name = text.get("type", "").upper()
-    if kind_name not in {"FULL", "CACHE", "MEM", "MEMORY"}:
-        yield Problem(value.position, "resolver: expected type full, cache or memory (key in lower case)")
-    elif kind_name in {"FULL", "CACHE"} and not text.get("dir"):
-        yield Problem(value.position, "resolver: expected dir with a directory (key in lower case)")
-    elif kind_name == "FULL" and text.get("ttl", "0") not in {"0", "0s"}:
-        yield Problem(value.position, "resolver: type full does not support ttl")
-    elif kind_name == "FULL" and "hard_delete" in text and text.get("allow_delete") != "True":
-        yield Problem(value.position, "resolver: hard_delete needs allow_delete")
-    elif kind_name == "CACHE" and (
-        text.get("interval", "0") not in {"0", "0s"} or text.get("allow_delete") == "True" or "hard_delete" in text
-    ):
-        yield Problem(value.position, "resolver: type cache does not support interval, allow_delete or hard_delete")
+        value = block.get(key, fold_case=False)  # in this block, the server heeds the case of keys
+        if value is None or isinstance(value, Unknown):
+            continue
+        settings[key] = str(scalar(value))
+        expected = kind(value)
+        if expected is not None:
+            is_valid = False
+            yield Problem(value.position, f"resolver {key}: expected {expected}")
+    if is_valid and not has_unknown(block):
+        conflict = _resolver_conflict(settings)
+        if conflict:
+            yield Problem(block.position, conflict)
 
 
-def _preload_block(value: Map) -> Iterator[Problem]:
-    for entry in {entry.key: entry for entry in value.entries}.values():
+def _resolver_conflict(settings: Mapping[str, str]) -> str | None:
+    """Return why the settings of a resolver do not fit its type; ``None`` if they do. The values are texts."""
+    resolver_type = settings.get("type", "").upper()
+    has_ttl = settings.get("ttl", "0") not in {"0", "0s"}
+    has_interval = settings.get("interval", "0") not in {"0", "0s"}
+    allows_delete = settings.get("allow_delete") == "True"
+    has_hard_delete = "hard_delete" in settings
+    if resolver_type not in {"FULL", "CACHE", "MEM", "MEMORY"}:
+        return "resolver: expected type full, cache or memory (key in lower case)"
+    if resolver_type in {"FULL", "CACHE"} and not settings.get("dir"):
+        return "resolver: expected dir with a directory (key in lower case)"
+    if resolver_type == "FULL" and has_ttl:
+        return "resolver: type full does not support ttl"
+    if resolver_type == "FULL" and has_hard_delete and not allows_delete:
+        return "resolver: hard_delete needs allow_delete"
+    if resolver_type == "CACHE" and (has_interval or allows_delete or has_hard_delete):
+        return "resolver: type cache does not support interval, allow_delete or hard_delete"
+    return None
+
+
+def _check_preload(value: Map) -> Iterator[Problem]:
+    for entry in _last_entries(value):
         expected = account_jwt(entry.value)
         if expected is not None and not isinstance(entry.value, Unknown):
             yield Problem(entry.value.position, f"resolver_preload: expected {expected}")
 
 
-def _stores(config: Map) -> Iterator[Problem]:
+def _check_store_dir(config: Map) -> Iterator[Problem]:
     """Refuse a storage directory that is named both at the top level and in the jetstream block."""
     block = config.get("jetstream")
     inner = block.get("store", "store_dir", "storedir") if isinstance(block, Map) else None
@@ -147,9 +170,9 @@ def _stores(config: Map) -> Iterator[Problem]:
         yield Problem(inner.position, "store_dir: also set at the top level")
 
 
-_OWN_RULES: Final[Mapping[str, Callable[[Map], Iterator[Problem]]]] = {
-    "accounts": _accounts,
-    "resolver_preload": _preload_block,
-    **dict.fromkeys(RESOLVERS, _resolver_block),
+_SPECIAL_BLOCKS: Final[Mapping[str, Callable[[Map], Iterator[Problem]]]] = {
+    "accounts": _check_accounts,
+    "resolver_preload": _check_preload,
+    **dict.fromkeys(RESOLVERS, _check_resolver),
 }
 """Validators for blocks whose keys are user-chosen names, or whose settings depend on each other."""

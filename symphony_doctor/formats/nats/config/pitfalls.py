@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from symphony_doctor.formats.nats.config.known_values import LOGIN, OPTIONS
 from symphony_doctor.formats.nats.config.option_kinds import BLOCKS, DURATION_KEYS, RESOLVER, RESOLVERS
-from symphony_doctor.formats.nats.config.tree import Array, Entry, Map, Scalar
+from symphony_doctor.formats.nats.config.tree import Entry, Map, Scalar, one_or_many
 from symphony_doctor.formats.position import Position
 from symphony_doctor.formats.secrets.harmless import Block, Rule, Shape, is_key_name
 
@@ -32,75 +32,76 @@ class Pitfall(Struct, frozen=True):
 
 def pitfalls(config: Map) -> tuple[Pitfall, ...]:
     """Return all pitfalls in file order. They quote no values, except numbers of harmless options."""
-    found = [*_map(config, (), OPTIONS), *_server_name(config)]
-    return tuple(sorted(found, key=lambda pitfall: (pitfall.position, pitfall.path)))
+    unsorted = [*_block_pitfalls(config, (), OPTIONS), *_missing_server_name(config)]
+    return tuple(sorted(unsorted, key=lambda pitfall: (pitfall.position, pitfall.path)))
 
 
-def _map(config: Map, path: tuple[str, ...], rule: Rule) -> Iterator[Pitfall]:
-    yield from _twice(config, path, rule)
-    if path[-1:] and path[-1].lower() in RESOLVERS and len(path) == 1:
-        yield from _unknown_resolver_keys(config, path)
-    for entry in config.entries:
-        at = (*path, _shown(entry.key, rule))
-        inside = rule.inside(entry.key) if isinstance(rule, Block) else None
+def _block_pitfalls(block: Map, path: tuple[str, ...], rule: Rule) -> Iterator[Pitfall]:
+    """Yield the pitfalls of a block and of all blocks in it. The allowlist ``rule`` decides what may be quoted."""
+    yield from _duplicate_keys(block, path, rule)
+    is_resolver = len(path) == 1 and path[0].lower() in RESOLVERS
+    if is_resolver:
+        yield from _unknown_resolver_keys(block, path)
+    for entry in block.entries:
+        entry_path = (*path, _shown_key(entry.key, rule))
+        entry_rule = rule.inside(entry.key) if isinstance(rule, Block) else None
         if isinstance(entry.value, Scalar):
-            yield from _suffixed(entry.value, at, inside)
-        for item in entry.value.items if isinstance(entry.value, Array) else (entry.value,):
+            yield from _number_with_unit(entry.value, entry_path, entry_rule)
+        for item in one_or_many(entry.value):
             if isinstance(item, Map):
-                yield from _map(item, at, inside)
+                yield from _block_pitfalls(item, entry_path, entry_rule)
 
 
-def _twice(config: Map, path: tuple[str, ...], rule: Rule) -> Iterator[Pitfall]:
-    first: dict[str, Entry] = {}
-    folds = not path or (len(path) == 1 and path[0].lower() in BLOCKS)
-    for entry in config.entries:
-        name = entry.key.lower() if folds else entry.key
-        known = first.setdefault(name, entry)
+def _duplicate_keys(block: Map, path: tuple[str, ...], rule: Rule) -> Iterator[Pitfall]:
+    """Yield a pitfall for each key that one file sets again in the same block: the server uses only one value."""
+    first_entries: dict[str, Entry] = {}
+    # deeper blocks can have keys that users choose, such as the names of accounts, and there the case matters
+    ignores_case = not path or (len(path) == 1 and path[0].lower() in BLOCKS)
+    for entry in block.entries:
+        name = entry.key.lower() if ignores_case else entry.key
+        first = first_entries.setdefault(name, entry)
         # overriding a value from another file is intentional
-        if known is entry or known.position.file != entry.position.file:
+        if first is entry or first.position.file != entry.position.file:
             continue
-        if known.key == entry.key:
+        if first.key == entry.key:
             read = "only the last value"
         else:
             read = "one of them at random, because it ignores the case of keys"
-        yield Pitfall(
-            (*path, _shown(entry.key, rule)),
-            entry.position,
-            f"{_shown(known.key, rule)} on line {known.position.line} and "
-            f"{_shown(entry.key, rule)} on line {entry.position.line}",
-            read,
-            "keep only one of them",
-        )
+        first_key = _shown_key(first.key, rule)
+        key = _shown_key(entry.key, rule)
+        written = f"{first_key} on line {first.position.line} and {key} on line {entry.position.line}"
+        yield Pitfall((*path, key), entry.position, written, read, "keep only one of them")
 
 
-def _suffixed(value: Scalar, path: tuple[str, ...], rule: Rule) -> Iterator[Pitfall]:
+def _number_with_unit(value: Scalar, path: tuple[str, ...], rule: Rule) -> Iterator[Pitfall]:
+    """Yield a pitfall if the server multiplies an unquoted value that is not a size: ``2m`` is 2,000,000."""
     match = None if value.quoted else _SUFFIXED.fullmatch(value.written)
     if match is None or not isinstance(value.value, int):
         return
-    if not isinstance(rule, Shape):
-        # the value may be a password made of digits and a letter, so it is not shown
+    may_be_shown = isinstance(rule, Shape)
+    if not may_be_shown:
+        # the value may be a password made of digits and a letter
         yield Pitfall(path, value.position, "a number with a unit", "a different number", "write the value in quotes")
         return
-    # the server documents how it reads a size such as 10G
+    # a size such as 10G is not a pitfall: the server documents how it reads one
     if path[-1].lower() in DURATION_KEYS:
         advice = f'write the duration in quotes, as "{match[0]}"'
         yield Pitfall(path, value.position, value.written, f"{value.value:,} seconds", advice)
 
 
-def _unknown_resolver_keys(config: Map, path: tuple[str, ...]) -> Iterator[Pitfall]:
-    for entry in config.entries:
-        if entry.key not in RESOLVER and not entry.referenced:
-            meant = entry.key.lower() if entry.key.lower() in RESOLVER else None
-            yield Pitfall(
-                (*path, _shown(entry.key, OPTIONS)),
-                entry.position,
-                _shown(entry.key, OPTIONS),
-                "nothing, because the resolver block has no such key",
-                f"write {meant} in lower case" if meant else "remove the key or correct its name",
-            )
+def _unknown_resolver_keys(resolver: Map, path: tuple[str, ...]) -> Iterator[Pitfall]:
+    """Yield a pitfall for each key of the resolver block that the server ignores: it is unknown, or not lower case."""
+    for entry in resolver.entries:
+        if entry.key in RESOLVER or entry.referenced:
+            continue
+        lower_key = entry.key.lower()
+        advice = f"write {lower_key} in lower case" if lower_key in RESOLVER else "remove the key or correct its name"
+        key = _shown_key(entry.key, OPTIONS)
+        yield Pitfall((*path, key), entry.position, key, "nothing, because the resolver block has no such key", advice)
 
 
-def _server_name(config: Map) -> Iterator[Pitfall]:
+def _missing_server_name(config: Map) -> Iterator[Pitfall]:
+    """Yield a pitfall if a clustered server has no ``server_name``."""
     if config.get("cluster") is not None and config.get("server_name") is None:
         yield Pitfall(
             ("server_name",),
@@ -111,7 +112,7 @@ def _server_name(config: Map) -> Iterator[Pitfall]:
         )
 
 
-def _shown(key: str, rule: Rule) -> str:
+def _shown_key(key: str, rule: Rule) -> str:
     """Return the key if it is an option name, else a placeholder: in a block of users it could be a password."""
     is_name = is_key_name(key) if isinstance(rule, Block) else key.lower() in LOGIN
     return key if is_name else "(a key)"

@@ -24,13 +24,15 @@ ReadInclude: TypeAlias = Callable[[str], bytes]
 """Reads an included file, whose path is already joined to the including file's directory. Raises ``OSError``."""
 
 MAX_INCLUDES: Final = 64
-_UNITS: Final = {
-    unit + suffix: base**power
-    for power, unit in enumerate("kmgtpe", 1)
-    for suffix, base in (("", 1000), ("b", 1024), ("i", 1024), ("ib", 1024))
+_UNIT_FACTORS: Final = {
+    "": 1,
+    **{letter: 1000**power for power, letter in enumerate("kmgtpe", 1)},
+    **{f"{letter}b": 1024**power for power, letter in enumerate("kmgtpe", 1)},
+    **{f"{letter}i": 1024**power for power, letter in enumerate("kmgtpe", 1)},
+    **{f"{letter}ib": 1024**power for power, letter in enumerate("kmgtpe", 1)},
 }
 _NUMBER: Final = re.compile(r"(-?)0*([0-9]+)([a-zA-Z]*)")
-_LONGEST: Final = 19
+_MAX_DIGITS: Final = 19
 """Digits of the largest whole number of 64 bits."""
 _BCRYPT: Final = "2a$"
 _OUTER: Final = "pk"
@@ -78,7 +80,7 @@ class _Scope(Struct):
     """
 
     values: dict[str, Value]
-    taken: set[str]
+    referenced_keys: set[str]
     unread: Unknown | None = None
 
 
@@ -95,157 +97,213 @@ def parse(
     ``environment`` is that of the server. With ``keep_unknown`` a variable that is not in it, and a file that cannot
     be included, become ``Unknown``; without it they are errors.
     """
-    return _Reader(read_include, environment, keep_unknown=keep_unknown).file(data, file, ())
+    return _Reader(read_include, environment, keep_unknown=keep_unknown).parse_file(data, file, ())
 
 
 class _Reader:
+    """Parser of one configuration, which resolves its includes and variables.
+
+    In its methods, ``files`` is the chain of includes that ends with the current file. ``scopes`` are the maps around
+    the current value, the outermost first.
+    """
+
     def __init__(self, read_include: ReadInclude, environment: Mapping[str, str], *, keep_unknown: bool) -> None:
         self.read_include = read_include
         self.environment = environment
         self.keep_unknown = keep_unknown
-        self.includes = 0
-        self.asked: set[str] = set()
+        self.include_count = 0
+        self.variables_in_progress: set[str] = set()
 
-    def file(self, data: bytes, file: str, including: tuple[str, ...]) -> Map:
+    def parse_file(self, data: bytes, file: str, including_files: tuple[str, ...]) -> Map:
+        """Return the settings of one file, with its includes and variables resolved. Raises ``FormatError``."""
         refuse_wide(data, file)
-        if b"\0" in data:
-            offset = data.index(b"\0")
-            line = data.count(b"\n", 0, offset) + 1
-            place = Position(file, line, offset - data.rfind(b"\n", 0, offset))
-            raise FormatError(place, "a text file", "a zero byte: this is binary data")
+        _refuse_binary(data, file)
         text = decoded(data)
         try:
-            raw = _Tree(Source(text, file)).file()
+            raw = _TreeBuilder(Source(text, file)).build()
         except FormatError:
             if not text.startswith("\ufeff"):
                 raise
-            # the server reads the mark as a key, so a comment or an empty line after it is an error
+            # the server reads a byte order mark as a key, so a comment or an empty line after it is an error
             raise FormatError(Position(file, 1, 1), "a key or a comment", "a byte order mark") from None
-        return self._map(raw, [], (*including, file))
+        return self._resolve_map(raw, [], (*including_files, file))
 
-    def _map(self, raw: _RawMap, scopes: list[_Scope], path: tuple[str, ...]) -> Map:
+    def _resolve_map(self, raw: _RawMap, scopes: list[_Scope], files: tuple[str, ...]) -> Map:
+        """Return a map with the entries of its included files in place, and with the values of its variables.
+
+        While the map is read, it is the last of ``scopes``, because each key is a variable for the values after it.
+        """
         scope = _Scope({}, set())
         scopes.append(scope)
         entries: list[Entry] = []
         for item in raw.items:
             if isinstance(item, _Include):
-                included = self._included(item, path)
+                included = self._read_included_file(item, files)
                 if included.unread is not None:
+                    # a file that could not be read may replace every earlier value
                     entries = []
                     scope.values = {}
                     scope.unread = included.unread
                 entries.extend(included.entries)
                 scope.values |= {entry.key: entry.value for entry in entries}
             else:
-                value = self._value(item.value, scopes, path)
+                value = self._resolve_value(item.value, scopes, files)
                 scope.values[item.key] = value
                 entries.append(Entry(item.key, item.position, value))
         scopes.pop()
-        if scope.taken:
-            entries = [replace(entry, referenced=entry.key in scope.taken) for entry in entries]
+        if scope.referenced_keys:
+            # validation accepts any name for a key that serves as a variable
+            entries = [replace(entry, referenced=entry.key in scope.referenced_keys) for entry in entries]
         return Map(tuple(entries), raw.position, scope.unread)
 
-    def _value(self, raw: _Raw, scopes: list[_Scope], path: tuple[str, ...]) -> Value:
+    def _resolve_value(self, raw: _Raw, scopes: list[_Scope], files: tuple[str, ...]) -> Value:
         if isinstance(raw, _RawMap):
-            return self._map(raw, scopes, path)
+            return self._resolve_map(raw, scopes, files)
         if isinstance(raw, _RawArray):
-            return Array(tuple(self._value(item, scopes, path) for item in raw.items), raw.position)
+            return Array(tuple(self._resolve_value(item, scopes, files) for item in raw.items), raw.position)
         if isinstance(raw, _Variable):
-            return self._looked_up(raw, scopes, path)
+            return self._look_up(raw, scopes, files)
         return raw
 
-    def _looked_up(self, variable: _Variable, scopes: list[_Scope], path: tuple[str, ...]) -> Value:
+    def _look_up(self, variable: _Variable, scopes: list[_Scope], files: tuple[str, ...]) -> Value:
+        """Return the value of a variable: from the innermost map that defines it, else from the environment."""
         name = variable.name
-        place = variable.position
-        if name.startswith(_BCRYPT):
-            return Scalar("$" + name, place, quoted=False, written="$" + name)
+        position = variable.position
+        if name.startswith(_BCRYPT):  # a password hash, $2a$..., only looks like a variable
+            return Scalar("$" + name, position, quoted=False, written="$" + name)
         for scope in reversed(scopes):
             if name in scope.values:
-                scope.taken.add(name)
-                return replace(scope.values[name], position=place)
-            if scope.unread is not None:
-                return replace(scope.unread, position=place)
-        text = self.environment.get(name)
-        if text is None or name in self.asked:
-            # a password that begins with a dollar sign is read as a variable, unless it is in quotes
-            shown = f"${name}" if is_variable_name(name) else "this variable"
-            if self.keep_unknown:
-                return Unknown(shown if is_variable_name(name) else "a variable", place)
-            raise UnsetError(place, f"{shown} to be set before this line or in the environment", "no such variable")
-        self.asked.add(name)
-        try:
-            raw = _Tree(Source(f"{_OUTER}={text}", place.file)).file()
-            found = self._map(raw, [], path).get(_OUTER, fold_case=False)
-        except FormatError:
-            found = None
-        finally:
-            self.asked.remove(name)
-        if found is None:
-            shown = name if is_variable_name(name) else "variable"
-            refused = FormatError(place, f"the environment's {shown} to be a value", "something else")
-            if self.keep_unknown:
-                return Unknown(f"${name}" if is_variable_name(name) else "a variable", place, str(refused))
-            raise refused
-        return replace(found, position=place)
+                scope.referenced_keys.add(name)
+                return replace(scope.values[name], position=position)
+            if scope.unread is not None:  # the file that could not be read may define it
+                return replace(scope.unread, position=position)
+        return self._look_up_in_environment(name, position, files)
 
-    def _included(self, include: _Include, path: tuple[str, ...]) -> Map:
-        self.includes += 1
-        if self.includes > MAX_INCLUDES:
+    def _look_up_in_environment(self, name: str, position: Position, files: tuple[str, ...]) -> Value:
+        """Return the value of an environment variable.
+
+        If it is unset or invalid, return ``Unknown`` with ``keep_unknown``, and otherwise raise ``FormatError``.
+        """
+        # a password that begins with a dollar sign is read as a variable, unless it is in quotes
+        may_show_name = is_variable_name(name)
+        source = f"${name}" if may_show_name else "a variable"
+        text = self.environment.get(name)
+        refers_to_itself = name in self.variables_in_progress
+        if text is None or refers_to_itself:
+            if self.keep_unknown:
+                return Unknown(source, position)
+            shown = f"${name}" if may_show_name else "this variable"
+            raise UnsetError(position, f"{shown} to be set before this line or in the environment", "no such variable")
+        value = self._parse_environment_value(name, text, position.file, files)
+        if value is None:
+            shown = name if may_show_name else "variable"
+            error = FormatError(position, f"the environment's {shown} to be a value", "something else")
+            if self.keep_unknown:
+                return Unknown(source, position, str(error))
+            raise error
+        return replace(value, position=position)
+
+    def _parse_environment_value(self, name: str, text: str, file: str, files: tuple[str, ...]) -> Value | None:
+        """Parse the text of an environment variable as the server does, as the value of a key; ``None`` if invalid."""
+        self.variables_in_progress.add(name)
+        try:
+            raw = _TreeBuilder(Source(f"{_OUTER}={text}", file)).build()
+            return self._resolve_map(raw, [], files).get(_OUTER, fold_case=False)
+        except FormatError:
+            return None
+        finally:
+            self.variables_in_progress.remove(name)
+
+    def _read_included_file(self, include: _Include, files: tuple[str, ...]) -> Map:
+        """Return the settings of an included file.
+
+        If it cannot be read, return an empty map that is marked ``unread`` with ``keep_unknown``, and otherwise raise
+        ``FormatError``.
+        """
+        self.include_count += 1
+        if self.include_count > MAX_INCLUDES:
             raise FormatError(include.position, f"at most {MAX_INCLUDES} includes", "more; check for a loop")
         # the server treats even an absolute path as relative to the including file
-        name = posixpath.normpath(f"{posixpath.dirname(path[-1]) or '.'}/{include.path}")
+        directory = posixpath.dirname(files[-1]) or "."
+        path = posixpath.normpath(f"{directory}/{include.path}")
         try:
-            data = self.read_include(name)
+            data = self.read_include(path)
         except OSError as error:
-            refused = FormatError(include.position, "a file to include", f"none: {error}")
+            format_error = FormatError(include.position, "a file to include", f"none: {error}")
             if not self.keep_unknown:
-                raise refused from None
+                raise format_error from None
             # a missing file stops the server too; an unreadable one may only be unreadable for this user
-            is_absent = isinstance(error, FileNotFoundError)
-            unread = Unknown(f"include {include.path}", include.position, str(refused) if is_absent else "")
-            return Map((), include.position, unread)
-        return self.file(data, name, path)
+            refusal = str(format_error) if isinstance(error, FileNotFoundError) else ""
+            return Map((), include.position, Unknown(f"include {include.path}", include.position, refusal))
+        return self.parse_file(data, path, files)
 
 
-def _wrapped(number: int) -> int:
+def _refuse_binary(data: bytes, file: str) -> None:
+    """Raise ``FormatError`` at the first zero byte of a file, if it has one."""
+    if b"\0" in data:
+        offset = data.index(b"\0")
+        line = data.count(b"\n", 0, offset) + 1
+        column = offset - data.rfind(b"\n", 0, offset)
+        raise FormatError(Position(file, line, column), "a text file", "a zero byte: this is binary data")
+
+
+def _parse_integer(text: str) -> int | None:
+    """Return an integer, multiplied by its unit such as ``KB``; ``None`` for an unknown unit or beyond 64 bits."""
+    match = _NUMBER.fullmatch(text)
+    if match is None:
+        return None
+    sign, digits, unit = match.groups()
+    factor = _UNIT_FACTORS.get(unit.lower())
+    # check the length first: converting a very long number is slow
+    if factor is None or len(digits) > _MAX_DIGITS:
+        return None
+    number = int(sign + digits)
+    if _wrap_to_int64(number) != number:
+        return None
+    return _wrap_to_int64(number * factor)
+
+
+def _wrap_to_int64(number: int) -> int:
     """Wrap a number to a signed 64-bit integer: a size such as 10E silently overflows in the server."""
     return (number + 2**63) % 2**64 - 2**63
 
 
-class _Tree:
+class _TreeBuilder:
     """Builder of a tree from tokens. The lexer has already validated their order."""
 
     def __init__(self, source: Source) -> None:
         self.source = source
         self.tokens = source.tokens()
 
-    def file(self) -> _RawMap:
+    def build(self) -> _RawMap:
         return _RawMap(tuple(self._items()), self.source.position(0))
 
     def _items(self) -> Iterator[_Pair | _Include]:
-        """Yield what is in a map, up to its end or that of the file."""
+        """Yield the settings and includes of a map, up to its closing brace or the end of the file."""
         for token in self.tokens:
             if token.kind == "MAP_END":
                 return
             if token.kind == "INCLUDE":
-                yield _Include(token.text, self._at(token))
+                yield _Include(token.text, self._position(token))
             else:
-                yield _Pair(token.text, self._at(token), self._value(next(self.tokens)))
+                yield _Pair(token.text, self._position(token), self._value(next(self.tokens)))
 
     def _value(self, token: Token) -> _Raw:
+        """Return the value that begins with a token. For a map or an array, consume the tokens up to its end."""
         if token.kind == "MAP_START":
-            return _RawMap(tuple(self._items()), self._at(token))
+            return _RawMap(tuple(self._items()), self._position(token))
         if token.kind == "ARRAY_START":
             inside = takewhile(lambda item: item.kind != "ARRAY_END", self.tokens)
-            return _RawArray(tuple(map(self._value, inside)), self._at(token))
+            return _RawArray(tuple(map(self._value, inside)), self._position(token))
         if token.kind == "VARIABLE":
-            return _Variable(token.text, self._at(token))
-        return Scalar(self._atom(token), self._at(token), token.kind == "STRING", token.text)
+            return _Variable(token.text, self._position(token))
+        return Scalar(self._atom(token), self._position(token), token.kind == "STRING", token.text)
 
-    def _at(self, token: Token) -> Position:
+    def _position(self, token: Token) -> Position:
         return self.source.position(token.start)
 
     def _atom(self, token: Token) -> Atom:
+        """Return the Python value of a scalar's token. Raises ``FormatError`` for an impossible number or date."""
         match token.kind:
             case "BOOLEAN":
                 return token.text in {"true", "yes", "on"}
@@ -254,23 +312,19 @@ class _Tree:
             case "FLOAT":
                 value = float(token.text)
                 if not token.text.isascii() or not isfinite(value):
-                    raise FormatError(self._at(token), "a 64-bit number", "a number out of range")
+                    raise FormatError(self._position(token), "a 64-bit number", "a number out of range")
                 return value
             case "DATE":
                 try:
                     return datetime.strptime(token.text, "%Y-%m-%dT%H:%M:%SZ").replace(tzinfo=UTC)
                 except ValueError:
-                    raise FormatError(self._at(token), "a valid date", "an invalid date") from None
+                    raise FormatError(self._position(token), "a valid date", "an invalid date") from None
             case _:
                 return token.text
 
     def _integer(self, token: Token) -> int:
-        match = _NUMBER.fullmatch(token.text)
-        unit = match[3].lower() if match else ""
-        # check the length first: converting a very long number is slow
-        if match is None or (unit and unit not in _UNITS) or len(match[2]) > _LONGEST:
-            raise FormatError(self._at(token), "a 64-bit integer", "an invalid number")
-        number = int(match[1] + match[2])
-        if _wrapped(number) != number:
-            raise FormatError(self._at(token), "a 64-bit integer", "an invalid number")
-        return _wrapped(number * _UNITS.get(unit, 1))
+        """Return the value of an integer token. Raises ``FormatError`` if the server refuses it."""
+        number = _parse_integer(token.text)
+        if number is None:
+            raise FormatError(self._position(token), "a 64-bit integer", "an invalid number")
+        return number

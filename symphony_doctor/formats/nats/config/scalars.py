@@ -23,94 +23,111 @@ _SIZE_ENDS: Final = lazy_pattern(r"[ \t\r\n};,]|\Z")
 _DIGITS: Final = lazy_pattern(r"-?\d+")
 _ESCAPE: Final = lazy_pattern(r"\\(?:x([0-9A-Fa-f]{2})|([tnr\"\\])|(.|\Z))", re.DOTALL)
 _ESCAPES: Final = {"t": "\t", "n": "\n", "r": "\r", '"': '"', "\\": "\\"}
-_ALLOWED: Final = r"one of the escapes \xHH, \t, \n, \r, \" or \\"
+_ALLOWED_ESCAPES: Final = r"one of the escapes \xHH, \t, \n, \r, \" or \\"
 _BOOLEANS: Final = frozenset({"true", "false", "yes", "no", "on", "off"})
 
 
-def single(cursor: Cursor) -> Token:
+_NUMERIC_FORMS: Final = (
+    ("DATE", _DATE),
+    ("BARE", _ADDRESS),
+    ("FLOAT", _FLOAT),
+    ("INTEGER", _INTEGER),
+    ("INTEGER", _NEGATIVE),
+)
+"""The kind of token for each form of a value that begins like a number. The first form that matches decides."""
+
+
+def read_single_quoted(cursor: Cursor) -> Token:
     """Read a string in single quotes, which has no escapes."""
-    return _matched(cursor, _SINGLE, "the closing quote")
+    return _read_string(cursor, _SINGLE, "the closing quote")
 
 
-def block(cursor: Cursor) -> Token:
+def read_block(cursor: Cursor) -> Token:
     """Read a block in parentheses verbatim."""
-    token = _matched(cursor, _BLOCK, "a line with only ')', which ends the block")
+    token = _read_string(cursor, _BLOCK, "a line with only ')', which ends the block")
     # at the very end of the file, the server includes the closing parenthesis in the value
     return token if cursor.peek() else cursor.token("STRING", f"{token.text})", token.start)
 
 
-def _matched(cursor: Cursor, pattern: re.Pattern[str], end: str) -> Token:
-    offset = cursor.at
+def _read_string(cursor: Cursor, pattern: re.Pattern[str], expected_end: str) -> Token:
+    """Read a string whose text is the first group of ``pattern``. Fail at the end of the file if it is not closed."""
+    offset = cursor.offset
     match = pattern.match(cursor.text, offset)
     if match is None:
-        cursor.fail(end, len(cursor.text))
-    cursor.at = match.end()
+        cursor.fail(expected_end, len(cursor.text))
+    cursor.offset = match.end()
     return cursor.token("STRING", match[1], offset)
 
 
-def double(cursor: Cursor) -> Token:
+def read_double_quoted(cursor: Cursor) -> Token:
     """Read a string in double quotes, with its escapes."""
-    token = _matched(cursor, _DOUBLE, "the closing quote")
-    return cursor.token("STRING", _unescaped(cursor, token.text, token.start + 1), token.start)
+    token = _read_string(cursor, _DOUBLE, "the closing quote")
+    return cursor.token("STRING", _unescape(cursor, token.text, token.start + 1), token.start)
 
 
-def _unescaped(cursor: Cursor, text: str, offset: int) -> str:
+def _unescape(cursor: Cursor, text: str, offset: int) -> str:
+    """Replace the escapes in a text that begins at ``offset``. Fail at an escape that the server does not know."""
     if "\\" not in text:
         return text
 
-    def replaced(match: re.Match[str]) -> str:
-        if match[1]:
-            return bytes.fromhex(match[1]).decode("ascii", "surrogateescape")
-        return _ESCAPES[match[2]] if match[2] else cursor.fail(_ALLOWED, offset + match.start() + 1)
+    def replacement(match: re.Match[str]) -> str:
+        hex_digits, character, _ = match.groups()
+        if hex_digits:
+            return bytes.fromhex(hex_digits).decode("ascii", "surrogateescape")
+        if not character:
+            cursor.fail(_ALLOWED_ESCAPES, offset + match.start() + 1)
+        return _ESCAPES[character]
 
     # \xHH is a byte: several of them can make one character
-    return decoded(_ESCAPE.sub(replaced, text).encode("utf-8", "surrogateescape"))
+    return decoded(_ESCAPE.sub(replacement, text).encode("utf-8", "surrogateescape"))
 
 
-def number(cursor: Cursor) -> Token:
-    """Read what starts with a digit or a minus: a number, a date, an address, or a string after all."""
-    offset = cursor.at
-    for kind, pattern in (
-        ("DATE", _DATE),
-        ("BARE", _ADDRESS),
-        ("FLOAT", _FLOAT),
-        ("INTEGER", _INTEGER),
-        ("INTEGER", _NEGATIVE),
-    ):
-        match = pattern.match(cursor.text, offset)
+def read_number(cursor: Cursor) -> Token:
+    """Read a value that starts with a digit or a minus: a date, an IP address, a number, or a size such as ``10GB``.
+
+    As in the server, digits with other text after them are a bare string. An incomplete date or number is an error.
+    """
+    start = cursor.offset
+    for kind, pattern in _NUMERIC_FORMS:
+        match = pattern.match(cursor.text, start)
         if match is not None:
-            cursor.at = match.end()
-            return cursor.token(kind, match[0], offset)
-    size = _SIZE.match(cursor.text, offset)
+            cursor.offset = match.end()
+            return cursor.token(kind, match[0], start)
+    size = _SIZE.match(cursor.text, start)
     if size is not None:
         if _SIZE_ENDS.match(cursor.text, size.end()) is None:
-            return bare(cursor, size.end())
-        cursor.at = size.end()
-        return cursor.token("INTEGER", size[0], offset)
-    if _DATE_BEGUN.match(cursor.text, offset):
+            return read_bare(cursor, size.end())  # a word that only begins like a size, such as 10ms
+        cursor.offset = size.end()
+        return cursor.token("INTEGER", size[0], start)
+    if _DATE_BEGUN.match(cursor.text, start):
         cursor.fail("a date as 2006-01-02T15:04:05Z, or quotes around the value")
-    digits = _DIGITS.match(cursor.text, offset)
+    digits = _DIGITS.match(cursor.text, start)
     if digits is None:
-        cursor.fail("a digit after '-'", offset + 1)
+        cursor.fail("a digit after '-'", start + 1)
     if cursor.text[digits.end()] == ".":
         cursor.fail("a digit after the decimal point", digits.end() + 1)
-    return bare(cursor, digits.end() + 1)
+    return read_bare(cursor, digits.end() + 1)
 
 
-def bare(cursor: Cursor, begin: int | None = None) -> Token:
-    """Read a bare string; the characters before ``begin`` belong to it whatever they are."""
-    offset = cursor.at
-    start = offset if begin is None else min(begin, len(cursor.text))
-    match = _BARE.match(cursor.text, start)
-    cursor.at = match.end() if match else start
+def read_bare(cursor: Cursor, prefix_end: int | None = None) -> Token:
+    """Read a value without quotes: a boolean, a ``$variable`` or a string.
+
+    ``prefix_end`` is given for a value that began like a number. The characters before it belong to the string,
+    whatever they are.
+    """
+    start = cursor.offset
+    rest_start = start if prefix_end is None else min(prefix_end, len(cursor.text))
+    match = _BARE.match(cursor.text, rest_start)
+    cursor.offset = match.end() if match else rest_start
+    rest = cursor.text[rest_start : cursor.offset]
     # a backslash that turned a number into a string does not start an escape
-    text = cursor.text[offset:start] + _unescaped(cursor, cursor.text[start : cursor.at], start)
+    text = cursor.text[start:rest_start] + _unescape(cursor, rest, rest_start)
     if cursor.peek() == "'":
-        cursor.at += 1
-    elif "\\" in cursor.text[start : cursor.at]:
-        pass
-    elif text.lower() in _BOOLEANS:
-        return cursor.token("BOOLEAN", text.lower(), offset)
-    elif text.startswith("$") and begin is None:
-        return cursor.token("VARIABLE", text[1:], offset)
-    return cursor.token("BARE", text, offset)
+        cursor.offset += 1  # the server drops a single quote that ends a bare string
+        return cursor.token("BARE", text, start)
+    has_escapes = "\\" in rest
+    if not has_escapes and text.lower() in _BOOLEANS:
+        return cursor.token("BOOLEAN", text.lower(), start)
+    if not has_escapes and text.startswith("$") and prefix_end is None:
+        return cursor.token("VARIABLE", text[1:], start)
+    return cursor.token("BARE", text, start)

@@ -19,7 +19,16 @@ from symphony_doctor.formats.nats.config.option_kinds import (
     scalar,
 )
 from symphony_doctor.formats.nats.config.options import Problem
-from symphony_doctor.formats.nats.config.tree import Array, Entry, Map, Unknown, Value
+from symphony_doctor.formats.nats.config.tree import (
+    Array,
+    Entry,
+    Map,
+    Unknown,
+    Value,
+    list_items,
+    map_entries,
+    one_or_many,
+)
 from symphony_doctor.formats.nats.jwt import Jwt, JwtError, decode
 from symphony_doctor.formats.nats.nkey import Kind, is_public
 from symphony_doctor.model.server_versions import REFUSES_BARE_ORIGINS, REFUSES_INSECURE_CIPHERS
@@ -28,15 +37,17 @@ OPERATOR: Final = ("operator", "operators", "root", "roots", "root_operator", "r
 _RESOLVER: Final = ("resolver", "account_resolver", "accounts_resolver")
 _USER: Final = ("user", "username")
 _LEAFNODES: Final = ("leafnodes", "leaf")
-_GLOBAL = "$G"
-_DEFAULT_SYSTEM = "$SYS"
+_GLOBAL_ACCOUNT = "$G"
+_DEFAULT_SYSTEM_ACCOUNT = "$SYS"
 
-_MAX_PAYLOAD = 1024**2
-_MAX_PENDING = 64 * 1024**2
-_LAME_DUCK = 120.0
-_GRACE = 10.0
+_DEFAULT_MAX_PAYLOAD_BYTES = 1024**2
+_DEFAULT_MAX_PENDING_BYTES = 64 * 1024**2
+_DEFAULT_LAME_DUCK_SECONDS = 120.0
+_DEFAULT_GRACE_SECONDS = 10.0
+_DEFAULT_POOL_SIZE = 3
+
 _MAX_THRESHOLDS: Final = 4
-_COMPRESSION: Final = frozenset(
+_COMPRESSION_MODES: Final = frozenset(
     {
         "on", "enabled", "true", "not supported", "not_supported", "disabled", "off", "false", "accept", "auto",
         "s2_auto", "fast", "s2_fast", "better", "s2_better", "best", "s2_best",
@@ -46,17 +57,53 @@ _RESERVED_HEADERS: Final = frozenset({"host", "content-length", "connection", "u
 
 
 def start_problems(config: Map, operators: Sequence[Jwt] | None) -> tuple[Problem, ...]:
-    """Return why the server exits at its start, in the order of the file.
+    """Return the reasons why the server would exit at its start, in the order of the file.
 
-    ``operators`` are the JWTs that ``operator`` names; ``None`` where one of them is unknown.
+    ``operators`` are the JWTs that the option ``operator`` names; ``None`` where one of them is unknown.
     """
     setup = _Setup(config, operators)
     rules = (
-        _limits, _operator_mode, _accounts, _users, _gateway, _cluster, _compressions, _jetstream, _websocket, _mqtt,
-        _domains, _leafnodes, _certificates,
-    )  # fmt: skip
-    found = [problem for rule in rules for problem in rule(setup)]
-    return tuple(sorted(found, key=lambda problem: (problem.position, problem.message)))
+        _check_limits,
+        _check_operator_mode,
+        _check_accounts,
+        _check_system_account_without_operator,
+        _check_users,
+        _check_gateway,
+        _check_cluster,
+        _check_compression,
+        _check_jetstream_domain,
+        _check_clustered_jetstream,
+        _check_websocket,
+        _check_mqtt,
+        _check_default_domains,
+        _check_leafnodes,
+        _check_certificates,
+    )
+    problems: list[Problem] = []
+    for rule in rules:
+        problems += rule(setup)
+    return tuple(sorted(problems, key=lambda problem: (problem.position, problem.message)))
+
+
+def _text(value: Value | None) -> str:
+    """Return the text of a string; empty for a missing or unknown value, and for any other kind."""
+    content = scalar(value)
+    return content if isinstance(content, str) else ""
+
+
+def _get(block: Value | None, *names: str, fold_case: bool = True) -> Value | None:
+    """Return a setting of a block; ``None`` if it is not set, or if ``block`` is not a map."""
+    return block.get(*names, fold_case=fold_case) if isinstance(block, Map) else None
+
+
+def _is_partly_unknown(block: Value | None) -> bool:
+    """Tell whether a block is an unresolved variable, or includes a file that could not be read."""
+    return isinstance(block, Unknown) or (isinstance(block, Map) and block.unread is not None)
+
+
+def _resolver_type(resolver: Value | None) -> str:
+    """Return the ``type`` of a resolver block in upper case; empty if it has none."""
+    return _text(_get(resolver, "type", fold_case=False)).upper()
 
 
 class _Block:
@@ -79,26 +126,25 @@ class _Block:
         return _Block(self.get(*names))
 
     def text(self, *names: str) -> str:
-        found = scalar(self.get(*names))
-        return found if isinstance(found, str) else ""
+        return _text(self.get(*names))
 
     def number(self, default: int, *names: str) -> int | None:
         """Return a number, its default where it is 0 or not set, ``None`` where it is unknown."""
         value = self.get(*names)
-        found = scalar(value)
+        number = scalar(value)
         if value is None:
             return default
-        return (found or default) if isinstance(found, int) and not isinstance(found, bool) else None
+        return (number or default) if isinstance(number, int) and not isinstance(number, bool) else None
 
     def seconds(self, default: float, *names: str) -> float | None:
         """Return a duration, its default where it is 0 or not set, ``None`` where it is unknown."""
         value = self.get(*names)
-        found = scalar(value)
+        seconds = scalar(value)
         if value is None:
             return default
-        if isinstance(found, str):
-            found = duration(found)
-        return (float(found) or default) if isinstance(found, int | float) else None
+        if isinstance(seconds, str):
+            seconds = duration(seconds)
+        return (float(seconds) or default) if isinstance(seconds, int | float) else None
 
     @property
     def listens(self) -> bool:
@@ -119,28 +165,32 @@ class _Setup(_Block):
     """The whole configuration, with the derived values that several rules need."""
 
     def __init__(self, config: Map, operators: Sequence[Jwt] | None) -> None:
+        """Look up the blocks, accounts and users of a configuration. ``operators`` is ``None`` if they are unknown."""
         super().__init__(config)
         self.config = config
         self.operators = operators
-        self.has_operators = operators is None or bool(operators)
+        self.may_have_operators = operators is None or bool(operators)
         self.cluster = self.block("cluster")
         self.gateway = self.block("gateway")
         self.leafnodes = self.block(*_LEAFNODES)
         self.accounts = self.get("accounts")
         self.authorization = self.block("authorization")
-        self.named_system = config.get("system_account", fold_case=False) or config.get("system", fold_case=False)
-        self.is_whole = config.unread is None
-        self.account_blocks = [each.value for each in self._account_entries() if isinstance(each.value, Map)]
-        listed = [str(scalar(item)) for item in self.accounts.items] if isinstance(self.accounts, Array) else []
-        self.account_names = frozenset((*listed, *(entry.key for entry in self._account_entries())))
-        self.users = tuple(self._users())
+        self.system_account_setting = config.get("system_account", fold_case=False) or config.get(
+            "system", fold_case=False
+        )
+        self.is_fully_read = config.unread is None
+        self.account_blocks = [entry.value for entry in self._account_entries() if isinstance(entry.value, Map)]
+        # accounts is either a list of names, or a map from names to blocks
+        names_in_list = [str(scalar(item)) for item in list_items(self.accounts)]
+        names_in_map = [entry.key for entry in self._account_entries()]
+        self.account_names = frozenset((*names_in_list, *names_in_map))
+        self.users = tuple(self._find_users())
 
     @property
     def system_account(self) -> str:
         """Return the system account as the server finds it: named in the file, or by the only operator."""
-        if self.named_system is not None:
-            text = scalar(self.named_system)
-            return text if isinstance(text, str) else ""
+        if self.system_account_setting is not None:
+            return _text(self.system_account_setting)
         operators = self.operators or ()
         return (operators[0].system_account or "") if len(operators) == 1 else ""
 
@@ -149,263 +199,308 @@ class _Setup(_Block):
         value = self.get("jetstream")
         if isinstance(value, Map):
             return scalar(value.get("enable", "enabled")) is not False
-        found = scalar(value)
-        return found is True or (isinstance(found, str) and found.lower() in {"enabled", "enable"})
+        switch = scalar(value)
+        return switch is True or (isinstance(switch, str) and switch.lower() in {"enabled", "enable"})
 
     def _account_entries(self) -> Iterator[Entry]:
         entries = self.accounts.entries if isinstance(self.accounts, Map) else ()
         yield from {entry.key: entry for entry in entries if not entry.referenced}.values()
 
-    def _users(self) -> Iterator[_User]:
+    def _find_users(self) -> Iterator[_User]:
+        """Yield the users of ``authorization`` and of all accounts. A user's name is its nkey, if it has one."""
         for block in (self.authorization.map, *self.account_blocks):
-            found = block.get("users") if isinstance(block, Map) else None
-            for item in found.items if isinstance(found, Array) else ():
-                if isinstance(item, Map):
-                    name = scalar(item.get("nkey")) or scalar(item.get(*_USER))
-                    yield _User(name if isinstance(name, str) else "", item)
+            for user in list_items(_get(block, "users")):
+                if isinstance(user, Map):
+                    name = scalar(user.get("nkey")) or scalar(user.get(*_USER))
+                    yield _User(name if isinstance(name, str) else "", user)
 
     @property
     def has_all_users(self) -> bool:
         """Tell whether every user of the file is known."""
-        blocks = [self.config, self.authorization.map, self.accounts]
-        blocks += [entry.value for entry in self._account_entries()]
-        lists = [block.get("users") for block in blocks[1:] if isinstance(block, Map)]
-        values = [*blocks, *lists, *(user.value.get("nkey", *_USER) for user in self.users)]
-        return not any(isinstance(each, Unknown) or (isinstance(each, Map) and each.unread) for each in values)
+        blocks = [self.authorization.map, self.accounts, *(entry.value for entry in self._account_entries())]
+        user_lists = [_get(block, "users") for block in blocks]
+        user_names = [user.value.get("nkey", *_USER) for user in self.users]
+        return not any(map(_is_partly_unknown, (self.config, *blocks, *user_lists, *user_names)))
 
 
-def _limits(setup: _Setup) -> Iterator[Problem]:
-    payload = setup.number(_MAX_PAYLOAD, "max_payload")
-    pending = setup.number(_MAX_PENDING, "max_pending")
-    if payload is not None and pending is not None and payload > pending:
-        place = setup.get("max_payload") or setup.get("max_pending")
-        if place is not None:
-            yield Problem(place.position, f"max_payload ({payload}) is larger than max_pending ({pending})")
-    grace = setup.seconds(_GRACE, "lame_duck_grace_period")
-    whole = setup.seconds(_LAME_DUCK, "lame_duck_duration")
-    place = setup.get("lame_duck_grace_period") or setup.get("lame_duck_duration")
-    if grace is not None and whole is not None and place is not None and 0 < whole <= grace:
-        yield Problem(place.position, "lame_duck_grace_period must be shorter than lame_duck_duration")
+def _check_limits(setup: _Setup) -> Iterator[Problem]:
+    """Yield a problem for each pair of limits that contradict each other. A limit that is not set has its default."""
+    payload = setup.number(_DEFAULT_MAX_PAYLOAD_BYTES, "max_payload")
+    pending = setup.number(_DEFAULT_MAX_PENDING_BYTES, "max_pending")
+    size_setting = setup.get("max_payload") or setup.get("max_pending")
+    is_payload_too_large = payload is not None and pending is not None and payload > pending
+    if is_payload_too_large and size_setting is not None:
+        yield Problem(size_setting.position, f"max_payload ({payload}) is larger than max_pending ({pending})")
+
+    grace = setup.seconds(_DEFAULT_GRACE_SECONDS, "lame_duck_grace_period")
+    lame_duck = setup.seconds(_DEFAULT_LAME_DUCK_SECONDS, "lame_duck_duration")
+    time_setting = setup.get("lame_duck_grace_period") or setup.get("lame_duck_duration")
+    is_grace_too_long = grace is not None and lame_duck is not None and 0 < lame_duck <= grace
+    if is_grace_too_long and time_setting is not None:
+        yield Problem(time_setting.position, "lame_duck_grace_period must be shorter than lame_duck_duration")
 
 
-def _operator_mode(setup: _Setup) -> Iterator[Problem]:
+def _check_operator_mode(setup: _Setup) -> Iterator[Problem]:
+    """Yield the settings that need an operator if there is none, and otherwise those that do not fit the operator."""
     operators = setup.operators
-    if not setup.is_whole or operators is None:
-        return
+    if not setup.is_fully_read or operators is None:
+        return  # the operators are unknown
     if not operators:
-        sentinel = setup.get("default_sentinel")
-        if scalar(sentinel) and sentinel is not None:
-            yield Problem(sentinel.position, "default_sentinel needs an operator")
-        resolver = setup.get(*_RESOLVER)
-        kind = scalar(resolver.get("type", fold_case=False)) if isinstance(resolver, Map) else None
-        if resolver is not None and str(kind).upper() in {"FULL", "CACHE"} and setup.lacks("trusted", "trusted_keys"):
-            yield Problem(resolver.position, "resolver: it needs an operator")
+        yield from _check_settings_that_need_operator(setup)
         return
-    operator = setup.get(*OPERATOR)
-    if operator is None:
+    operator_setting = setup.get(*OPERATOR)
+    if operator_setting is None:
         return
     resolver = setup.get(*_RESOLVER)
-    if resolver is None and not (len(operators) == 1 and operators[0].account_server_url):
-        yield Problem(operator.position, "operator: the server needs a resolver as well")
-    yield from _sentinel(setup)
-    yield from _not_with_operators(setup)
-    yield from _system_account(setup, operators, operator, resolver)
+    operator_names_resolver = len(operators) == 1 and operators[0].account_server_url
+    if resolver is None and not operator_names_resolver:
+        yield Problem(operator_setting.position, "operator: the server needs a resolver as well")
+    yield from _check_sentinel(setup)
+    yield from _check_conflicts_with_operator(setup)
+    yield from _check_system_account(setup, operators, operator_setting, resolver)
 
 
-def _sentinel(setup: _Setup) -> Iterator[Problem]:
-    value = setup.get("default_sentinel")
-    text = scalar(value)
-    if value is None or not isinstance(text, str) or not text:
+def _check_settings_that_need_operator(setup: _Setup) -> Iterator[Problem]:
+    """Yield the problems of a file without an operator: it has a default user JWT, or a resolver with a directory."""
+    sentinel = setup.get("default_sentinel")
+    if sentinel is not None and scalar(sentinel):
+        yield Problem(sentinel.position, "default_sentinel needs an operator")
+    resolver = setup.get(*_RESOLVER)
+    stores_jwts = _resolver_type(resolver) in {"FULL", "CACHE"}
+    if resolver is not None and stores_jwts and setup.lacks("trusted", "trusted_keys"):
+        yield Problem(resolver.position, "resolver: it needs an operator")
+
+
+def _check_sentinel(setup: _Setup) -> Iterator[Problem]:
+    """Yield a problem unless ``default_sentinel``, the JWT for clients without credentials, can be a bearer token."""
+    sentinel = setup.get("default_sentinel")
+    text = _text(sentinel)
+    if sentinel is None or not text:
         return
     try:
         user = decode(text, kind="user")
     except JwtError:
-        yield Problem(value.position, "default_sentinel: expected the JWT of a user")
+        yield Problem(sentinel.position, "default_sentinel: expected the JWT of a user")
         return
-    if not user.bearer and (user.has_permissions or not user.issuer_account):
-        yield Problem(value.position, "default_sentinel: expected the JWT of a bearer token")
+    # a scoped signing key sets the permissions of its users, and so can make them bearer tokens
+    may_be_scoped = user.issuer_account and not user.has_permissions
+    if not user.bearer and not may_be_scoped:
+        yield Problem(sentinel.position, "default_sentinel: expected the JWT of a bearer token")
 
 
-def _not_with_operators(setup: _Setup) -> Iterator[Problem]:
-    """Refuse accounts, users and keys in the file if an operator is set: its JWTs replace them."""
-    beside = "an operator is set, so accounts and users come from JWTs"
+def _check_conflicts_with_operator(setup: _Setup) -> Iterator[Problem]:
+    """Yield a problem for each setting that the server refuses beside an operator, whose JWTs replace it.
+
+    Also check that the pinned accounts are public keys, because that is how JWTs name accounts.
+    """
+    reason = "an operator is set, so accounts and users come from JWTs"
     if setup.account_names and setup.accounts is not None:
-        yield Problem(setup.accounts.position, f"accounts: {beside}")
+        yield Problem(setup.accounts.position, f"accounts: {reason}")
     mappings = setup.get("mappings", "maps")
     if mappings is not None:
-        yield Problem(mappings.position, f"mappings: {beside}")
+        yield Problem(mappings.position, f"mappings: {reason}")
     if setup.users and not setup.account_names:
-        yield Problem(setup.users[0].value.position, f"users: {beside}")
+        yield Problem(setup.users[0].value.position, f"users: {reason}")
     callout = setup.authorization.get("auth_callout", "auth_hook")
     if callout is not None:
-        yield Problem(callout.position, f"auth_callout: {beside}")
+        yield Problem(callout.position, f"auth_callout: {reason}")
     trusted = setup.get("trusted", "trusted_keys")
     if trusted is not None:
         yield Problem(trusted.position, "trusted_keys: the server accepts either these or an operator")
-    pinned = setup.get("resolver_pinned_accounts")
-    for item in pinned.items if isinstance(pinned, Array) else (pinned,):
-        if isinstance(text := scalar(item), str) and item is not None and not is_public(text, Kind.ACCOUNT):
-            yield Problem(item.position, "resolver_pinned_accounts: expected public keys of accounts")
+    for account in one_or_many(setup.get("resolver_pinned_accounts")):
+        key = scalar(account)
+        if isinstance(key, str) and not is_public(key, Kind.ACCOUNT):
+            yield Problem(account.position, "resolver_pinned_accounts: expected public keys of accounts")
 
 
-def _system_account(
-    setup: _Setup, operators: Sequence[Jwt], operator: Value, resolver: Value | None
+def _check_system_account(
+    setup: _Setup, operators: Sequence[Jwt], operator_setting: Value, resolver: Value | None
 ) -> Iterator[Problem]:
-    named = setup.named_system
-    if isinstance(named, Unknown):
+    """Yield a problem if the system account differs from the operator's, is missing, or its JWT cannot be found."""
+    setting = setup.system_account_setting
+    if isinstance(setting, Unknown):
         return
-    of_operators = {each.system_account for each in operators if each.system_account}
-    text = scalar(named)
-    kind = str(scalar(resolver.get("type", fold_case=False))).upper() if isinstance(resolver, Map) else ""
-    if text and named is not None:
-        if of_operators and text not in of_operators:
-            reason = f"system_account: the JWT of the operator contains a different system account, {min(of_operators)}"
-            yield Problem(named.position, reason, key="system_account")
+    configured_account = scalar(setting)
+    operator_accounts = {operator.system_account for operator in operators if operator.system_account}
+    if setting is not None and configured_account:
+        if operator_accounts and configured_account not in operator_accounts:
+            expected = min(operator_accounts)
+            reason = f"system_account: the JWT of the operator contains a different system account, {expected}"
+            yield Problem(setting.position, reason, key="system_account")
             return
-    elif not operators[0].system_account and kind in {"FULL", "CACHE"}:
-        yield Problem(operator.position, "system_account: this resolver needs one, and the operator JWT contains none")
-    memory = kind in {"MEM", "MEMORY"} or "MEM" in str(scalar(resolver)).upper()
-    preload = setup.get("resolver_preload")
-    account = setup.system_account
-    if not (memory and account) or isinstance(preload, Unknown) or (isinstance(preload, Map) and preload.unread):
-        return
-    if not isinstance(preload, Map) or preload.get(account, fold_case=False) is None:
-        place = named or operator
+    elif not operators[0].system_account and _resolver_type(resolver) in {"FULL", "CACHE"}:
+        reason = "system_account: this resolver needs one, and the operator JWT contains none"
+        yield Problem(operator_setting.position, reason)
+    if _lacks_preloaded_system_account(setup, resolver):
+        place = setting or operator_setting
         yield Problem(place.position, "system_account: its JWT is missing in resolver_preload")
 
 
-def _accounts(setup: _Setup) -> Iterator[Problem]:
-    if _GLOBAL in setup.account_names and setup.accounts is not None:
+def _lacks_preloaded_system_account(setup: _Setup, resolver: Value | None) -> bool:
+    """Tell whether a memory resolver, which knows only the preloaded JWTs, certainly lacks the system account."""
+    is_in_memory = _resolver_type(resolver) in {"MEM", "MEMORY"} or "MEM" in _text(resolver).upper()
+    preload = setup.get("resolver_preload")
+    account = setup.system_account
+    if not is_in_memory or not account or _is_partly_unknown(preload):
+        return False
+    return _get(preload, account, fold_case=False) is None
+
+
+def _check_accounts(setup: _Setup) -> Iterator[Problem]:
+    """Yield the problems of the accounts that the file defines: a reserved name, and invalid imports or exports."""
+    if _GLOBAL_ACCOUNT in setup.account_names and setup.accounts is not None:
         yield Problem(setup.accounts.position, "accounts: $G is reserved")
-    yield from _imports(setup)
-    if setup.has_operators or not setup.is_whole or isinstance(setup.accounts, Unknown):
+    yield from _check_imports_and_exports(setup)
+
+
+def _check_system_account_without_operator(setup: _Setup) -> Iterator[Problem]:
+    """Yield a problem if a file without an operator does not define its system account, or gives it JetStream."""
+    are_accounts_known = setup.is_fully_read and not isinstance(setup.accounts, Unknown)
+    if setup.may_have_operators or not are_accounts_known:
         return
-    name = setup.named_system
-    text = scalar(name)
-    if name is None or not isinstance(text, str) or not text:
+    setting = setup.system_account_setting
+    name = _text(setting)
+    if setting is None or not name:
         return
-    if text not in {*setup.account_names, _GLOBAL}:
+    if name not in {*setup.account_names, _GLOBAL_ACCOUNT}:
         reason = "system_account: accounts has no account of this name"
-        if is_public(text, Kind.ACCOUNT):
+        if is_public(name, Kind.ACCOUNT):
             reason = "operator: it is not set, but system_account is the public key of an operator's account"
-        yield Problem(name.position, reason)
-    account = setup.accounts.get(text, fold_case=False) if isinstance(setup.accounts, Map) else None
-    jetstream = account.get("jetstream") if isinstance(account, Map) else None
-    if jetstream is not None and setup.has_jetstream and scalar(jetstream) not in {False, "disabled", "disable"}:
+        yield Problem(setting.position, reason)
+    account = _get(setup.accounts, name, fold_case=False)
+    jetstream = _get(account, "jetstream")
+    is_switched_off = scalar(jetstream) in {False, "disabled", "disable"}
+    if jetstream is not None and not is_switched_off and setup.has_jetstream:
         yield Problem(jetstream.position, "accounts: the system account must not have JetStream")
 
 
-def _imports(setup: _Setup) -> Iterator[Problem]:
-    """Refuse imports from accounts that are not in the file. Whether the account exports it is not judged."""
+def _check_imports_and_exports(setup: _Setup) -> Iterator[Problem]:
+    """Yield a problem for each export of two kinds at once, and each import from an account that is not in the file.
+
+    Whether the other account exports the subject is not checked.
+    """
     if isinstance(setup.accounts, Map) and setup.accounts.unread is not None:
-        return
+        return  # a file that could not be read may define more accounts
     for account in setup.account_blocks:
-        exports = account.get("exports")
-        for item in exports.items if isinstance(exports, Array) else ():
-            if isinstance(item, Map) and item.get("stream") is not None and item.get("service") is not None:
-                yield Problem(item.position, "exports: expected a stream or a service in each entry, not both")
-        imports = account.get("imports")
-        for item in imports.items if isinstance(imports, Array) else ():
-            source = item.get("stream", "service") if isinstance(item, Map) else None
-            value = source.get("account") if isinstance(source, Map) else None
-            name = scalar(value)
-            if value is not None and isinstance(name, str) and name not in setup.account_names:
-                yield Problem(value.position, "imports: accounts has no account of this name")
+        for export in list_items(account.get("exports")):
+            if _get(export, "stream") is not None and _get(export, "service") is not None:
+                yield Problem(export.position, "exports: expected a stream or a service in each entry, not both")
+        for account_import in list_items(account.get("imports")):
+            source = _get(account_import, "stream", "service")
+            source_account = _get(source, "account")
+            name = scalar(source_account)
+            if source_account is not None and isinstance(name, str) and name not in setup.account_names:
+                yield Problem(source_account.position, "imports: accounts has no account of this name")
 
 
-def _users(setup: _Setup) -> Iterator[Problem]:
+def _check_users(setup: _Setup) -> Iterator[Problem]:
+    """Yield the problems of client logins: ways to log in that exclude each other, and duplicate or invalid users."""
     authorization = setup.authorization
-    has_name = bool(authorization.text(*_USER))
-    has_token = bool(authorization.text("token"))
     if authorization.map is not None:
-        place = authorization.map.position
-        if (has_name or authorization.text("pass", "password")) and has_token:
-            yield Problem(place, "authorization: the server accepts either a user and password or a token")
-        if (isinstance(authorization.get("users"), Array) or setup.users) and (has_name or has_token):
-            yield Problem(place, "authorization: the server accepts either users or a single login")
-    seen: set[str] = set()
+        position = authorization.map.position
+        has_name = bool(authorization.text(*_USER))
+        has_password = bool(authorization.text("pass", "password"))
+        has_token = bool(authorization.text("token"))
+        has_user_list = isinstance(authorization.get("users"), Array) or bool(setup.users)
+        if (has_name or has_password) and has_token:
+            yield Problem(position, "authorization: the server accepts either a user and password or a token")
+        if has_user_list and (has_name or has_token):
+            yield Problem(position, "authorization: the server accepts either users or a single login")
+    earlier_names: set[str] = set()
     for user in setup.users:
-        if user.name and user.name in seen:
+        if user.name and user.name in earlier_names:
             yield Problem(user.value.position, "users: this user is in the file twice")
-        seen.add(user.name)
-        yield from _user(user.value)
-    yield from _no_auth_user(setup, setup.get("no_auth_user"))
+        earlier_names.add(user.name)
+        yield from _check_user(user.value)
+    yield from _check_no_auth_user(setup, setup.get("no_auth_user"))
 
 
-def _user(user: Map) -> Iterator[Problem]:
+def _check_user(user: Map) -> Iterator[Problem]:
+    """Yield a problem unless a user has either a name or a valid nkey. Skip a user with unknown settings."""
     key = user.get("nkey")
     name = user.get(*_USER)
     if isinstance(key, Unknown) or isinstance(name, Unknown) or user.unread is not None:
         return
-    text = scalar(key)
-    if not text and not scalar(name):
+    key_text = scalar(key)
+    if not key_text and not scalar(name):
         yield Problem(user.position, "users: expected a user or an nkey in each entry")
-    elif isinstance(text, str) and text:
-        if not is_public(text, Kind.USER):
+    elif isinstance(key_text, str) and key_text:
+        if not is_public(key_text, Kind.USER):
             yield Problem(user.position, "users: expected the public nkey of a user (U...)")
         elif scalar(name) or scalar(user.get("pass", "password")):
             yield Problem(user.position, "users: an nkey cannot have a user or a password")
 
 
-def _no_auth_user(setup: _Setup, value: Value | None) -> Iterator[Problem]:
-    text = scalar(value)
-    if value is None or not isinstance(text, str) or not text:
+def _check_no_auth_user(setup: _Setup, setting: Value | None) -> Iterator[Problem]:
+    """Yield a problem if ``no_auth_user`` is set beside an operator, or names a user that the file does not define."""
+    name = _text(setting)
+    if setting is None or not name:
         return
     if setup.operators:
-        yield Problem(value.position, "no_auth_user: the server refuses it together with an operator")
-    elif setup.operators is not None and setup.has_all_users and text not in {user.name for user in setup.users}:
-        yield Problem(value.position, "no_auth_user: the file defines no such user")
+        yield Problem(setting.position, "no_auth_user: the server refuses it together with an operator")
+    elif setup.operators is not None and setup.has_all_users and name not in {user.name for user in setup.users}:
+        yield Problem(setting.position, "no_auth_user: the file defines no such user")
 
 
-def _gateway(setup: _Setup) -> Iterator[Problem]:
+def _check_gateway(setup: _Setup) -> Iterator[Problem]:
+    """Yield the problems of the ``gateway`` block: it needs a port, complete remotes, and the name of the cluster."""
     gateway = setup.gateway
     if gateway.map is None or gateway.map.unread is not None:
         return
-    place = gateway.map.position
-    name = gateway.get("name")
+    position = gateway.map.position
     if gateway.lacks("name"):
+        # without a name and a port, the server does not use the block
         if gateway.listens:
-            yield Problem(place, "gateway: expected a name")
+            yield Problem(position, "gateway: expected a name")
         return
-    if not gateway.listens and not any(isinstance(gateway.get(each), Unknown) for each in ("port", "listen")):
-        yield Problem(place, "gateway: expected a port")
-    remotes = gateway.get("gateways")
-    for remote in remotes.items if isinstance(remotes, Array) else ():
-        if not isinstance(remote, Map) or remote.unread is not None:
-            continue
-        if _Block(remote).lacks("name"):
-            yield Problem(remote.position, "gateways: expected a name in each entry")
-        urls = remote.get("urls")
-        if remote.get("url") is None and (urls is None or (isinstance(urls, Array) and not urls.items)):
-            yield Problem(remote.position, "gateways: expected a URL in each entry")
-    own = scalar(name)
-    of_cluster = setup.cluster.text("name")
-    if isinstance(own, str) and own and of_cluster and own != of_cluster and name is not None:
-        yield Problem(name.position, "gateway.name and cluster.name differ: the server needs the same name in both")
+    is_port_unknown = isinstance(gateway.get("port"), Unknown) or isinstance(gateway.get("listen"), Unknown)
+    if not gateway.listens and not is_port_unknown:
+        yield Problem(position, "gateway: expected a port")
+    for remote in list_items(gateway.get("gateways")):
+        if isinstance(remote, Map) and remote.unread is None:
+            yield from _check_remote_gateway(remote)
+    name_setting = gateway.get("name")
+    gateway_name = _text(name_setting)
+    cluster_name = setup.cluster.text("name")
+    do_names_differ = gateway_name and cluster_name and gateway_name != cluster_name
+    if name_setting is not None and do_names_differ:
+        reason = "gateway.name and cluster.name differ: the server needs the same name in both"
+        yield Problem(name_setting.position, reason)
 
 
-def _cluster(setup: _Setup) -> Iterator[Problem]:
+def _check_remote_gateway(remote: Map) -> Iterator[Problem]:
+    if _Block(remote).lacks("name"):
+        yield Problem(remote.position, "gateways: expected a name in each entry")
+    urls = remote.get("urls")
+    lacks_urls = urls is None or (isinstance(urls, Array) and not urls.items)
+    if remote.get("url") is None and lacks_urls:
+        yield Problem(remote.position, "gateways: expected a URL in each entry")
+
+
+def _check_cluster(setup: _Setup) -> Iterator[Problem]:
+    """Yield the problems of connections between servers: their logins, their permissions and their accounts."""
     cluster = setup.cluster
-    authorization = cluster.block("authorization")
-    yield from _single_login(authorization, "cluster")
-    yield from _single_login(setup.gateway.block("authorization"), "gateway")
-    if cluster.map is None:
-        return
+    yield from _check_single_login(cluster.block("authorization"), "cluster")
+    yield from _check_single_login(setup.gateway.block("authorization"), "gateway")
     permissions = cluster.get("permissions")
     if isinstance(permissions, Map):
         responses = permissions.get("allow_responses", "publish_allow_responses")
         if scalar(responses) is True or isinstance(responses, Map):
             yield Problem(permissions.position, "cluster.permissions: responses cannot be allowed here")
-    pinned = cluster.get("accounts")
-    names = [scalar(item) for item in pinned.items] if isinstance(pinned, Array) else []
-    if pinned is not None and len(set(names)) < len(names):
-        yield Problem(pinned.position, "cluster.accounts: an account is in the list twice")
-    size = cluster.number(3, "pool_size")
-    if pinned is not None and size is not None and size < 0:
-        yield Problem(pinned.position, "cluster.accounts: pool_size must not be negative")
+    # each of these accounts gets a route of its own, and a negative pool_size turns such routes off
+    accounts = cluster.get("accounts")
+    if accounts is None:
+        return
+    names = [scalar(account) for account in list_items(accounts)]
+    if len(set(names)) < len(names):
+        yield Problem(accounts.position, "cluster.accounts: an account is in the list twice")
+    pool_size = cluster.number(_DEFAULT_POOL_SIZE, "pool_size")
+    if pool_size is not None and pool_size < 0:
+        yield Problem(accounts.position, "cluster.accounts: pool_size must not be negative")
 
 
-def _single_login(authorization: _Block, block: str) -> Iterator[Problem]:
+def _check_single_login(authorization: _Block, block: str) -> Iterator[Problem]:
+    """Yield a problem for each way to log in that routes and gateways do not support: they have one user."""
     for key, reason in (
         ("users", "routes have a single user"),
         ("token", "the server accepts a user and a password here"),
@@ -417,110 +512,135 @@ def _single_login(authorization: _Block, block: str) -> Iterator[Problem]:
             yield Problem(value.position, f"{block}.authorization.{key}: {reason}")
 
 
-def _compressions(setup: _Setup) -> Iterator[Problem]:
-    remotes = setup.leafnodes.get("remotes")
+def _check_compression(setup: _Setup) -> Iterator[Problem]:
+    """Yield a problem for each unknown compression mode of routes and leaf nodes, and for invalid thresholds."""
     blocks = [("cluster", setup.cluster), ("leafnodes", setup.leafnodes)]
-    blocks += [("remotes", _Block(item)) for item in (remotes.items if isinstance(remotes, Array) else ())]
+    blocks += [("remotes", _Block(remote)) for remote in list_items(setup.leafnodes.get("remotes"))]
     for name, block in blocks:
-        value = block.get("compression")
-        mode = value.get("mode") if isinstance(value, Map) else value
-        text = scalar(mode)
-        if mode is None or not isinstance(text, str) or not text:
+        # the setting is either the mode itself, or a map with the mode and thresholds
+        compression = block.get("compression")
+        setting = compression.get("mode") if isinstance(compression, Map) else compression
+        mode = _text(setting).lower()
+        if setting is None or not mode:
             continue
-        if text.lower() not in _COMPRESSION:
-            yield Problem(mode.position, f"{name}.compression: expected on, off, accept, s2_auto, s2_fast or the like")
-        elif isinstance(value, Map) and text.lower() in {"auto", "s2_auto"}:
-            yield from _thresholds(value, name)
+        if mode not in _COMPRESSION_MODES:
+            reason = f"{name}.compression: expected on, off, accept, s2_auto, s2_fast or the like"
+            yield Problem(setting.position, reason)
+        elif isinstance(compression, Map) and mode in {"auto", "s2_auto"}:
+            yield from _check_thresholds(compression, name)
 
 
-def _thresholds(value: Map, name: str) -> Iterator[Problem]:
-    found = value.get("rtt_thresholds", "thresholds", "rtts", "rtt")
-    if not isinstance(found, Array) or not found.items:
+def _check_thresholds(compression: Map, name: str) -> Iterator[Problem]:
+    """Yield a problem unless automatic compression has 1 to 4 rising round-trip times. A time of 0 skips a level."""
+    thresholds = compression.get("rtt_thresholds", "thresholds", "rtts", "rtt")
+    if not isinstance(thresholds, Array) or not thresholds.items:
         return
-    texts = [scalar(item) for item in found.items]
-    seconds = [max(0.0, duration(text) or 0.0) for text in texts if isinstance(text, str)]
-    if len(seconds) < len(texts):
-        return
-    used = [each for each in seconds if each]
-    last = max((index for index, each in enumerate(seconds) if each), default=-1)
-    if used != sorted(used) or not used or last >= _MAX_THRESHOLDS:
-        yield Problem(found.position, f"{name}.compression: expected 1 to 4 thresholds in ascending order")
+    texts = [scalar(item) for item in thresholds.items]
+    times = [max(0.0, duration(text) or 0.0) for text in texts if isinstance(text, str)]
+    if len(times) < len(texts):
+        return  # a threshold is unknown, or is not a text
+    used_times = [seconds for seconds in times if seconds]
+    has_too_many = any(times[_MAX_THRESHOLDS:])
+    if not used_times or used_times != sorted(used_times) or has_too_many:
+        yield Problem(thresholds.position, f"{name}.compression: expected 1 to 4 thresholds in ascending order")
 
 
-def _jetstream(setup: _Setup) -> Iterator[Problem]:
-    block = setup.block("jetstream")
-    domain = block.get("domain")
-    text = scalar(domain)
-    if domain is not None and isinstance(text, str) and text and (set(text) & set(".*> \t") or not is_subject(text)):
-        yield Problem(domain.position, "jetstream.domain: expected a name without spaces, '.', '*' and '>'")
-    if not setup.has_jetstream or not setup.is_whole:
+def _check_jetstream_domain(setup: _Setup) -> Iterator[Problem]:
+    """Yield a problem unless the JetStream domain can be one token of a subject."""
+    setting = setup.block("jetstream").get("domain")
+    domain = _text(setting)
+    is_one_token = set(domain).isdisjoint(".*> \t") and is_subject(domain)
+    if setting is not None and domain and not is_one_token:
+        yield Problem(setting.position, "jetstream.domain: expected a name without spaces, '.', '*' and '>'")
+
+
+def _check_clustered_jetstream(setup: _Setup) -> Iterator[Problem]:
+    """Yield what JetStream lacks to run in a cluster: routes, the names of server and cluster, or valid options."""
+    if not setup.has_jetstream or not setup.is_fully_read:
         return
-    yield from _routes(setup)
+    yield from _check_routes(setup)
     if not setup.cluster.listens or setup.cluster.map is None:
-        return
+        return  # the server is not in a cluster
+    position = setup.cluster.map.position
     if setup.lacks("server_name"):
-        yield Problem(setup.cluster.map.position, "server_name: a cluster with JetStream needs it", key="server_name")
-    is_named = not setup.cluster.lacks("name") or not setup.gateway.lacks("name")
-    if not is_named and setup.cluster.map.unread is None:
-        yield Problem(setup.cluster.map.position, "cluster.name: a cluster with JetStream needs it", key="cluster.name")
-    hint = block.get("extension_hint")
-    if hint is not None and str(scalar(hint) or "").lower() not in {"", "no_extend", "will_extend"}:
+        yield Problem(position, "server_name: a cluster with JetStream needs it", key="server_name")
+    # the gateway's name serves as that of the cluster
+    lacks_cluster_name = setup.cluster.lacks("name") and setup.gateway.lacks("name")
+    if lacks_cluster_name and setup.cluster.map.unread is None:
+        yield Problem(position, "cluster.name: a cluster with JetStream needs it", key="cluster.name")
+    jetstream = setup.block("jetstream")
+    hint = jetstream.get("extension_hint")
+    hint_text = str(scalar(hint) or "").lower()
+    if hint is not None and hint_text not in {"", "no_extend", "will_extend"}:
         yield Problem(hint.position, "jetstream.extension_hint: expected no_extend or will_extend")
-    catchup = block.number(0, "max_outstanding_catchup")
-    if catchup is not None and catchup < 0:
-        yield Problem(setup.cluster.map.position, "jetstream.max_outstanding_catchup: must not be negative")
+    catchup_bytes = jetstream.number(0, "max_outstanding_catchup")
+    if catchup_bytes is not None and catchup_bytes < 0:
+        yield Problem(position, "jetstream.max_outstanding_catchup: must not be negative")
 
 
-def _routes(setup: _Setup) -> Iterator[Problem]:
-    """Refuse a cluster with JetStream that cannot find another server."""
-    place = setup.cluster.map if setup.cluster.listens else setup.gateway.map if setup.gateway.listens else None
+def _check_routes(setup: _Setup) -> Iterator[Problem]:
+    """Yield a problem if a clustered server with JetStream has neither routes nor leaf node remotes to find others."""
+    block = setup.cluster if setup.cluster.listens else setup.gateway
+    if not block.listens or block.map is None:
+        return  # the server is not in a cluster
     routes = setup.cluster.get("routes")
-    if place is None or place.unread is not None or (isinstance(routes, Array) and routes.items):
-        return
-    if isinstance(routes, Unknown) or setup.cluster.is_unknown or setup.leafnodes.is_unknown:
-        return
-    if setup.leafnodes.get("remotes") is None:
-        yield Problem(place.position, "cluster.routes: a cluster with JetStream needs routes to the other nodes")
+    are_routes_unknown = block.map.unread is not None or isinstance(routes, Unknown) or setup.cluster.is_unknown
+    may_have_routes = are_routes_unknown or bool(list_items(routes))
+    may_have_remotes = setup.leafnodes.is_unknown or setup.leafnodes.get("remotes") is not None
+    if not may_have_routes and not may_have_remotes:
+        yield Problem(block.map.position, "cluster.routes: a cluster with JetStream needs routes to the other nodes")
 
 
-def _domains(setup: _Setup) -> Iterator[Problem]:
-    domains = setup.get("default_js_domain")
+def _check_default_domains(setup: _Setup) -> Iterator[Problem]:
+    """Yield a problem for each account in ``default_js_domain`` that does not exist, or that has its own JetStream.
+
+    With an operator, the accounts are not in the file, so only the form of their keys can be checked.
+    """
     if setup.operators is None or isinstance(setup.accounts, Unknown):
-        return
-    for entry in domains.entries if isinstance(domains, Map) else ():
+        return  # the accounts are unknown
+    for entry in map_entries(setup.get("default_js_domain")):
         if setup.operators:
             if not is_public(entry.key, Kind.ACCOUNT):
                 yield Problem(entry.position, "default_js_domain: expected public keys of accounts")
             continue
-        account = setup.accounts.get(entry.key, fold_case=False) if isinstance(setup.accounts, Map) else None
-        if entry.key not in {*setup.account_names, _GLOBAL}:
+        account = _get(setup.accounts, entry.key, fold_case=False)
+        domain = scalar(entry.value)
+        if entry.key not in {*setup.account_names, _GLOBAL_ACCOUNT}:
             yield Problem(entry.position, "default_js_domain: accounts has no account of this name")
-        elif isinstance(account, Map) and account.get("jetstream") is not None and scalar(entry.value):
+        elif domain and _get(account, "jetstream") is not None:
             yield Problem(entry.position, "default_js_domain: this account has JetStream itself")
 
 
-def _websocket(setup: _Setup) -> Iterator[Problem]:
+def _check_websocket(setup: _Setup) -> Iterator[Problem]:
+    """Yield the problems of a WebSocket port: with its TLS, its allowed origins, its logins and its headers."""
     websocket = setup.block("websocket", "ws")
     if websocket.map is None or not websocket.listens or websocket.map.unread is not None:
         return
-    place = websocket.map.position
     no_tls = websocket.get("no_tls")
-    if not websocket.block("tls").is_set and scalar(no_tls) is not True and not isinstance(no_tls, Unknown):
-        yield Problem(place, "websocket: the server needs a tls block there, or no_tls: true")
-    origins = websocket.get("allowed_origins", "allowed_origin", "allow_origins", "allow_origin", "origins", "origin")
-    for item in origins.items if isinstance(origins, Array) else (origins,):
-        if item is not None and isinstance(text := scalar(item), str) and not _is_origin(text):
-            message = "websocket.allowed_origins: expected URLs such as https://host"
-            yield Problem(item.position, message, since=REFUSES_BARE_ORIGINS.since[0])
-    yield from _no_auth_user(setup, websocket.get("no_auth_user"))
-    yield from _login_beside_users(setup, websocket, "websocket")
+    may_waive_tls = scalar(no_tls) is True or isinstance(no_tls, Unknown)
+    if not websocket.block("tls").is_set and not may_waive_tls:
+        yield Problem(websocket.map.position, "websocket: the server needs a tls block there, or no_tls: true")
+    yield from _check_origins(websocket)
+    yield from _check_no_auth_user(setup, websocket.get("no_auth_user"))
+    yield from _check_login_beside_users(setup, websocket, "websocket")
     cookie = websocket.get("jwt_cookie")
-    if cookie is not None and scalar(cookie) and setup.operators == () and setup.lacks("trusted", "trusted_keys"):
+    cannot_verify_jwts = setup.operators == () and setup.lacks("trusted", "trusted_keys")
+    if cookie is not None and scalar(cookie) and cannot_verify_jwts:
         yield Problem(cookie.position, "websocket.jwt_cookie: it needs an operator")
-    headers = websocket.get("headers")
-    for entry in headers.entries if isinstance(headers, Map) else ():
-        if entry.key.lower() in _RESERVED_HEADERS or entry.key.lower().startswith("sec-websocket-"):
-            yield Problem(entry.position, "websocket.headers: the server sets this header itself")
+    for header in map_entries(websocket.get("headers")):
+        name = header.key.lower()
+        if name in _RESERVED_HEADERS or name.startswith("sec-websocket-"):
+            yield Problem(header.position, "websocket.headers: the server sets this header itself")
+
+
+def _check_origins(websocket: _Block) -> Iterator[Problem]:
+    """Yield a problem for each allowed origin that is not an HTTP URL. Only newer servers refuse one."""
+    origins = websocket.get("allowed_origins", "allowed_origin", "allow_origins", "allow_origin", "origins", "origin")
+    for origin in one_or_many(origins):
+        text = scalar(origin)
+        if isinstance(text, str) and not _is_origin(text):
+            message = "websocket.allowed_origins: expected URLs such as https://host"
+            yield Problem(origin.position, message, since=REFUSES_BARE_ORIGINS.since[0])
 
 
 def _is_origin(text: str) -> bool:
@@ -531,62 +651,82 @@ def _is_origin(text: str) -> bool:
         return False
 
 
-def _login_beside_users(setup: _Setup, block: _Block, name: str) -> Iterator[Problem]:
+def _check_login_beside_users(setup: _Setup, block: _Block, name: str) -> Iterator[Problem]:
     login = block.block("authorization", "authentication")
     if setup.users and login.map is not None and (login.text(*_USER) or login.text("token")):
         yield Problem(login.map.position, f"{name}.authorization: the server refuses it together with users")
 
 
-def _mqtt(setup: _Setup) -> Iterator[Problem]:
+def _check_mqtt(setup: _Setup) -> Iterator[Problem]:
+    """Yield the problems of an MQTT port: a missing server name, its logins, missing JetStream, and its limits."""
     mqtt = setup.block("mqtt")
-    if mqtt.map is None or not mqtt.listens or not setup.is_whole:
+    if mqtt.map is None or not mqtt.listens or not setup.is_fully_read:
         return
-    place = mqtt.map.position
-    clustered = setup.cluster.listens or setup.gateway.listens
-    if setup.lacks("server_name") and clustered:
-        yield Problem(place, "mqtt: the server needs a server_name")
-    yield from _no_auth_user(setup, mqtt.get("no_auth_user"))
-    yield from _login_beside_users(setup, mqtt, "mqtt")
-    is_open = setup.cluster.is_unknown or setup.gateway.is_unknown or isinstance(setup.get("jetstream"), Unknown)
-    if not (setup.has_jetstream or clustered or setup.leafnodes.is_set or is_open):
-        yield Problem(place, "mqtt: the server needs JetStream")
-    for names in (("ack_wait", "ackwait"), ("js_api_timeout", "api_timeout")):
-        value = mqtt.get(*names)
-        if value is not None and (mqtt.seconds(0, *names) or 0) < 0:
-            yield Problem(value.position, f"mqtt.{names[0]}: must not be negative")
+    position = mqtt.map.position
+    is_clustered = setup.cluster.listens or setup.gateway.listens
+    if is_clustered and setup.lacks("server_name"):
+        yield Problem(position, "mqtt: the server needs a server_name")
+    yield from _check_no_auth_user(setup, mqtt.get("no_auth_user"))
+    yield from _check_login_beside_users(setup, mqtt, "mqtt")
+    # the JetStream of another server will do
+    may_reach_jetstream = setup.has_jetstream or is_clustered or setup.leafnodes.is_set
+    is_unknown = setup.cluster.is_unknown or setup.gateway.is_unknown or isinstance(setup.get("jetstream"), Unknown)
+    if not may_reach_jetstream and not is_unknown:
+        yield Problem(position, "mqtt: the server needs JetStream")
+    yield from _check_mqtt_limits(mqtt)
+
+
+def _check_mqtt_limits(mqtt: _Block) -> Iterator[Problem]:
+    """Yield a problem for each negative timeout of MQTT, and for a number of pending messages beyond 16 bits."""
+    for name, alias in (("ack_wait", "ackwait"), ("js_api_timeout", "api_timeout")):
+        timeout = mqtt.get(name, alias)
+        seconds = mqtt.seconds(0, name, alias) or 0
+        if timeout is not None and seconds < 0:
+            yield Problem(timeout.position, f"mqtt.{name}: must not be negative")
     pending = mqtt.get("max_ack_pending", "max_pending", "max_inflight")
     number = scalar(pending)
     if pending is not None and isinstance(number, int) and not 0 <= number < 2**16:
         yield Problem(pending.position, "mqtt.max_ack_pending: expected a number from 0 to 65535")
 
 
-def _leafnodes(setup: _Setup) -> Iterator[Problem]:
+def _check_leafnodes(setup: _Setup) -> Iterator[Problem]:
+    """Yield the problems of the ``leafnodes`` block: with its logins, the URLs of its remotes, and their accounts.
+
+    With an operator, accounts are named by their public keys. Without one, the file must define them.
+    """
     leafnodes = setup.leafnodes
-    if leafnodes.map is None or not setup.is_whole:
+    if leafnodes.map is None or not setup.is_fully_read:
         return
     authorization = leafnodes.block("authorization")
-    found = authorization.get("users")
-    users = found.items if isinstance(found, Array) else ()
-    if users and (authorization.text(*_USER) or authorization.text("nkey")) and found is not None:
-        yield Problem(found.position, "leafnodes.authorization: the server accepts either users or a single login")
-    remotes = leafnodes.get("remotes")
-    every = [each for each in (remotes.items if isinstance(remotes, Array) else ()) if isinstance(each, Map)]
-    yield from _mixed_urls(every)
+    user_list = authorization.get("users")
+    users = list_items(user_list)
+    has_single_login = authorization.text(*_USER) or authorization.text("nkey")
+    if user_list is not None and users and has_single_login:
+        yield Problem(user_list.position, "leafnodes.authorization: the server accepts either users or a single login")
+    remotes = [remote for remote in list_items(leafnodes.get("remotes")) if isinstance(remote, Map)]
+    yield from _check_mixed_urls(remotes)
+    are_accounts_known = setup.operators is not None and not isinstance(setup.accounts, Unknown)
     if setup.operators:
-        if users and found is not None:
-            yield Problem(
-                found.position, "leafnodes.authorization.users: the server refuses them together with an operator"
-            )
-        yield from _account_keys(every)
-        account = authorization.get("account")
-        name = authorization.text("account")
-        if leafnodes.listens and account is not None and name and not is_public(name, Kind.ACCOUNT):
-            yield Problem(account.position, "leafnodes.authorization.account: expected a public key")
-    elif setup.operators is not None and not isinstance(setup.accounts, Unknown):
-        yield from _local_accounts(setup, (authorization.map, *users, *every))
+        yield from _check_leafnode_login_with_operator(leafnodes)
+        yield from _check_remote_account_keys(remotes)
+    elif are_accounts_known:
+        yield from _check_local_accounts(setup, (authorization.map, *users, *remotes))
 
 
-def _mixed_urls(remotes: Sequence[Map]) -> Iterator[Problem]:
+def _check_leafnode_login_with_operator(leafnodes: _Block) -> Iterator[Problem]:
+    """Yield a problem if the login of leaf nodes has users, or names its account otherwise than by a public key."""
+    authorization = leafnodes.block("authorization")
+    users = authorization.get("users")
+    if users is not None and list_items(users):
+        reason = "leafnodes.authorization.users: the server refuses them together with an operator"
+        yield Problem(users.position, reason)
+    account = authorization.get("account")
+    name = _text(account)
+    if leafnodes.listens and account is not None and name and not is_public(name, Kind.ACCOUNT):
+        yield Problem(account.position, "leafnodes.authorization.account: expected a public key")
+
+
+def _check_mixed_urls(remotes: Sequence[Map]) -> Iterator[Problem]:
     for remote in remotes:
         urls = remote.get("urls", "url")
         texts = [str(scalar(item)) for item in urls.items] if isinstance(urls, Array) else []
@@ -594,7 +734,7 @@ def _mixed_urls(remotes: Sequence[Map]) -> Iterator[Problem]:
             yield Problem(urls.position, "remotes: the server accepts either WebSocket URLs or others in one entry")
 
 
-def _account_keys(remotes: Sequence[Map]) -> Iterator[Problem]:
+def _check_remote_account_keys(remotes: Sequence[Map]) -> Iterator[Problem]:
     for remote in remotes:
         value = remote.get("account", "local")
         text = scalar(value)
@@ -602,51 +742,59 @@ def _account_keys(remotes: Sequence[Map]) -> Iterator[Problem]:
             yield Problem(remote.position, "remotes: expected the public key of an account in each entry")
 
 
-def _local_accounts(setup: _Setup, blocks: Sequence[Value | None]) -> Iterator[Problem]:
-    known = {*setup.account_names, _GLOBAL, ""}
-    if not setup.system_account and scalar(setup.get("no_system_account", "no_system", "no_sys_acc")) is not True:
-        known.add(_DEFAULT_SYSTEM)
+def _check_local_accounts(setup: _Setup, blocks: Sequence[Value | None]) -> Iterator[Problem]:
+    """Yield a problem for each login or remote of leaf nodes whose account the server will not have."""
+    existing_accounts = {*setup.account_names, _GLOBAL_ACCOUNT, ""}
+    is_system_account_disabled = scalar(setup.get("no_system_account", "no_system", "no_sys_acc")) is True
+    if not setup.system_account and not is_system_account_disabled:
+        existing_accounts.add(_DEFAULT_SYSTEM_ACCOUNT)
     for block in blocks:
-        value = block.get("account", "local") if isinstance(block, Map) else None
-        if value is not None and isinstance(text := scalar(value), str) and text not in known:
-            yield Problem(value.position, "leafnodes: accounts has no account of this name")
+        account = _get(block, "account", "local")
+        if account is not None and _text(account) not in existing_accounts:
+            yield Problem(account.position, "leafnodes: accounts has no account of this name")
 
 
-def _certificates(setup: _Setup) -> Iterator[Problem]:
-    for block in tls_blocks(setup.config):
-        if block.unread is not None:
-            continue
-        certificate = block.get("cert_file")
-        key = block.get("key_file")
-        several = block.get("certs", "certificates")
-        if scalar(certificate) and (key is None or scalar(key) == ""):
-            yield Problem(block.position, "tls: expected a key_file for the cert_file")
-        elif scalar(key) and (certificate is None or scalar(certificate) == ""):
-            yield Problem(block.position, "tls: expected a cert_file for the key_file")
-        pairs = several.items if isinstance(several, Array) else ()
-        if scalar(certificate) and pairs:
-            yield Problem(pairs[0].position, "tls: the server accepts either cert_file or certs")
-        for pair in pairs:
-            if isinstance(pair, Map) and (pair.get("cert_file") is None or pair.get("key_file") is None):
-                yield Problem(pair.position, "certs: expected a cert_file and a key_file in each entry")
-        suites = block.get("cipher_suites")
-        insecure = isinstance(suites, Array) and any(scalar(item) in INSECURE_CIPHERS for item in suites.items)
-        if insecure and suites is not None and block.get("allow_insecure_cipher_suites") is None:
-            yield Problem(
-                suites.position,
-                "tls: insecure cipher suites need allow_insecure_cipher_suites: true",
-                since=REFUSES_INSECURE_CIPHERS.since[0],
-            )
+def _check_certificates(setup: _Setup) -> Iterator[Problem]:
+    """Yield the problems of all ``tls`` blocks that could be read completely."""
+    for tls in tls_blocks(setup.config):
+        if tls.unread is None:
+            yield from _check_key_pairs(tls)
+            yield from _check_cipher_suites(tls)
+
+
+def _check_key_pairs(tls: Map) -> Iterator[Problem]:
+    """Yield a problem if a certificate lacks its key or the reverse, or if ``cert_file`` and ``certs`` are both set."""
+    has_certificate = bool(scalar(tls.get("cert_file")))
+    has_key = bool(scalar(tls.get("key_file")))
+    if has_certificate and _Block(tls).lacks("key_file"):
+        yield Problem(tls.position, "tls: expected a key_file for the cert_file")
+    elif has_key and _Block(tls).lacks("cert_file"):
+        yield Problem(tls.position, "tls: expected a cert_file for the key_file")
+    pairs = list_items(tls.get("certs", "certificates"))
+    if has_certificate and pairs:
+        yield Problem(pairs[0].position, "tls: the server accepts either cert_file or certs")
+    for pair in pairs:
+        if isinstance(pair, Map) and (pair.get("cert_file") is None or pair.get("key_file") is None):
+            yield Problem(pair.position, "certs: expected a cert_file and a key_file in each entry")
+
+
+def _check_cipher_suites(tls: Map) -> Iterator[Problem]:
+    """Yield a problem if insecure cipher suites are used without permission. Only newer servers refuse them."""
+    suites = tls.get("cipher_suites")
+    has_insecure_suite = any(scalar(suite) in INSECURE_CIPHERS for suite in list_items(suites))
+    if suites is not None and has_insecure_suite and tls.get("allow_insecure_cipher_suites") is None:
+        reason = "tls: insecure cipher suites need allow_insecure_cipher_suites: true"
+        yield Problem(suites.position, reason, since=REFUSES_INSECURE_CIPHERS.since[0])
 
 
 def tls_blocks(config: Map) -> Iterator[Map]:
     """Yield every block with certificates that the server reads when it starts."""
-    owners: list[Value | None] = [config, *(config.get(*names) for names in _WITH_TLS)]
-    for owner, lists in ((config.get("gateway"), ("gateways",)), (config.get(*_LEAFNODES), ("remotes",))):
-        found = owner.get(*lists) if isinstance(owner, Map) else None
-        owners += found.items if isinstance(found, Array) else ()
-    blocks = [owner.get("tls") for owner in owners if isinstance(owner, Map)]
-    yield from (block for block in (*blocks, config.get("resolver_tls")) if isinstance(block, Map))
+    parents: list[Value | None] = [config, *(config.get(*names) for names in _WITH_TLS)]
+    parents += list_items(_get(config.get("gateway"), "gateways"))
+    parents += list_items(_get(config.get(*_LEAFNODES), "remotes"))
+    blocks = [_get(parent, "tls") for parent in parents]
+    blocks.append(config.get("resolver_tls"))
+    yield from (block for block in blocks if isinstance(block, Map))
 
 
 _WITH_TLS: Final = (("cluster",), ("websocket", "ws"), ("gateway",), _LEAFNODES, ("mqtt",))

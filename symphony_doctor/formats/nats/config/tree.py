@@ -69,6 +69,23 @@ class Map(Struct, frozen=True):
 Value: TypeAlias = Scalar | Array | Map | Unknown
 
 
+def list_items(value: Value | None) -> tuple[Value, ...]:
+    """Return the items of a list; none for any other value."""
+    return value.items if isinstance(value, Array) else ()
+
+
+def one_or_many(value: Value | None) -> tuple[Value, ...]:
+    """Return the items of a list, or a single value as the only item: many options accept both forms."""
+    if value is None:
+        return ()
+    return value.items if isinstance(value, Array) else (value,)
+
+
+def map_entries(value: Value | None) -> tuple[Entry, ...]:
+    """Return the entries of a map; none for any other value."""
+    return value.entries if isinstance(value, Map) else ()
+
+
 def has_unknown(value: Value) -> bool:
     """Tell whether a value, or anything in it, is unknown."""
     if isinstance(value, Map):
@@ -91,12 +108,14 @@ def unset_variables(value: Value, key: str = "") -> Iterator[tuple[str, str]]:
 
 
 def refusals(value: Value) -> Iterator[Unknown]:
-    """Yield the unknown values with which the server does not start."""
+    """Yield the unknown values, at any depth, with which the server certainly does not start."""
     if isinstance(value, Map):
-        inner = [entry.value for entry in value.entries] + ([value.unread] if value.unread is not None else [])
-    else:
-        inner = list(value.items) if isinstance(value, Array) else []
-    for each in inner:
-        yield from refusals(each)
-    if isinstance(value, Unknown) and value.refusal:
+        for entry in value.entries:
+            yield from refusals(entry.value)
+        if value.unread is not None:
+            yield from refusals(value.unread)
+    elif isinstance(value, Array):
+        for item in value.items:
+            yield from refusals(item)
+    elif isinstance(value, Unknown) and value.refusal:
         yield value
