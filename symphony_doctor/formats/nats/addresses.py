@@ -15,4 +15,6 @@ def route_address(text: str) -> tuple[str, int] | None:
         port = parts.port
     except ValueError:
         return None
-    return (parts.hostname, DEFAULT_ROUTE_PORT if port is None else port) if parts.hostname else None
+    if not parts.hostname:
+        return None
+    return parts.hostname, DEFAULT_ROUTE_PORT if port is None else port

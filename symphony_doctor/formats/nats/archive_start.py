@@ -8,46 +8,65 @@ from typing import BinaryIO, Final
 from msgspec.structs import replace
 
 from symphony_doctor.formats.nats.s2 import S2Error, decode_stream, uvarint
-from symphony_doctor.formats.nats.stream_archive import END, MAGIC, S2_HEAD, TAR, ArchiveEntry, chunks_of, name_of
+from symphony_doctor.formats.nats.stream_archive import MAGIC, S2_HEAD, TAR, ArchiveEntry, chunks_of, name_of
 
-_LARGEST_CHUNK: Final = 4 * 1024 * 1024
-_MORE: Final = 0x80
+_MAX_CHUNK_BYTES: Final = 4 * 1024 * 1024
+_CONTINUATION_BIT: Final = 0x80
 
 
 def unsized_start(file: BinaryIO, *, has_consumers: bool = True) -> bytes:
-    """Read the first chunks of an archive, and return them with a size of 0. Reads nothing of a tar file.
+    """Read the first chunks of an archive, and return a replacement for them in which the stream's size is 0.
 
-    A server reserves the announced size, and otherwise counts each message as it stores it. Raises ``ValueError``.
+    A server reserves the announced size for a restore, and otherwise counts each message as it stores it. The caller
+    sends the rest of ``file`` unchanged. Without ``has_consumers``, the replacement omits the consumers. Of a tar
+    file, nothing is read or returned. Raises ``ValueError``.
     """
-    at = file.tell()
-    content = bytearray()
+    start = file.tell()
     is_tar = name_of(file.read(64)) == TAR
-    file.seek(at)
+    file.seek(start)
     if is_tar:
         return b""
+    reader = _EntryReader(file)
+    reader.read_bytes(len(MAGIC))
+    state_entry = reader.read_entry()
+    state = {**json.loads(state_entry.data), "bytes": 0}
+    if not has_consumers:
+        for _ in range(state.pop("consumer_count", 0)):
+            reader.read_entry()  # one entry for each consumer follows the state
+    new_state_entry = replace(state_entry, data=json.dumps(state).encode())
+    return S2_HEAD + chunks_of(MAGIC + new_state_entry.encode() + reader.unread)
 
-    def take(count: int) -> bytes:
-        while len(content) < count:
-            if not (header := file.read(4)):
+
+class _EntryReader:
+    """Reader of an archive that takes only as many S2 chunks from the file as it needs."""
+
+    def __init__(self, file: BinaryIO) -> None:
+        self._file = file
+        self.unread = bytearray()
+        """the rest of the chunks that were decompressed"""
+
+    def read_entry(self) -> ArchiveEntry:
+        name_size, signed_time, sequence, headers_size, data_size = (self._read_number() for _ in range(5))
+        name = self.read_bytes(name_size)
+        headers = self.read_bytes(headers_size)
+        data = self.read_bytes(data_size)
+        return ArchiveEntry(name, signed_time >> 1, sequence, headers, data)
+
+    def read_bytes(self, count: int) -> bytes:
+        """Return the next bytes of the uncompressed content. Raises ``S2Error`` if the file ends before."""
+        while len(self.unread) < count:
+            header = self._file.read(4)  # the type of a chunk, and three bytes for its size
+            if not header:
                 raise S2Error("the data is cut off")
-            content.extend(decode_stream(header + file.read(int.from_bytes(header[1:], "little")), _LARGEST_CHUNK))
-        taken = bytes(content[:count])
-        content[:count] = b""
-        return taken
+            body = self._file.read(int.from_bytes(header[1:], "little"))
+            self.unread.extend(decode_stream(header + body, _MAX_CHUNK_BYTES))
+        data = bytes(self.unread[:count])
+        self.unread[:count] = b""
+        return data
 
-    def number() -> int:
-        raw = take(1)
-        while raw[-1] >= _MORE:
-            raw += take(1)
-        return uvarint(raw)[0]
-
-    def entry() -> ArchiveEntry:
-        name, time, sequence, headers, data = (number() for _ in END)
-        return ArchiveEntry(take(name), time >> 1, sequence, take(headers), take(data))
-
-    take(len(MAGIC))
-    first = entry()
-    state = {**json.loads(first.data), "bytes": 0}
-    for _ in range(0 if has_consumers else state.pop("consumer_count", 0)):
-        entry()
-    return S2_HEAD + chunks_of(MAGIC + replace(first, data=json.dumps(state).encode()).encode() + content)
+    def _read_number(self) -> int:
+        encoded = self.read_bytes(1)
+        while encoded[-1] >= _CONTINUATION_BIT:
+            encoded += self.read_bytes(1)
+        number, _ = uvarint(encoded)
+        return number

@@ -26,16 +26,16 @@ from symphony_doctor.formats.nats.message_block import (
 )
 from symphony_doctor.formats.nats.stream_archive import END, MAGIC, S2_HEAD, Archive, ArchiveEntry, Span, chunks_of
 
-_BUFFER: Final = 256 * 1024
-_BLOCK_BYTES: Final = 4 * 1024 * 1024
-_BLOCK_SEQUENCES: Final = 100_000
+_MAX_BUFFER_BYTES: Final = 256 * 1024
+_MAX_BLOCK_BYTES: Final = 4 * 1024 * 1024
+_MAX_BLOCK_SEQUENCES: Final = 100_000
 """The range of sequences in a new block. A server needs memory for each, also for the deleted ones."""
 
-_NUMPY_RECORDS: Final = 16
+_MIN_RECORDS_FOR_NUMPY: Final = 16
 """Records from which on NumPy hashes a block faster."""
 
 
-class _Output:
+class _S2Writer:
     """An S2 stream. Whole chunks of the ``source`` keep their compression; all other data is not compressed."""
 
     def __init__(self, source: Archive, write: Callable[[bytes], object]) -> None:
@@ -46,11 +46,11 @@ class _Output:
 
     def add(self, data: bytes) -> None:
         self._buffer += data
-        if len(self._buffer) >= _BUFFER:
+        if len(self._buffer) >= _MAX_BUFFER_BYTES:
             self.flush()
 
     def copy(self, spans: Iterable[Span]) -> None:
-        for span in _joined(spans):
+        for span in _join_adjacent(spans):
             for data, is_chunk in self._source.pieces(span):
                 if is_chunk:
                     self.flush()
@@ -63,7 +63,7 @@ class _Output:
         self._buffer.clear()
 
 
-def _joined(spans: Iterable[Span]) -> Iterator[Span]:
+def _join_adjacent(spans: Iterable[Span]) -> Iterator[Span]:
     """Join adjacent spans."""
     start = end = 0
     for span in spans:
@@ -81,15 +81,19 @@ def write_entries(
     kept: Iterable[Span],
     added: Iterable[ArchiveEntry],
 ) -> None:
-    """Write a stream.arc.s2 with the consumers and the ``kept`` messages of another one, and changes to its state."""
-    output = _Output(source, write)
+    """Write a stream.arc.s2 that is a changed copy of ``source``.
+
+    The copy has the stream's state with the fields of ``state`` replaced, all consumers, the messages of ``source`` at
+    the spans ``kept``, and then the ``added`` messages.
+    """
+    output = _S2Writer(source, write)
     entries = source.entries()
-    first = next(entries)
-    new_state = json.dumps({**json.loads(first.data), **state}).encode()
-    output.add(MAGIC + replace(first, data=new_state).encode())
+    state_entry = next(entries)
+    new_state = json.dumps({**json.loads(state_entry.data), **state}).encode()
+    output.add(MAGIC + replace(state_entry, data=new_state).encode())
     for entry in entries:
         if entry.sequence:
-            break
+            break  # the consumers have no sequence, and precede all messages
         output.add(entry.encode())
     output.copy(kept)
     for message in added:
@@ -104,29 +108,29 @@ class TarWriter:
     def __init__(self, source: Archive, write: Callable[[bytes], object], stream: str) -> None:
         self._stream = stream
         self._last_block = 0
-        self._output = _Output(source, write)
+        self._output = _S2Writer(source, write)
         self._output.copy(member.whole for member in source.members if not member.is_message_store)
 
     def copy_block(self, number: int, records: Sequence[Span]) -> None:
         """Add a block with records of the source. It must keep its number, on which their checksums depend."""
         if size := sum(span.end - span.start for span in records):
-            self._output.add(_header(f"msgs/{number}.blk", size))
+            self._output.add(_tar_header(f"msgs/{number}.blk", size))
             self._output.copy(records)
-            self._output.add(_padding(size))
+            self._output.add(_tar_padding(size))
             self._last_block = number
 
     def add_block(self, number: int, messages: Sequence[ArchiveEntry]) -> None:
         """Add a block with these messages."""
         if messages:
-            self._output.add(_member(f"msgs/{number}.blk", _encode_block(self._stream, number, messages)))
+            self._output.add(_tar_member(f"msgs/{number}.blk", _encode_block(self._stream, number, messages)))
             self._last_block = number
 
     def append(self, messages: Iterable[ArchiveEntry]) -> None:
-        """Add messages in further blocks."""
+        """Add messages in new blocks after the last one. A block ends when it is large, or spans many sequences."""
         block: list[ArchiveEntry] = []
         size = 0
         for message in messages:
-            if block and (size >= _BLOCK_BYTES or message.sequence - block[0].sequence >= _BLOCK_SEQUENCES):
+            if block and (size >= _MAX_BLOCK_BYTES or message.sequence - block[0].sequence >= _MAX_BLOCK_SEQUENCES):
                 self.add_block(self._last_block + 1, block)
                 block = []
                 size = 0
@@ -153,39 +157,45 @@ def tar_of(files: Iterable[tuple[str, bytes]]) -> Iterator[bytes]:
     """Yield the parts of a stream.tar.s2 with these files, each given as its path and its content."""
     yield S2_HEAD
     for path, content in files:
-        yield chunks_of(_member(path, content))
+        yield chunks_of(_tar_member(path, content))
     yield chunks_of(bytes(2 * tarfile.BLOCKSIZE))
 
 
-def _header(name: str, size: int) -> bytes:
+def _tar_header(name: str, size: int) -> bytes:
     member = tarfile.TarInfo(name)
     member.size = size
     member.mode = 0o600
     return member.tobuf(tarfile.PAX_FORMAT)
 
 
-def _padding(size: int) -> bytes:
+def _tar_padding(size: int) -> bytes:
     return bytes(-size % tarfile.BLOCKSIZE)
 
 
-def _member(name: str, content: bytes) -> bytes:
-    return _header(name, len(content)) + content + _padding(len(content))
+def _tar_member(name: str, content: bytes) -> bytes:
+    return _tar_header(name, len(content)) + content + _tar_padding(len(content))
 
 
 def _encode_block(stream: str, number: int, messages: Sequence[ArchiveEntry]) -> bytes:
-    """Return messages as the records that ``message_block`` describes."""
+    """Return the content of a stream's block ``number``: for each message a record, followed by its checksum.
+
+    The module ``message_block`` describes the format. The checksum covers everything but the lengths.
+    """
     records = []
-    hashed = []
+    checksum_inputs = []
     for message in messages:
         length = message.stored_size("file")
-        headers = b""
+        sized_headers = b""
         if message.headers:
             length |= HAS_HEADERS
-            headers = len(message.headers).to_bytes(4, "little") + message.headers
+            sized_headers = len(message.headers).to_bytes(4, "little") + message.headers
         head = RECORD_HEAD.pack(length, message.sequence, message.time, len(message.name))
         sequence_and_time = head[4:20]
-        records.append(head + message.name + headers + message.data)
-        hashed.append(sequence_and_time + message.name + message.headers + message.data)
-    with_numpy = load_numpy_functions()[0] if len(messages) >= _NUMPY_RECORDS else None
-    checksums = (with_numpy or plain_checksums)(checksum_key(stream, number), hashed)
+        records.append(head + message.name + sized_headers + message.data)
+        checksum_inputs.append(sequence_and_time + message.name + message.headers + message.data)
+    numpy_checksums = None
+    if len(messages) >= _MIN_RECORDS_FOR_NUMPY:
+        numpy_checksums, _ = load_numpy_functions()
+    compute_checksums = numpy_checksums or plain_checksums
+    checksums = compute_checksums(checksum_key(stream, number), checksum_inputs)
     return b"".join(record + checksum for record, checksum in zip(records, checksums, strict=True))

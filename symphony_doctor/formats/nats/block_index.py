@@ -22,11 +22,11 @@ _VERSIONS: Final = range(1, 5)
 _WITH_LAST_BLOCKS: Final = 4
 """The first version that stores the number of the last block for every subject."""
 
-_SET: Final = b"\x16\x02"
-_SET_HEAD: Final = 10
+_SET_MAGIC: Final = b"\x16\x02"
+_SET_HEAD_BYTES: Final = 10
 _NODE: Final = struct.Struct("<Q256s2x")
 _NODE_BITS: Final = 2048
-_CHECKSUM: Final = 8
+_CHECKSUM_BYTES: Final = 8
 
 
 class IndexedBlock(Struct, frozen=True):
@@ -41,13 +41,14 @@ class IndexedBlock(Struct, frozen=True):
 
     def is_deleted(self, sequence: int) -> bool:
         """Tell whether a sequence in the range has no message."""
-        at = sequence % _NODE_BITS
-        bits = self.deleted.get(sequence - at)
-        return bits is not None and bool(bits[at // 8] >> at % 8 & 1)
+        bit = sequence % _NODE_BITS
+        bitmap = self.deleted.get(sequence - bit)
+        return bitmap is not None and bool(bitmap[bit // 8] >> bit % 8 & 1)
 
     def messages_after(self, sequence: int) -> Iterator[int]:
         """Yield the higher sequences that have a message."""
-        return (each for each in range(max(self.first, sequence + 1), self.last + 1) if not self.is_deleted(each))
+        later_sequences = range(max(self.first, sequence + 1), self.last + 1)
+        return (later for later in later_sequences if not self.is_deleted(later))
 
 
 class BlockIndex(Struct, frozen=True):
@@ -63,66 +64,82 @@ class BlockIndex(Struct, frozen=True):
         """Tell whether a message had been removed. Return false for a message that is newer than the index."""
         if sequence > self.last:
             return False
-        at = bisect_left(self.blocks, sequence, key=lambda each: each.last)
-        return at == len(self.blocks) or sequence < self.blocks[at].first or self.blocks[at].is_deleted(sequence)
+        position = bisect_left(self.blocks, sequence, key=lambda block: block.last)
+        is_in_no_block = position == len(self.blocks) or sequence < self.blocks[position].first
+        return is_in_no_block or self.blocks[position].is_deleted(sequence)
 
 
 def is_intact(content: bytes, stream: str) -> bool:
     """Tell whether the file's checksum matches. This is slow for a large file, so ``parse`` leaves it out."""
     key = hashlib.sha256(stream.encode(errors="surrogateescape")).digest()
-    return highway_hash.checksum(key, content[:-_CHECKSUM]) == content[-_CHECKSUM:]
+    return highway_hash.checksum(key, content[:-_CHECKSUM_BYTES]) == content[-_CHECKSUM_BYTES:]
 
 
 def parse(content: bytes) -> BlockIndex | None:
     """Read the file; ``None`` if it is incomplete, or of an unknown version."""
-    if len(content) < _SET_HEAD or content[0] != _MAGIC or content[1] not in _VERSIONS:
+    if len(content) < _SET_HEAD_BYTES or content[0] != _MAGIC or content[1] not in _VERSIONS:
         return None
     try:
-        return _Reader(content).index()
+        return _IndexReader(content).index()
     except (IndexError, ValueError, struct.error):
         return None
 
 
-class _Reader:
+class _IndexReader:
     def __init__(self, content: bytes) -> None:
         self._content = content
         self._version = content[1]
-        self._at = 2
+        self._offset = 2
 
     def index(self) -> BlockIndex:
-        _, _, first, _, last, _ = (self._number() for _ in range(6))
-        for _ in range(self._number()):
-            self._take(self._number())
-            messages = self._number()
-            _ = self._number()
-            if messages > 1 or self._version >= _WITH_LAST_BLOCKS:
-                self._number()
-        blocks = [self._block() for _ in range(self._number())]
-        last_block = self._number()
-        checksum = self._take(_CHECKSUM)
-        if self._at + _CHECKSUM != len(self._content):
+        """Read the whole file, and return the state of the stream without its empty blocks.
+
+        Raises ``IndexError``, ``ValueError`` or ``struct.error`` if the file is cut off or damaged.
+        """
+        _messages, _bytes, first, _first_time, last, _last_time = self._read_numbers(6)
+        self._skip_subjects()
+        block_count = self._read_number()
+        blocks = [self._read_block() for _ in range(block_count)]
+        last_block = self._read_number()
+        last_checksum = self._read_bytes(_CHECKSUM_BYTES)
+        # only the checksum of the file itself follows
+        if self._offset + _CHECKSUM_BYTES != len(self._content):
             raise ValueError("the file does not end after its checksum")
-        return BlockIndex(
-            first, last, tuple(each for each in blocks if 0 < each.first <= each.last), last_block, checksum
-        )
+        blocks_with_messages = tuple(block for block in blocks if 0 < block.first <= block.last)
+        return BlockIndex(first, last, blocks_with_messages, last_block, last_checksum)
 
-    def _block(self) -> IndexedBlock:
-        number, size, first, _, last, _, deleted = (self._number() for _ in range(7))
-        # versions 2 and 3 each add a counter
-        for _ in range(min(self._version - 1, 2)):
-            self._number()
-        if not deleted:
+    def _skip_subjects(self) -> None:
+        """Skip the table of subjects: for each its name, its number of messages, and its first and last block."""
+        subject_count = self._read_number()
+        for _ in range(subject_count):
+            name_size = self._read_number()
+            self._read_bytes(name_size)
+            messages = self._read_number()
+            self._read_number()  # the first block
+            has_last_block = messages > 1 or self._version >= _WITH_LAST_BLOCKS
+            if has_last_block:
+                self._read_number()
+
+    def _read_block(self) -> IndexedBlock:
+        """Read the description of one block. If it has deleted messages, their sequences follow as a set of bitmaps."""
+        number, size, first, _first_time, last, _last_time, deleted_count = self._read_numbers(7)
+        self._read_numbers(min(self._version - 1, 2))  # versions 2 and 3 each add a counter
+        if not deleted_count:
             return IndexedBlock(number, first, last, {}, size)
-        head = self._take(_SET_HEAD)
-        if not head.startswith(_SET):
+        head = self._read_bytes(_SET_HEAD_BYTES)
+        if not head.startswith(_SET_MAGIC):
             raise ValueError("unknown encoding of a set")
-        nodes = self._take(int.from_bytes(head[2:6], "little") * _NODE.size)
-        return IndexedBlock(number, first, last, dict(_NODE.iter_unpack(nodes)), size)
+        bitmap_count = int.from_bytes(head[2:6], "little")
+        bitmaps = self._read_bytes(bitmap_count * _NODE.size)
+        return IndexedBlock(number, first, last, dict(_NODE.iter_unpack(bitmaps)), size)
 
-    def _take(self, size: int) -> bytes:
-        self._at += size
-        return self._content[self._at - size : self._at]
+    def _read_numbers(self, count: int) -> list[int]:
+        return [self._read_number() for _ in range(count)]
 
-    def _number(self) -> int:
-        value, self._at = uvarint(self._content, self._at)
+    def _read_bytes(self, size: int) -> bytes:
+        self._offset += size
+        return self._content[self._offset - size : self._offset]
+
+    def _read_number(self) -> int:
+        value, self._offset = uvarint(self._content, self._offset)
         return value

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from typing import Final, TypeAlias
+
 import numpy as np
+from numpy.typing import NDArray
 
 from symphony_doctor.formats.nats.highway_lanes import PADDING, at_every_byte, hash_ranges
 from symphony_doctor.formats.nats.message_block import CHECKSUM, EMPTY, END_OF_HEADERS, HAS_HEADERS, TOMBSTONE
@@ -10,43 +13,92 @@ from symphony_doctor.formats.nats.message_block import CHECKSUM, EMPTY, END_OF_H
 _MAX_CANDIDATES = 400_000  # bounds the memory; a block of 8 MiB has at most 280,000 records
 
 
+_Offsets: TypeAlias = NDArray[np.int64]
+
+# offsets in a record, which begins with its length
+_SEQUENCE: Final = 4
+_LAST_BYTE_OF_TIME: Final = 19
+_SUBJECT_LENGTH: Final = 20
+_SUBJECT: Final = 22
+
+_HEADER_LENGTH_BYTES: Final = 4
+_SEQUENCE_AND_TIME_BYTES: Final = 16
+_MAX_ROUNDS: Final = 8
+
+
 def scan(key: bytes, data: bytes) -> tuple[bytes, bytes, bytes] | None:
-    """Return the packed sequences, offsets and deleted sequences; ``None`` if any record is damaged or unusual."""
-    # guess where records begin: the highest byte of their time changes only every two years
-    if len(data) < EMPTY or np.count_nonzero(hit := np.frombuffer(data, "u1")[19:-10] == data[19]) > _MAX_CANDIDATES:
+    """Verify a whole block. Return its sequences, their offsets and its deleted sequences, each as a packed array.
+
+    Return ``None`` if any record is damaged or unusual. The caller then reads the block record by record.
+    """
+    records = _find_records(data)
+    if records is None:
         return None
-    u16, u32, u64 = (at_every_byte(data, each) for each in ("<u2", "<u4", "<u8"))
-    at = np.flatnonzero(hit)
-    at = at[u16[at + 9] == 0]  # a sequence below 2**40
-    for _ in range(8):  # each round drops the guesses at which no other record ends
-        ends = at + (u32[at] & HAS_HEADERS - 1)
-        if np.array_equal(np.append(at, len(data)), np.append(0, ends)):
-            break  # the records cover the block without a gap, which proves the guess
-        at = at[np.isin(at, np.append(0, ends[ends < len(data)]), kind="table")]
-    else:
+    starts, ends = records
+    sequences = at_every_byte(data, "<u8")[starts + _SEQUENCE]
+    is_message = sequences < TOMBSTONE
+    message_sequences = sequences[is_message]
+    are_sequences_rising = (np.diff(message_sequences.astype(np.int64), prepend=0) > 0).all()
+    if not are_sequences_rising or not _are_records_intact(key, data, starts, ends):
         return None
-    has_headers = u32[at] >= HAS_HEADERS
-    subjects = u16[at + 20].astype(np.int64)
-    sequences = u64[at + 4]
-    bodies = at + 22 + subjects + np.where(has_headers, 4, 0)
-    stops = ends - CHECKSUM
-    is_kept = sequences < TOMBSTONE
-    if (bodies > stops).any() or (np.diff(sequences[is_kept].astype(np.int64), prepend=0) <= 0).any():
+    offsets = starts[is_message]
+    deleted = sequences[~is_message] % TOMBSTONE
+    return message_sequences.astype("Q").tobytes(), offsets.astype("L").tobytes(), deleted.astype("Q").tobytes()
+
+
+def _find_records(data: bytes) -> tuple[_Offsets, _Offsets] | None:
+    """Return the start and the end of each record; ``None`` if records that cover the block are not found.
+
+    Following the lengths one by one would be slow. So this guesses all starts at once, and drops the wrong guesses.
+    """
+    if len(data) < EMPTY:
         return None
-    headers = bodies[has_headers]
-    payloads = headers + u32[headers - 4]
-    if (payloads > stops[has_headers]).any() or (at_every_byte(data, "S4")[payloads - 4] != END_OF_HEADERS).any():
+    # the highest byte of the time changes only every two years, so all records have that of the first one
+    bytes_after_time = EMPTY - _LAST_BYTE_OF_TIME - 1
+    is_candidate = np.frombuffer(data, "u1")[_LAST_BYTE_OF_TIME:-bytes_after_time] == data[_LAST_BYTE_OF_TIME]
+    if np.count_nonzero(is_candidate) > _MAX_CANDIDATES:
         return None
-    # the checksum omits the two inner lengths, so move the fields before them up
+    starts = np.flatnonzero(is_candidate)
+    starts = starts[at_every_byte(data, "<u2")[starts + _SEQUENCE + 5] == 0]  # a sequence below 2**40
+    lengths = at_every_byte(data, "<u4")
+    for _ in range(_MAX_ROUNDS):
+        ends = starts + (lengths[starts] & (HAS_HEADERS - 1))
+        if np.array_equal(np.append(starts, len(data)), np.append(0, ends)):
+            return starts, ends  # the records cover the block without a gap, which proves the guess
+        # a record begins at 0, or where another one ends
+        possible_starts = np.append(0, ends[ends < len(data)])
+        starts = starts[np.isin(starts, possible_starts, kind="table")]
+    return None
+
+
+def _are_records_intact(key: bytes, data: bytes, starts: _Offsets, ends: _Offsets) -> bool:
+    """Tell whether all records have valid lengths of subject and headers, and the right checksum."""
+    has_headers = at_every_byte(data, "<u4")[starts] >= HAS_HEADERS
+    subject_sizes = at_every_byte(data, "<u2")[starts + _SUBJECT_LENGTH].astype(np.int64)
+    body_starts = starts + _SUBJECT + subject_sizes + np.where(has_headers, _HEADER_LENGTH_BYTES, 0)
+    body_ends = ends - CHECKSUM
+    if (body_starts > body_ends).any():
+        return False
+    if not _are_header_lengths_valid(data, body_starts[has_headers], body_ends[has_headers]):
+        return False
+
+    # The checksum omits the lengths of subject and headers. In a copy of the block, move the subject and then the
+    # sequence and time up to the body, so that the covered bytes of each record are one range.
     covered = bytearray().join((data, PADDING))
-    starts = bodies - subjects - 16
-    for size in set(subjects[has_headers].tolist()) - {0}:
-        moved = at[has_headers & (subjects == size)] + 22
-        at_every_byte(covered, f"V{size}")[moved + 4] = at_every_byte(data, f"V{size}")[moved]
-    at_every_byte(covered, "V16")[starts] = at_every_byte(data, "V16")[at + 4]
-    if (hash_ranges(key, covered, starts, stops - starts) != u64[stops]).any():
-        return None
-    kept = sequences[is_kept]
-    offsets = at[is_kept]
-    deleted = sequences[~is_kept] % TOMBSTONE
-    return kept.astype("Q").tobytes(), offsets.astype("L").tobytes(), deleted.astype("Q").tobytes()
+    covered_starts = body_starts - subject_sizes - _SEQUENCE_AND_TIME_BYTES
+    for size in set(subject_sizes[has_headers].tolist()) - {0}:
+        subjects = starts[has_headers & (subject_sizes == size)] + _SUBJECT
+        at_every_byte(covered, f"V{size}")[subjects + _HEADER_LENGTH_BYTES] = at_every_byte(data, f"V{size}")[subjects]
+    at_every_byte(covered, "V16")[covered_starts] = at_every_byte(data, "V16")[starts + _SEQUENCE]
+
+    computed_checksums = hash_ranges(key, covered, covered_starts, body_ends - covered_starts)
+    stored_checksums = at_every_byte(data, "<u8")[body_ends]
+    return bool((computed_checksums == stored_checksums).all())
+
+
+def _are_header_lengths_valid(data: bytes, body_starts: _Offsets, body_ends: _Offsets) -> bool:
+    """Tell whether the headers at the start of each body end inside that body, and with an empty line."""
+    header_ends = body_starts + at_every_byte(data, "<u4")[body_starts - _HEADER_LENGTH_BYTES]
+    if (header_ends > body_ends).any():
+        return False
+    return bool((at_every_byte(data, "S4")[header_ends - len(END_OF_HEADERS)] == END_OF_HEADERS).all())

@@ -12,10 +12,11 @@ from typing import Any, Final
 import msgspec
 from msgspec import Struct
 
-_MARKER: Final = re.compile(rb"\r\n(KV-Operation: *(DEL|PURGE)\r|Nats-Marker-Reason:)")
+_DELETE_MARKER: Final = re.compile(rb"\r\n(KV-Operation: *(DEL|PURGE)\r|Nats-Marker-Reason:)")
 _DIRECTIVE: Final = re.compile(rb"Nats-(?!TTL:)")
 _OBJECT_SUBJECT: Final = re.compile(rb"(\$O\.[^.]+\.)([CM])\.")
 MARK: Final = b"Restored-By: "
+"""The header that names the step of a restore which has published a message."""
 
 
 class ObjectInfo(Struct, frozen=True):
@@ -49,9 +50,14 @@ def is_chunk_subject(subject: bytes) -> bool:
 def chunks_of_object(subject: bytes, data: bytes) -> Chunks | None:
     """Return the content that a message refers to; ``None`` unless it describes an object. It can be in a mirror."""
     match = _OBJECT_SUBJECT.match(subject)
-    if match is None or match[2] != b"M" or (info := _object_info(data)) is None:
+    if match is None:
         return None
-    return Chunks(match[1] + b"C." + info.nuid.encode(), 0 if info.deleted else max(0, info.chunks or 0))
+    prefix, kind = match.groups()
+    info = _object_info(data) if kind == b"M" else None
+    if info is None:
+        return None
+    count = 0 if info.deleted else max(0, info.chunks or 0)
+    return Chunks(prefix + b"C." + info.nuid.encode(), count)
 
 
 def _object_info(data: bytes) -> ObjectInfo | None:
@@ -82,14 +88,23 @@ class Bucket(Struct, frozen=True):
         return key
 
     def matcher(self, patterns: Sequence[str]) -> Callable[[bytes], object]:
-        """Return a test for subjects. ``*`` is any text, in a key up to a dot, and a last ``>`` is all the rest."""
-        star = ".*" if self.has_objects else "[^.]*"
-        names = "|".join(re.sub(">$", ".+", star.join(map(re.escape, it.split("*")))) for it in patterns or [">"])
+        """Return a test whether a subject is that of a key or object whose name matches one of the patterns.
+
+        ``*`` is any text, in a key up to a dot, and a last ``>`` is all the rest. Without patterns, every name matches.
+        """
+        names = "|".join(map(self._name_expression, patterns or [">"]))
         if not self.has_objects:
             return re.compile(f"{re.escape(self.prefix())}(?:{names})".encode(errors="surrogateescape")).fullmatch
-        start = self.prefix().encode()
-        test = re.compile(names, re.DOTALL).fullmatch
-        return lambda subject: subject.startswith(start) and test(self.name(subject.decode(errors="replace")))
+        # a subject has the name of an object in base64
+        prefix = self.prefix().encode()
+        match_name = re.compile(names, re.DOTALL).fullmatch
+        return lambda subject: subject.startswith(prefix) and match_name(self.name(subject.decode(errors="replace")))
+
+    def _name_expression(self, pattern: str) -> str:
+        """Translate a pattern with wildcards into a regular expression."""
+        star = ".*" if self.has_objects else "[^.]*"
+        expression = star.join(map(re.escape, pattern.split("*")))
+        return re.sub(">$", ".+", expression)
 
     def info(self, data: bytes) -> ObjectInfo | None:
         """Return the object that a message describes, if any."""
@@ -97,18 +112,30 @@ class Bucket(Struct, frozen=True):
 
     def digest(self, headers: bytes, data: bytes) -> bytes:
         """Return a digest for comparing values; empty for a delete marker."""
-        if info := self.info(data):
+        info = self.info(data)
+        if info:
+            # these fields change when the same object is stored again
             data = edited(data, mtime="", nuid="", chunks=0)
-        return b"" if _MARKER.search(headers) or (info and info.deleted) else hashlib.sha256(data).digest()[:15]
+        is_deleted = _DELETE_MARKER.search(headers) or (info and info.deleted)
+        return b"" if is_deleted else hashlib.sha256(data).digest()[:15]
 
     def headers(self, stored: bytes, guard: bytes, step: str = "") -> bytes:
-        """Return the headers for republishing a message. ``guard`` is a condition header; ``step`` is a label."""
-        lines = [each for each in stored.split(b"\r\n")[1:] if each and not _DIRECTIVE.match(each)]
+        """Return the headers for publishing a message again, whose headers in the stream were ``stored``.
+
+        ``guard`` is a header with the condition under which the server accepts the message. ``step`` labels the message
+        with the step of the restore.
+        """
+        _version, *stored_lines = stored.split(b"\r\n")
+        # the server would obey the old Nats- headers again
+        lines = [line for line in stored_lines if line and not _DIRECTIVE.match(line)]
         if step:
-            lines = [MARK + step.encode(), *(each for each in lines if not each.startswith(MARK))]
-        marker = _MARKER.search(stored)
-        lines += [b"KV-Operation: DEL"] if marker and not marker[2] else []
-        lines += [b"Nats-Rollup: sub"] if self.has_objects or (marker and marker[2] == b"PURGE") else []
+            lines = [MARK + step.encode(), *(line for line in lines if not line.startswith(MARK))]
+        marker = _DELETE_MARKER.search(stored)
+        operation = marker[2] if marker else None
+        if marker and not operation:  # the server's own marker, Nats-Marker-Reason, was dropped above
+            lines.append(b"KV-Operation: DEL")
+        if self.has_objects or operation == b"PURGE":  # the message replaces all earlier ones of its subject
+            lines.append(b"Nats-Rollup: sub")
         return b"\r\n".join((b"NATS/1.0", guard, *lines, b"", b""))
 
     def deletion(self, data: bytes) -> tuple[bytes, bytes]:

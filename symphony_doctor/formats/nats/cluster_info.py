@@ -14,19 +14,22 @@ _MAX_LEVELS: Final = 6
 
 
 def replica_count(body: bytes) -> int | None:
-    """Return the replica count, or ``None`` if the response has none. Never raises."""
+    """Return the outermost count in a JSON response whose key contains "replica"; ``None`` if there is none.
+
+    The name of the field is not public, so the response is searched level by level. Never raises.
+    """
     level = [json_or_none(body)]
     for _ in range(_MAX_LEVELS):
-        inner: list[object] = []
+        next_level: list[object] = []
         for value in level:
             if isinstance(value, dict):
                 for key, part in value.items():
                     if "replica" in str(key).lower() and _is_count(part):
                         return int(part)
-                inner.extend(value.values())
+                next_level.extend(value.values())
             elif isinstance(value, list):
-                inner.extend(value)
-        level = inner
+                next_level.extend(value)
+        level = next_level
     return None
 
 

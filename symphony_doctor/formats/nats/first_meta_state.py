@@ -42,11 +42,12 @@ class StreamAssets(Struct, frozen=True):
 
 
 def first_meta_state(
-    cluster: str, servers: Sequence[str], holder: str, streams: Iterable[StreamAssets]
+    cluster: str, servers: Sequence[str], server_with_streams: str, streams: Iterable[StreamAssets]
 ) -> dict[str, bytes]:
-    """Return the files of the group's directory by their paths in it. ``holder`` is the server with the streams."""
-    peers = struct.pack("<II", len(servers), len(servers)) + "".join(map(peer_id, servers)).encode() + bytes(2)
-    assignments = [_assignment(each, cluster, peer_id(holder)) for each in streams]
+    """Return the files of a new meta group that assigns all streams to one server, by their paths in its directory."""
+    cluster_size_and_peer_count = struct.pack("<II", len(servers), len(servers))
+    peers = cluster_size_and_peer_count + "".join(map(peer_id, servers)).encode() + bytes(2)
+    assignments = [_assignment(assets, cluster, peer_id(server_with_streams)) for assets in streams]
     data = s2.encode(msgspec.json.encode(assignments)) if assignments else b""
     snapshot = struct.pack("<QQI", _TERM, _INDEX, len(peers)) + peers + data
     snapshot += highway_hash.checksum(hashlib.sha256(GROUP.encode()).digest(), snapshot)
@@ -55,39 +56,44 @@ def first_meta_state(
 
 def is_adopted(assignment: Assignment) -> bool:
     """Tell whether a stream still has the Raft group that ``first_meta_state`` gave it."""
-    return assignment.raft_group.endswith(f"-{_token(assignment.account, assignment.stream)}")
+    return assignment.raft_group.endswith(f"-{_unique_token(assignment.account, assignment.stream)}")
 
 
 def _assignment(assets: StreamAssets, cluster: str, peer: str) -> dict[str, Any]:
+    """Return the JSON object by which a meta group assigns a stream and its consumers to the single server ``peer``.
+
+    The stream and each consumer get a Raft group of one replica, named as a server names them, such as
+    ``S-R1F-...``.
+    """
     stream = assets.stream
     storage = str(stream.config.get("storage", "file"))
     client = {"acc": assets.account, "cluster": cluster}
 
     def group(kind: str, *names: str) -> dict[str, Any]:
-        name = f"{kind}-R1{storage[0].upper()}-{_token(assets.account, *names)}"
+        name = f"{kind}-R1{storage[0].upper()}-{_unique_token(assets.account, *names)}"
         return {"name": name, "peers": [peer], "store": storage, "cluster": cluster, "preferred": peer}
 
     consumers = [
         {
             "client": client,
-            "created": each.created,
-            "name": each.name,
+            "created": consumer.created,
+            "name": consumer.name,
             "stream": stream.name,
-            "consumer": each.config,
-            "group": group("C", stream.name, each.name),
+            "consumer": consumer.config,
+            "group": group("C", stream.name, consumer.name),
         }
-        for each in assets.consumers
+        for consumer in assets.consumers
     ]
     return {
         "client": client,
         "created": stream.created,
         "stream": stream.config,
         "group": group("S", stream.name),
-        "sync": f"$JSC.SYNC.{_token(assets.account, stream.name)}",
+        "sync": f"$JSC.SYNC.{_unique_token(assets.account, stream.name)}",
         "Consumers": consumers,
     }
 
 
-def _token(*names: str) -> str:
+def _unique_token(*names: str) -> str:
     """Return eight characters for a name that must be unique in the cluster."""
     return peer_id("\0".join(names))

@@ -7,7 +7,7 @@ it as a message. Other values are masked.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
 from symphony_doctor.formats.json_places import json_or_none
 from symphony_doctor.formats.patterns import lazy_pattern
@@ -15,10 +15,12 @@ from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.formats.secrets import harmless
 
 MAX_WORDS: Final = 8
-_LONGEST: Final = 120
+_MAX_CHARACTERS: Final = 120
 _MAX_LEVELS: Final = 6
-_WELL: Final = frozenset({"", "ok", "healthy", "up", "ready", "connected", "running", "pass", "passing", "true"})
-_NO_COMPLAINT: Final = frozenset({"version", "timestamp", "time", "uptime", "name", "product", "build", "commit"})
+_HEALTHY_VALUES: Final = frozenset(
+    {"", "ok", "healthy", "up", "ready", "connected", "running", "pass", "passing", "true"}
+)
+_INFORMATIVE_KEYS: Final = frozenset({"version", "timestamp", "time", "uptime", "name", "product", "build", "commit"})
 
 
 def complaints(body: bytes, show: Callable[[str], str]) -> tuple[str, ...]:
@@ -27,26 +29,36 @@ def complaints(body: bytes, show: Callable[[str], str]) -> tuple[str, ...]:
     ``show`` masks a secret. Never raises: invalid JSON gives an empty result.
     """
     # the deepest leaves describe single components, which is more useful than the overall status
-    found = sorted(_leaves(json_or_none(body), (), 0), key=lambda leaf: -len(leaf[0]))
-    return tuple(
-        f"{_short(secret_values.mask('.'.join(path), show))}: {_displayed(path, value, show)}"
-        for path, value in found[:MAX_WORDS]
-    )
+    leaves = sorted(_unhealthy_leaves(json_or_none(body), (), 0), key=lambda leaf: -len(leaf.path))
+    lines = []
+    for path, value in leaves[:MAX_WORDS]:
+        shown_path = _shorten(secret_values.mask(".".join(path), show))
+        lines.append(f"{shown_path}: {_shown_value(path, value, show)}")
+    return tuple(lines)
 
 
-def _leaves(value: object, path: tuple[str, ...], level: int) -> Iterator[tuple[tuple[str, ...], str]]:
+class _Leaf(NamedTuple):
+    path: tuple[str, ...]
+    value: str
+
+
+def _unhealthy_leaves(value: object, path: tuple[str, ...], level: int) -> Iterator[_Leaf]:
+    """Yield each ``false`` in a JSON value, and each text that is neither a word for health nor mere information."""
     if level > _MAX_LEVELS:
         return
     if isinstance(value, dict):
         for key, part in value.items():
-            yield from _leaves(part, (*path, str(key)), level + 1)
+            yield from _unhealthy_leaves(part, (*path, str(key)), level + 1)
     elif isinstance(value, list):
         for index, part in enumerate(value):
-            yield from _leaves(part, (*path, str(index)), level + 1)
-    elif isinstance(value, str) and value.strip().lower() not in _WELL and not _NO_COMPLAINT & set(path[-1:]):
-        yield path, value
+            yield from _unhealthy_leaves(part, (*path, str(index)), level + 1)
+    elif isinstance(value, str):
+        is_healthy = value.strip().lower() in _HEALTHY_VALUES
+        is_information = bool(path) and path[-1] in _INFORMATIVE_KEYS
+        if not is_healthy and not is_information:
+            yield _Leaf(path, value)
     elif value is False:
-        yield path, "false"
+        yield _Leaf(path, "false")
 
 
 _STATES: Final = lazy_pattern(
@@ -54,19 +66,21 @@ _STATES: Final = lazy_pattern(
     r"fail(?:ed|ing|ure)?|error|warn(?:ing)?|critical|offline|closed|start(?:ing|up)|stopp(?:ed|ing)|pending|unknown|"
     r"initiali[sz]ing|time(?:d )?out|refused|lost|missing|bootstrap|maintenance|draining|false|no)"
 )
-_MESSAGES: Final = frozenset(
+_MESSAGE_KEYS: Final = frozenset(
     {"status", "state", "health", "message", "error", "errors", "reason", "detail", "details", "cause", "description"}
 )
 
 
-def _displayed(path: tuple[str, ...], value: str, show: Callable[[str], str]) -> str:
+def _shown_value(path: tuple[str, ...], value: str, show: Callable[[str], str]) -> str:
+    """Return a value for display: a state as it is, a message without its secrets, and anything else masked."""
     if _STATES.fullmatch(value):
         return value
-    key = next((name for name in reversed(path) if not name.isdigit()), "").lower()
-    shape = harmless.Shape.NAME if key in _MESSAGES else None
-    return _short(harmless.shown(shape, " ".join(value.split()), show, names=path)[0])
+    innermost_key = next((name for name in reversed(path) if not name.isdigit()), "").lower()
+    shape = harmless.Shape.NAME if innermost_key in _MESSAGE_KEYS else None
+    text, _ = harmless.shown(shape, " ".join(value.split()), show, names=path)
+    return _shorten(text)
 
 
-def _short(text: str) -> str:
+def _shorten(text: str) -> str:
     line = " ".join(text.split())
-    return line if len(line) <= _LONGEST else f"{line[:_LONGEST]}…"
+    return line if len(line) <= _MAX_CHARACTERS else f"{line[:_MAX_CHARACTERS]}…"

@@ -60,8 +60,12 @@ class JetStreamLimits(Struct, frozen=True, kw_only=True):
 
 
 def read_limits(limits: dict[str, Any], *, tiers: bool = True) -> JetStreamLimits:
-    """Read the `limits` object of an account's claims; raise JwtError for a field of a wrong type."""
-    tiered = read_mapping(limits.get("tiered_limits"), "tiered_limits") if tiers else {}
+    """Return the JetStream limits in the `limits` object of an account's claims.
+
+    With `tiers`, also read the limits for each number of replicas, such as "R3". A tier has no tiers of its own.
+    Raises JwtError for a field of a wrong type.
+    """
+    limits_by_tier = read_mapping(limits.get("tiered_limits"), "tiered_limits") if tiers else {}
     return JetStreamLimits(
         mem_storage=read_integer(limits, "mem_storage"),
         disk_storage=read_integer(limits, "disk_storage"),
@@ -72,7 +76,7 @@ def read_limits(limits: dict[str, Any], *, tiers: bool = True) -> JetStreamLimit
         disk_max_stream_bytes=read_integer(limits, "disk_max_stream_bytes"),
         max_bytes_required=read_boolean(limits, "max_bytes_required"),
         tiers=tuple(
-            (name, read_limits(read_mapping(tier, name), tiers=False)) for name, tier in sorted(tiered.items())
+            (name, read_limits(read_mapping(tier, name), tiers=False)) for name, tier in sorted(limits_by_tier.items())
         ),
     )
 
@@ -106,7 +110,7 @@ class JwtError(ValueError):
         return f"{self.reason}: {self.detail}"
 
 
-def _typed(value: object, empty: T, key: str, fault: str) -> T:
+def _read_typed(value: object, empty: T, key: str, fault: str) -> T:
     """Return the value, or ``empty`` for null. Raises ``JwtError`` if its type differs from that of ``empty``."""
     if value is None:
         return empty
@@ -117,12 +121,12 @@ def _typed(value: object, empty: T, key: str, fault: str) -> T:
 
 def read_mapping(value: object, key: str) -> dict[str, Any]:
     """Return an object; {} for null."""
-    return _typed(value, {}, key, "not an object")
+    return _read_typed(value, {}, key, "not an object")
 
 
 def read_items(claims: dict[str, Any], key: str) -> list[Any]:
     """Return a list; [] where absent."""
-    return _typed(claims.get(key), [], key, "not a list")
+    return _read_typed(claims.get(key), [], key, "not a list")
 
 
 def read_texts(claims: dict[str, Any], key: str) -> tuple[str, ...]:
@@ -130,12 +134,12 @@ def read_texts(claims: dict[str, Any], key: str) -> tuple[str, ...]:
     values = read_items(claims, key)
     if not all(isinstance(value, str) for value in values):
         raise JwtError(Reason.BAD_CLAIMS, f"{key} is not a list of strings")
-    return tuple(map(_clean, values))
+    return tuple(map(_without_surrogates, values))
 
 
 def read_text(claims: dict[str, Any], key: str) -> str:
     """Return a text; "" where absent."""
-    return _clean(_typed(claims.get(key), "", key, "not a string"))
+    return _without_surrogates(_read_typed(claims.get(key), "", key, "not a string"))
 
 
 def read_integer(claims: dict[str, Any], key: str) -> int:
@@ -150,10 +154,10 @@ def read_integer(claims: dict[str, Any], key: str) -> int:
 
 def read_boolean(claims: dict[str, Any], key: str) -> bool:
     """Return true or false; false where absent."""
-    return _typed(claims.get(key), empty=False, key=key, fault="neither true nor false")
+    return _read_typed(claims.get(key), empty=False, key=key, fault="neither true nor false")
 
 
-def _clean(value: str) -> str:
+def _without_surrogates(value: str) -> str:
     # JSON can escape half a surrogate pair, which no output can write.
     return value if value.isascii() else value.encode("utf-8", "replace").decode()
 
@@ -217,11 +221,14 @@ class Jwt(Struct, frozen=True, kw_only=True):
 
 _ALPHABET: Final = re.compile(r"[A-Za-z0-9_\-\r\n]*")
 _DECORATED: Final = re.compile(r"[\w\-.=]+")
-_RULE: Final = "---"
+_DASHES: Final = "---"
 _USUAL_HEADER: Final = "eyJ0eXAiOiJKV1QiLCJhbGciOiJlZDI1NTE5LW5rZXkifQ"
 """The header ``{"typ":"JWT","alg":"ed25519-nkey"}`` as nats-io/jwt encodes it; it needs no decoding."""
+_PART_COUNT: Final = 3
+"""A JWT consists of its header, its claims and its signature."""
+
 _SIGNATURE_LENGTH: Final = 64
-_VERSION: Final = 2
+_MAX_VERSION: Final = 2
 _SUBJECTS: Final = {"operator": Kind.OPERATOR, "account": Kind.ACCOUNT, "user": Kind.USER}
 _ISSUERS: Final = {
     "operator": (Kind.OPERATOR,),
@@ -239,36 +246,32 @@ def undecorated(text: str) -> str:
     # line by line: as one pattern it would take hours for a long line of dashes
     lines = [line.removesuffix("\r") for line in text.split("\n")]
     for before, token, after in zip(lines, lines[1:], lines[2:], strict=False):
-        begins = before.endswith(_RULE) and _RULE in before[: -len(_RULE)]
-        ends = after.startswith(_RULE) and _RULE in after[len(_RULE) :]
+        begins = before.endswith(_DASHES) and _DASHES in before[: -len(_DASHES)]
+        ends = after.startswith(_DASHES) and _DASHES in after[len(_DASHES) :]
         if begins and ends and _DECORATED.fullmatch(token):
             return token
     return text
 
 
 def decode(text: str | bytes, kind: str | None = None) -> Jwt:
-    """Decode a bare token, and verify its signature into `signature_valid`.
+    """Decode a JWT without BEGIN and END lines. A wrong signature is not an error: it sets `signature_valid` to false.
 
-    With `kind`, a JWT of another kind is WRONG_TYPE. Raises JwtError and nothing else.
+    With `kind`, a JWT of another kind is refused as WRONG_TYPE. Raises JwtError and nothing else.
     """
-    token = _token(text)
-    chunks = token.split(".")
-    if len(chunks) != 3:  # noqa: PLR2004 - header, claims, signature
-        if len(chunks) < 3 and token.startswith("eyJ") and _ALPHABET.fullmatch("".join(chunks)):  # noqa: PLR2004
-            raise JwtError(Reason.TRUNCATED, f"it ends in part {len(chunks)} of 3")
-        raise JwtError(Reason.NOT_A_JWT, f"expected 3 parts separated by dots, found {len(chunks)}")
-    _check_header(chunks[0])
-    claims = _object(chunks[1], Reason.BAD_CLAIMS, "claims")
+    token = _bare_token(text)
+    header_part, claims_part, signature_part = _split_token(token)
+    _check_header(header_part)
+    claims = _decode_object(claims_part, Reason.BAD_CLAIMS, "claims")
     nats = read_mapping(claims.get("nats"), "nats")
-    found, version = _kind_and_version(claims, nats)
-    if kind is not None and found != kind:
-        raise JwtError(Reason.WRONG_TYPE, f"expected a JWT of kind {kind}, found {found}")
+    actual_kind, version = _kind_and_version(claims, nats)
+    if kind is not None and actual_kind != kind:
+        raise JwtError(Reason.WRONG_TYPE, f"expected a JWT of kind {kind}, found {actual_kind}")
     # Version 1 signed the claims alone.
-    signed = token[: len(chunks[0]) + 1 + len(chunks[1])] if version > 1 else chunks[1]
-    subject, issuer = _identities(claims, found)
-    signature = _signature(chunks[2])
+    signed_text = f"{header_part}.{claims_part}" if version > 1 else claims_part
+    subject, issuer = _subject_and_issuer(claims, actual_kind)
+    signature = _decode_signature(signature_part)
     return Jwt(
-        kind=found,
+        kind=actual_kind,
         version=version,
         subject=subject,
         issuer=issuer,
@@ -277,26 +280,39 @@ def decode(text: str | bytes, kind: str | None = None) -> Jwt:
         issued_at=read_integer(claims, "iat") or None,
         expires_at=read_integer(claims, "exp") or None,
         not_before=read_integer(claims, "nbf") or None,
-        signature_valid=nkey.verify(issuer, signed.encode(), signature),
+        signature_valid=nkey.verify(issuer, signed_text.encode(), signature),
         text=token,
-        **_specific(found, claims, nats),
+        **_fields_of_kind(actual_kind, claims, nats),
     )
+
+
+def _split_token(token: str) -> list[str]:
+    """Return the three parts of a JWT. Raises JwtError, as TRUNCATED if the text is the start of a JWT."""
+    parts = token.split(".")
+    if len(parts) == _PART_COUNT:
+        return parts
+    if len(parts) < _PART_COUNT and token.startswith("eyJ") and _ALPHABET.fullmatch("".join(parts)):
+        raise JwtError(Reason.TRUNCATED, f"it ends in part {len(parts)} of 3")
+    raise JwtError(Reason.NOT_A_JWT, f"expected 3 parts separated by dots, found {len(parts)}")
 
 
 def peek_kind(text: str) -> str | None:
     """Return the kind in a token's claims, ignoring the signature; None if the claims are unreadable."""
-    chunks = text.split(".")
+    parts = text.split(".")
+    # the signature can be missing
+    if len(parts) not in {_PART_COUNT - 1, _PART_COUNT} or len(text) > MAX_SIZE:
+        return None
     try:
-        if not 2 <= len(chunks) <= 3 or len(text) > MAX_SIZE:  # noqa: PLR2004
-            return None
-        _check_header(chunks[0])
-        claims = _object(chunks[1], Reason.BAD_CLAIMS, "claims")
-        return _kind_and_version(claims, read_mapping(claims.get("nats"), "nats"))[0]
+        _check_header(parts[0])
+        claims = _decode_object(parts[1], Reason.BAD_CLAIMS, "claims")
+        kind, _ = _kind_and_version(claims, read_mapping(claims.get("nats"), "nats"))
     except JwtError:
         return None
+    return kind
 
 
-def _token(text: str | bytes) -> str:
+def _bare_token(text: str | bytes) -> str:
+    """Return a token as text without its final line break. Raises JwtError if it is too large, not ASCII, or empty."""
     if len(text) > MAX_SIZE:
         raise JwtError(Reason.TOO_LARGE, f"larger than {MAX_SIZE} bytes, the maximum of the server")
     if isinstance(text, bytes):
@@ -320,7 +336,7 @@ def _base64(chunk: str) -> bytes:
 _STANDARD_ALPHABET: Final = bytes.maketrans(b"-_+/=", b"+/???")
 
 
-def _object(chunk: str, reason: Reason, what: str) -> dict[str, Any]:
+def _decode_object(chunk: str, reason: Reason, what: str) -> dict[str, Any]:
     try:
         value = _JSON.decode(_base64(chunk).decode())
     except (ValueError, RecursionError):
@@ -330,26 +346,28 @@ def _object(chunk: str, reason: Reason, what: str) -> dict[str, Any]:
     return value
 
 
-def _no_constant(name: str) -> NoReturn:
+def _refuse_constant(name: str) -> NoReturn:
     raise ValueError(f"{name} is not JSON")
 
 
-_JSON: Final = json.JSONDecoder(parse_constant=_no_constant)
+_JSON: Final = json.JSONDecoder(parse_constant=_refuse_constant)
 
 
 def _check_header(chunk: str) -> None:
+    """Raise JwtError unless the first part of a token is the header of a JWT that is signed with an nkey."""
     if chunk == _USUAL_HEADER:
         return
     if not chunk.startswith("eyJ") and not _ALPHABET.fullmatch(chunk):
         raise JwtError(Reason.NOT_A_JWT, "the first part is not base64")
-    header = _object(chunk, Reason.BAD_HEADER, "headers")
+    header = _decode_object(chunk, Reason.BAD_HEADER, "headers")
     if str(header.get("typ")).upper() != "JWT":
         raise JwtError(Reason.BAD_HEADER, "typ is not JWT")
     if str(header.get("alg")).lower() not in {"ed25519", "ed25519-nkey"}:
         raise JwtError(Reason.BAD_HEADER, "alg is not ed25519-nkey: not a JWT of NATS")
 
 
-def _signature(chunk: str) -> bytes:
+def _decode_signature(chunk: str) -> bytes:
+    """Return the 64 bytes of the signature in the third part of a token. Raises JwtError."""
     if not _ALPHABET.fullmatch(chunk):
         raise JwtError(Reason.BAD_SIGNATURE, "the third part is not base64")
     try:
@@ -365,13 +383,14 @@ def _signature(chunk: str) -> bytes:
 
 
 def _kind_and_version(claims: dict[str, Any], nats: dict[str, Any]) -> tuple[str, int]:
+    """Return the kind of a JWT, such as "account", and its version. Raises JwtError if a server would refuse them."""
     # Version 1 had the type beside the standard claims (decoder.go, identifier).
-    if outer := read_text(claims, "type"):
-        return outer, 1
+    if version_1_kind := read_text(claims, "type"):
+        return version_1_kind, 1
     kind = read_text(nats, "type")
     version = read_integer(nats, "version")
-    if version > _VERSION:
-        raise JwtError(Reason.NEWER_VERSION, f"version {version}, but servers support only up to {_VERSION}")
+    if version > _MAX_VERSION:
+        raise JwtError(Reason.NEWER_VERSION, f"version {version}, but servers support only up to {_MAX_VERSION}")
     if not kind:
         raise JwtError(Reason.WRONG_TYPE, "the claims contain no NATS type")
     if kind in _SUBJECTS and version < 1:
@@ -379,7 +398,8 @@ def _kind_and_version(claims: dict[str, Any], nats: dict[str, Any]) -> tuple[str
     return kind, version
 
 
-def _identities(claims: dict[str, Any], kind: str) -> tuple[str, str]:
+def _subject_and_issuer(claims: dict[str, Any], kind: str) -> tuple[str, str]:
+    """Return the public keys of a JWT's subject and issuer. Raises JwtError if they do not fit its kind."""
     subject = read_text(claims, "sub")
     issuer = read_text(claims, "iss")
     if kind in _SUBJECTS and not nkey.is_public(subject, _SUBJECTS[kind]):
@@ -389,91 +409,133 @@ def _identities(claims: dict[str, Any], kind: str) -> tuple[str, str]:
     return subject, issuer
 
 
-def _specific(kind: str, claims: dict[str, Any], nats: dict[str, Any]) -> dict[str, Any]:
+def _fields_of_kind(kind: str, claims: dict[str, Any], nats: dict[str, Any]) -> dict[str, Any]:
+    """Return the fields of `Jwt` that only this kind of JWT has. `nats` is the object of that name in the claims."""
     match kind:
         case "operator":
-            return {
-                "signing_keys": read_texts(nats, "signing_keys"),
-                "system_account": read_text(nats, "system_account") or None,
-                "account_server_url": read_text(nats, "account_server_url") or None,
-                "operator_service_urls": read_texts(nats, "operator_service_urls"),
-                "strict_signing_key_usage": read_boolean(nats, "strict_signing_key_usage"),
-            }
+            return _operator_fields(nats)
         case "account":
-            limits = read_mapping(nats.get("limits"), "limits")
-            # a scoped key is an object
-            listed = (each for each in read_items(nats, "signing_keys") if isinstance(each, str | dict))
-            keys = [(each, False) if isinstance(each, str) else (read_text(each, "key"), True) for each in listed]
-            shares = (*read_items(nats, "exports"), *read_items(nats, "imports"))
-            return {
-                "revocations": _revocations(nats),
-                "signing_keys": tuple(key for key, _ in keys),
-                "scoped_keys": tuple(key for key, scoped in keys if scoped),
-                "jetstream": read_limits(limits),
-                "disallow_bearer": read_boolean(limits, "disallow_bearer"),
-                "max_connections": read_integer(limits, "conn"),
-                "shares": tuple(_share(each, claims["sub"]) for each in shares if isinstance(each, dict)),
-                "key_salt": _key_salt(nats),
-                "temporary_keys": _temporary_keys(nats, [key for key, _ in keys]),
-            }
+            return _account_fields(claims["sub"], nats)
         case "user":
-            permissions = [read_mapping(nats.get(way), way) for way in ("pub", "sub")]
-            # Version 1 had the issuer's account beside the standard claims.
-            account = read_text(nats, "issuer_account") or read_text(claims, "issuer_account")
-            return {
-                "issuer_account": account or None,
-                "permissions": Permissions(
-                    *(Subjects(read_texts(each, "allow"), read_texts(each, "deny")) for each in permissions)
-                ),
-                "bearer": read_boolean(nats, "bearer_token"),
-                "has_permissions": any(nats.get(key) for key in _USER_LIMITS)
-                or any(any(permission.values()) for permission in permissions),
-            }
+            return _user_fields(claims, nats)
         case _:
             return {}
 
 
-def _temporary_keys(nats: dict[str, Any], listed: list[str]) -> tuple[tuple[str, str], ...]:
+def _operator_fields(nats: dict[str, Any]) -> dict[str, Any]:
+    return {
+        "signing_keys": read_texts(nats, "signing_keys"),
+        "system_account": read_text(nats, "system_account") or None,
+        "account_server_url": read_text(nats, "account_server_url") or None,
+        "operator_service_urls": read_texts(nats, "operator_service_urls"),
+        "strict_signing_key_usage": read_boolean(nats, "strict_signing_key_usage"),
+    }
+
+
+def _account_fields(account: str, nats: dict[str, Any]) -> dict[str, Any]:
+    """Return the fields of `Jwt` for an account, from the `nats` object of its claims. Raises JwtError."""
+    limits = read_mapping(nats.get("limits"), "limits")
+    signing_keys = []
+    scoped_keys = []
+    for entry in read_items(nats, "signing_keys"):
+        if isinstance(entry, str):
+            signing_keys.append(entry)
+        elif isinstance(entry, dict):  # a scoped key is an object with the key and its permissions
+            key = read_text(entry, "key")
+            signing_keys.append(key)
+            scoped_keys.append(key)
+    exports_and_imports = (*read_items(nats, "exports"), *read_items(nats, "imports"))
+    return {
+        "revocations": _revocations(nats),
+        "signing_keys": tuple(signing_keys),
+        "scoped_keys": tuple(scoped_keys),
+        "jetstream": read_limits(limits),
+        "disallow_bearer": read_boolean(limits, "disallow_bearer"),
+        "max_connections": read_integer(limits, "conn"),
+        "shares": tuple(_read_share(entry, account) for entry in exports_and_imports if isinstance(entry, dict)),
+        "key_salt": _key_salt(nats),
+        "temporary_keys": _temporary_keys(nats, signing_keys),
+    }
+
+
+def _user_fields(claims: dict[str, Any], nats: dict[str, Any]) -> dict[str, Any]:
+    """Return the fields of `Jwt` for a user, from its claims and their `nats` object. Raises JwtError."""
+    publish = read_mapping(nats.get("pub"), "pub")
+    subscribe = read_mapping(nats.get("sub"), "sub")
+    # Version 1 had the issuer's account beside the standard claims.
+    account = read_text(nats, "issuer_account") or read_text(claims, "issuer_account")
+    has_limits = any(nats.get(key) for key in _USER_LIMITS)
+    return {
+        "issuer_account": account or None,
+        "permissions": Permissions(_read_subjects(publish), _read_subjects(subscribe)),
+        "bearer": read_boolean(nats, "bearer_token"),
+        "has_permissions": has_limits or any(publish.values()) or any(subscribe.values()),
+    }
+
+
+def _read_subjects(permission: dict[str, Any]) -> Subjects:
+    return Subjects(read_texts(permission, "allow"), read_texts(permission, "deny"))
+
+
+def _tags(nats: dict[str, Any]) -> list[str]:
     tags = nats.get("tags")
-    found = []
-    for tag in map(str, tags if listed and isinstance(tags, list) else ()):
+    return list(map(str, tags)) if isinstance(tags, list) else []
+
+
+def _temporary_keys(nats: dict[str, Any], signing_keys: list[str]) -> tuple[tuple[str, str], ...]:
+    """Return the signing keys that a tag marks as temporary, each with the id of the process that has added it."""
+    if not signing_keys:
+        return ()
+    temporary_keys = []
+    for tag in _tags(nats):
         owner, _, key = tag.removeprefix(TEMPORARY_TAG).partition(":")
         # tags are in lower case
-        if tag.startswith(TEMPORARY_TAG) and key.upper() in listed:
-            found.append((key.upper(), owner))
-    return tuple(found)
+        if tag.startswith(TEMPORARY_TAG) and key.upper() in signing_keys:
+            temporary_keys.append((key.upper(), owner))
+    return tuple(temporary_keys)
 
 
 def _key_salt(nats: dict[str, Any]) -> str:
-    tags = nats.get("tags")
-    keys = str(nats.get("signing_keys")).lower()
-    own = sorted(each for each in map(str, tags if isinstance(tags, list) else ()) if each.startswith(KEY_TAG))
+    """Return the salt from which the doctor's permanent signing key is derived; empty if the account lacks that key."""
+    key_tags = sorted(tag for tag in _tags(nats) if tag.startswith(KEY_TAG))
+    tagged_keys = [tag.removeprefix(SIGNER_TAG) for tag in key_tags if tag.startswith(SIGNER_TAG)]
+    signing_keys = str(nats.get("signing_keys")).lower()
     # another tool that reissues the JWT can keep the tags and drop the key
-    is_listed = all(each.removeprefix(SIGNER_TAG) in keys for each in own if each.startswith(SIGNER_TAG))
-    salt = own[0].removeprefix(KEY_TAG) if own and is_listed else ""
+    if not key_tags or not all(key in signing_keys for key in tagged_keys):
+        return ""
+    salt = key_tags[0].removeprefix(KEY_TAG)
     return salt if salt.isascii() and salt.isalnum() else ""
 
 
 def _revocations(claims: dict[str, Any]) -> tuple[tuple[str, int], ...]:
     revoked = read_mapping(claims.get("revocations"), "revocations")
-    return tuple((_clean(key), read_integer(revoked, key)) for key in sorted(revoked))
+    return tuple((_without_surrogates(key), read_integer(revoked, key)) for key in sorted(revoked))
 
 
-def _share(entry: dict[str, Any], own_key: str) -> Share:
+def _read_share(entry: dict[str, Any], own_key: str) -> Share:
+    """Return an entry of an account's exports or imports. Only an import names another account.
+
+    In the subject of an import, `OWN_NAME` replaces `own_key`, so that the imports of accounts can be compared.
+    """
     kind = read_text(entry, "type")
     subject = read_text(entry, "subject")
-    account = read_text(entry, "account")
-    if not account:
+    exporter = read_text(entry, "account")
+    if not exporter:
         is_private = read_boolean(entry, "token_req") and not entry.get("account_token_position")
         return Share(kind, subject, is_private=is_private, revocations=_revocations(entry))
     if kind == "service":  # in the older notation, `subject` is the importer's
         subject = read_text(entry, "to") or subject
-    activation = None
-    if token := read_text(entry, "token"):
-        with suppress(JwtError, IndexError):
-            claims = _object(token.split(".")[1], Reason.BAD_CLAIMS, "claims")
-            activation = read_text(claims, "iss"), read_integer(claims, "iat"), read_integer(claims, "exp")
-    return Share(kind, ".".join(OWN_NAME if it == own_key else it for it in subject.split(".")), account, activation)
+    activation = _read_activation(read_text(entry, "token"))
+    tokens = [OWN_NAME if token == own_key else token for token in subject.split(".")]
+    return Share(kind, ".".join(tokens), exporter, activation)
+
+
+def _read_activation(token: str) -> tuple[str, int, int] | None:
+    """Return the issuer, the time of issue and the expiry of an import's activation token; `None` if unreadable."""
+    with suppress(JwtError, IndexError):
+        claims = _decode_object(token.split(".")[1], Reason.BAD_CLAIMS, "claims")
+        return read_text(claims, "iss"), read_integer(claims, "iat"), read_integer(claims, "exp")
+    return None
 
 
 def untimely(expires_at: int | None, not_before: int | None, now: float) -> str | None:

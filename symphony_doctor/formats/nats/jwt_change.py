@@ -25,13 +25,15 @@ class JwtChangeError(Exception):
 
 
 def trusted_jwts(contents: Iterable[bytes], account: str, trusted: Collection[str]) -> Iterator[Jwt]:
-    """Yield the JWTs of an account that one of the ``trusted`` keys has signed, wherever they stand in the contents."""
-    texts = (text for content in dict.fromkeys(contents) for text in _JWT.findall(content.decode("ascii", "replace")))
+    """Yield the distinct JWTs of an account that one of the ``trusted`` keys has signed, anywhere in the contents."""
+    texts: list[str] = []
+    for content in dict.fromkeys(contents):
+        texts += _JWT.findall(content.decode("ascii", "replace"))
     for text in dict.fromkeys(texts):
         try:
             jwt = _decode_account(text)
         except JwtError:
-            continue
+            continue  # it is damaged, or the JWT of an operator or a user
         if jwt.subject == account and jwt.signature_valid and jwt.issuer in trusted:
             yield jwt
 
@@ -47,21 +49,23 @@ def newest(jwts: Iterable[Jwt]) -> Jwt:
 
     Raises ``JwtChangeError`` if there is none, or if two of the same second differ in more than revocations.
     """
-    every = list(jwts)
-    if not every:
+    candidates = list(jwts)
+    if not candidates:
         raise JwtChangeError("the cluster's operator has signed none of its copies")
-    time = max(map(issued_at, every))
-    last = [each for each in every if issued_at(each) == time]
-    found = next((each for each in last if all(covers(each, other) for other in last)), None)
-    if found is None:
-        raise JwtChangeError("two different JWTs were issued in the same second. Push the correct one first")
-    return found
+    latest_time = max(map(issued_at, candidates))
+    latest_jwts = [jwt for jwt in candidates if issued_at(jwt) == latest_time]
+    for jwt in latest_jwts:
+        if all(covers(jwt, other) for other in latest_jwts):
+            return jwt
+    raise JwtChangeError("two different JWTs were issued in the same second. Push the correct one first")
 
 
 def covers(jwt: Jwt, other: Jwt) -> bool:
     """Tell whether a JWT has the claims of another one, and at most further revocations."""
-    revoked = dict(jwt.revocations)
-    return _content(jwt) == _content(other) and all(revoked.get(user, -1) >= at for user, at in other.revocations)
+    revocations = dict(jwt.revocations)
+    return _comparable_claims(jwt) == _comparable_claims(other) and all(
+        revocations.get(user, -1) >= revoked_at for user, revoked_at in other.revocations
+    )
 
 
 def issued_at(jwt: Jwt) -> int:
@@ -98,7 +102,8 @@ def _claims_in(text: str) -> dict[str, Any]:
     return claims
 
 
-def _content(jwt: Jwt) -> dict[str, Any]:
+def _comparable_claims(jwt: Jwt) -> dict[str, Any]:
+    """Return the claims of a JWT without its revocations, and without those that each signing changes."""
     claims = claims_of(jwt)
     (claims.get("nats") or {}).pop("revocations", None)
     return {key: value for key, value in claims.items() if key not in SIGNING_CLAIMS}
@@ -108,17 +113,17 @@ def operator_seed(jwt: Jwt, seeds: Mapping[str, str], trusted: Collection[str]) 
     """Return the seed for reissuing a JWT: its issuer's, else another trusted one. Raises ``JwtChangeError``."""
     if jwt.version == 1:
         raise JwtChangeError("it has the format of version 1. Reissue it with nsc")
-    key = next((each for each in (jwt.issuer, *seeds) if each in seeds and each in trusted), None)
-    if key is None:
-        raise JwtChangeError("symphony.config has no seed of a key that the operator of the running servers lists")
-    return seeds[key]
+    for key in (jwt.issuer, *seeds):
+        if key in seeds and key in trusted:
+            return seeds[key]
+    raise JwtChangeError("symphony.config has no seed of a key that the operator of the running servers lists")
 
 
 def with_entries(claims: dict[str, Any], name: str, *, add: Iterable[str] = (), remove: Iterable[str] = ()) -> None:
     """Change a list in the claims, such as ``signing_keys``. Other entries stay, among them scoped keys."""
     added = list(add)
     removed = list(remove)
-    entries = [each for each in claims["nats"].get(name) or () if each not in (*added, *removed)] + added
+    entries = [entry for entry in claims["nats"].get(name) or () if entry not in (*added, *removed)] + added
     if entries:
         claims["nats"][name] = entries
     else:
@@ -158,13 +163,21 @@ def without_temporary_keys(jwt: Jwt, operator: str, keys: Collection[str]) -> Jw
 
 
 def with_lasting_key(jwt: Jwt, operator: str, salt: str) -> Jwt:
-    """Reissue a JWT with the doctor's signing key derived from ``salt``. An empty salt removes that key."""
+    """Reissue a JWT with the doctor's permanent signing key, which is derived from ``salt`` and the seed ``operator``.
+
+    That key and its two tags replace any earlier ones. An empty salt only removes them. A JWT that has the key already
+    is returned unchanged.
+    """
     claims = claims_of(jwt)
-    old, new = (nkey.public_of_seed(derived_seed(operator, jwt.subject, each)) for each in (jwt.key_salt, salt))
-    if salt and salt == jwt.key_salt and new in jwt.signing_keys:
+    old_key = nkey.public_of_seed(derived_seed(operator, jwt.subject, jwt.key_salt))
+    new_key = nkey.public_of_seed(derived_seed(operator, jwt.subject, salt))
+    if salt and salt == jwt.key_salt and new_key in jwt.signing_keys:
         return jwt
-    tags = [each for each in claims["nats"].get("tags") or () if str(each).startswith(KEY_TAG)]
-    named = (each.removeprefix(SIGNER_TAG).upper() for each in tags)
-    with_entries(claims, "signing_keys", add=[new] if salt else [], remove=[old, *named])
-    with_entries(claims, "tags", add=[KEY_TAG + salt, SIGNER_TAG + new.lower()] if salt else [], remove=tags)
+    old_tags = [tag for tag in claims["nats"].get("tags") or () if str(tag).startswith(KEY_TAG)]
+    # the earlier key can be derived from another seed of the operator, so its tag names it too
+    tagged_keys = [tag.removeprefix(SIGNER_TAG).upper() for tag in old_tags]
+    new_keys = [new_key] if salt else []
+    new_tags = [KEY_TAG + salt, SIGNER_TAG + new_key.lower()] if salt else []
+    with_entries(claims, "signing_keys", add=new_keys, remove=[old_key, *tagged_keys])
+    with_entries(claims, "tags", add=new_tags, remove=old_tags)
     return reissued(jwt, claims, operator)

@@ -24,9 +24,9 @@ _NO_LIMIT: Final = -1
 
 
 def encode(claims: Mapping[str, Any], seed: str, *, issued_at: int) -> str:
-    """Sign claims from the functions below with a seed, as nats-io/jwt does: sets iss, iat, jti.
+    """Return a JWT with these claims, signed with a seed. As nats-io/jwt does, set ``iss``, ``iat`` and ``jti``.
 
-    `issued_at` in Unix seconds. Raises NkeyError if the seed is invalid or cannot sign.
+    `issued_at` is in Unix seconds. Raises NkeyError if the seed is invalid or cannot sign.
     """
     body = {**claims, "iss": nkey.public_of_seed(seed), "iat": issued_at}
     body.pop("jti", None)
@@ -48,14 +48,14 @@ def operator_claims(
     expires_at: int | None = None,
     not_before: int | None = None,
 ) -> dict[str, Any]:
-    """Claims of an operator, to be signed by its own seed. Times in Unix seconds."""
+    """Return the claims of an operator, which its own seed must sign. Times are Unix seconds."""
     nats = {
         "signing_keys": list(signing_keys),
         "operator_service_urls": list(operator_service_urls),
         "system_account": system_account,
         "strict_signing_key_usage": strict_signing_key_usage,
     }
-    return _set(exp=expires_at, name=name, nbf=not_before, sub=public) | {"nats": _typed("operator", nats)}
+    return _omit_empty(exp=expires_at, name=name, nbf=not_before, sub=public) | {"nats": _nats_object("operator", nats)}
 
 
 def account_claims(
@@ -85,16 +85,16 @@ def account_claims(
             "wildcards": True,
             "conn": _NO_LIMIT,
             "leaf": _NO_LIMIT,
-            **_set(
+            **_omit_empty(
                 disallow_bearer=disallow_bearer,
-                **_jetstream(jetstream or JetStreamLimits()),
+                **_jetstream_claims(jetstream or JetStreamLimits()),
             ),
         },
         "signing_keys": [key if isinstance(key, str) else dict(key) for key in signing_keys],
         "default_permissions": {"pub": {}, "sub": {}},
         "authorization": {},
     }
-    return _set(exp=expires_at, name=name, nbf=not_before, sub=public) | {"nats": _typed("account", nats)}
+    return _omit_empty(exp=expires_at, name=name, nbf=not_before, sub=public) | {"nats": _nats_object("account", nats)}
 
 
 def user_claims(
@@ -110,20 +110,20 @@ def user_claims(
     expires_at: int | None = None,
     not_before: int | None = None,
 ) -> dict[str, Any]:
-    """Claims of a user, to be signed by its account's seed, or by a signing key's with `issuer_account`.
+    """Return the claims of a user, for its account to sign. If a signing key signs, `issuer_account` names the account.
 
-    Subjects are NATS subjects; none allowed means all. `scoped` leaves permissions and limits to the signing
-    key. Times in Unix seconds.
+    `publish` and `subscribe` are the allowed subjects; if they are empty, all are allowed. A `scoped` user has no
+    permissions and limits of its own, because its signing key sets them. Times are Unix seconds.
     """
     nats: dict[str, Any] = {"pub": {}, "sub": {}, "issuer_account": issuer_account}
     if not scoped:
         nats |= {
-            "pub": _set(allow=list(publish), deny=list(deny_publish)),
-            "sub": _set(allow=list(subscribe)),
+            "pub": _omit_empty(allow=list(publish), deny=list(deny_publish)),
+            "sub": _omit_empty(allow=list(subscribe)),
             **_USER_LIMITS,
             "bearer_token": bearer,
         }
-    return _set(exp=expires_at, name=name, nbf=not_before, sub=public) | {"nats": _typed("user", nats)}
+    return _omit_empty(exp=expires_at, name=name, nbf=not_before, sub=public) | {"nats": _nats_object("user", nats)}
 
 
 def credentials_file(jwt: str, seed: str) -> str:
@@ -142,17 +142,17 @@ def credentials_file(jwt: str, seed: str) -> str:
 _USER_LIMITS: Final = {"subs": _NO_LIMIT, "data": _NO_LIMIT, "payload": _NO_LIMIT}
 
 
-def _typed(kind: str, nats: dict[str, Any]) -> dict[str, Any]:
-    return {**_set(**nats), "type": kind, "version": 2}
+def _nats_object(kind: str, nats: dict[str, Any]) -> dict[str, Any]:
+    return {**_omit_empty(**nats), "type": kind, "version": 2}
 
 
-def _jetstream(limits: JetStreamLimits) -> dict[str, Any]:
+def _jetstream_claims(limits: JetStreamLimits) -> dict[str, Any]:
     fields = asdict(limits)
-    fields["tiered_limits"] = {name: _set(**_jetstream(tier)) for name, tier in fields.pop("tiers")}
+    fields["tiered_limits"] = {name: _omit_empty(**_jetstream_claims(tier)) for name, tier in fields.pop("tiers")}
     return fields
 
 
-def _set(**fields: object) -> dict[str, Any]:
+def _omit_empty(**fields: object) -> dict[str, Any]:
     # Go leaves zero values out, but keeps empty structures.
     return {key: value for key, value in fields.items() if value or (value == {} and key in _STRUCTURES)}
 

@@ -12,43 +12,56 @@ _ABSENT: Final = object()
 
 
 def merged_claims(base: Jwt | None, overwritten: Sequence[Jwt], last: Jwt) -> dict[str, Any]:
-    """Return the claims of the ``last`` update, and the changes of the ``overwritten`` ones. ``base`` preceded all.
+    """Return the claims of an account's ``last`` update, with the lost changes of earlier updates merged in.
 
-    A writer that starts from the resolvers' copy can have read the doctor's JWT in place of its last update. The
-    doctor's tags in its updates show that. Any other writer's last update is whole, but no revocation is given up.
+    The doctor's own JWT has ``overwritten`` these earlier updates of another writer. ``base`` is the JWT before all of
+    them. A writer that starts from the resolvers' copy can have built on the doctor's JWT, and so lacks its own earlier
+    changes. The doctor's tags in its updates show that. The last update of any other writer is complete, and only gets
+    the earlier revocations, which must never be lost.
     """
-    reads_resolvers = any(DOCTOR_TAG in str(claims_of(update)["nats"].get("tags")) for update in (*overwritten, last))
+    updates = (*overwritten, last)
+    writer_reads_resolvers = any(DOCTOR_TAG in str(claims_of(update)["nats"].get("tags")) for update in updates)
     claims = claims_of(last)
-    signing = {name: claims[name] for name in SIGNING_CLAIMS if name in claims}
+    signing_claims = {name: claims[name] for name in SIGNING_CLAIMS if name in claims}
+    base_revocations = set(base.revocations) if base else set()
     for earlier in reversed(overwritten):
-        if base is not None and reads_resolvers:
-            claims = _merged(claims_of(base), claims_of(earlier), claims)
-        for user, revoked_at in set(earlier.revocations) - set(base.revocations if base else ()):
+        if base is not None and writer_reads_resolvers:
+            claims = _merge(claims_of(base), claims_of(earlier), claims)
+        for user, revoked_at in set(earlier.revocations) - base_revocations:
             revocations = claims["nats"].get("revocations") or {}
             claims["nats"]["revocations"] = revocations | {user: max(revoked_at, revocations.get(user, 0))}
-    return claims | signing
+    return claims | signing_claims
 
 
-def _merged(original: Any, earlier: Any, later: Any) -> Any:  # noqa: ANN401 - JSON
-    """Merge two changes of one value. In a conflict, the later one wins."""
+def _merge(original: Any, earlier: Any, later: Any) -> Any:  # noqa: ANN401 - JSON
+    """Return a JSON value with the changes that two versions have made to the ``original``: a three-way merge.
+
+    Objects are merged key by key, and lists entry by entry. In any other conflict, the later version wins.
+    ``_ABSENT`` stands for a key that a version does not have.
+    """
     if earlier == original:
         return later
     if later == original:
         return earlier
     if isinstance(earlier, dict) and isinstance(later, dict):
-        before = original if isinstance(original, dict) else {}
+        original_fields = original if isinstance(original, dict) else {}
         merged = {}
         for name in {**later, **earlier}:
-            value = _merged(before.get(name, _ABSENT), earlier.get(name, _ABSENT), later.get(name, _ABSENT))
+            value = _merge(original_fields.get(name, _ABSENT), earlier.get(name, _ABSENT), later.get(name, _ABSENT))
             if value is not _ABSENT:
                 merged[name] = value
         return merged
     if isinstance(earlier, list) or isinstance(later, list):
-        return _merged_list(*(value if isinstance(value, list) else [] for value in (original, earlier, later)))
+        return _merge_lists(_as_list(original), _as_list(earlier), _as_list(later))
     return later
 
 
-def _merged_list(original: list[Any], earlier: list[Any], later: list[Any]) -> object:
-    kept = [entry for entry in later if entry in earlier or entry not in original]
+def _as_list(value: object) -> list[Any]:
+    return value if isinstance(value, list) else []
+
+
+def _merge_lists(original: list[Any], earlier: list[Any], later: list[Any]) -> object:
+    """Apply the additions and removals of the earlier version to the later one. An empty result is ``_ABSENT``."""
+    not_removed = [entry for entry in later if entry in earlier or entry not in original]
     added = [entry for entry in earlier if entry not in original and entry not in later]
-    return kept + added or _ABSENT
+    return not_removed + added or _ABSENT

@@ -87,9 +87,12 @@ def _possible_errors(line: str) -> Iterable[KnownError]:
 
 
 def known_error(text: str) -> KnownError | None:
-    """Return the first entry whose words or code the text contains. A port or a process ID is not a code."""
+    """Return the first entry of errors.toml that matches a client's error, by its API code or its text; else ``None``.
+
+    A port or a process ID does not count as a code.
+    """
     codes = {int(code) for code in re.findall(_API_ERROR_CODE, text)}
-    # a name can contain any word
+    # remove the names of subjects and buckets, because they can contain the words of any error
     text = re.sub(_SUBJECTS_AND_BUCKETS, "", text)
     if not text:
         return None

@@ -12,6 +12,7 @@ import struct
 from array import array
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
 from typing import Final, TypeAlias
 
 from symphony_doctor.formats.nats import highway_hash, s2
@@ -31,13 +32,13 @@ HAS_HEADERS: Final = 1 << 31
 TOMBSTONE: Final = 1 << 62
 END_OF_HEADERS: Final = b"\r\n\r\n"
 
-_BATCH: Final = 32_768
+_MAX_BATCH_RECORDS: Final = 32_768
 """Records whose checksums are computed together, which bounds the memory for small ones."""
 
-_MAX_DAMAGE: Final = 100
+_MAX_DAMAGED_RECORDS: Final = 100
 """Number of damaged records after which the rest of a block is skipped."""
 
-_ATTEMPTS: Final = 16
+_MAX_ATTEMPTS: Final = 16
 """Number of offsets that are tried as the next record after a damaged one."""
 
 _LIKELY_HEAD: Final = lazy_pattern(rb"(?s)(?=...[\x00\x01\x80\x81]......\x00[\x00\x40\x80].......[\x10-\x2f])")
@@ -45,6 +46,9 @@ _LIKELY_HEAD: Final = lazy_pattern(rb"(?s)(?=...[\x00\x01\x80\x81]......\x00[\x0
 
 COMPRESSED: Final = b"cmp\x01"
 _S2_STREAM: Final = b"\xff\x06\x00\x00S2sTwO"
+
+_COMPRESSED_CHUNK: Final = 0
+_PLAIN_CHUNK: Final = 1
 
 
 def checksum_key(stream: str, number: int) -> bytes:
@@ -54,7 +58,7 @@ def checksum_key(stream: str, number: int) -> bytes:
 
 def plain_checksums(key: bytes, messages: Sequence[bytes]) -> list[bytes]:
     """Hash one message after the other, in Python."""
-    return [highway_hash.checksum(key, each) for each in messages]
+    return [highway_hash.checksum(key, message) for message in messages]
 
 
 class MessageBlock:
@@ -68,6 +72,10 @@ class MessageBlock:
     def __init__(
         self, content: bytes, stream: str, number: int, checksums: Checksums | None, scan: Scan | None = None
     ) -> None:
+        """Decompress the content of a block if necessary, and sort its records into intact and damaged ones.
+
+        ``scan`` verifies a whole block at once. Without it, or if it finds a flaw, the records are read one by one.
+        """
         self.number = number
         self.sequences = array("Q")
         self.offsets = array("L")
@@ -76,49 +84,55 @@ class MessageBlock:
         self._key = checksum_key(stream, number)
         self._checksums = checksums
         self.data = content
-        try:
-            self.data = _uncompressed(content) if content.startswith(COMPRESSED) else content
-        except s2.S2Error:
-            # a plain record of one particular length begins with the same bytes
-            if not self._is_record(0):
-                self.damage.append(BlockDamage(number, 0, DamageKind.COMPRESSION))
-                return
-        if checksums and scan and (intact := scan(self._key, self.data)):
-            self.sequences, self.offsets, self.deleted = map(array, "QLQ", intact)
+        if content.startswith(COMPRESSED):
+            try:
+                self.data = _decompress(content)
+            except s2.S2Error:
+                # an uncompressed record of one particular length begins with the same bytes
+                if not self._is_record(0):
+                    self.damage.append(BlockDamage(number, 0, DamageKind.COMPRESSION))
+                    return
+        packed_arrays = scan(self._key, self.data) if checksums and scan else None
+        if packed_arrays:
+            sequences, offsets, deleted = packed_arrays
+            self.sequences.frombytes(sequences)
+            self.offsets.frombytes(offsets)
+            self.deleted.frombytes(deleted)
         else:
-            self._read()
+            self._read_records()
 
     def find(self, sequence: int) -> int | None:
         """Return the position of a message in ``sequences``."""
-        at = bisect_left(self.sequences, sequence)
-        return at if at < len(self.sequences) and self.sequences[at] == sequence else None
+        position = bisect_left(self.sequences, sequence)
+        return position if position < len(self.sequences) and self.sequences[position] == sequence else None
 
-    def record(self, at: int) -> bytes:
+    def record(self, position: int) -> bytes:
         """Return a message without its checksum, which depends on the block: it is the same on every replica."""
-        start = self.offsets[at]
-        return self.data[start : start + self.length(at) - CHECKSUM]
+        start = self.offsets[position]
+        return self.data[start : start + self.length(position) - CHECKSUM]
 
-    def length(self, at: int) -> int:
+    def length(self, position: int) -> int:
         """Return the bytes of a message's record."""
-        return int(_LENGTH.unpack_from(self.data, self.offsets[at])[0] % HAS_HEADERS)
+        return int(_LENGTH.unpack_from(self.data, self.offsets[position])[0] % HAS_HEADERS)
 
-    def content(self, at: int) -> tuple[int, int, bytes, bytes]:
+    def content(self, position: int) -> tuple[int, int, bytes, bytes]:
         """Return the time in nanoseconds, the sequence, the headers and the payload of a message."""
-        record = self.record(at)
-        length, sequence, time, subject = RECORD_HEAD.unpack_from(record)
-        start = end = RECORD_HEAD.size + subject
+        record = self.record(position)
+        length, sequence, time, subject_size = RECORD_HEAD.unpack_from(record)
+        headers_start = headers_end = RECORD_HEAD.size + subject_size
         if length >= HAS_HEADERS:
-            start += _LENGTH.size
-            end = start + _LENGTH.unpack_from(record, end)[0]
-        return time, sequence, record[start:end], record[end:]
+            headers_start += _LENGTH.size
+            headers_end = headers_start + _LENGTH.unpack_from(record, headers_end)[0]
+        return time, sequence, record[headers_start:headers_end], record[headers_end:]
 
-    def time(self, at: int) -> float:
+    def time(self, position: int) -> float:
         """Return the time of a message in Unix seconds."""
-        return float(RECORD_HEAD.unpack_from(self.data, self.offsets[at])[2] / 1e9)
+        _length, _sequence, nanoseconds, _subject_size = RECORD_HEAD.unpack_from(self.data, self.offsets[position])
+        return float(nanoseconds / 1e9)
 
-    def subject(self, at: int) -> bytes:
+    def subject(self, position: int) -> bytes:
         """Return the subject of a message."""
-        return self.subject_at(self.offsets[at])
+        return self.subject_at(self.offsets[position])
 
     def subject_at(self, offset: int) -> bytes:
         """Return the subject of the record at an offset; empty if the block ends before the subject does."""
@@ -126,116 +140,154 @@ class MessageBlock:
         size = int.from_bytes(self.data[start - 2 : start], "little")
         return self.data[start : start + size] if start + size <= len(self.data) else b""
 
-    def _read(self) -> None:
-        at = 0
-        while at < len(self.data):
-            offsets, sequences, end = self._walk(at, _BATCH)
-            bad = self._failing(offsets, end)
-            is_derailed = end < len(self.data) and len(offsets) < _BATCH
-            # after a wrong length, anything can look like a record
-            while is_derailed and offsets and offsets[-1] in bad:
-                bad.remove(end := offsets.pop())
-            self.damage += (BlockDamage(self.number, each, DamageKind.RECORD) for each in sorted(bad)[:_MAX_DAMAGE])
-            self._keep(each for each in zip(offsets, sequences, strict=False) if each[0] not in bad)
-            at = self._skip(end) if is_derailed else end
+    def _read_records(self) -> None:
+        """Read the block in batches of records. Add the intact ones to the arrays, and the others to ``damage``."""
+        offset = 0
+        while offset < len(self.data):
+            offsets, sequences, end = self._follow_lengths(offset, _MAX_BATCH_RECORDS)
+            damaged_offsets = self._damaged_offsets(offsets, end)
+            has_invalid_length = end < len(self.data) and len(offsets) < _MAX_BATCH_RECORDS
+            if has_invalid_length:
+                # after a wrong length, anything can look like a record: go back to the end of the last intact one
+                while offsets and offsets[-1] in damaged_offsets:
+                    end = offsets.pop()
+                    damaged_offsets.remove(end)
+            for damaged_offset in sorted(damaged_offsets)[:_MAX_DAMAGED_RECORDS]:
+                self.damage.append(BlockDamage(self.number, damaged_offset, DamageKind.RECORD))
+            records = zip(offsets, sequences, strict=False)
+            self._add_records((start, sequence) for start, sequence in records if start not in damaged_offsets)
+            offset = self._skip_damage(end) if has_invalid_length else end
 
-    def _walk(self, at: int, most: int) -> tuple[list[int], list[int], int]:
-        """Follow the lengths of at most ``most`` records. Return their offsets, their sequences and their end."""
+    def _follow_lengths(self, offset: int, max_records: int) -> tuple[list[int], list[int], int]:
+        """Step from record to record by their lengths, from an offset on, without verifying checksums.
+
+        Return the offsets and the sequences of the records, and the end of the last one. Stop after ``max_records``,
+        at the end of the block, or before a record whose length is impossible.
+        """
         data = self.data
-        size = len(self.data)
-        head = RECORD_HEAD.unpack_from
+        block_size = len(self.data)
+        unpack_head = RECORD_HEAD.unpack_from
         offsets = []
         sequences = []
-        for _ in range(most):
-            if at + EMPTY > size:
+        for _ in range(max_records):
+            if offset + EMPTY > block_size:
                 break
-            length, sequence, _time, subject = head(data, at)
-            if length >= HAS_HEADERS:
+            length, sequence, _time, subject_size = unpack_head(data, offset)
+            min_length = EMPTY + subject_size
+            if length >= HAS_HEADERS:  # the highest bit of the length is a flag
                 length -= HAS_HEADERS
-                subject += _LENGTH.size
-            if length < EMPTY + subject or at + length > size:
+                min_length += _LENGTH.size
+            if length < min_length or offset + length > block_size:
                 break
-            offsets.append(at)
+            offsets.append(offset)
             sequences.append(sequence)
-            at += length
-        return offsets, sequences, at
+            offset += length
+        return offsets, sequences, offset
 
-    def _failing(self, offsets: list[int], end: int) -> set[int]:
-        """Return the offsets of those adjacent records whose checksum or header length is wrong."""
+    def _damaged_offsets(self, offsets: list[int], end: int) -> set[int]:
+        """Return the offsets of those adjacent records whose checksum or header length is wrong.
+
+        ``end`` is the end of the last record. A checksum covers the sequence, the time, the subject, the headers and
+        the payload. It omits the length of the headers, which is therefore checked separately.
+        """
         if self._checksums is None or not offsets:
             return set()
         data = self.data
-        bad = set()
-        covered = []
-        stored = []
-        for at, after in zip(offsets, (*offsets[1:], end), strict=True):
-            start = at + RECORD_HEAD.size
-            stop = after - CHECKSUM
-            stored.append(data[stop:after])
-            if data[at + 3] < HAS_HEADERS >> 24:
-                covered.append(data[at + 4 : at + 20] + data[start:stop])
+        damaged = set()
+        checksum_inputs = []
+        stored_checksums = []
+        for start, next_start in zip(offsets, (*offsets[1:], end), strict=True):
+            subject_start = start + RECORD_HEAD.size
+            checksum_start = next_start - CHECKSUM
+            stored_checksums.append(data[checksum_start:next_start])
+            # the head of a record is: length (4), sequence (8), time (8), subject size (2)
+            sequence_and_time = data[start + 4 : start + 20]
+            has_headers = data[start + 3] >= HAS_HEADERS >> 24
+            if not has_headers:
+                checksum_inputs.append(sequence_and_time + data[subject_start:checksum_start])
                 continue
-            middle = start + data[at + 20] + (data[at + 21] << 8)
-            rest = data[middle + _LENGTH.size : stop]
-            covered.append(data[at + 4 : at + 20] + data[start:middle] + rest)
-            size = _LENGTH.unpack_from(data, middle)[0]
-            if rest[size - 4 : size] != END_OF_HEADERS and _is_wrong_header_length(size, rest):
-                bad.add(at)
-        computed = self._checksums(self._key, covered)
-        bad.update(at for at, one, other in zip(offsets, computed, stored, strict=True) if one != other)
-        return bad
+            subject_end = subject_start + data[start + 20] + (data[start + 21] << 8)
+            (header_length,) = _LENGTH.unpack_from(data, subject_end)
+            body = data[subject_end + _LENGTH.size : checksum_start]
+            checksum_inputs.append(sequence_and_time + data[subject_start:subject_end] + body)
+            ends_with_empty_line = body[header_length - 4 : header_length] == END_OF_HEADERS
+            if not ends_with_empty_line and _is_wrong_header_length(header_length, body):
+                damaged.add(start)
+        checksums = zip(offsets, self._checksums(self._key, checksum_inputs), stored_checksums, strict=True)
+        damaged.update(start for start, computed, stored in checksums if computed != stored)
+        return damaged
 
-    def _keep(self, records: Iterator[tuple[int, int]]) -> None:
-        last = self.sequences[-1] if self.sequences else 0
+    def _add_records(self, records: Iterator[tuple[int, int]]) -> None:
+        """Add intact records, each an offset and a sequence, to the messages or to the deleted sequences."""
+        last_sequence = self.sequences[-1] if self.sequences else 0
         for offset, sequence in records:
             if sequence >= TOMBSTONE:
                 self.deleted.append(sequence % TOMBSTONE)
-            elif sequence > last:  # the server ignores the others
-                self.sequences.append(last := sequence)
+            elif sequence > last_sequence:  # the server ignores the others
+                last_sequence = sequence
+                self.sequences.append(sequence)
                 self.offsets.append(offset)
 
-    def _skip(self, start: int) -> int:
-        """Note damage at an offset, and return the offset of the next intact record."""
-        size = len(self.data)
-        likely = _LIKELY_HEAD.finditer(self.data, start + 1)
-        tried = zip(range(_ATTEMPTS if len(self.damage) < _MAX_DAMAGE else 0), likely, strict=False)
-        found = next((each.start() for _, each in tried if self._is_record(each.start())), size)
-        length = int.from_bytes(self.data[start : start + 4], "little") % HAS_HEADERS
-        is_cut = found == size and start + max(length, EMPTY) > size
-        self.damage.append(BlockDamage(self.number, start, DamageKind.CUT_OFF if is_cut else DamageKind.RECORD))
-        return found
+    def _skip_damage(self, start: int) -> int:
+        """Record damage at an offset, and return the offset of the next intact record, or else the end of the block."""
+        block_size = len(self.data)
+        next_start = self._find_record_after(start)
+        length = int.from_bytes(self.data[start : start + _LENGTH.size], "little") % HAS_HEADERS
+        is_cut_off = next_start == block_size and start + max(length, EMPTY) > block_size
+        kind = DamageKind.CUT_OFF if is_cut_off else DamageKind.RECORD
+        self.damage.append(BlockDamage(self.number, start, kind))
+        return next_start
 
-    def _is_record(self, at: int) -> bool:
-        offsets, _, end = self._walk(at, 1)
-        return bool(offsets) and not self._failing(offsets, end)
+    def _find_record_after(self, start: int) -> int:
+        """Return the first of a few likely offsets at which a record is intact, or else the end of the block."""
+        if len(self.damage) < _MAX_DAMAGED_RECORDS:
+            for head in islice(_LIKELY_HEAD.finditer(self.data, start + 1), _MAX_ATTEMPTS):
+                if self._is_record(head.start()):
+                    return head.start()
+        return len(self.data)
+
+    def _is_record(self, offset: int) -> bool:
+        offsets, _, end = self._follow_lengths(offset, 1)
+        return bool(offsets) and not self._damaged_offsets(offsets, end)
 
 
-def _is_wrong_header_length(size: int, rest: bytes) -> bool:
-    """Tell whether a header length is damaged. A client can also send headers without their empty last line."""
-    end = rest.find(END_OF_HEADERS)
-    return size > len(rest) or (end >= 0 and (size ^ end + len(END_OF_HEADERS)).bit_count() == 1)
+def _is_wrong_header_length(length: int, body: bytes) -> bool:
+    """Tell whether a header length is damaged: it exceeds the body, or differs from the real length in one bit.
+
+    Any other difference does not count, because a client can also send headers without their empty last line.
+    """
+    if length > len(body):
+        return True
+    empty_line = body.find(END_OF_HEADERS)
+    real_length = empty_line + len(END_OF_HEADERS)
+    return empty_line >= 0 and (length ^ real_length).bit_count() == 1
 
 
-def _uncompressed(content: bytes) -> bytes:
-    """Return the records of a compressed block, whose last checksum stays uncompressed. Raises ``S2Error``."""
+def _decompress(content: bytes) -> bytes:
+    """Return the records of a compressed block, and verify each S2 chunk. Raises ``S2Error``.
+
+    The checksum of the last record follows the chunks without compression.
+    """
     # the original size comes first; some versions write a wrong one, and none reads it
-    at = content.find(_S2_STREAM, len(COMPRESSED), 32)
-    end = len(content) - CHECKSUM
-    if at < 0:
+    stream_start = content.find(_S2_STREAM, len(COMPRESSED), 32)
+    if stream_start < 0:
         raise s2.S2Error("the stream identifier is missing")
+    offset = stream_start + len(_S2_STREAM)
+    stream_end = len(content) - CHECKSUM
     parts = []
-    left = LARGEST_BLOCK
-    at += len(_S2_STREAM)
-    while at < end:
-        kind = content[at]
-        size = int.from_bytes(content[at + 1 : at + 4], "little")
-        stored = content[at + 4 : at + 8]
-        body = content[at + 8 : at + 4 + size]
-        at += 4 + size
-        if kind > 1 or at > end:
+    remaining_bytes = LARGEST_BLOCK
+    while offset < stream_end:
+        # a chunk is: type (1 byte), size of the rest (3), checksum (4), body
+        chunk_type = content[offset]
+        chunk_end = offset + 4 + int.from_bytes(content[offset + 1 : offset + 4], "little")
+        stored_checksum = content[offset + 4 : offset + 8]
+        body = content[offset + 8 : chunk_end]
+        if chunk_type not in {_COMPRESSED_CHUNK, _PLAIN_CHUNK} or chunk_end > stream_end:
             raise s2.S2Error("a chunk is not valid")
-        parts.append(body if kind else s2.decode(body, left))
-        left -= len(parts[-1])
-        if stored != s2.checksum(parts[-1]):
+        part = body if chunk_type == _PLAIN_CHUNK else s2.decode(body, remaining_bytes)
+        if stored_checksum != s2.checksum(part):
             raise s2.S2Error("a chunk has a wrong checksum")
-    return b"".join((*parts, content[end:]))
+        parts.append(part)
+        remaining_bytes -= len(part)
+        offset = chunk_end
+    return b"".join((*parts, content[stream_end:]))

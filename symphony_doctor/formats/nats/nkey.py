@@ -74,7 +74,7 @@ _KINDS: Final = {prefix: kind for kind, prefix in _PREFIXES.items()}
 _ALPHABET: Final = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
 _DIGITS: Final = str.maketrans(_ALPHABET, "0123456789abcdefghijklmnopqrstuv")
 _LETTERS: Final = {kind: _ALPHABET[prefix >> 3] for kind, prefix in _PREFIXES.items()}
-_SEED: Final = 18 << 3
+_SEED_PREFIX: Final = 18 << 3
 
 _RAW_LENGTH: Final = 32
 _PUBLIC_LENGTH: Final = 56
@@ -95,20 +95,20 @@ _SECRET_CANDIDATE: Final = lazy_pattern(rf"(?=({'|'.join(_SECRET_TEXTS)}))")
 def decode(text: str) -> Nkey:
     """Decode a public key (56 characters) or a seed (58); raise NkeyError for anything else."""
     if len(text) == _PUBLIC_LENGTH:
-        return _public(text)
+        return _decode_public(text)
     if len(text) == _SEED_LENGTH:
-        body = _body(text)
+        body = _verified_body(text)
         kind = _seed_kind(body)
-        if body[0] & 0xF8 != _SEED or kind is None:
+        if body[0] & 0xF8 != _SEED_PREFIX or kind is None:
             raise NkeyError("not a seed of a known kind")
         return Nkey(kind, is_seed=True, raw=body[2:])
     raise NkeyError("neither the length of a public key nor of a seed")
 
 
 @lru_cache(maxsize=4096)
-def _public(text: str) -> Nkey:
+def _decode_public(text: str) -> Nkey:
     """Decode a public key with a cache, because the same keys recur. Seeds are never cached."""
-    body = _body(text)
+    body = _verified_body(text)
     kind = _KINDS.get(body[0])
     if kind is None:
         raise NkeyError("not a public key of a known kind")
@@ -116,7 +116,7 @@ def _public(text: str) -> Nkey:
 
 
 def is_public(text: str, kind: Kind | None = None) -> bool:
-    """Whether the text is a public key, of this kind if one is given."""
+    """Tell whether a text is a public key, of this kind if one is given."""
     try:
         return len(text) == _PUBLIC_LENGTH and kind in (decode(text).kind, None)
     except NkeyError:
@@ -125,29 +125,34 @@ def is_public(text: str, kind: Kind | None = None) -> bool:
 
 def seeds_of(text: str, kind: Kind) -> list[str]:
     """Return all seeds of a kind in the text, in order. Skip those in lower case, which are unusable."""
-    found = [text[span.start : span.end] for span in find_seeds(text) if span.kind is kind]
-    return [each for each in found if each.isupper()]
+    seeds = [text[span.start : span.end] for span in find_seeds(text) if span.kind is kind]
+    return [seed for seed in seeds if seed.isupper()]
 
 
 def find_seeds(text: str) -> tuple[SeedSpan, ...]:
-    """Every seed and expanded private key (`P...`) anywhere in the text, by checksum, in order, disjoint.
+    """Return the spans of all seeds and expanded private keys (`P...`) in a text, in order and without overlaps.
 
-    Also in lower case, as a name of a file may be.
+    A candidate counts if its checksum matches. It can be in lower case, as in the name of a file.
     """
-    if not any(each.search(text) for each in _SECRET_PLAIN):
+    # this quick search rules out nearly all texts
+    if not any(pattern.search(text) for pattern in _SECRET_PLAIN):
         return ()
-    found: list[SeedSpan] = []
+    spans: list[SeedSpan] = []
     end = 0
     for match in _SECRET_CANDIDATE.finditer(text):
-        if match.start() >= end and (body := _checked(match[1].upper())) is not None:
+        if match.start() < end:
+            continue  # inside the previous key
+        body = _decode_base32(match[1].upper())
+        if body is not None:
             start, end = match.span(1)
-            found.append(SeedSpan(start, end, _seed_kind(body) if text[start] in "Ss" else None))
-    return tuple(found)
+            kind = _seed_kind(body) if text[start] in "Ss" else None
+            spans.append(SeedSpan(start, end, kind))
+    return tuple(spans)
 
 
 def public_of_seed(seed: str) -> str:
     """Return the public key that belongs to a seed."""
-    key = _seed(seed)
+    key = _decode_seed(seed)
     if key.kind is Kind.CURVE:
         from nacl.public import PrivateKey  # noqa: PLC0415 - only where needed: see the module's docstring
 
@@ -161,14 +166,14 @@ def sign(seed: str, message: bytes) -> bytes:
     """Sign with a seed: 64 bytes. Curve keys encrypt and cannot sign: NkeyError."""
     from nacl.signing import SigningKey  # noqa: PLC0415
 
-    key = _seed(seed)
+    key = _decode_seed(seed)
     if key.kind is Kind.CURVE:
         raise NkeyError("a curve key cannot sign")
     return bytes(SigningKey(key.raw).sign(message).signature)
 
 
 def verify(public: str, message: bytes, signature: bytes) -> bool:
-    """Whether the signature is the key's; False also where key or signature are malformed."""
+    """Tell whether a key has made the signature of a message. Return false also if key or signature are malformed."""
     from nacl.exceptions import CryptoError  # noqa: PLC0415
 
     try:
@@ -201,7 +206,7 @@ def encode_seed(kind: Kind, raw: bytes) -> str:
     if len(raw) != _RAW_LENGTH:
         raise NkeyError("a seed has 32 bytes")
     prefix = _PREFIXES[kind]
-    return _encode(bytes((_SEED | prefix >> 5, (prefix & 31) << 3)) + raw)
+    return _encode(bytes((_SEED_PREFIX | prefix >> 5, (prefix & 31) << 3)) + raw)
 
 
 def encode_public(kind: Kind, raw: bytes) -> str:
@@ -218,16 +223,16 @@ def _seed_kind(body: bytes) -> Kind | None:
     return _KINDS.get((body[0] & 7) << 5 | body[1] >> 3)
 
 
-def _body(text: str) -> bytes:
+def _verified_body(text: str) -> bytes:
     if text.strip(_ALPHABET):
         raise NkeyError("not base32")
-    body = _checked(text)
+    body = _decode_base32(text)
     if body is None:
         raise NkeyError("the checksum does not match")
     return body
 
 
-def _checked(text: str) -> bytes | None:
+def _decode_base32(text: str) -> bytes | None:
     """Decode base32 and strip the checksum; None if it does not match, which is the common case."""
     # the standard library's base32 is a loop in Python; this is one call
     size, rest = divmod(len(text) * 5, 8)
@@ -236,7 +241,7 @@ def _checked(text: str) -> bytes | None:
     return body if binascii.crc_hqx(body, 0) == raw[-2] | raw[-1] << 8 else None
 
 
-def _seed(text: str) -> Nkey:
+def _decode_seed(text: str) -> Nkey:
     key = decode(text)
     if not key.is_seed:
         raise NkeyError("a public key instead of a seed")

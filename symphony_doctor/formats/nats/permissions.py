@@ -13,8 +13,8 @@ class Subjects(Struct, frozen=True):
 
     def permits(self, subject: str) -> bool:
         """Tell whether a subject is allowed."""
-        is_allowed = not self.allow or any(_matches(each, subject) for each in self.allow)
-        return is_allowed and not any(_matches(each, subject) for each in self.deny or ())
+        is_allowed = not self.allow or any(_matches(pattern, subject) for pattern in self.allow)
+        return is_allowed and not any(_matches(pattern, subject) for pattern in self.deny or ())
 
 
 class Permissions(Struct, frozen=True):
@@ -25,10 +25,13 @@ class Permissions(Struct, frozen=True):
 
 
 def _matches(pattern: str, subject: str) -> bool:
-    # the name of a queue can follow the subject
-    wanted = pattern.partition(" ")[0].split(".")
+    """Tell whether a subject matches a pattern, in which ``*`` is one token and a last ``>`` is all the rest."""
+    subject_pattern, _, _queue = pattern.partition(" ")
+    wanted_tokens = subject_pattern.split(".")
     tokens = subject.split(".")
-    if wanted[-1] == ">" and len(tokens) >= len(wanted):
-        wanted = wanted[:-1]
-        tokens = tokens[: len(wanted)]
-    return len(wanted) == len(tokens) and all(one in {"*", other} for one, other in zip(wanted, tokens, strict=True))
+    if wanted_tokens[-1] == ">" and len(tokens) >= len(wanted_tokens):
+        wanted_tokens = wanted_tokens[:-1]
+        tokens = tokens[: len(wanted_tokens)]
+    if len(wanted_tokens) != len(tokens):
+        return False
+    return all(wanted in {"*", token} for wanted, token in zip(wanted_tokens, tokens, strict=True))

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from datetime import datetime
 from enum import IntEnum
+from itertools import chain
 from sys import intern
 from typing import Final, NamedTuple, TypeAlias
 
@@ -27,21 +28,25 @@ from symphony_doctor.model.retention import outlasts_client
 LARGEST_STATE: Final = 256 * 1024 * 1024
 """Bytes of an uncompressed snapshot; one of 50,000 streams has about 60 MB."""
 
-_PEER_ID: Final = 8
+_PEERS_HEAD: Final = struct.Struct("<II")
+_PEER_ID_BYTES: Final = 8
 _SNAPSHOT_HEAD: Final = 20
-_CHECKSUM: Final = 8
-_RECORD: Final = struct.Struct("<IQqH")
+_CHECKSUM_BYTES: Final = 8
+_RECORD_HEAD: Final = struct.Struct("<IQqH")
 _HAS_HEADERS: Final = 1 << 31
 _ERASED: Final = 1 << 63
 _TOMBSTONE: Final = 1 << 62
-_APPEND_ENTRY: Final = 42
+_APPEND_ENTRY_HEAD_BYTES: Final = 42
 _SNAPSHOT_NAME: Final = lazy_pattern(r"snap\.(\d{1,20})\.(\d{1,20})")
 
 
 ReadConfig: TypeAlias = Callable[[bytes, str, str], StreamConfig]
 """Decodes the configuration of a stream from its JSON, its name and its account."""
 
-_REDUNDANT: Final = 3
+_Assignments: TypeAlias = dict[tuple[str, str], Assignment]
+"""The streams of the meta group, by account and name."""
+
+_MIN_REDUNDANT_REPLICAS: Final = 3
 """Minimum number of replicas with which a group survives the loss of one."""
 
 
@@ -58,13 +63,13 @@ class _Operation(IntEnum):
     UPDATE_STREAM = 11
 
 
-class _Entry(IntEnum):
+class _EntryType(IntEnum):
     NORMAL = 0
     OLD_SNAPSHOT = 1
     SNAPSHOT = 6
 
 
-_SNAPSHOTS: Final = frozenset({_Entry.OLD_SNAPSHOT, _Entry.SNAPSHOT})
+_SNAPSHOTS: Final = frozenset({_EntryType.OLD_SNAPSHOT, _EntryType.SNAPSHOT})
 
 
 class _Client(Struct):
@@ -115,12 +120,12 @@ class _GroupMeta(Struct):
 def created_at(meta: bytes) -> float:
     """Return when a Raft group was created on a server, from its meta.inf. 0 if that is encrypted or corrupt."""
     try:
-        return _seconds(msgspec.json.decode(meta, type=_GroupMeta).Created)
+        return _unix_seconds(msgspec.json.decode(meta, type=_GroupMeta).Created)
     except NOT_JSON:
         return 0.0
 
 
-def _seconds(timestamp: str) -> float:
+def _unix_seconds(timestamp: str) -> float:
     try:
         return max(0.0, datetime.fromisoformat(timestamp).timestamp())
     except (ValueError, OverflowError):
@@ -128,18 +133,19 @@ def _seconds(timestamp: str) -> float:
 
 
 def parse_peers(data: bytes) -> tuple[int, tuple[str, ...]]:
-    """Read ``peers.idx``: the size that the quorum is counted from, and the ids of all peers.
+    """Return the cluster size from which the quorum is counted, and the ids of all peers, from a ``peers.idx``.
 
     Raises ``RaftStateError``.
     """
-    if len(data) < _PEER_ID:
-        raise RaftStateError(f"peers.idx has {len(data)} bytes; expected at least {_PEER_ID}")
-    size, count = struct.unpack_from("<II", data)
-    end = 8 + count * _PEER_ID
+    if len(data) < _PEERS_HEAD.size:
+        raise RaftStateError(f"peers.idx has {len(data)} bytes; expected at least {_PEERS_HEAD.size}")
+    cluster_size, peer_count = _PEERS_HEAD.unpack_from(data)
+    end = _PEERS_HEAD.size + peer_count * _PEER_ID_BYTES
     if end > len(data):
-        raise RaftStateError(f"peers.idx is cut off: it lists {count} peers")
-    peers = tuple(data[at : at + _PEER_ID].decode("ascii", "replace") for at in range(8, end, _PEER_ID))
-    return size, peers
+        raise RaftStateError(f"peers.idx is cut off: it lists {peer_count} peers")
+    offsets = range(_PEERS_HEAD.size, end, _PEER_ID_BYTES)
+    peers = tuple(data[offset : offset + _PEER_ID_BYTES].decode("ascii", "replace") for offset in offsets)
+    return cluster_size, peers
 
 
 def snapshot_position(name: str) -> tuple[int, int] | None:
@@ -158,40 +164,41 @@ class Record(NamedTuple):
 
 def newest_snapshot(names: Iterable[str]) -> tuple[int, str]:
     """Return the index and the name of the newest of a Raft group's snapshots, or ``(0, "")`` without one."""
-    found = [(position, name) for name in names if (position := snapshot_position(name)) is not None]
-    (_, index), name = max(found, default=((0, 0), ""))
+    snapshots = [(position, name) for name in names if (position := snapshot_position(name)) is not None]
+    (_, index), name = max(snapshots, default=((0, 0), ""))
     return index, name
 
 
 def records(block: bytes) -> Iterator[Record]:
-    """Yield each message in a block.
+    """Yield each message in a block of a Raft log, without verifying checksums. Tombstones are skipped.
 
     Stops where the rest is not a record: a running server appends to the last block. An encrypted or compressed
     block yields nothing.
     """
-    at = 0
-    end = len(block)
-    while at + _RECORD.size <= end:
-        length, sequence, written, subject = _RECORD.unpack_from(block, at)
-        headers = 4 if length & _HAS_HEADERS else 0
+    offset = 0
+    block_size = len(block)
+    while offset + _RECORD_HEAD.size <= block_size:
+        # the highest bits of the length and of the sequence are flags
+        length, sequence, nanoseconds, subject_size = _RECORD_HEAD.unpack_from(block, offset)
+        header_length_size = 4 if length & _HAS_HEADERS else 0
         length &= ~_HAS_HEADERS
-        start = at + _RECORD.size + subject + headers
-        stop = at + length - _CHECKSUM
-        if stop < start or stop + _CHECKSUM > end:
+        content_start = offset + _RECORD_HEAD.size + subject_size + header_length_size
+        content_end = offset + length - _CHECKSUM_BYTES
+        if content_end < content_start or offset + length > block_size:
             return
         if sequence & _ERASED:
-            yield Record(sequence & ~_ERASED, written / 1e9, b"")
+            yield Record(sequence & ~_ERASED, nanoseconds / 1e9, b"")
         elif not sequence & _TOMBSTONE:
-            yield Record(sequence, written / 1e9, block[start:stop])
-        at += length
+            yield Record(sequence, nanoseconds / 1e9, block[content_start:content_end])
+        offset += length
 
 
 def is_readable(block: bytes) -> bool:
     """Tell whether a block begins with a record or a tombstone. Otherwise it counts as encrypted."""
-    if len(block) <= _RECORD.size + _CHECKSUM:
+    if len(block) <= _RECORD_HEAD.size + _CHECKSUM_BYTES:
         return True  # too short for a message, so encryption does not matter
-    length, _, _, subject = _RECORD.unpack_from(block)
-    return bool(_RECORD.size + subject + _CHECKSUM <= (length & ~_HAS_HEADERS) <= len(block))
+    length, _, _, subject = _RECORD_HEAD.unpack_from(block)
+    return bool(_RECORD_HEAD.size + subject + _CHECKSUM_BYTES <= (length & ~_HAS_HEADERS) <= len(block))
 
 
 def last_record(block: bytes) -> Record | None:
@@ -207,90 +214,104 @@ def assignments(
 ) -> tuple[Assignment, ...]:
     """Return the streams that the meta group knows: those of its snapshot, changed by the log after it.
 
-    With ``read_config``, each has its configuration.
-    ``blocks`` are the contents of ``msgs/N.blk`` in the order of N. Raises ``RaftStateError``, also where entries are
-    missing between the two: a running server makes a new snapshot, and then removes what the log had before it.
-    If it has removed the whole log, only the end shows that: the state must have the entry ``reaches``.
+    ``blocks`` are the log: the contents of ``msgs/N.blk`` in the order of N. With ``read_config``, each stream has its
+    configuration.
+
+    Raises ``RaftStateError`` if the files are unreadable, or if entries are missing. A running server can make a new
+    snapshot and shorten its log while the files are read. Then the log does not continue the snapshot or, if all of
+    it is gone, the state ends before ``reaches``, the index of an entry that it must contain.
     """
-    known: dict[tuple[str, str], Assignment] = {}
-    index = last = 0
-    is_joined = False
+    streams: _Assignments = {}
+    snapshot_index = 0
     if snapshot is not None:
-        index, data = _snapshot(snapshot)
-        known = _decode_streams(data, read_config)
+        snapshot_index, data = _split_snapshot(snapshot)
+        streams = _decode_streams(data, read_config)
+    last_index = snapshot_index
+    for record in _records_after(blocks, snapshot_index):
+        entries = tuple(_raft_entries(record.content))
+        is_first_record = last_index == snapshot_index
+        leaves_gap = is_first_record and record.sequence > snapshot_index + 1
+        # a snapshot in the log replaces everything before it
+        if leaves_gap and not any(kind in _SNAPSHOTS for kind, _ in entries):
+            raise RaftStateError(f"the log begins with entry {record.sequence}; expected {snapshot_index + 1}")
+        last_index = record.sequence
+        streams = _apply_entries(streams, entries, read_config)
+    if last_index < reaches:
+        raise RaftStateError(f"the log ends with entry {last_index}; expected {reaches}")
+    return tuple(streams.values())
+
+
+def _records_after(blocks: Iterable[bytes], index: int) -> Iterator[Record]:
+    """Yield the records of the meta group's log after an index. Raises ``RaftStateError`` at an unreadable block."""
     for block in blocks:
         if block and not is_readable(block):
             raise RaftStateError("the log of the meta group is encrypted or corrupt")
-        for sequence, _, content in records(block):
-            if sequence <= index:
-                continue
-            entries = tuple(_entries(content))
-            if not is_joined and sequence > index + 1 and not any(kind in _SNAPSHOTS for kind, _ in entries):
-                raise RaftStateError(f"the log begins with entry {sequence}; expected {index + 1}")
-            is_joined = True
-            last = sequence
-            known = _applied(known, entries, read_config)
-    if max(index, last) < reaches:
-        raise RaftStateError(f"the log ends with entry {max(index, last)}; expected {reaches}")
-    return tuple(known.values())
+        for record in records(block):
+            if record.sequence > index:
+                yield record
 
 
-def _applied(
-    known: dict[tuple[str, str], Assignment], entries: Iterable[tuple[int, bytes]], read_config: ReadConfig | None
-) -> dict[tuple[str, str], Assignment]:
+def _apply_entries(
+    streams: _Assignments, entries: Iterable[tuple[int, bytes]], read_config: ReadConfig | None
+) -> _Assignments:
+    """Return the streams after some entries of the log. An operation changes them, and a snapshot replaces them."""
     for kind, data in entries:
-        if kind == _Entry.NORMAL:
-            _apply(known, data, read_config)
+        if kind == _EntryType.NORMAL:
+            _apply_operation(streams, data, read_config)
         elif kind in _SNAPSHOTS:
-            known = _decode_streams(data, read_config)
-    return known
+            streams = _decode_streams(data, read_config)
+    return streams
 
 
 def deletions(blocks: Iterable[bytes]) -> dict[tuple[str, str], float]:
     """Return the streams that the log of the meta group deletes, by account and name, with the time of the entry."""
-    found: dict[tuple[str, str], float] = {}
-    for record in (each for block in blocks for each in records(block)):
-        for kind, data in _entries(record.content):
-            if kind == _Entry.NORMAL and data[:1] == bytes([_Operation.REMOVE_STREAM]):
+    deleted_at: dict[tuple[str, str], float] = {}
+    for record in chain.from_iterable(map(records, blocks)):
+        for kind, data in _raft_entries(record.content):
+            if kind == _EntryType.NORMAL and data[:1] == bytes([_Operation.REMOVE_STREAM]):
                 with suppress(*NOT_JSON):
                     stream = _assignment(msgspec.json.decode(data[1:], type=_Stream), None)
-                    found[stream.account, stream.stream] = record.at
-    return found
+                    deleted_at[stream.account, stream.stream] = record.at
+    return deleted_at
 
 
-def _snapshot(content: bytes) -> tuple[int, bytes]:
-    if len(content) < _SNAPSHOT_HEAD + _CHECKSUM:
+def _split_snapshot(content: bytes) -> tuple[int, bytes]:
+    """Return the index and the data of a snapshot file. Raises ``RaftStateError`` if it is cut off."""
+    if len(content) < _SNAPSHOT_HEAD + _CHECKSUM_BYTES:
         raise RaftStateError(f"the snapshot has {len(content)} bytes; expected at least 28")
-    _, index, peers = struct.unpack_from("<QQI", content)
-    start = _SNAPSHOT_HEAD + peers
-    if start > len(content) - _CHECKSUM:
+    _, index, peers_size = struct.unpack_from("<QQI", content)
+    start = _SNAPSHOT_HEAD + peers_size
+    if start > len(content) - _CHECKSUM_BYTES:
         raise RaftStateError("the snapshot is cut off")
-    return index, content[start:-_CHECKSUM]
+    return index, content[start:-_CHECKSUM_BYTES]
 
 
-def _entries(message: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield type and data of the entries in one message of the log."""
-    if len(message) < _APPEND_ENTRY:
+def _raft_entries(message: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the type and the data of each entry in one message of a Raft log. Stop at an entry that is cut off."""
+    if len(message) < _APPEND_ENTRY_HEAD_BYTES:
         return
-    (count,) = struct.unpack_from("<H", message, _APPEND_ENTRY - 2)
-    at = _APPEND_ENTRY
+    # the head ends with the number of entries; each entry is its size (4 bytes), its type (1) and its data
+    (count,) = struct.unpack_from("<H", message, _APPEND_ENTRY_HEAD_BYTES - 2)
+    offset = _APPEND_ENTRY_HEAD_BYTES
     for _ in range(count):
-        if at + 4 > len(message):
+        if offset + 4 > len(message):
             return
-        (size,) = struct.unpack_from("<I", message, at)
-        at += 4
-        if size == 0 or at + size > len(message):
+        (size,) = struct.unpack_from("<I", message, offset)
+        offset += 4
+        if size == 0 or offset + size > len(message):
             return
-        yield message[at], message[at + 1 : at + size]
-        at += size
+        yield message[offset], message[offset + 1 : offset + size]
+        offset += size
 
 
-def _decode_streams(data: bytes, read_config: ReadConfig | None) -> dict[tuple[str, str], Assignment]:
+def _decode_streams(data: bytes, read_config: ReadConfig | None) -> _Assignments:
+    """Return the streams in the data of a snapshot, which is compressed JSON. Raises ``RaftStateError``."""
     if not data:
         return {}
     try:
-        found = msgspec.json.decode(s2.decode(data, LARGEST_STATE), type=tuple[_Stream, ...])
-        return {(each.account, each.stream): each for each in (_assignment(stream, read_config) for stream in found)}
+        decoded_streams = msgspec.json.decode(s2.decode(data, LARGEST_STATE), type=tuple[_Stream, ...])
+        streams = (_assignment(stream, read_config) for stream in decoded_streams)
+        return {(stream.account, stream.stream): stream for stream in streams}
     except s2.S2Error as error:
         raise RaftStateError(f"the snapshot cannot be decompressed: {error}") from None
     except NOT_JSON as error:
@@ -303,10 +324,15 @@ def _account(client: _Client | None) -> str:
 
 
 def _assignment(stream: _Stream, read_config: ReadConfig | None) -> Assignment:
+    """Convert the server's JSON for an assigned stream to the model's ``Assignment``.
+
+    It has the whole configuration only with ``read_config``, and the time of creation only if it has a single peer.
+    """
     config = msgspec.json.decode(stream.stream, type=_Config)
-    durable = tuple(each.name for each in stream.Consumers or () if each.consumer and each.consumer.durable_name)
+    consumers = stream.Consumers or ()
     account = _account(stream.client)
-    peers = (stream.group.peers or ()) if stream.group else ()
+    group = stream.group or _Group()
+    peers = group.peers or ()
     # the texts are interned, because thousands of streams share them
     return Assignment(
         account=intern(account),
@@ -314,57 +340,75 @@ def _assignment(stream: _Stream, read_config: ReadConfig | None) -> Assignment:
         replicas=max(1, config.num_replicas),
         storage=intern(config.storage),
         peers=tuple(map(intern, peers)),
-        consumers=durable,
+        consumers=tuple(consumer.name for consumer in consumers if _is_durable(consumer)),
         is_mirror=config.mirror is not None,
         config=read_config(bytes(stream.stream), config.name, account) if read_config is not None else None,
-        raft_group=stream.group.name if stream.group else "",
-        narrow_consumers=tuple(_narrow(stream.Consumers or ())),
-        cluster=intern(stream.group.cluster) if stream.group else "",
-        created_at=_seconds(stream.created) if len(peers) == 1 else 0.0,
+        raft_group=group.name,
+        narrow_consumers=tuple(_narrow_consumers(consumers)),
+        cluster=intern(group.cluster),
+        created_at=_unix_seconds(stream.created) if len(peers) == 1 else 0.0,
     )
 
 
-def _narrow(consumers: Iterable[_Consumer]) -> Iterator[ConsumerAssignment]:
-    """Yield the lasting consumers that lose their quorum if one peer fails."""
-    for each in consumers:
-        peers = each.group.peers if each.group else None
-        config = each.consumer
-        if config is None or not peers or len(peers) >= _REDUNDANT:
+def _is_durable(consumer: _Consumer) -> bool:
+    return bool(consumer.consumer and consumer.consumer.durable_name)
+
+
+def _narrow_consumers(consumers: Iterable[_Consumer]) -> Iterator[ConsumerAssignment]:
+    """Yield the consumers that outlast their client, and that lose their quorum if one peer fails."""
+    for consumer in consumers:
+        peers = consumer.group.peers if consumer.group else None
+        config = consumer.consumer
+        if config is None or not peers or len(peers) >= _MIN_REDUNDANT_REPLICAS:
             continue
         if outlasts_client(config.durable_name, config.ack_policy, config.inactive_threshold):
-            yield ConsumerAssignment(each.name, peers, config.mem_storage)
+            yield ConsumerAssignment(consumer.name, peers, config.mem_storage)
 
 
-def _apply(known: dict[tuple[str, str], Assignment], data: bytes, read_config: ReadConfig | None) -> None:
-    """Apply one entry of the meta group's log; unknown operations and damaged entries change nothing."""
-    operation = data[0] if data else -1
-    rest = data[1:]
-    try:
-        if operation in {_Operation.ASSIGN_STREAM, _Operation.UPDATE_STREAM, _Operation.REMOVE_STREAM}:
-            stream = _assignment(msgspec.json.decode(rest, type=_Stream), read_config)
-            before = known.pop((stream.account, stream.stream), stream)
-            if operation != _Operation.REMOVE_STREAM:
-                newest = stream if stream.consumers or stream.narrow_consumers else before
-                known[stream.account, stream.stream] = msgspec.structs.replace(
-                    stream, consumers=newest.consumers, narrow_consumers=newest.narrow_consumers
-                )
-            return
-        if operation == _Operation.ASSIGN_COMPRESSED_CONSUMER:
-            rest = s2.decode_stream(rest, LARGEST_STATE)
-        elif operation not in {_Operation.ASSIGN_CONSUMER, _Operation.REMOVE_CONSUMER}:
-            return
-        consumer = msgspec.json.decode(rest, type=_Consumer)
-    except (s2.S2Error, *NOT_JSON):
+def _apply_operation(streams: _Assignments, data: bytes, read_config: ReadConfig | None) -> None:
+    """Apply one entry of the meta group's log to ``streams``. An unknown operation or a damaged entry changes nothing.
+
+    The first byte of the entry is the operation, and the rest is the JSON of a stream or of a consumer.
+    """
+    if not data:
         return
+    operation = data[0]
+    payload = data[1:]
+    with suppress(s2.S2Error, *NOT_JSON):
+        if operation in {_Operation.ASSIGN_STREAM, _Operation.UPDATE_STREAM, _Operation.REMOVE_STREAM}:
+            stream = _assignment(msgspec.json.decode(payload, type=_Stream), read_config)
+            _update_stream(streams, stream, is_removed=operation == _Operation.REMOVE_STREAM)
+        elif operation in {_Operation.ASSIGN_CONSUMER, _Operation.REMOVE_CONSUMER}:
+            consumer = msgspec.json.decode(payload, type=_Consumer)
+            _update_consumer(streams, consumer, is_removed=operation == _Operation.REMOVE_CONSUMER)
+        elif operation == _Operation.ASSIGN_COMPRESSED_CONSUMER:
+            consumer = msgspec.json.decode(s2.decode_stream(payload, LARGEST_STATE), type=_Consumer)
+            _update_consumer(streams, consumer, is_removed=False)
+
+
+def _update_stream(streams: _Assignments, stream: Assignment, *, is_removed: bool) -> None:
+    """Add, replace or remove a stream. If the new assignment lists no consumers, the stream keeps its earlier ones."""
+    key = stream.account, stream.stream
+    earlier = streams.pop(key, None)
+    if is_removed:
+        return
+    if earlier is not None and not stream.consumers and not stream.narrow_consumers:
+        stream = msgspec.structs.replace(stream, consumers=earlier.consumers, narrow_consumers=earlier.narrow_consumers)
+    streams[key] = stream
+
+
+def _update_consumer(streams: _Assignments, consumer: _Consumer, *, is_removed: bool) -> None:
+    """Add, replace or remove a consumer in its stream's lists of durable consumers and of those with few replicas."""
     key = _account(consumer.client), consumer.stream
-    stream_known = known.get(key)
-    if stream_known is not None:
-        others = tuple(each for each in stream_known.consumers if each != consumer.name)
-        is_assigned = operation != _Operation.REMOVE_CONSUMER
-        is_durable = is_assigned and consumer.consumer and consumer.consumer.durable_name
-        narrow = tuple(each for each in stream_known.narrow_consumers if each.name != consumer.name)
-        known[key] = msgspec.structs.replace(
-            stream_known,
-            consumers=(*others, consumer.name) if is_durable else others,
-            narrow_consumers=(*narrow, *_narrow((consumer,))) if is_assigned else narrow,
-        )
+    stream = streams.get(key)
+    if stream is None:
+        return
+    durable_names = [name for name in stream.consumers if name != consumer.name]
+    narrow_consumers = [other for other in stream.narrow_consumers if other.name != consumer.name]
+    if not is_removed:
+        if _is_durable(consumer):
+            durable_names.append(consumer.name)
+        narrow_consumers += _narrow_consumers((consumer,))
+    streams[key] = msgspec.structs.replace(
+        stream, consumers=tuple(durable_names), narrow_consumers=tuple(narrow_consumers)
+    )

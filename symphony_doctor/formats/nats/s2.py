@@ -11,9 +11,18 @@ from typing import Final
 _COMPRESSED = 0
 _PLAIN = 1
 _SKIPPABLE: Final = 0x80
-_CHECKSUM: Final = 4
+_CHECKSUM_BYTES: Final = 4
 _LONG_LITERAL: Final = 60
-_MORE: Final = 0x80
+_CONTINUATION_BIT: Final = 0x80
+
+# the kinds of elements in a block: the two lowest bits of their tag
+_LITERAL: Final = 0
+_COPY_WITH_1_BYTE: Final = 1
+_COPY_WITH_2_BYTES: Final = 2
+
+_MAX_SHORT_REPEAT: Final = 4
+_LONG_REPEAT_BASES: Final = (4, 1 << 8, 1 << 16)
+"""What is added to the length of a repeat that has one, two or three extra bytes."""
 
 
 class S2Error(ValueError):
@@ -23,15 +32,15 @@ class S2Error(ValueError):
 def decode(data: bytes, limit: int) -> bytes:
     """Decompress one block of at most ``limit`` bytes. Raises ``S2Error``."""
     try:
-        size, at = uvarint(data)
+        size, offset = uvarint(data)
         if size > limit:
             raise S2Error(f"{size} bytes uncompressed; at most {limit} are read")
-        found = _block(data, at, size)
+        content = _decode_elements(data, offset, size)
     except IndexError:
         raise S2Error("the data is cut off") from None
-    if len(found) != size:
-        raise S2Error(f"{len(found)} bytes uncompressed; expected {size}")
-    return found
+    if len(content) != size:
+        raise S2Error(f"{len(content)} bytes uncompressed; expected {size}")
+    return content
 
 
 def encode(data: bytes) -> bytes:
@@ -43,9 +52,9 @@ def encode(data: bytes) -> bytes:
 def varint(value: int) -> bytes:
     """Return an unsigned number with seven bits in each byte, as Go's ``binary.PutUvarint`` does."""
     encoded = bytearray()
-    while value >= _MORE:
-        encoded.append(value % _MORE | _MORE)
-        value //= _MORE
+    while value >= _CONTINUATION_BIT:
+        encoded.append(value % _CONTINUATION_BIT | _CONTINUATION_BIT)
+        value //= _CONTINUATION_BIT
     return bytes((*encoded, value))
 
 
@@ -54,90 +63,101 @@ def checksum(data: bytes) -> bytes:
     from fastcrc import crc32  # noqa: PLC0415 - a diagnosis does not need it
 
     crc = crc32.iscsi(data)
-    return (((crc >> 15 | crc << 17) + 0xA282EAD8) & 0xFFFFFFFF).to_bytes(_CHECKSUM, "little")
+    return (((crc >> 15 | crc << 17) + 0xA282EAD8) & 0xFFFFFFFF).to_bytes(_CHECKSUM_BYTES, "little")
 
 
 def decode_stream(data: bytes, limit: int) -> bytes:
-    """Decompress a stream of chunks of at most ``limit`` bytes in all. Raises ``S2Error``."""
+    """Decompress a stream of chunks to at most ``limit`` bytes, without verifying checksums. Raises ``S2Error``."""
     parts: list[bytes] = []
-    at = 0
-    left = limit
-    while at + 4 <= len(data):
-        kind = data[at]
-        size = int.from_bytes(data[at + 1 : at + 4], "little")
-        at += 4
-        chunk = data[at : at + size]
+    offset = 0
+    remaining_bytes = limit
+    while offset + 4 <= len(data):
+        # a chunk begins with its type (1 byte) and the size of the rest (3)
+        chunk_type = data[offset]
+        size = int.from_bytes(data[offset + 1 : offset + 4], "little")
+        offset += 4
+        chunk = data[offset : offset + size]
         if len(chunk) < size:
             raise S2Error("the data is cut off")
-        at += size
-        if kind == _COMPRESSED:
-            parts.append(decode(chunk[_CHECKSUM:], left))
-        elif kind == _PLAIN:
-            parts.append(chunk[_CHECKSUM:])
-        elif kind < _SKIPPABLE:
-            raise S2Error(f"unknown chunk type {kind}")
+        offset += size
+        if chunk_type >= _SKIPPABLE:
+            continue  # it has no content, such as the identifier of the stream
+        if chunk_type == _COMPRESSED:
+            part = decode(chunk[_CHECKSUM_BYTES:], remaining_bytes)
+        elif chunk_type == _PLAIN:
+            part = chunk[_CHECKSUM_BYTES:]
         else:
-            continue
-        left -= len(parts[-1])
-        if left < 0:
+            raise S2Error(f"unknown chunk type {chunk_type}")
+        parts.append(part)
+        remaining_bytes -= len(part)
+        if remaining_bytes < 0:
             raise S2Error(f"more than {limit} bytes uncompressed")
     return b"".join(parts)
 
 
-def uvarint(data: bytes, at: int = 0) -> tuple[int, int]:
+def uvarint(data: bytes, offset: int = 0) -> tuple[int, int]:
     """Return the number at an offset, and the offset after it. Raises ``IndexError`` and ``S2Error``."""
     value = shift = 0
     while True:
-        byte = data[at]
-        at += 1
+        byte = data[offset]
+        offset += 1
         value |= (byte & 0x7F) << shift
         if byte < 0x80:  # noqa: PLR2004 - the last byte has no high bit
-            return value, at
+            return value, offset
         shift += 7
         if shift > 63:  # noqa: PLR2004 - the bits of a uint64
             raise S2Error("the size is not valid")
 
 
-def _block(src: bytes, at: int, size: int) -> bytes:
-    out = bytearray()
-    end = len(src)
-    offset = 0
-    while at < end:
-        tag = src[at]
+def _decode_elements(data: bytes, offset: int, size: int) -> bytes:
+    """Decompress the elements of a block, which begin at ``offset``. Raises ``S2Error`` and ``IndexError``.
+
+    An element begins with a tag byte. It is either a literal, whose bytes follow, or a copy of ``length`` bytes from
+    ``distance`` bytes back in the output. No copy may take the output beyond ``size``. This is one function, because
+    a call for each element would be slow.
+    """
+    output = bytearray()
+    end = len(data)
+    distance = 0
+    while offset < end:
+        tag = data[offset]
         kind = tag & 3
-        if kind == 0:
+        if kind == _LITERAL:
             length = tag >> 2
-            at += 1
-            if length >= _LONG_LITERAL:
-                more = length - _LONG_LITERAL + 1
-                length = int.from_bytes(src[at : at + more], "little")
-                at += more
+            offset += 1
+            if length >= _LONG_LITERAL:  # the length follows in 1 to 4 bytes
+                extra_bytes = length - _LONG_LITERAL + 1
+                length = int.from_bytes(data[offset : offset + extra_bytes], "little")
+                offset += extra_bytes
             length += 1
-            out += src[at : at + length]
-            at += length
+            output += data[offset : offset + length]
+            offset += length
             continue
-        if kind == 1:
+        if kind == _COPY_WITH_1_BYTE:
+            # the tag has 3 bits of the length, and the highest 3 of the 11 bits of the distance
             length = tag >> 2 & 7
-            near = (tag & 0xE0) << 3 | src[at + 1]
-            at += 2
-            if near:
-                offset = near
-            elif length > 4:  # noqa: PLR2004 - 5, 6 and 7 announce one, two and three bytes of length
-                more = length - 4
-                length = int.from_bytes(src[at : at + more], "little") + (4, 1 << 8, 1 << 16)[more - 1]
-                at += more
+            new_distance = (tag & 0xE0) << 3 | data[offset + 1]
+            offset += 2
+            if new_distance:  # 0 repeats the previous distance
+                distance = new_distance
+            elif length > _MAX_SHORT_REPEAT:  # the length follows in 1 to 3 bytes
+                extra_bytes = length - _MAX_SHORT_REPEAT
+                length = int.from_bytes(data[offset : offset + extra_bytes], "little")
+                length += _LONG_REPEAT_BASES[extra_bytes - 1]
+                offset += extra_bytes
             length += 4
         else:
-            more = 2 if kind == 2 else 4  # noqa: PLR2004 - the tags of copies with an offset of 2 and 4 bytes
-            offset = int.from_bytes(src[at + 1 : at + 1 + more], "little")
+            # the tag has the length, and the distance follows
+            extra_bytes = 2 if kind == _COPY_WITH_2_BYTES else 4
+            distance = int.from_bytes(data[offset + 1 : offset + 1 + extra_bytes], "little")
             length = (tag >> 2) + 1
-            at += 1 + more
-        start = len(out) - offset
-        if offset <= 0 or start < 0 or len(out) + length > size:
+            offset += 1 + extra_bytes
+        start = len(output) - distance
+        if distance <= 0 or start < 0 or len(output) + length > size:
             raise S2Error("a copy refers to bytes outside the data")
-        if offset >= length:
-            out += out[start : start + length]
-        else:
-            piece = out[start:]
-            out += (piece * (length // offset + 1))[:length]
-    return bytes(out)
+        if distance >= length:
+            output += output[start : start + length]
+        else:  # the copy overlaps its own result, so the last bytes repeat
+            pattern = output[start:]
+            output += (pattern * (length // distance + 1))[:length]
+    return bytes(output)

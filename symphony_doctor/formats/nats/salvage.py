@@ -44,10 +44,13 @@ def readable_part(text: str) -> str:
     """
     if is_parsable(text) and not _swallows_entries(text):
         return text
-    kept = ""
-    for entry in _entries(text):
-        kept += next((version for version in _versions(entry) if _is_complete(kept, version)), "")
-    return kept
+    readable_text = ""
+    for entry_lines in _split_entries(text):
+        for candidate in _repair_candidates(entry_lines):
+            if _is_complete(readable_text, candidate):
+                readable_text += candidate
+                break
+    return readable_text
 
 
 def _swallows_entries(text: str) -> bool:
@@ -61,10 +64,11 @@ def _is_complete(before: str, entry: str) -> bool:
         last = parsed(f"{before}{entry}\nend_of_entry: 1\n", "nats.config").entries[-1:]
     except FormatError:
         return False
-    return [each.key for each in last] == ["end_of_entry"]
+    return [last_entry.key for last_entry in last] == ["end_of_entry"]
 
 
-def _entries(text: str) -> list[list[str]]:
+def _split_entries(text: str) -> list[list[str]]:
+    """Return the lines of each entry. An entry begins with a key in the first column."""
     entries: list[list[str]] = [[]]
     for line in text.splitlines(keepends=True):
         if _STARTS_ENTRY.match(line):
@@ -73,7 +77,7 @@ def _entries(text: str) -> list[list[str]]:
     return entries
 
 
-def _versions(lines: list[str]) -> Iterator[str]:
+def _repair_candidates(lines: list[str]) -> Iterator[str]:
     """Yield an entry as it is, then with its brackets closed, then without one line, and last only its comments."""
     yield from ("".join(lines) + closer for closer in _CLOSERS)
     for left_out in reversed(range(min(len(lines), _MAX_LINES))):

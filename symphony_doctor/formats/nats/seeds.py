@@ -35,11 +35,15 @@ class MadeUser(Struct, frozen=True):
 def seeds_in(content: bytes, kind: nkey.Kind) -> dict[str, str]:
     """Return the seeds of one kind in a symphony.config, by their public keys."""
     try:
-        leaves = json_places.leaves(json_places.text_of(content, "")[0], "")
+        text, _ = json_places.text_of(content, "")
+        leaves = json_places.leaves(text, "")
     except FormatError:
         return {}
-    texts = (leaf.value for leaf in leaves if isinstance(leaf.value, str))
-    return {nkey.public_of_seed(seed): seed for text in texts for seed in nkey.seeds_of(text, kind)}
+    seeds: list[str] = []
+    for leaf in leaves:
+        if isinstance(leaf.value, str):
+            seeds += nkey.seeds_of(leaf.value, kind)
+    return {nkey.public_of_seed(seed): seed for seed in seeds}
 
 
 def derived_seed(operator_seed: str, account: str, salt: str) -> str:
@@ -49,16 +53,24 @@ def derived_seed(operator_seed: str, account: str, salt: str) -> str:
 
 
 def signer_in(content: bytes, account: Token, keys: frozenset[str]) -> str | None:
-    """Return a seed that belongs to one of the ``keys`` of an account, from a symphony.config; a signing key first."""
-    found = {public: seed for public, seed in _candidates(content, account) if public in keys}
-    return next((seed for public, seed in found.items() if public != account.subject), found.get(account.subject))
+    """Return the seed of one of an account's ``keys`` from a symphony.config; ``None`` if it has none.
+
+    A signing key is preferred to the account's own key.
+    """
+    seeds = {public: seed for public, seed in _candidates(content, account) if public in keys}
+    for public, seed in seeds.items():
+        if public != account.subject:
+            return seed
+    return seeds.get(account.subject)
 
 
 def _candidates(content: bytes, account: Token) -> Iterator[tuple[str, str]]:
+    """Yield public key and seed of each account key in a symphony.config, and of those derived for the account."""
     yield from seeds_in(content, nkey.Kind.ACCOUNT).items()
-    for operator in seeds_in(content, nkey.Kind.OPERATOR).values() if account.key_salt else ():
-        seed = derived_seed(operator, account.subject, account.key_salt)
-        yield nkey.public_of_seed(seed), seed
+    if account.key_salt:
+        for operator in seeds_in(content, nkey.Kind.OPERATOR).values():
+            seed = derived_seed(operator, account.subject, account.key_salt)
+            yield nkey.public_of_seed(seed), seed
 
 
 def new_inbox() -> str:
@@ -69,14 +81,20 @@ def new_inbox() -> str:
 def make_user(
     account: str, signer: str, publish: Iterable[str], subscribe: Iterable[str], now: float, lifetime: float | None
 ) -> MadeUser:
-    """Make a user of an account, with the seed of the account or of a signing key. ``lifetime`` is in seconds."""
+    """Make a user of an account that may publish and subscribe to the given subjects.
+
+    ``signer`` is the seed of the account or of one of its signing keys. The user expires ``lifetime`` seconds after
+    ``now``, or never if that is ``None``.
+    """
     seed = nkey.create_seed(nkey.Kind.USER)
+    is_signing_key = nkey.public_of_seed(signer) != account
+    expires_at = None if lifetime is None else int(now + lifetime)
     claims = jwt_make.user_claims(
         nkey.public_of_seed(seed),
         USER_NAME,
-        issuer_account=account if nkey.public_of_seed(signer) != account else None,
+        issuer_account=account if is_signing_key else None,
         publish=publish,
         subscribe=subscribe,
-        expires_at=None if lifetime is None else int(now + lifetime),
+        expires_at=expires_at,
     )
     return MadeUser(account, jwt_make.encode(claims, signer, issued_at=int(now)), seed)

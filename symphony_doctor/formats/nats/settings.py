@@ -15,7 +15,8 @@ from msgspec.structs import replace
 from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT, route_address
 from symphony_doctor.formats.nats.config import Array, Map, Scalar, Unknown, Value, pitfalls, without_variables
 from symphony_doctor.formats.nats.config.known_values import LOGIN, OPTIONS
-from symphony_doctor.formats.nats.config.option_kinds import duration
+from symphony_doctor.formats.nats.config.option_kinds import duration, scalar
+from symphony_doctor.formats.nats.config.tree import list_items, one_or_many
 from symphony_doctor.formats.secrets.harmless import Block, Rule, Shape, is_key_name
 from symphony_doctor.model.certificate import CertificateFile, Port
 from symphony_doctor.model.configuration import (
@@ -62,7 +63,7 @@ _DURATIONS = frozenset(
 """Keys whose value is a duration: a number of seconds, or a text such as ``2m``."""
 
 
-def _without_mark(config: Map) -> Map:
+def _without_byte_order_mark(config: Map) -> Map:
     """Strip a byte order mark from the first key, so that the setting does not appear to be missing too."""
     if not config.entries or not config.entries[0].key.startswith("\ufeff"):
         return config
@@ -78,11 +79,13 @@ def nats_settings(
     show: Show,
     problems: tuple[ConfigProblem, ...] = (),
 ) -> NatsConfig:
-    """Return what ``config`` sets.
+    """Convert the parsed nats.config at ``path`` to the model that the checks read.
 
-    ``read_operator_file`` is given the value of ``operator`` where that is a path and no JWT.
+    ``read_token`` decodes a JWT. ``read_operator_file`` does so for a value of ``operator`` that is a path. ``show``
+    masks the values that may not be shown. ``problems`` are the results of the file's validation.
     """
-    config = _without_mark(config)
+    config = _without_byte_order_mark(config)
+    options = without_variables(config)
     websocket = _map(config, "websocket", "ws")
     return NatsConfig(
         path=path,
@@ -97,52 +100,67 @@ def nats_settings(
         preload=tuple(_preload(config, read_token)),
         has_client_tls=_is_known(config.get("tls")),
         log_file=_located(config, str, "log_file", "logfile"),
-        settings=tuple(_flatten(without_variables(config), (), OPTIONS, show)),
+        settings=tuple(_flatten(options, (), OPTIONS, show)),
         problems=problems,
         has_websocket_tls=websocket is not None and _is_known(websocket.get("tls")),
         certificate_files=tuple(_certificate_files(config)),
-        pitfalls=tuple(
-            ConfigPitfall(".".join(_path(each.path)), str(each.position), each.written, each.read, each.advice)
-            for each in pitfalls(config)
-        ),
-        unknown=tuple(_unknown(without_variables(config), ())),
+        pitfalls=tuple(_pitfalls(config)),
+        unknown=tuple(_unknown_settings(options, ())),
         monitoring=_monitoring(config),
     )
 
 
+def _pitfalls(config: Map) -> Iterator[ConfigPitfall]:
+    for pitfall in pitfalls(config):
+        key = ".".join(map(canonical_key, pitfall.path))
+        yield ConfigPitfall(key, str(pitfall.position), pitfall.written, pitfall.read, pitfall.advice)
+
+
 def _monitoring(config: Map) -> MonitoringListen | None:
-    """Return the monitoring port. Without a host of its own, it listens on that of the client port (opts.go)."""
-    base = _located(config, str, "http_base_path")
+    """Return where the monitoring endpoint listens; ``None`` if it is off.
+
+    Without a host of its own, it listens on that of the client port (opts.go).
+    """
+    base_setting = _located(config, str, "http_base_path")
+    base_path = base_setting.value if base_setting else ""
     client = _listen(config, DEFAULT_CLIENT_PORT)
     for name in ("http", "http_port", "monitor_port", "https", "https_port"):
         value = config.get(name)
-        host, _, port = str(value.value if isinstance(value, Scalar) else "").rpartition(":")
-        if port.isascii() and port.isdigit() and len(port) < _MAX_DIGITS and int(port):
-            own = _specific(host.strip("[]")) if host or client is None else client.host
-            return MonitoringListen(own, int(port), name.startswith("https"), base.value if base else "")
+        address = str(value.value) if isinstance(value, Scalar) else ""
+        written_host, _, written_port = address.rpartition(":")
+        port = _port_number(written_port)
+        if port:
+            host = _specific_host(written_host.strip("[]")) if written_host or client is None else client.host
+            return MonitoringListen(host, port, name.startswith("https"), base_path)
     return None
+
+
+def _port_number(text: str) -> int | None:
+    # Python refuses to read a number with thousands of digits
+    return int(text) if text.isascii() and text.isdigit() and len(text) < _MAX_DIGITS else None
 
 
 def _is_known(value: Value | None) -> bool:
     return value is not None and not isinstance(value, Unknown)
 
 
-def _unknown(value: Value, path: tuple[str, ...]) -> Iterator[UnknownSetting]:
+def _unknown_settings(value: Value, path: tuple[str, ...]) -> Iterator[UnknownSetting]:
     """Yield every setting that is unknown, and every block of which a part is in a file that could not be read."""
     if isinstance(value, Unknown):
         yield UnknownSetting(path, value.source, str(value.position))
     elif isinstance(value, Array):
         for item in value.items:
-            yield from _unknown(item, path)
+            yield from _unknown_settings(item, path)
     elif isinstance(value, Map):
-        last = {canonical_key(entry.key): entry for entry in value.entries}
+        last_entries = {canonical_key(entry.key): entry for entry in value.entries}
         if value.unread is not None:
-            yield UnknownSetting(path, value.unread.source, str(value.unread.position), tuple(sorted(last)))
-        for key, entry in last.items():
-            yield from _unknown(entry.value, (*path, key if is_key_name(key) else "(a key)"))
+            yield UnknownSetting(path, value.unread.source, str(value.unread.position), tuple(sorted(last_entries)))
+        for key, entry in last_entries.items():
+            yield from _unknown_settings(entry.value, (*path, key if is_key_name(key) else "(a key)"))
 
 
 def _certificate_files(config: Map) -> Iterator[CertificateFile]:
+    """Yield the certificate of the client port, the route port and the WebSocket port, where they have one."""
     blocks = (
         (Port.CLIENT, config),
         (Port.ROUTE, _map(config, "cluster")),
@@ -152,19 +170,22 @@ def _certificate_files(config: Map) -> Iterator[CertificateFile]:
         tls = _map(block, "tls") if block else None
         certificate = _located(tls, str, "cert_file") if tls else None
         if tls is not None and certificate is not None:
-            key = _located(tls, str, "key_file")
-            holds_key = key is not None and key.value == certificate.value
-            is_verified = tls.get("insecure") is None
-            authorities = _located(tls, str, "ca_file") if is_verified else None
-            verifies = _located(tls, bool, "verify", "verify_and_map")
-            yield CertificateFile(
-                port,
-                certificate.value,
-                certificate.where,
-                holds_key,
-                authorities.value if authorities else "",
-                key.value if key and verifies and verifies.value else "",
-            )
+            yield _certificate_file(port, certificate, tls)
+
+
+def _certificate_file(port: Port, certificate: Located[str], tls: Map) -> CertificateFile:
+    """Describe a port's certificate, with the CA file and the key file of its ``tls`` block.
+
+    The CA file is omitted if ``insecure`` is set. The key file is given only if the port asks for client certificates.
+    """
+    key_file = _located(tls, str, "key_file")
+    contains_key = key_file is not None and key_file.value == certificate.value
+    ca_file = _located(tls, str, "ca_file") if tls.get("insecure") is None else None
+    verify = _located(tls, bool, "verify", "verify_and_map")
+    asks_for_certificates = verify is not None and verify.value
+    ca_path = ca_file.value if ca_file else ""
+    key_path = key_file.value if key_file and asks_for_certificates else ""
+    return CertificateFile(port, certificate.value, certificate.where, contains_key, ca_path, key_path)
 
 
 def _map(config: Map, *names: str) -> Map | None:
@@ -173,6 +194,7 @@ def _map(config: Map, *names: str) -> Map | None:
 
 
 def _located(config: Map, kind: type[T], *names: str) -> Located[T] | None:
+    """Return the value of a setting with its position; ``None`` if it is not set, or is not of this type."""
     value = config.get(*names)
     if isinstance(value, Scalar) and isinstance(value.value, kind):
         return Located(value.value, str(value.position))
@@ -185,34 +207,39 @@ def _system_account(config: Map) -> Located[str] | None:
     return account if account is not None and account.value else None
 
 
-def _listen(config: Map, default_port: int | None) -> Listen | None:
-    if any(isinstance(config.get(*names), Unknown) for names in (("host", "net"), ("port",), ("listen",))):
+def _listen(block: Map, default_port: int | None) -> Listen | None:
+    """Return the address on which a block listens; ``None`` if it is unknown, or if there is no port.
+
+    ``listen`` is a port or ``host:port``, and takes precedence over the settings ``host`` and ``port``.
+    """
+    listen = block.get("listen")
+    if any(isinstance(value, Unknown) for value in (block.get("host", "net"), block.get("port"), listen)):
         return None
-    host = _located(config, str, "host", "net")
-    port = given.value if (given := _located(config, int, "port")) else None
-    where = str(config.position)
-    listen = config.get("listen")
+    host_setting = _located(block, str, "host", "net")
+    port_setting = _located(block, int, "port")
+    host = host_setting.value if host_setting else None
+    port = port_setting.value if port_setting else None
+    where = str(block.position)
     if isinstance(listen, Scalar):
         where = str(listen.position)
         if isinstance(listen.value, int):
             port = listen.value
         elif isinstance(listen.value, str):
-            name, _, number = listen.value.rpartition(":")
-            host = Located(name.strip("[]"), where)
-            # Python refuses to read a number with thousands of digits
-            port = int(number) if number.isascii() and number.isdigit() and len(number) < _MAX_DIGITS else None
-    chosen = port if port is not None else default_port
-    if chosen is None:
-        return None
-    return Listen(_specific(host.value if host else None), chosen, where)
+            written_host, _, written_port = listen.value.rpartition(":")
+            host = written_host.strip("[]")
+            port = _port_number(written_port)
+    if port is None:
+        port = default_port
+    return None if port is None else Listen(_specific_host(host), port, where)
 
 
-def _specific(host: str | None) -> str | None:
+def _specific_host(host: str | None) -> str | None:
     """Return the host, or ``None`` if it means all interfaces."""
     return None if host in {None, "", "0.0.0.0", "::", "*"} else host  # noqa: S104 - compared, not bound
 
 
 def _cluster(config: Map) -> ClusterBlock | None:
+    """Return the settings of the ``cluster`` block; ``None`` if there is none."""
     cluster = _map(config, "cluster")
     if cluster is None:
         return None
@@ -227,8 +254,7 @@ def _cluster(config: Map) -> ClusterBlock | None:
 
 
 def _routes(cluster: Map) -> Iterator[RouteAddress]:
-    routes = cluster.get("routes")
-    for route in routes.items if isinstance(routes, Array) else ():
+    for route in list_items(cluster.get("routes")):
         if isinstance(route, Scalar) and isinstance(route.value, str):
             address = route_address(route.value)
             if address is not None:
@@ -236,21 +262,26 @@ def _routes(cluster: Map) -> Iterator[RouteAddress]:
 
 
 def _jetstream(config: Map) -> JetStreamBlock | None:
-    value = config.get("jetstream")
-    if isinstance(value, Scalar):
-        enabled = value.value is True or str(value.value).lower() in {"enabled", "enable"}
-        store = _located(config, str, "store_dir", "storedir")
-        return JetStreamBlock(enabled, _unless_empty(store), None, None, str(value.position))
-    if not isinstance(value, Map):
+    """Return the settings of JetStream; ``None`` if the option is missing or unknown.
+
+    The option is a switch such as ``enabled``, or a block, which turns JetStream on unless it has ``enabled: false``.
+    """
+    jetstream = config.get("jetstream")
+    top_level_store = _located(config, str, "store_dir", "storedir")
+    if isinstance(jetstream, Scalar):
+        is_enabled = jetstream.value is True or str(jetstream.value).lower() in {"enabled", "enable"}
+        return JetStreamBlock(is_enabled, _unless_empty(top_level_store), None, None, str(jetstream.position))
+    if not isinstance(jetstream, Map):
         return None
-    flag = value.get("enabled", "enable")
-    store = _located(value, str, "store_dir", "storedir", "store") or _located(config, str, "store_dir", "storedir")
+    switch = jetstream.get("enabled", "enable")
+    is_disabled = isinstance(switch, Scalar) and switch.value is False
+    store = _located(jetstream, str, "store_dir", "storedir", "store") or top_level_store
     return JetStreamBlock(
-        enabled=not (isinstance(flag, Scalar) and flag.value is False),
+        enabled=not is_disabled,
         store_dir=_unless_empty(store),
-        max_memory=_size(value, "max_memory_store", "max_mem_store", "max_mem"),
-        max_file=_size(value, "max_file_store", "max_file"),
-        where=str(value.position),
+        max_memory=_size(jetstream, "max_memory_store", "max_mem_store", "max_mem"),
+        max_file=_size(jetstream, "max_file_store", "max_file"),
+        where=str(jetstream.position),
     )
 
 
@@ -260,38 +291,44 @@ def _unless_empty(store_dir: Located[str] | None) -> Located[str] | None:
 
 
 def _size(config: Map, *names: str) -> int | None:
+    """Return the bytes of a size; ``None`` if it is not set or invalid. In a string, units are powers of 1024."""
     value = config.get(*names)
     if not isinstance(value, Scalar):
         return None
     if isinstance(value.value, int) and not isinstance(value.value, bool):
         return value.value
     match = _SIZE.fullmatch(str(value.value))
-    return int(match[1]) * 1024 ** " KMGT".index(match[2].upper() or " ") if match else None
+    if match is None:
+        return None
+    digits, unit = match.groups()
+    power = ("", "K", "M", "G", "T").index(unit.upper())
+    return int(digits) * int(1024**power)
 
 
 def _resolver(config: Map) -> ResolverBlock | None:
-    value = config.get("resolver", "account_resolver", "accounts_resolver")
-    if isinstance(value, Scalar):
-        # a URL or the word MEMORY: no directory
-        kind = "url" if "(" in str(value.value) else str(value.value).lower()
-        return ResolverBlock(kind, None, None, str(value.position))
-    if not isinstance(value, Map):
+    """Return the type, the directory and the interval of the account resolver; ``None`` if it is missing or unknown."""
+    resolver = config.get("resolver", "account_resolver", "accounts_resolver")
+    if isinstance(resolver, Scalar):
+        # URL(...) or the word MEMORY: no directory
+        kind = "url" if "(" in str(resolver.value) else str(resolver.value).lower()
+        return ResolverBlock(kind, None, None, str(resolver.position))
+    if not isinstance(resolver, Map):
         return None
     # inner keys of the resolver are matched in lower case only
-    kind_value = value.get("type", fold_case=False)
-    interval = value.get("interval", fold_case=False)
-    directory = value.get("dir", fold_case=False)
+    kind_value = resolver.get("type", fold_case=False)
+    interval = scalar(resolver.get("interval", fold_case=False))
+    directory = resolver.get("dir", fold_case=False)
     return ResolverBlock(
         kind=str(kind_value.value).lower() if isinstance(kind_value, Scalar) else "",
         directory=Located(str(directory.value), str(directory.position)) if isinstance(directory, Scalar) else None,
-        interval=duration(interval.value) if isinstance(interval, Scalar) and isinstance(interval.value, str) else None,
-        where=str(value.position),
+        interval=duration(interval) if isinstance(interval, str) else None,
+        where=str(resolver.position),
     )
 
 
 def _operators(config: Map, read_token: ReadToken, read_operator_file: ReadToken) -> Iterator[Located[Token | Flaw]]:
     value = config.get("operator", "operators", "root", "roots", "root_operator", "root_operators")
-    for item in value.items if isinstance(value, Array) else (value,):
+    for item in one_or_many(value):
         if isinstance(item, Scalar):
             text = str(item.value)
             token = read_token(text) if text.startswith("eyJ") else read_operator_file(text)
@@ -299,6 +336,7 @@ def _operators(config: Map, read_token: ReadToken, read_operator_file: ReadToken
 
 
 def _preload(config: Map, read_token: ReadToken) -> Iterator[Preloaded]:
+    """Yield the accounts in ``resolver_preload`` with their decoded JWTs. Skip those whose value is unknown."""
     preload = _map(config, "resolver_preload")
     entries = {entry.key: entry for entry in preload.entries} if preload else {}
     for key, entry in entries.items():
@@ -309,40 +347,46 @@ def _preload(config: Map, read_token: ReadToken) -> Iterator[Preloaded]:
 
 
 def _flatten(value: Value, path: tuple[str, ...], rule: Rule, show: Show) -> Iterator[Setting]:
+    """Yield each scalar in a value as a setting with its whole key path, so that nodes can be compared.
+
+    Of a repeated key, the last value counts. ``rule`` is the allowlist for the value, and ``show`` masks the keys and
+    values that it does not allow.
+    """
     if isinstance(value, Map):
-        last = {canonical_key(entry.key): entry for entry in value.entries}
-        for key, entry in sorted(last.items()):
-            inside = rule.inside(entry.key) if isinstance(rule, Block) else None
-            name = key if _is_shown(entry.key, rule) else show((), key, Shape.NAME if inside is not None else None)[0]
-            yield from _flatten(entry.value, (*path, name), inside, show)
+        last_entries = {canonical_key(entry.key): entry for entry in value.entries}
+        for key, entry in sorted(last_entries.items()):
+            inner_rule = rule.inside(entry.key) if isinstance(rule, Block) else None
+            shown_key = key
+            if not _is_option_name(entry.key, rule):
+                # a key that the user has chosen is shown as a name only in an allowed block, such as accounts
+                key_shape = None if inner_rule is None else Shape.NAME
+                shown_key, _ = show((), key, key_shape)
+            yield from _flatten(entry.value, (*path, shown_key), inner_rule, show)
     elif isinstance(value, Array):
         for index, item in enumerate(value.items):
             yield from _flatten(item, (*path, str(index)), rule, show)
     elif isinstance(value, Scalar):
-        text = _spelled(path[-1], value.value)
-        shown, secret = show(path, text, rule)
-        yield Setting(path, shown, str(value.position), secret)
+        text = _normalized_text(path[-1], value.value)
+        shown_text, is_masked = show(path, text, rule)
+        yield Setting(path, shown_text, str(value.position), is_masked)
 
 
-def _is_shown(key: str, rule: Rule) -> bool:
+def _is_option_name(key: str, rule: Rule) -> bool:
     """Tell whether a key is an option name. In an unknown block, it could be a user name or a password."""
     if not isinstance(rule, Block):
         return key.lower() in LOGIN
     return key.lower() in rule.known or (rule.each is None and is_key_name(key))
 
 
-def _spelled(key: str, value: object) -> str:
+def _normalized_text(key: str, value: object) -> str:
     """Normalise a value, so that equal values have the same text."""
     if isinstance(value, bool):
         return str(value).lower()
     if key in _DURATIONS:
-        seconds = duration(value) if isinstance(value, str) else value if isinstance(value, int | float) else None
-        return f"{seconds:g}s" if seconds is not None else str(value)
+        seconds = duration(value) if isinstance(value, str) else value
+        if isinstance(seconds, int | float):
+            return f"{seconds:g}s"
     return str(value)
-
-
-def _path(path: tuple[str, ...]) -> tuple[str, ...]:
-    return tuple(canonical_key(key) for key in path)
 
 
 def canonical_key(key: str) -> str:

@@ -32,12 +32,12 @@ S2_HEAD: Final = b"\xff\x06\x00\x00S2sTwO"
 END: Final = bytes(5)
 """The entry that ends an archive."""
 
-_LARGEST_CHUNK: Final = 4 * 1024 * 1024
-_CHUNK: Final = 256 * 1024
+_MAX_READ_CHUNK_BYTES: Final = 4 * 1024 * 1024
+_CHUNK_BYTES: Final = 256 * 1024
 _PLAIN: Final = 1
-_HEADER: Final = 4
-_RECORD: Final = 512
-_TAR_END: Final = 2 * _RECORD
+_CHUNK_HEADER_BYTES: Final = 4
+_TAR_RECORD_BYTES: Final = 512
+_TAR_END_BYTES: Final = 2 * _TAR_RECORD_BYTES
 _TAR_TYPE: Final = slice(156, 157)
 _TAR_EXTENSION: Final = b"x"
 """The type of a header that belongs to the next file."""
@@ -45,8 +45,10 @@ _TAR_EXTENSION: Final = b"x"
 _TAR_ERROR: Final = b"errors.txt\0"
 _TAR_HEAD: Final = re.compile(rb"(?s)(?=(?:msgs|obs)/(\d+\.blk|index\.db|[^/\0]+/o\.dat)\0|).{124}([0-7]{11})")
 _ENTRY_HEAD: Final = re.compile(rb"([\x80-\xff]{0,9}[\x00-\x7f])" * len(END))
-_LARGEST_PART: Final = 256 * 1024 * 1024
+_MAX_PART_BYTES: Final = 256 * 1024 * 1024
 """Bytes of the largest message, block or index."""
+
+_PAGE_SEQUENCES: Final = 1024
 
 Wanted = Callable[[bytes], object]
 """Selects messages by their subject."""
@@ -88,13 +90,20 @@ class ArchiveEntry(Struct, frozen=True):
     def ttl(self) -> float | None:
         """Return the seconds of its ``Nats-TTL``: 0 without one, ``None`` if a server cannot parse it."""
         text = self.header(b"Nats-TTL").decode("ascii", "replace")
-        if (seconds := duration(text)) is not None:
+        seconds = duration(text)
+        if seconds is not None:
             return seconds // 1 if seconds >= 1 else None
-        return math.inf if text.lower() == "never" else float(text) if text.isdecimal() else None if text else 0
+        if text.lower() == "never":
+            return math.inf
+        if text.isdecimal():
+            return float(text)
+        return None if text else 0
 
     def header(self, name: bytes) -> bytes:
         """Return the first value of a header, as a server reads it."""
-        return self.headers.partition(b"\r\n%b:" % name)[2].partition(b"\r\n")[0].lstrip(b" ")
+        _, _, rest = self.headers.partition(b"\r\n%b:" % name)
+        value, _, _ = rest.partition(b"\r\n")
+        return value.lstrip(b" ")
 
     def is_expired(self, config: Mapping[str, Any], now: datetime) -> bool:
         """Tell whether it is too old for a stream with this configuration."""
@@ -123,55 +132,81 @@ def name_of(start: bytes) -> str:
 def chunks_of(data: bytes) -> bytes:
     """Return data as S2 chunks without compression."""
     chunks = []
-    for at in range(0, len(data), _CHUNK):
-        part = data[at : at + _CHUNK]
+    for offset in range(0, len(data), _CHUNK_BYTES):
+        part = data[offset : offset + _CHUNK_BYTES]
         chunks += [bytes((_PLAIN,)), (len(part) + 4).to_bytes(3, "little"), checksum(part), part]
     return b"".join(chunks)
 
 
-def _places(file: BinaryIO) -> Iterator[tuple[int, int]]:
+def _chunk_places(file: BinaryIO) -> Iterator[tuple[int, int]]:
     """Yield offset and size of each S2 chunk, with its header. Raises ``S2Error`` if the last is cut off."""
-    at = 0
+    offset = 0
     end = file.seek(0, os.SEEK_END)
-    while at < end:
-        file.seek(at)
-        size = _HEADER + int.from_bytes(file.read(_HEADER)[1:], "little")
-        if at + size > end:
+    while offset < end:
+        file.seek(offset)
+        size = _CHUNK_HEADER_BYTES + int.from_bytes(file.read(_CHUNK_HEADER_BYTES)[1:], "little")
+        if offset + size > end:
             raise S2Error("the data is cut off")
-        yield at, size
-        at += size
+        yield offset, size
+        offset += size
 
 
-def _decoded(file: BinaryIO, at: int, size: int) -> bytes:
-    file.seek(at)
-    return decode_stream(file.read(size), _LARGEST_CHUNK)
+def _decode_chunk(file: BinaryIO, offset: int, size: int) -> bytes:
+    file.seek(offset)
+    return decode_stream(file.read(size), _MAX_READ_CHUNK_BYTES)
 
 
 def tail_of(file: BinaryIO, least: int) -> tuple[int, bytes]:
     """Return the offset and the content of the last chunks that have ``least`` bytes. Raises ``S2Error``."""
     start = 0
     content = b""
-    for start, size in reversed(deque(_places(file), 8)):
-        content = _decoded(file, start, size) + content
+    for start, size in reversed(deque(_chunk_places(file), 8)):
+        content = _decode_chunk(file, start, size) + content
         if len(content) >= least:
             break
     return start, content
 
 
 def flaw_of(file: BinaryIO, name: str) -> str:
-    """Return why a received archive is not complete; empty if it is.
+    """Return why a received archive is not complete; empty if it is. ``name`` is ``TAR`` or ``ENTRIES``.
 
-    NATS 2.10 reports a failed snapshot only in the last file of the tar. Since 2.15 the server always reports it.
+    NATS 2.10 reports a failed snapshot only in a last file of the tar, errors.txt. Since 2.15 the server always
+    reports it, so an archive of entries only needs whole chunks.
     """
+    # the header and the content of errors.txt have one record each, and zeros end a tar file
+    tail_size = 2 * _TAR_RECORD_BYTES + _TAR_END_BYTES
     try:
-        _, tail = tail_of(file, _TAR_END + 2 * _RECORD) if name == TAR else (deque(_places(file), 0), b"")
+        if name != TAR:
+            deque(_chunk_places(file), maxlen=0)  # this raises if the last chunk is cut off
+            return ""
+        _, tail = tail_of(file, tail_size)
     except S2Error as error:
         return str(error)
-    if name == TAR and not tail.endswith(bytes(_TAR_END)):
+    if not tail.endswith(bytes(_TAR_END_BYTES)):
         return "the data is cut off"
-    if tail[-_TAR_END - 2 * _RECORD :].startswith(_TAR_ERROR):
-        return tail[-_TAR_END - _RECORD :].rstrip(b"\0").decode("utf-8", "replace")
+    if tail[-tail_size:].startswith(_TAR_ERROR):
+        error_text = tail[-_TAR_END_BYTES - _TAR_RECORD_BYTES :]
+        return error_text.rstrip(b"\0").decode("utf-8", "replace")
     return ""
+
+
+def _uncompressed_size(file: BinaryIO, offset: int, size: int) -> int:
+    """Return the bytes of content in the S2 chunk with this offset and size, without decompressing it."""
+    header_and_checksum = 2 * _CHUNK_HEADER_BYTES
+    file.seek(offset)
+    chunk_type = file.read(header_and_checksum)[0]
+    if chunk_type > _PLAIN:
+        return 0  # it has no content, such as the identifier of the stream
+    if chunk_type == _PLAIN:
+        return max(0, size - header_and_checksum)
+    # compressed data begins with its size; the added zeros end a number that is cut off
+    content_size, _ = uvarint(file.read(5) + bytes(5))
+    return content_size
+
+
+def _decode_number(encoded: bytes) -> int:
+    number, _ = uvarint(encoded)
+    return number
 
 
 class Archive:
@@ -181,92 +216,120 @@ class Archive:
     """
 
     def __init__(self, file: BinaryIO, first: int = 0) -> None:
+        """Index the S2 chunks of a file, so that any part of the content can be read without those before it."""
         self.file = file
-        self._first = first
-        self._starts = [0]
-        places = list(_places(file))
-        for at, size in places:
-            file.seek(at)
-            kind = file.read(2 * _HEADER)[0]
-            body = file.read(5) + END
-            length = 0 if kind > _PLAIN else max(0, size - 2 * _HEADER) if kind else uvarint(body)[0]
-            self._starts.append(self._starts[-1] + length)
-        self._places = places
-        self._chunk = lru_cache(2)(lambda number: _decoded(self.file, *places[number]))
-        self.size = self._starts[-1]
+        self._first_sequence = first
+        places = list(_chunk_places(file))
+        self._chunk_places = places
+        """the offset and the size of each chunk in the file"""
+        self._chunk_starts = [0]
+        """the offset of each chunk in the uncompressed content, and then the end of the content"""
+        for offset, size in places:
+            self._chunk_starts.append(self._chunk_starts[-1] + _uncompressed_size(file, offset, size))
+        # consecutive reads mostly need the same one or two chunks
+        self._chunk = lru_cache(2)(lambda number: _decode_chunk(self.file, *places[number]))
+        self.size = self._chunk_starts[-1]
         self.is_tar = self._read(0, len(MAGIC)) != MAGIC
-        self._marks = [(0, 0)]
+        self._seek_points = [(0, 0)]
         """sequences and their offsets, from which a search can start"""
         self._cursor: tuple[int, Iterator[ArchiveEntry]] = -1, iter(())
+        """the sequence that was last searched for, and the messages after it"""
 
-    def messages(self, wanted: Wanted = bool, at: int = 0) -> Iterator[ArchiveEntry]:
-        """Yield the messages that are not deleted, by rising sequence."""
-        return self._records(wanted, at) if self.is_tar else (it for it in self.entries(wanted, at) if it.sequence)
+    def messages(self, wanted: Wanted = bool, offset: int = 0) -> Iterator[ArchiveEntry]:
+        """Yield the messages that are not deleted, by rising sequence, from an offset in the content on."""
+        if self.is_tar:
+            return self._tar_messages(wanted, offset)
+        return (entry for entry in self.entries(wanted, offset) if entry.sequence)
 
     def message(self, sequence: int) -> ArchiveEntry:
         """Return a message that ``messages`` has yielded. This is fastest for rising sequences."""
-        first, at = self._marks[bisect_right(self._marks, (sequence + 1,)) - 1]
-        last, rest = self._cursor
-        self._cursor = sequence, rest if first <= last < sequence else self.messages(at=at)
-        if found := next((each for each in self._cursor[1] if each.sequence == sequence), None):
-            return found
+        position = bisect_right(self._seek_points, (sequence + 1,)) - 1
+        seek_sequence, seek_offset = self._seek_points[position]
+        previous_sequence, remaining_messages = self._cursor
+        # continue the previous search if it has ended between the nearest seek point and the message
+        if not seek_sequence <= previous_sequence < sequence:
+            remaining_messages = self.messages(offset=seek_offset)
+        self._cursor = sequence, remaining_messages
+        for message in remaining_messages:
+            if message.sequence == sequence:
+                return message
         raise S2Error(f"message {sequence} is missing")
 
-    def entries(self, wanted: Wanted = bool, at: int = 0) -> Iterator[ArchiveEntry]:
-        """Yield the entries of a stream.arc.s2, from an offset on."""
+    def entries(self, wanted: Wanted = bool, offset: int = 0) -> Iterator[ArchiveEntry]:
+        """Yield the entries of a stream.arc.s2 whose name is ``wanted``, from an offset in the content on.
+
+        An entry is a head of five variable-length numbers, then its name, its headers and its payload. The content is
+        read in windows of many entries, and the start of each window is remembered for later searches.
+        """
         if self.is_tar:
             raise S2Error("not an archive of NATS 2.15")
-        at = at or len(MAGIC)
-        need = 0
-        number = lru_cache(4096)(lambda raw: uvarint(raw)[0])
+        offset = offset or len(MAGIC)
+        min_window_size = 0
+        decode_size = lru_cache(4096)(_decode_number)  # the same few sizes recur
         while True:
-            data = self._read(at, max(need, min(_CHUNK, self._starts[-1] - at)))
-            start = 0
-            if not (head := _ENTRY_HEAD.match(data)):
+            window = self._read(offset, max(min_window_size, min(_CHUNK_BYTES, self.size - offset)))
+            first_head = _ENTRY_HEAD.match(window)
+            if not first_head:
                 raise S2Error("the data is cut off")
-            self._mark(number(head[3]), at)
-            while head := _ENTRY_HEAD.match(data, start):
-                name, time, sequence, headers, payload = head.groups()
-                named = head.end() + number(name)
-                body = named + number(headers)
-                end = body + number(payload)
+            _, _, first_sequence, _, _ = first_head.groups()
+            self._add_seek_point(_decode_number(first_sequence), offset)
+            entry_start = 0
+            while head := _ENTRY_HEAD.match(window, entry_start):
+                name_size, signed_time, sequence, headers_size, payload_size = head.groups()
+                name_end = head.end() + decode_size(name_size)
+                headers_end = name_end + decode_size(headers_size)
+                entry_end = headers_end + decode_size(payload_size)
                 if head[0] == END:
                     return
-                if need := end - start if end > len(data) else 0:
+                if entry_end > len(window):
+                    # the next window begins with this entry, and must hold all of it
+                    min_window_size = entry_end - entry_start
                     break
-                if wanted(subject := data[head.end() : named]):
-                    yield ArchiveEntry(
-                        subject, uvarint(time)[0] >> 1, uvarint(sequence)[0], data[named:body], data[body:end]
-                    )
-                start = end
-            at += start
+                min_window_size = 0
+                name = window[head.end() : name_end]
+                if wanted(name):
+                    time = _decode_number(signed_time) >> 1  # the lowest bit is the sign
+                    headers = window[name_end:headers_end]
+                    yield ArchiveEntry(name, time, _decode_number(sequence), headers, window[headers_end:entry_end])
+                entry_start = entry_end
+            offset += entry_start
 
     def delivered(self, consumer: str) -> int:
-        """Return the stream sequence of a consumer in a tar file, where it is newer than the messages; otherwise 0."""
-        place = self.is_tar and self._files.get(f"{consumer}/o.dat".encode())
+        """Return the stream sequence that a consumer has delivered, from its state in a tar file; 0 if there is none.
+
+        In a tar file, that state is newer than the messages.
+        """
+        state_span = self._files.get(f"{consumer}/o.dat".encode()) if self.is_tar else None
+        if state_span is None:
+            return 0
         # the fourth number after two bytes (store.go, encodeConsumerState)
-        numbers = place and _ENTRY_HEAD.match(self._content(place), 2)
-        return uvarint(numbers[4])[0] if numbers else 0
+        numbers = _ENTRY_HEAD.match(self._content(state_span), 2)
+        return _decode_number(numbers[4]) if numbers else 0
 
     def all_records(self) -> Iterator[tuple[int, ArchiveEntry, Span]]:
-        """Yield each message, even a deleted one, with its block and its place. Without blocks, the number is 0."""
+        """Yield the block number, the message and its span in the content for each message, even a deleted one.
+
+        A stream.arc.s2 has no blocks, so there the number is 0.
+        """
         if self.is_tar:
             for number in self.blocks:
                 for message, span in self.records(number):
                     yield number, message, span
             return
+        # the spans are computed by encoding each entry again
         end = len(MAGIC)
         for entry in self.entries(lambda _: True):
             start = end
             end += len(entry.encode())
-            if entry.sequence:
+            if entry.sequence:  # the other entries are the states of the stream and its consumers
                 yield 0, entry, Span(start, end)
+        # the spans are right only if they add up to the end of the archive
         if self._read(end, len(END)) != END:
             raise S2Error("an entry has an unknown encoding")
 
     def records(self, number: int) -> Iterator[tuple[ArchiveEntry, Span]]:
         """Yield each message in a block of a tar file, even a deleted one, with its place."""
-        block = self._block(number)
+        block = self._read_block(number)
         for position, offset in enumerate(block.offsets):
             start = self.blocks[number].start + offset
             yield (
@@ -275,13 +338,19 @@ class Archive:
             )
 
     def pieces(self, span: Span) -> Iterator[tuple[bytes, bool]]:
-        """Yield a part of the content. A piece is either a whole S2 chunk (true), or uncompressed data (false)."""
+        """Yield a span of the content in pieces, each with a flag that is true if the piece is a whole S2 chunk.
+
+        A whole chunk is yielded as it is in the file, so that a writer can copy it. Other pieces are uncompressed.
+        """
         start = span.start
         while start < span.end:
-            number = bisect_right(self._starts, start) - 1
-            end = min(span.end, self._starts[number + 1])
-            if (start, end) == (self._starts[number], self._starts[number + 1]):
-                offset, size = self._places[number]
+            number = bisect_right(self._chunk_starts, start) - 1
+            chunk_start = self._chunk_starts[number]
+            chunk_end = self._chunk_starts[number + 1]
+            end = min(span.end, chunk_end)
+            is_whole_chunk = start == chunk_start and end == chunk_end
+            if is_whole_chunk:
+                offset, size = self._chunk_places[number]
                 self.file.seek(offset)
                 yield self.file.read(size), True
             else:
@@ -291,33 +360,43 @@ class Archive:
     def _content(self, span: Span) -> bytes:
         return self._read(span.start, span.end - span.start)
 
-    def _mark(self, sequence: int, at: int) -> None:
-        if sequence > self._marks[-1][0]:
-            self._marks.append((sequence, at))
+    def _add_seek_point(self, sequence: int, offset: int) -> None:
+        if sequence > self._seek_points[-1][0]:
+            self._seek_points.append((sequence, offset))
 
-    def _read(self, at: int, size: int) -> bytes:
+    def _read(self, offset: int, size: int) -> bytes:
         """Return a part of the content. Only the chunks that have it are decompressed."""
-        starts = self._starts
-        end = at + size
-        if end > starts[-1] or size > _LARGEST_PART:
-            raise S2Error("the data is cut off" if end > starts[-1] else f"a part has {size:,} bytes")
-        numbers = range(bisect_right(starts, at) - 1, bisect_right(starts, end - 1))
-        return b"".join(self._chunk(each)[max(0, at - starts[each]) : end - starts[each]] for each in numbers)
+        starts = self._chunk_starts
+        end = offset + size
+        if end > starts[-1]:
+            raise S2Error("the data is cut off")
+        if size > _MAX_PART_BYTES:
+            raise S2Error(f"a part has {size:,} bytes")
+        parts = []
+        for number in range(bisect_right(starts, offset) - 1, bisect_right(starts, end - 1)):
+            chunk_start = starts[number]
+            parts.append(self._chunk(number)[max(0, offset - chunk_start) : end - chunk_start])
+        return b"".join(parts)
 
     @cached_property
     def members(self) -> list[Member]:
-        """The files in a tar file."""
+        """The files in a tar file, found by following their headers up to the record of zeros that ends it."""
         members = []
-        start = end = 0
-        while any(record := self._read(end, _RECORD)):
-            if not (head := _TAR_HEAD.match(record)):
+        member_start = offset = 0
+        while any(record := self._read(offset, _TAR_RECORD_BYTES)):
+            header = _TAR_HEAD.match(record)
+            if not header:
                 raise S2Error("not an archive of NATS")
-            size = int(head[2], 8)
-            content = Span(end + _RECORD, end + _RECORD + size)
-            end = content.end + -size % _RECORD
+            name, octal_size = header.groups()
+            size = int(octal_size, 8)
+            content_start = offset + _TAR_RECORD_BYTES
+            content = Span(content_start, content_start + size)
+            padding = -size % _TAR_RECORD_BYTES
+            offset = content.end + padding
+            # an extended header counts as a part of the file after it
             if record[_TAR_TYPE] != _TAR_EXTENSION:
-                members.append(Member(head[1] or b"", content, Span(start, end)))
-                start = end
+                members.append(Member(name or b"", content, Span(member_start, offset)))
+                member_start = offset
         return members
 
     @cached_property
@@ -334,44 +413,64 @@ class Archive:
         """The index in a tar file, which the server has written after it read the blocks."""
         return block_index.parse(self._content(self._files.get(b"index.db", Span(0, 0))))
 
-    def _block(self, number: int) -> MessageBlock:
+    def _read_block(self, number: int) -> MessageBlock:
         block = MessageBlock(self._content(self.blocks[number]), "", 0, None)
         if block.damage:
             raise S2Error(f"block {number}.blk is damaged")
         return block
 
-    def _blocks(self, start: int = 0) -> Iterator[MessageBlock]:
+    def _read_blocks(self, start: int = 0) -> Iterator[MessageBlock]:
         for number, span in self.blocks.items():
             if span.start >= start:
-                block = self._block(number)
-                self._mark(min(block.sequences[:1], default=0), span.start)
+                block = self._read_block(number)
+                self._add_seek_point(min(block.sequences[:1], default=0), span.start)
                 yield block
 
-    def _records(self, wanted: Wanted, start: int) -> Iterator[ArchiveEntry]:
+    def _tar_messages(self, wanted: Wanted, offset: int) -> Iterator[ArchiveEntry]:
+        """Yield the wanted messages of a tar file that are not deleted, from the block at an offset on."""
         is_deleted = self._is_deleted
-        for block in self._blocks(start):
-            for at, sequence in enumerate(block.sequences):
-                if wanted(subject := block.subject(at)) and sequence >= self._first and not is_deleted(sequence):
-                    yield ArchiveEntry(subject, *block.content(at))
+        for block in self._read_blocks(offset):
+            for position, sequence in enumerate(block.sequences):
+                subject = block.subject(position)
+                if wanted(subject) and sequence >= self._first_sequence and not is_deleted(sequence):
+                    yield ArchiveEntry(subject, *block.content(position))
 
     @cached_property
     def _is_deleted(self) -> Callable[[int], bool]:
-        """The test for deleted records. Without an index, it misses those that a limit has removed."""
+        """The test whether the record with a sequence in a tar file is deleted.
+
+        The index alone decides if it has the checksum of its last block's last record, and so describes these blocks.
+        """
         index = self.index
-        last = index and self.blocks.get(index.last_block)
-        if index and last and self._read(last.end - CHECKSUM, CHECKSUM) == index.last_checksum:
+        last_block = self.blocks.get(index.last_block) if index else None
+        if index and last_block and self._read(last_block.end - CHECKSUM, CHECKSUM) == index.last_checksum:
             return index.is_deleted
-        # The index is saved last. A key that was overwritten meanwhile is deleted there, and its new value is not here
-        newest = dict[bytes, int]()
-        tombstones = dict[int, int]()
-        for block in self._blocks():
-            for page, bit in (divmod(each, 1024) for each in block.deleted):
-                tombstones[page] = tombstones.get(page, 0) | 1 << bit
-            for at, sequence in enumerate(block.sequences):
-                newest.pop(subject := block.subject(at), None)
+        return self._deletion_test_from_blocks(index)
+
+    def _deletion_test_from_blocks(self, index: block_index.BlockIndex | None) -> Callable[[int], bool]:
+        """Return the test for deleted records in a tar file whose index is missing, or newer than its blocks.
+
+        A record is deleted if it has a tombstone, or if the index says so. Without an index, the test misses the
+        records that a limit has removed. The index is saved last, so a key that was overwritten meanwhile is deleted
+        there, although its new value is not in the blocks. So the index never deletes the last record of a subject.
+        """
+        last_of_subject: dict[bytes, int] = {}  # only those that the index has deleted
+        tombstone_bitmaps: dict[int, int] = {}  # one number for each page of sequences saves memory
+        for block in self._read_blocks():
+            for sequence in block.deleted:
+                page, bit = divmod(sequence, _PAGE_SEQUENCES)
+                tombstone_bitmaps[page] = tombstone_bitmaps.get(page, 0) | 1 << bit
+            for position, sequence in enumerate(block.sequences):
+                subject = block.subject(position)
+                last_of_subject.pop(subject, None)
                 if index and index.is_deleted(sequence):
-                    newest[subject] = sequence
-        kept = set(newest.values())
-        return lambda it: bool(
-            tombstones.get(it // 1024, 0) >> it % 1024 & 1 or (index and it not in kept and index.is_deleted(it))
-        )
+                    last_of_subject[subject] = sequence
+        spared_sequences = set(last_of_subject.values())
+
+        def is_deleted(sequence: int) -> bool:
+            page, bit = divmod(sequence, _PAGE_SEQUENCES)
+            if tombstone_bitmaps.get(page, 0) >> bit & 1:
+                return True
+            return index is not None and sequence not in spared_sequences and index.is_deleted(sequence)
+
+        return is_deleted

@@ -29,11 +29,14 @@ class EncryptedMetaError(FormatError):
 # A nonce (12 bytes of AES-GCM at least) and an authentication tag stand around the ciphertext.
 _SHORTEST_CIPHERTEXT: Final = 12 + 16
 
+_MAX_INTEGER_BITS: Final = 63
+
 
 def parse(raw: bytes, file: str, fingerprint: Fingerprint) -> StreamConfig:
-    """Read a meta.inf; `file` is its name for positions, `fingerprint` takes the place of secrets in it.
+    """Return the stream configuration in the content of a meta.inf.
 
-    Raises FormatError, as EncryptedMetaError where the bytes are not text.
+    `file` is its name for errors. `fingerprint` gives the text that replaces a secret. Raises FormatError, as
+    EncryptedMetaError where the bytes are not text.
     """
     if len(raw) > json_places.MAX_SIZE:
         _fail(file, f"at most {json_places.MAX_SIZE} bytes", f"{len(raw)} bytes")
@@ -49,39 +52,39 @@ def parse(raw: bytes, file: str, fingerprint: Fingerprint) -> StreamConfig:
         json_places.leaves(text, file)
         _fail(file, "a stream's configuration as a JSON object", "something else")
     try:
-        return _meta(value, fingerprint, text=raw, file=file)
+        return _stream_config(value, fingerprint, text=raw, file=file)
     except RecursionError:
         raise FormatError(Position(file, 1, 1), "a stream's configuration", "too many levels") from None
 
 
 def canonical(config: dict[str, Any], fingerprint: Fingerprint) -> tuple[tuple[str, str], ...]:
-    """Return all of a configuration but the name as sorted (dotted path, JSON) pairs, for comparison between nodes.
+    """Return a stream's configuration as sorted pairs of a dotted path and JSON, for comparison between nodes.
 
-    It omits the server's `_nats.` metadata, and false, zero or empty values, which older servers do not write. In the
-    subjects `OWN_NAME` takes the place of the stream's own.
+    Omit the name, the server's `_nats.` metadata, and false, zero or empty values, which older servers do not write.
+    In the subjects, `OWN_NAME` replaces the stream's own name. Free text and unknown fields are masked.
     """
-    found: list[tuple[str, str]] = []
-    for key, part in config.items():
+    settings: list[tuple[str, str]] = []
+    for key, value in config.items():
         if key == "subjects":
             subjects: list[tuple[str, str]] = []
-            flatten(part, key, subjects)
-            own = own_name(str(config.get("name", "")))
-            found += [(path, _with_own_name(value, own)) for path, value in subjects]
-        elif key not in _FIELDS:
-            flatten(masked_text(part, fingerprint), key[:_LONGEST_PATH], found)
+            flatten(value, key, subjects)
+            name = own_name(str(config.get("name", "")))
+            settings += [(path, _with_own_name(subject, name)) for path, subject in subjects]
+        elif key not in _HARMLESS_FIELDS:
+            flatten(masked_text(value, fingerprint), key[:_MAX_PATH_CHARACTERS], settings)
         elif key != "name":
-            flatten(part, key[:_LONGEST_PATH], found)
-    return tuple(sorted(found))
+            flatten(value, key[:_MAX_PATH_CHARACTERS], settings)
+    return tuple(sorted(settings))
 
 
-def _with_own_name(subject: str, own: str) -> str:
+def _with_own_name(subject: str, name: str) -> str:
     """Replace a stream's own name, unless it is part of a longer word: pseudonyms are made of whole words."""
-    parts = subject.split(own) if own else [subject]
+    parts = subject.split(name) if name else [subject]
     is_in_word = any(before[-1:].isalnum() or after[:1].isalnum() for before, after in pairwise(parts))
     return subject if is_in_word else OWN_NAME.join(parts)
 
 
-_FIELDS: Final = frozenset(
+_HARMLESS_FIELDS: Final = frozenset(
     {
         "name", "subjects", "retention", "max_consumers", "max_msgs", "max_bytes", "max_age", "max_msgs_per_subject",
         "max_msg_size", "discard", "storage", "num_replicas", "no_ack", "template_owner", "duplicate_window",
@@ -95,29 +98,36 @@ _FIELDS: Final = frozenset(
 
 
 def masked_text(value: object, fingerprint: Fingerprint, names: tuple[str, ...] = ()) -> object:
-    """Mask the values of metadata or a description, except those that the server or the doctor wrote."""
+    """Return metadata or a description with its values masked, except those that the server or the doctor wrote.
+
+    Users can put secrets there. ``names`` is the key path of the value.
+    """
     if isinstance(value, dict):
-        return {
-            key if _is_own(key, part) else harmless.shown_key(key, fingerprint): (
-                part if _is_own(key, part) else masked_text(part, fingerprint, (*names, key))
-            )
-            for key, part in value.items()
-        }
+        masked = {}
+        for key, part in value.items():
+            if _is_from_server_or_doctor(key, part):
+                masked[key] = part
+            else:
+                shown_key = harmless.shown_key(key, fingerprint)
+                masked[shown_key] = masked_text(part, fingerprint, (*names, key))
+        return masked
     if isinstance(value, list):
         return [masked_text(part, fingerprint, names) for part in value]
     text = value if isinstance(value, str) else json.dumps(value)
-    return harmless.shown(None, text, fingerprint, names=names)[0]
+    shown_text, _ = harmless.shown(None, text, fingerprint, names=names)
+    return shown_text
 
 
-_OWN: Final = "_nats."
+_SERVER_PREFIX: Final = "_nats."
 """The prefix of the metadata keys that the server writes."""
 
 
-def _is_own(key: str, value: object) -> bool:
-    return key.startswith(_OWN) or (key == MARK and mark_of({"metadata": {key: value}}) is not None)
+def _is_from_server_or_doctor(key: str, value: object) -> bool:
+    return key.startswith(_SERVER_PREFIX) or (key == MARK and mark_of({"metadata": {key: value}}) is not None)
 
 
 def _is_encrypted(raw: bytes) -> bool:
+    """Tell whether the content of a file looks like ciphertext: long enough, not UTF-8, and without a run of zeros."""
     if len(raw) < _SHORTEST_CIPHERTEXT or not raw.strip(b"\0"):
         return False
     try:
@@ -128,66 +138,75 @@ def _is_encrypted(raw: bytes) -> bool:
     return False
 
 
-def _meta(value: dict[str, Any], fingerprint: Fingerprint, *, text: bytes, file: str) -> StreamConfig:
+def _stream_config(fields: dict[str, Any], fingerprint: Fingerprint, *, text: bytes, file: str) -> StreamConfig:
+    """Validate the decoded fields of a meta.inf, and return them as a `StreamConfig`.
+
+    Raises FormatError with the position of the first invalid field in ``text``, the content of the file.
+    """
+
     def fail(key: str, expected: str) -> NoReturn:
         _fail_at(text, file, key, expected)
 
-    name = value.get("name")
-    storage = value.get("storage")
-    replicas = value.get("num_replicas")
+    name = fields.get("name")
     if not isinstance(name, str) or not name:
         fail("name", "the stream's name")
+    storage = fields.get("storage")
     if storage not in ("file", "memory"):
         fail("storage", '"file" or "memory"')
-    if not isinstance(replicas, int) or isinstance(replicas, bool) or replicas.bit_length() > 63:  # noqa: PLR2004
+    replicas = fields.get("num_replicas")
+    if not isinstance(replicas, int) or isinstance(replicas, bool) or replicas.bit_length() > _MAX_INTEGER_BITS:
         fail("num_replicas", "a whole number")
-    subjects = value.get("subjects") or []
+    subjects = fields.get("subjects") or []
     if not isinstance(subjects, list) or not all(isinstance(subject, str) for subject in subjects):
         fail("subjects", "a list of subjects")
-    mirror = value.get("mirror")
-    sources = value.get("sources") or []
-    if mirror is not None and _upstream(mirror) is None:
+    mirror = fields.get("mirror")
+    if mirror is not None and _upstream_name(mirror) is None:
         fail("mirror", "the name of the mirrored stream")
-    if not isinstance(sources, list) or None in (names := [_upstream(source) for source in sources]):
+    sources = fields.get("sources") or []
+    if not isinstance(sources, list) or not all(map(_upstream_name, sources)):
         fail("sources", "a list of streams")
-    if not isinstance(value.get("Created", ""), str):
+    if not isinstance(fields.get("Created", ""), str):
         fail("Created", "a time")
-    rest = {key: part for key, part in value.items() if key != "Created"}
+    config = {key: value for key, value in fields.items() if key != "Created"}
     return StreamConfig(
         name=name,
         storage="file" if storage == "file" else "memory",
         num_replicas=max(1, replicas),
-        mirror=_upstream(mirror),
-        sources=tuple(source for source in names if source is not None),
-        settings=canonical(rest, fingerprint),
+        mirror=_upstream_name(mirror),
+        sources=tuple(filter(None, map(_upstream_name, sources))),
+        settings=canonical(config, fingerprint),
     )
 
 
-def _upstream(value: object) -> str | None:
+def _upstream_name(value: object) -> str | None:
     name = value.get("name") if isinstance(value, dict) else None
     return name if isinstance(name, str) and name else None
 
 
-_LONGEST_PATH: Final = 300
+_MAX_PATH_CHARACTERS: Final = 300
 """Maximum characters of a key path. Each leaf stores its path, so one long key could be copied 100,000 times."""
 
 
-def flatten(value: object, path: str, found: list[tuple[str, str]]) -> None:
-    """Append (path, JSON) for each non-empty leaf. Skip the others early: a large cluster has a million."""
+def flatten(value: object, path: str, leaves: list[tuple[str, str]]) -> None:
+    """Append the dotted path and the JSON of each non-empty leaf of a value to ``leaves``.
+
+    Omit the server's own metadata, and the default compression. Empty values are skipped early, because a large
+    cluster has a million.
+    """
     if not value:
         return
     if isinstance(value, dict):
         for key, part in value.items():
             if part and not (path == "metadata" and key.startswith("_nats.")):
-                flatten(part, f"{path}.{key}"[:_LONGEST_PATH], found)
+                flatten(part, f"{path}.{key}"[:_MAX_PATH_CHARACTERS], leaves)
     elif isinstance(value, list):
         for index, part in enumerate(value):
-            flatten(part, f"{path}.{index}"[:_LONGEST_PATH], found)
+            flatten(part, f"{path}.{index}"[:_MAX_PATH_CHARACTERS], leaves)
     elif (path, value) != ("compression", "none"):
-        found.append((path, _spelled(value)))
+        leaves.append((path, _json_text(value)))
 
 
-def _spelled(value: object) -> str:
+def _json_text(value: object) -> str:
     """Return a value's JSON; a large cluster has a million of them, and most need no encoder."""
     if value is True:
         return "true"
