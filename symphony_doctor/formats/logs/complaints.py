@@ -69,7 +69,7 @@ _REFUSAL: Final = lazy_pattern(r"authentication|maximum (?:payload|subscriptions
 LEVEL_FRAGMENTS: Final = ("WRN", "WARN", "ERR", "level=warn", "level=error", '":"warn', '":"error')
 """One of these is in each line with the level of a warning or an error."""
 
-_START: Final = 200
+_MAX_LEVEL_OFFSET: Final = 200
 _LEVEL: Final = lazy_pattern(
     r"(?:^|[\s\[])(?:(WRN|WARN|WARNING|ERR|ERROR)|INF|INFO|NOTICE|DBG|DEBUG|TRC|TRACE|FTL)\]?:?\s+"
 )
@@ -84,7 +84,7 @@ _STREAM: Final = lazy_pattern(r"['`]([^'\s]{1,255})'? > '?([^'\s]{1,255})")
 _STREAM_ALONE: Final = lazy_pattern(r'(?:Filestore \[|\b[Ss]tream[ =]\\?")([^\s\]"\\]{1,255})')
 _ACCOUNT: Final = lazy_pattern(r'\b(A[A-Z2-7]{55})\b|\b[Aa]ccount:? \\?["\[]([^\s"\]\\/]{1,255})')
 _RAFT_GROUP: Final = lazy_pattern(r"\bS-R\d{1,2}[FM]-\w{8}\b")
-_LONGEST: Final = 2048
+_MAX_MESSAGE_CHARACTERS: Final = 2048
 _ZEROS: Final = str.maketrans("123456789", "0" * 9)
 
 
@@ -100,25 +100,43 @@ class Concern(Struct, frozen=True):
 
 
 def read_complaint(line: str) -> tuple[str, str] | None:
-    """Return the connection that a warning or an error names, and its message. ``None`` for all other lines."""
-    level = _LEVEL.search(line, 0, _START)
-    field = _LEVEL_FIELD.search(line) if "level=" in line else None
-    if field is not None and (level is None or field.start() <= level.start()):
-        text = line.partition("msg=")[2] or line[field.end() :] if field[1] else ""
-        text = text[1:].replace('"', "", 1) if text.startswith('"') and '\\"' not in text else text.lstrip('"')
-    else:
-        text = line[level.end() :] if level is not None and level[1] else ""
+    """Split a warning or an error into the prefix that names its connection, if any, and its message.
+
+    Return ``None`` for lines of other levels, and for those in ``HARMLESS``. Data that a client has sent is cut from
+    the message, because it can contain a secret.
+    """
+    text = _text_of_warning_or_error(line)
     connection = _CONNECTION.match(text)
-    start = connection.end() if connection else 0
-    message = text[start:].strip()
+    message_start = connection.end() if connection else 0
+    message = text[message_start:].strip()
     if not message or _is_harmless(_shape(message)):
         return None
-    return text[:start], CLIENT_DATA.sub("…", message, 1)
+    return text[:message_start], CLIENT_DATA.sub("…", message, 1)
+
+
+def _text_of_warning_or_error(line: str) -> str:
+    """Return the text after the level of a line; empty unless the level is that of a warning or an error.
+
+    The level is a tag such as ``[WRN]``, or a field such as ``level=warn``. If the line has both, the first counts.
+    Both patterns match any level, and capture only those of warnings and errors.
+    """
+    tag = _LEVEL.search(line, 0, _MAX_LEVEL_OFFSET)
+    field = _LEVEL_FIELD.search(line) if "level=" in line else None
+    if field is None or (tag is not None and tag.start() < field.start()):
+        return line[tag.end() :] if tag is not None and tag[1] else ""
+    if not field[1]:
+        return ""
+    _, _, message = line.partition("msg=")
+    text = message or line[field.end() :]
+    # remove the quotes around the message; among escaped quotes, the closing one is not searched
+    if text.startswith('"') and '\\"' not in text:
+        return text[1:].replace('"', "", 1)
+    return text.lstrip('"')
 
 
 def _shape(message: str) -> str:
     """Truncate a message and replace its digits with zeros, so that similar lines are classified once."""
-    return message[:_LONGEST].translate(_ZEROS)
+    return message[:_MAX_MESSAGE_CHARACTERS].translate(_ZEROS)
 
 
 @lru_cache(maxsize=256)
@@ -127,28 +145,34 @@ def _is_harmless(shape: str) -> bool:
 
 
 @lru_cache(maxsize=256)
-def _overall(shape: str) -> Concern:
+def _general_concern(shape: str) -> Concern:
     """Return the concern of all messages with these words, whatever objects they name."""
     pattern = " ".join(_WORD.findall(_VARIABLE.sub(" ", shape))[:_MAX_WORDS])
     return Concern(pattern, "", "", "", _ROUTINE.search(shape) is not None, _REFUSAL.search(shape) is not None)
 
 
 def concern_of(message: str) -> Concern:
-    """Return what a message is about."""
-    message = message[:_LONGEST]
-    if named := _STREAM.search(message):
-        # in a message about a request, the subject stands in the place of the stream
-        account = named[1]
-        stream = "" if "." in named[2] else named[2]
-    else:
-        found = _ACCOUNT.search(message)
-        alone = _STREAM_ALONE.search(message)
-        account = found[1] or found[2] if found else ""
-        stream = alone[1] if alone else ""
+    """Return what a message is about: its words without names and numbers, and the objects that it names."""
+    message = message[:_MAX_MESSAGE_CHARACTERS]
+    account, stream = _account_and_stream(message)
     group = _RAFT_GROUP.search(message) if "S-R" in message else None
-    account = account.partition("/")[0]
     raft_group = group[0] if group else ""
-    return replace(_overall(_shape(message)), account=account, stream=stream, raft_group=raft_group)
+    return replace(_general_concern(_shape(message)), account=account, stream=stream, raft_group=raft_group)
+
+
+def _account_and_stream(message: str) -> tuple[str, str]:
+    """Return the account and the stream that a message names, as ``'ACCOUNT > STREAM'`` or separately; else empty."""
+    if pair := _STREAM.search(message):
+        account, stream = pair.groups()
+        if "." in stream:  # in a message about a request, the subject stands in the place of the stream
+            stream = ""
+    else:
+        account_match = _ACCOUNT.search(message)
+        stream_match = _STREAM_ALONE.search(message)
+        account = (account_match[1] or account_match[2]) if account_match else ""
+        stream = stream_match[1] if stream_match else ""
+    account, _, _ = account.partition("/")  # a server logs an account as KEY/name
+    return account, stream
 
 
 class Tally(Struct):
@@ -173,20 +197,25 @@ class Tallies:
         self._silence = silence
         self.by_concern: dict[Concern, Tally] = {}
 
-    def add(self, connection: str, message: str, at: float | None, where: str) -> None:
-        """Count a line for the object that it names, and for all objects together."""
+    def add(self, connection: str, message: str, logged_at: float | None, where: str) -> None:
+        """Count a line twice: for the account or stream that it names, and for all lines with the same words."""
         concern = concern_of(message)
-        overall = replace(concern, account="", stream="", raft_group="")
-        for key in dict.fromkeys((concern, overall)):
+        general_concern = replace(concern, account="", stream="", raft_group="")
+        for key in dict.fromkeys((concern, general_concern)):  # they are equal if the line names nothing
+            # the dictionary is in the order of last use, so old lines cannot crowd out new ones
             tally = self.by_concern.pop(key, None)
-            if tally is None or (at is not None and tally.times and at - tally.times[-1] > self._silence):
-                tally = Tally(at)
+            if tally is None or self._has_paused(tally, logged_at):
+                tally = Tally(logged_at)
             tally.count += 1
-            tally.times = tally.times if at is None else (*tally.times[1 - _MAX_TIMES :], at)
+            if logged_at is not None:
+                tally.times = (*tally.times, logged_at)[-_MAX_TIMES:]
             tally.connection = connection
             tally.message = message
             tally.where = where
-            # the dictionary is in the order of last use, so old lines cannot crowd out new ones
             self.by_concern[key] = tally
             if len(self.by_concern) > _MAX_CONCERNS:
-                del self.by_concern[next(iter(self.by_concern))]
+                least_recent = next(iter(self.by_concern))
+                del self.by_concern[least_recent]
+
+    def _has_paused(self, tally: Tally, logged_at: float | None) -> bool:
+        return logged_at is not None and bool(tally.times) and logged_at - tally.times[-1] > self._silence

@@ -6,11 +6,11 @@ quorum and buckets also restart when a quorum is reached, and those about routes
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import lru_cache
 from heapq import merge
 from operator import itemgetter
-from typing import Final
+from typing import Any, Final, NamedTuple
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -23,7 +23,7 @@ from symphony_doctor.formats.logs.messages import (
     Statement,
     finder,
     last_start,
-    loading_marks,
+    loading_statements,
     read_message,
     route_marks,
     stored_streams,
@@ -49,37 +49,39 @@ SILENCE: Final = 300.0
 _SILENCES: Final = {LogKind.ROUTE_LOST: 3600.0, LogKind.META_LEADER: 3600.0}
 """The same for complaints that matter though they are rare."""
 
-_AT_ONCE: Final = 5.0
+_SAME_LOSS_SECONDS: Final = 5.0
 """Seconds within which all connections of a route are lost for one reason."""
 
 MAX_TEXT: Final = 300
 """Maximum characters shown of a line."""
 
-_MAX_MASKED: Final = 16 * 1024
+_MAX_MASKED_CHARACTERS: Final = 16 * 1024
 _MAX_EVENTS: Final = 64
 _MAX_ROUTES: Final = 256
 _MAX_SERVICES: Final = 32
-_MAX_ALONE: Final = 200
+_MAX_STREAMS_MADE_ALONE: Final = 200
 _MAX_LOADING: Final = 16
 _MAX_STORES: Final = 8
 _MAX_NAMES: Final = 8
 _MAX_STARTS: Final = 50
 _MAX_LOSSES: Final = 20
 _MAX_LAST_ERRORS: Final = 16
-_LONG_HISTORY: Final = 10_000
-_IDENTIFYING: Final = frozenset({b"Starting nats-server", b"Name:   ", b"Initiating Shutdown"})
-_REPEATS: Final = 3
+_MAX_LONG_HISTORY_ENTRIES: Final = 10_000
+_IDENTIFYING_FRAGMENTS: Final = frozenset({b"Starting nats-server", b"Name:   ", b"Initiating Shutdown"})
+"""Lines that are needed to tell whose log it is, even if only the history is read."""
+_MIN_REPEATS: Final = 3
 """Minimum number of lines for keeping an unknown complaint."""
 
 _MAX_REFUSED_CONNECTIONS: Final = 50
-_POOL: Final = 2
+_POOL_ROUTES: Final = 2
 """Number of route connections in a pool."""
-_SETTLED: Final = 5.0
+_SETTLED_SECONDS: Final = 5.0
 """Seconds after which a route counts as established. A refused route is closed at once."""
-_START: Final = 512
-_END: Final = 8 * 1024
-_END_LINES: Final = 50
-_LOOKS_BACK: Final = 2000
+_MAX_ROUTE_LINE_BYTES: Final = 512
+_MAX_SEARCHED_BYTES: Final = 8 * 1024
+"""Bytes that are searched for the first services of a log, or for the time before a line."""
+_MAX_SEARCHED_LINES: Final = 50
+_MAX_TIME_SEARCHES: Final = 2000
 
 _ENDED_BY_QUORUM: Final = frozenset({LogKind.QUORUM, LogKind.BUCKET})
 _CONTROL: Final = lazy_pattern(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]+")
@@ -88,7 +90,17 @@ _CONTROL: Final = lazy_pattern(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]+"
 _NO_LINE: Final = LogLine("", "", None, "")
 
 
-class _Event(Struct):
+class _EventKey(NamedTuple):
+    """What lines must share to be counted as one event."""
+
+    kind: LogKind
+    about: str = ""
+    peer: str = ""
+
+
+class _EventCounter(Struct):
+    """The lines of one event so far; see ``LogEvent``. ``order`` is the number of the last one among all statements."""
+
     count: int = 0
     total: int = 0
     first_at: float | None = None
@@ -99,8 +111,15 @@ class _Event(Struct):
     times: tuple[float, ...] = ()
 
 
-class _Service(Struct):
-    """The state collected so far from the lines of one service."""
+class _OpenRoute(Struct, gc=False):
+    """The line that has opened a route, with its number among all statements. Its time is parsed only on demand."""
+
+    order: int
+    line: bytes
+
+
+class _ServiceState(Struct):
+    """The state collected so far from the lines of one service. A dictionary without values is an ordered set."""
 
     server_name: str = ""
     former_names: dict[str, None] = field(default_factory=dict)
@@ -119,9 +138,9 @@ class _Service(Struct):
     """the lines of its first start without a cluster, empty where they were not read"""
     made_alone: dict[str, LogEvent] = field(default_factory=dict)
     stores: dict[str, None] = field(default_factory=dict)
-    events: dict[tuple[LogKind, str, str], _Event] = field(default_factory=dict)
+    events: dict[_EventKey, _EventCounter] = field(default_factory=dict)
     tallies: Tallies = field(default_factory=lambda: Tallies(SILENCE))
-    routes: dict[str, tuple[int, bytes]] = field(default_factory=dict)
+    routes: dict[str, _OpenRoute] = field(default_factory=dict)
     loading: dict[str, None] = field(default_factory=dict)
     interrupted: tuple[float, ...] = ()
     fatal: FatalLine | None = None
@@ -132,12 +151,12 @@ class _Service(Struct):
     """the last few connections whose login has failed, as a line names them"""
 
 
-def _notice_refusal(service: _Service, connection: str, message: str) -> None:
+def _notice_refusal(service: _ServiceState, connection: str, message: str) -> None:
     if connection and message.startswith("authentication error"):
         service.refused_connections = (*service.refused_connections[-_MAX_REFUSED_CONNECTIONS:], connection)
 
 
-def _is_of_refused_login(service: _Service, message: str) -> bool:
+def _is_of_refused_login(service: _ServiceState, message: str) -> bool:
     """Tell whether a slow connection has only waited for its login, as for an auth callout that does not respond."""
     return any(connection in message for connection in service.refused_connections)
 
@@ -153,22 +172,25 @@ class LogDigest:
     def __init__(
         self, path: str, mask: Callable[[str], str], *, mixed: bool = True, only_history: bool = False
     ) -> None:
+        """Start an empty digest. Then call ``begin`` for each file, ``feed`` for its bytes, and at last ``result``."""
         self._only_history = only_history
         self._path = path
         self._mask = mask
         self._mixed = mixed
-        self._services: dict[str, _Service] = {}
+        # the state of the whole log
+        self._services: dict[str, _ServiceState] = {}
         self._first_at: float | None = None
-        self._at: float | None = None
-        self._order = 0
-        self._looks_back = 0
+        self._last_at: float | None = None
+        self._statement_number = 0
+        self._time_searches = 0
+        # the position in the current file
         self._file = ""
         self._clock = Clock()
-        self._line = 0
+        self._line_number = 0
         self._offset = 0
-        self._carry = b""
-        self._skipping = False
-        self._from_start = True
+        self._partial_line = b""
+        self._is_skipping_line = False
+        self._knows_line_numbers = True
         self._reversed_lines = 0
 
     def begin(self, file: str, offset: int, clock: Clock, *, reversed_lines: int = 0) -> None:
@@ -181,287 +203,325 @@ class LogDigest:
         self._file = file
         self._clock = clock
         self._offset = offset
-        self._line = 1
-        self._from_start = offset == 0
-        self._skipping = offset > 0
+        self._line_number = 1
+        self._knows_line_numbers = offset == 0
+        self._is_skipping_line = offset > 0
 
     def feed(self, block: bytes) -> None:
-        """Read the next bytes."""
-        if self._skipping:
-            end = block.find(b"\n") + 1
-            self._advance(block[:end] if end else block)
-            if not end:
+        """Read the next bytes of the file. An unfinished last line waits for the next call, unless it is too long."""
+        if self._is_skipping_line:
+            skipped, line_break, block = block.partition(b"\n")
+            self._advance(skipped + line_break)
+            if not line_break:
                 return
-            self._skipping = False
-            block = block[end:]
-        data = self._carry + block
-        cut = data.rfind(b"\n") + 1
-        self._carry = data[cut:]
-        self._read(data[:cut])
-        if len(self._carry) > MAX_LINE:
-            long = self._carry
-            self._carry = b""
-            self._skipping = True
-            self._read(long)
+            self._is_skipping_line = False
+        data = self._partial_line + block
+        end_of_lines = data.rfind(b"\n") + 1
+        self._partial_line = data[end_of_lines:]
+        self._read_lines(data[:end_of_lines])
+        if len(self._partial_line) > MAX_LINE:
+            # read the start of the line, and skip its rest
+            start_of_line = self._partial_line
+            self._partial_line = b""
+            self._is_skipping_line = True
+            self._read_lines(start_of_line)
 
     def end(self) -> None:
         """Read the last line of a file, which may lack a newline."""
-        if self._carry:
-            rest = self._carry
-            self._carry = b""
-            self._read(rest)
+        if self._partial_line:
+            rest = self._partial_line
+            self._partial_line = b""
+            self._read_lines(rest)
 
     def result(self, *, truncated: bool) -> tuple[Log, ...]:
         """Return the digest of each service in the log. Only a mixed log has several."""
         self.end()
         # headings and empty lines of a merged log belong to no service
-        services = {name: each for name, each in self._services.items() if name or each.events or each.server_name}
-        return tuple(
-            self._log(name, service, truncated=truncated) for name, service in (services or self._services).items()
-        )
+        real_services = {
+            name: service for name, service in self._services.items() if name or service.events or service.server_name
+        }
+        services = real_services or self._services
+        return tuple(self._build_log(name, service, truncated=truncated) for name, service in services.items())
 
     def _advance(self, data: bytes) -> None:
-        self._line += 0 if self._only_history else data.count(b"\n")
+        self._line_number += 0 if self._only_history else data.count(b"\n")
         self._offset += len(data)
 
-    def _read(self, data: bytes) -> None:
+    def _read_lines(self, data: bytes) -> None:
         if not data:
             return
         self._notice_services(data)
         self._read_history(data)
         if not self._only_history:
             self._read_state(data)
-        self._at = last_time(data, self._clock) or self._at
+        self._last_at = last_time(data, self._clock) or self._last_at
         self._advance(data)
 
     def _read_history(self, data: bytes) -> None:
-        for begin, raw, fragment in history_lines(data):
+        """Add the lines that matter for the timeline to the histories of their services."""
+        for line_start, raw, fragment in history_lines(data):
             line = read_line(raw, self._clock)
-            if self._only_history and fragment in _IDENTIFYING:
-                self._hit(data, begin, raw, self._file)
+            if self._only_history and fragment in _IDENTIFYING_FRAGMENTS:
+                self._read_matching_line(data, line_start, raw, self._file)
             # a panic has no time of its own, and that of the line before it can be hours old
-            if line.at is not None and (fact := read_fact(line.message)) is not None:
-                before = data[max(0, begin - _END) : begin] if fact.kind is EntryKind.SUPPRESSED else b""
-                self._service(line).history.add(fact, line.at, last_time(before, self._clock))
+            if line.at is None:
+                continue
+            fact = read_fact(line.message)
+            if fact is not None:
+                # journald reports suppressed lines afterwards, so they are missing since the line before
+                since = self._time_before(data, line_start) if fact.kind is EntryKind.SUPPRESSED else None
+                self._service(line).history.add(fact, line.at, since)
+
+    def _time_before(self, data: bytes, offset: int) -> float | None:
+        """Return the last timestamp in the lines shortly before an offset; ``None`` if they have none."""
+        return last_time(data[max(0, offset - _MAX_SEARCHED_BYTES) : offset], self._clock)
 
     def _read_state(self, data: bytes) -> None:
-        at = counted = 0
-        line = self._line
-        find = finder(data)
-        marks = merge(route_marks(data), loading_marks(data, mixed=self._mixed), key=itemgetter(0))
-        mark = next(marks, None)
-        while find is not None and (hit := find.search(data, at)) is not None:
-            while mark is not None and mark[0] < hit.start():
-                self._mark_line(data, *mark)
-                mark = next(marks, None)
-            begin = data.rfind(b"\n", 0, hit.start()) + 1
-            end = data.find(b"\n", hit.end())
-            end = len(data) if end < 0 else end
-            line += data.count(b"\n", counted, begin)
-            counted = begin
-            shown = self._reversed_lines - line + 1 if self._reversed_lines else line
-            where = f"{self._file}:{shown}" if self._from_start else f"{self._file}, byte {self._offset + begin}"
-            self._hit(data, begin, data[begin:end], where)
-            at = end
-        while mark is not None:
-            self._mark_line(data, *mark)
-            mark = next(marks, None)
+        """Update the services from the lines that have a known fragment, a warning or an error.
+
+        Lines on routes and on the loading of streams can flood a log, so faster searches find them. All lines are
+        applied in the order of the file.
+        """
+        frequent_statements = merge(route_marks(data), loading_statements(data, mixed=self._mixed), key=itemgetter(0))
+        no_more_statements = len(data), None
+        offset, statement = next(frequent_statements, no_more_statements)
+        for fragment_offset, line_start, raw, where in self._matching_lines(data):
+            while statement is not None and offset < fragment_offset:
+                self._track_route_or_loading(data, offset, statement)
+                offset, statement = next(frequent_statements, no_more_statements)
+            self._read_matching_line(data, line_start, raw, where)
+        while statement is not None:
+            self._track_route_or_loading(data, offset, statement)
+            offset, statement = next(frequent_statements, no_more_statements)
+
+    def _matching_lines(self, data: bytes) -> Iterator[tuple[int, int, bytes, str]]:
+        """Yield each line with a known fragment: the offsets of fragment and line, the line, and its place."""
+        fragments = finder(data)
+        if fragments is None:
+            return
+        line_number = self._line_number
+        line_start = line_end = 0
+        while fragment := fragments.search(data, line_end):
+            previous_start = line_start
+            line_start = data.rfind(b"\n", 0, fragment.start()) + 1
+            line_end = data.find(b"\n", fragment.end())
+            if line_end < 0:
+                line_end = len(data)
+            line_number += data.count(b"\n", previous_start, line_start)
+            yield fragment.start(), line_start, data[line_start:line_end], self._where(line_number, line_start)
+
+    def _where(self, line_number: int, line_start: int) -> str:
+        """Return the place of a line for display: its number, or its offset if the start of the file was not read."""
+        if not self._knows_line_numbers:
+            return f"{self._file}, byte {self._offset + line_start}"
+        if self._reversed_lines:
+            line_number = self._reversed_lines - line_number + 1
+        return f"{self._file}:{line_number}"
 
     def _notice_services(self, data: bytes) -> None:
-        """Find the services and the first timestamp in the first lines."""
+        """Find the services and the first timestamp in the first lines, even if these lines state nothing else."""
         if self._first_at is not None and self._services:
             return
-        # a truncated JSON line has no readable service name
-        whole = data[:_END].rpartition(b"\n")[0] or data[:MAX_LINE].partition(b"\n")[0]
-        for line in whole.splitlines()[:_END_LINES] or [b""]:
-            read = read_line(line, self._clock)
+        # take only whole lines: a truncated JSON line has no readable service name
+        first_lines, _, _ = data[:_MAX_SEARCHED_BYTES].rpartition(b"\n")
+        if not first_lines:
+            first_lines, _, _ = data[:MAX_LINE].partition(b"\n")
+        for raw in first_lines.splitlines()[:_MAX_SEARCHED_LINES] or [b""]:
+            line = read_line(raw, self._clock)
             if self._first_at is None:
-                self._first_at = read.at
-            self._service(read)
-            if read.at is not None and not self._mixed:
+                self._first_at = line.at
+            self._service(line)  # this registers a new service
+            if line.at is not None and not self._mixed:
                 return
 
-    def _service(self, line: LogLine) -> _Service:
+    def _service(self, line: LogLine) -> _ServiceState:
+        """Return the state of a line's service, and register a new one. Beyond the limit, it is a throwaway."""
         name = owner_of(line) if self._mixed else ""
         service = self._services.get(name)
         if service is None:
             if len(self._services) >= _MAX_SERVICES:
-                return _Service()
-            most = _LONG_HISTORY if self._only_history else MAX_ENTRIES
-            service = self._services[name] = _Service(history=HistoryBuilder(most))
+                return _ServiceState()
+            max_entries = _MAX_LONG_HISTORY_ENTRIES if self._only_history else MAX_ENTRIES
+            service = self._services[name] = _ServiceState(history=HistoryBuilder(max_entries))
         service.host = line.host or service.host
         return service
 
-    def _hit(self, data: bytes, begin: int, raw: bytes, where: str) -> None:
+    def _read_matching_line(self, data: bytes, line_start: int, raw: bytes, where: str) -> None:
+        """Apply one line of ``data`` to its service: as a fatal error, a change of state, or a complaint."""
         line = read_line(raw, self._clock)
         statement = read_message(line.message)
         if statement is None:
-            if complaint := read_complaint(line.message):
-                # use only this line's timestamp: a borrowed one would make old lines look recent
-                self._service(line).tallies.add(*complaint, line.at, where)
-                _notice_refusal(self._service(line), *complaint)
+            self._count_unknown_complaint(line, where)
             return
-        if statement.kind is LogKind.STALLED and _is_of_refused_login(self._service(line), line.message):
-            return
-        self._order += 1
-        at = line.at
-        if at is None and self._looks_back < _LOOKS_BACK:
-            self._looks_back += 1
-            at = last_time(data[max(0, begin - _END) : begin], self._clock)
-        self._at = at = at if at is not None else self._at
         service = self._service(line)
         kind = statement.kind
-        if statement.kind is LineKind.FATAL:
-            service.fatal = FatalLine(FatalReason(statement.peer), self._shown(statement.about), where, at)
+        if kind is LogKind.STALLED and _is_of_refused_login(service, line.message):
+            return  # the connection has waited for its login, so the server was not stalled
+        self._statement_number += 1
+        logged_at = self._update_time(line, data, line_start)
+        if kind is LineKind.FATAL:
+            service.fatal = FatalLine(FatalReason(statement.peer), self._shown_text(statement.about), where, logged_at)
         elif isinstance(kind, LineKind):
-            self._mark(service, statement, at)
-            if statement.kind is LineKind.READY and (service.runs_alone or service.first_alone is not None):
-                # among the lines of several servers, those of one start cannot be identified
-                self._mark_alone(service, last_start(data, begin) if len(self._services) == 1 else None, at, where)
-            if statement.kind is LineKind.META_LEADER:
-                self._complain(service, (LogKind.META_LEADER, "", ""), at, line.message, where)
+            _apply_state_change(service, statement, logged_at)
+            if kind is LineKind.READY:
+                self._track_streams_made_alone(service, data, line_start, logged_at, where)
+            if kind is LineKind.META_LEADER:
+                self._count_event(service, _EventKey(LogKind.META_LEADER), logged_at, line.message, where)
         else:
-            text = line.message
-            if kind is LogKind.RELOAD:
-                _forget_reloads(service)
-                text = f"Failed to reload server configuration: {statement.about}"
-            is_new = kind is LogKind.STREAM_DELETED and (service.new_meta_group or service.ran_alone)
-            peer = NEW_META_GROUP if is_new else statement.peer
-            self._complain(service, (kind, statement.about, peer), at, text, where)
+            key = _EventKey(kind, statement.about, statement.peer)
+            self._count_known_complaint(service, key, logged_at, line.message, where)
 
-    def _mark(self, service: _Service, statement: Statement, at: float | None) -> None:
-        match statement.kind:
-            case LineKind.STARTED:
-                _begin_run(service, at)
-            case LineKind.NAMED:
-                _name(service, statement.about)
-            case LineKind.STOPPED:
-                service.stopped = True
-            case LineKind.READY:
-                service.fatal = None
-                service.loading.clear()
-                service.interrupted = ()
-            case LineKind.QUORUM | LineKind.META_LEADER:
-                service.fatal = None
-                service.quorum_at = at
-                service.quorum_lost_at = None
-                service.stopped = False
-                for key, event in service.events.items():
-                    if key[0] in _ENDED_BY_QUORUM:
-                        event.count = 0
-                        event.first_at = None
-            case LineKind.RELOADED:
-                _forget_reloads(service)
-            case LineKind.LEADERLESS:
-                service.quorum_lost_at = at
-            case _:
-                _mark_setup(service, statement)
+    def _update_time(self, line: LogLine, data: bytes, line_start: int) -> float | None:
+        """Advance the log's time to that of a line, and return it. A line without a time borrows an earlier one."""
+        logged_at = line.at
+        if logged_at is None and self._time_searches < _MAX_TIME_SEARCHES:
+            self._time_searches += 1
+            logged_at = self._time_before(data, line_start)
+        if logged_at is not None:
+            self._last_at = logged_at
+        return self._last_at
 
-    def _mark_alone(self, service: _Service, start: bytes | None, at: float | None, where: str) -> None:
-        """Compare the streams that a server had when it left its cluster with those that it has when it returns."""
+    def _count_unknown_complaint(self, line: LogLine, where: str) -> None:
+        """Count a line that is not in the table of messages, if it is a warning or an error."""
+        complaint = read_complaint(line.message)
+        if complaint is None:
+            return
+        connection, message = complaint
+        service = self._service(line)
+        # use only this line's timestamp: a borrowed one would make old lines look recent
+        service.tallies.add(connection, message, line.at, where)
+        _notice_refusal(service, connection, message)
+
+    def _count_known_complaint(
+        self, service: _ServiceState, key: _EventKey, logged_at: float | None, text: str, where: str
+    ) -> None:
+        """Count a complaint from the table of messages. A refused reload and a deleted stream need extra care."""
+        if key.kind is LogKind.RELOAD:
+            _forget_reloads(service)
+            # keep only the reason: the rest of the line can contain passwords
+            text = f"Failed to reload server configuration: {key.about}"
+        elif key.kind is LogKind.STREAM_DELETED and (service.new_meta_group or service.ran_alone):
+            # note the cause: the meta group cannot know the stream
+            key = key._replace(peer=NEW_META_GROUP)
+        self._count_event(service, key, logged_at, text, where)
+
+    def _track_streams_made_alone(
+        self, service: _ServiceState, data: bytes, ready_offset: int, logged_at: float | None, where: str
+    ) -> None:
+        """Record the streams that were created while a server ran without its cluster. Call this when it is ready.
+
+        Each start logs the streams that it loads. So the first start without the cluster is remembered, and compared
+        with the next start in the cluster. The server deletes the additional streams, sometimes without a log line.
+        """
+        first_start_alone = service.first_alone
+        if not service.runs_alone and first_start_alone is None:
+            return  # the server has not left its cluster
+        # among the lines of several servers, those of one start cannot be identified
+        this_start = last_start(data, ready_offset) if len(self._services) == 1 else None
         if service.runs_alone:
-            service.first_alone = (start or b"") if service.first_alone is None else service.first_alone
+            if first_start_alone is None:
+                service.first_alone = this_start or b""
             return
-        before = service.first_alone
         service.first_alone = None
-        if not before or start is None or service.new_meta_group:
+        # a new meta group knows none of the streams, whenever they were created
+        if not first_start_alone or this_start is None or service.new_meta_group:
             return
-        for stream in sorted(stored_streams(start) - stored_streams(before))[: _MAX_ALONE - len(service.made_alone)]:
-            about = self._shown(stream)
-            text = f"'{about}' was created while the server ran without its cluster"
-            service.made_alone[about] = LogEvent(
-                LogKind.STREAM_DELETED, about, NEW_META_GROUP, 1, 1, at, at, text, where
+        new_streams = sorted(stored_streams(this_start) - stored_streams(first_start_alone))
+        for stream in new_streams[: _MAX_STREAMS_MADE_ALONE - len(service.made_alone)]:
+            name = self._shown_text(stream)
+            text = f"'{name}' was created while the server ran without its cluster"
+            service.made_alone[name] = LogEvent(
+                LogKind.STREAM_DELETED,
+                about=name,
+                peer=NEW_META_GROUP,
+                count=1,
+                total=1,
+                first_at=logged_at,
+                last_at=logged_at,
+                text=text,
+                where=where,
             )
 
-    def _mark_line(self, data: bytes, at: int, statement: Statement) -> None:
-        begin = data.rfind(b"\n", 0, at) + 1
-        end = data.find(b"\n", at)
-        line = data[begin : end if end >= 0 else len(data)]
-        service = self._service(read_line(line, self._clock) if self._mixed else _NO_LINE)
-        if statement.kind is LineKind.LOADED:
-            service.loading.pop(statement.about, None)
-            return
-        if statement.kind is LineKind.LOADING:
-            service.loading[statement.about] = None
-            if len(service.loading) > _MAX_LOADING:
-                del service.loading[next(iter(service.loading))]
-            return
-        self._order += 1
-        if statement.kind is LineKind.ROUTE_CLOSED:
-            service.routes.pop(statement.about, None)
-            return
-        if len(service.routes) >= _MAX_ROUTES:
-            service.routes.pop(next(iter(service.routes)))
-        service.routes[statement.about] = self._order, line[:_START]
-        service.stopped = False
+    def _track_route_or_loading(self, data: bytes, offset: int, statement: Statement) -> None:
+        """Update a service's open routes, or the streams that it is loading, from the line at an offset.
 
-    def _complain(
-        self, service: _Service, key: tuple[LogKind, str, str], at: float | None, text: str, where: str
+        Both collections are bounded, and drop their oldest entry when they are full.
+        """
+        line_start = data.rfind(b"\n", 0, offset) + 1
+        line_end = data.find(b"\n", offset)
+        raw = data[line_start:line_end] if line_end >= 0 else data[line_start:]
+        # parsing is slow, and only a mixed log needs it to find the service
+        line = read_line(raw, self._clock) if self._mixed else _NO_LINE
+        service = self._service(line)
+        stream_or_route = statement.about
+        if statement.kind is LineKind.LOADING:
+            service.loading[stream_or_route] = None
+            if len(service.loading) > _MAX_LOADING:
+                _drop_oldest(service.loading)
+        elif statement.kind is LineKind.LOADED:
+            service.loading.pop(stream_or_route, None)
+        elif statement.kind is LineKind.ROUTE_CLOSED:
+            self._statement_number += 1
+            service.routes.pop(stream_or_route, None)
+        else:  # a route was opened, so the server runs
+            self._statement_number += 1
+            if len(service.routes) >= _MAX_ROUTES:
+                _drop_oldest(service.routes)
+            service.routes[stream_or_route] = _OpenRoute(self._statement_number, raw[:_MAX_ROUTE_LINE_BYTES])
+            service.stopped = False
+
+    def _count_event(
+        self, service: _ServiceState, key: _EventKey, logged_at: float | None, text: str, where: str
     ) -> None:
-        if key not in service.events:
-            group = _group_of(key)
-            if sum(_group_of(known) == group for known in service.events) >= _MAX_EVENTS:
-                key = group
-        event = service.events.setdefault(key, _Event())
-        since = at - event.last_at if at is not None and event.last_at is not None else 0.0
-        quiet = since > _SILENCES.get(key[0], SILENCE)
-        if quiet or (key[0] is LogKind.ROUTE and self._stood(service, event, at) >= _POOL):
+        """Count a line for its event, and remember it as the event's last line.
+
+        The count restarts after a long pause, and for a route error also when the routes have reconnected since.
+        """
+        event = _counter_for(service, key)
+        pause = logged_at - event.last_at if logged_at is not None and event.last_at is not None else 0.0
+        is_long_pause = pause > _SILENCES.get(key.kind, SILENCE)
+        if is_long_pause or (key.kind is LogKind.ROUTE and self._have_routes_recovered(service, event, logged_at)):
             event.count = 0
-        # mixed sources are not quite in the order of their times
-        if event.count == 0:
-            event.first_at = at
-            event.last_at = at
-            event.times = ()
-        elif at is not None:
-            event.first_at = at if event.first_at is None else min(event.first_at, at)
-            event.last_at = at if event.last_at is None else max(event.last_at, at)
-        if key[0] is not LogKind.ROUTE_LOST or event.count == 0 or since > _AT_ONCE:
+        _extend_episode(event, logged_at)
+        # a route has several connections, and each logs the same loss
+        is_same_loss = key.kind is LogKind.ROUTE_LOST and event.count > 0 and pause <= _SAME_LOSS_SECONDS
+        if not is_same_loss:
             event.count += 1
             event.total += 1
-            if key[0] is LogKind.ROUTE_LOST and at is not None:
-                event.times = (*event.times, at)[-_MAX_LOSSES:]
+            if key.kind is LogKind.ROUTE_LOST and logged_at is not None:
+                event.times = (*event.times, logged_at)[-_MAX_LOSSES:]
         event.text = text
         event.where = where
-        event.order = self._order
+        event.order = self._statement_number
 
-    def _stood(self, service: _Service, event: _Event, at: float | None) -> int:
-        """Count the routes that were opened after a complaint, and at least ``_SETTLED`` seconds before ``at``."""
-        if at is None:
-            return 0
-        made = [_opened_at(line, self._clock) for order, line in service.routes.values() if order > event.order]
-        return sum(each is not None and at - each >= _SETTLED for each in made)
+    def _have_routes_recovered(self, service: _ServiceState, event: _EventCounter, now: float | None) -> bool:
+        """Tell whether a pool of routes was opened after an event's last line, and has stayed open for some seconds."""
+        if now is None:
+            return False
+        later_routes = [route for route in service.routes.values() if route.order > event.order]
+        opening_times = [_opened_at(route.line, self._clock) for route in later_routes]
+        settled_count = sum(
+            opened_at is not None and now - opened_at >= _SETTLED_SECONDS for opened_at in opening_times
+        )
+        return settled_count >= _POOL_ROUTES
 
-    def _log(self, name: str, service: _Service, *, truncated: bool) -> Log:
+    def _build_log(self, name: str, service: _ServiceState, *, truncated: bool) -> Log:
+        """Return the collected state of one service as a ``Log``, with the texts from the log masked and truncated."""
+        written_at = self._clock.written_at // 1 or None  # in whole seconds
         return Log(
             path=self._path,
             service=name,
-            server_name=self._shown(service.server_name),
-            former_names=tuple(map(self._shown, service.former_names)),
-            host=self._shown(service.host),
+            server_name=self._shown_text(service.server_name),
+            former_names=tuple(map(self._shown_text, service.former_names)),
+            host=self._shown_text(service.host),
             first_at=self._first_at,
-            last_at=self._at,
+            last_at=self._last_at,
             started_at=service.started_at,
             quorum_at=service.quorum_at,
             quorum_lost_at=service.quorum_lost_at,
             stopped=service.stopped,
             truncated=truncated,
-            events=tuple(
-                LogEvent(
-                    kind=key[0],
-                    about=self._shown(key[1]),
-                    peer=self._shown(key[2]),
-                    count=event.count,
-                    total=event.total,
-                    first_at=event.first_at,
-                    last_at=event.last_at,
-                    text=self._shown(event.text),
-                    where=event.where,
-                    routes_since=sum(order > event.order for order, _ in service.routes.values()),
-                    times=event.times,
-                )
-                for key, event in sorted(service.events.items())
-                if event.text
-            ),
+            events=tuple(self._events_since_start(service)),
             store_directories=tuple(service.stores),
             client_port=service.client_port,
             websocket_port=service.websocket_port,
@@ -470,54 +530,74 @@ class LogDigest:
             crashes=service.crashes,
             starts=service.starts,
             made_alone=tuple(service.made_alone.values()),
-            loading=tuple(map(self._shown, service.loading)),
+            loading=tuple(map(self._shown_text, service.loading)),
             interrupted=service.interrupted,
             repeated=tuple(
-                self._repeated(concern, tally)
+                self._repeated_line(concern, tally)
                 for concern, tally in service.tallies.by_concern.items()
-                if tally.count >= _REPEATS
+                if tally.count >= _MIN_REPEATS
             ),
             last_errors=self._last_errors(service.tallies),
             routed_at=self._routed_at(service),
-            history=replace(service.history.result(self._shown), written_at=self._clock.written_at // 1 or None),
+            history=replace(service.history.result(self._shown_text), written_at=written_at),
         )
 
-    def _last_errors(self, tallies: Tallies) -> tuple[RepeatedLine, ...]:
-        rare = [concern for concern, tally in tallies.by_concern.items() if tally.count < _REPEATS]
-        latest = [concern for concern in rare if not concern.is_routine][-_MAX_LAST_ERRORS:]
-        return tuple(self._repeated(concern, tallies.by_concern[concern]) for concern in latest)
+    def _events_since_start(self, service: _ServiceState) -> Iterator[LogEvent]:
+        """Yield the counted events of a service, sorted by kind and subject, with their texts masked."""
+        for key, event in sorted(service.events.items()):
+            if not event.text:
+                continue  # a restart has reset the event, and no line has come since
+            yield LogEvent(
+                kind=key.kind,
+                about=self._shown_text(key.about),
+                peer=self._shown_text(key.peer),
+                count=event.count,
+                total=event.total,
+                first_at=event.first_at,
+                last_at=event.last_at,
+                text=self._shown_text(event.text),
+                where=event.where,
+                routes_since=sum(route.order > event.order for route in service.routes.values()),
+                times=event.times,
+            )
 
-    def _repeated(self, concern: Concern, tally: Tally) -> RepeatedLine:
-        message = self._shown(tally.message)
+    def _last_errors(self, tallies: Tallies) -> tuple[RepeatedLine, ...]:
+        rare = [concern for concern, tally in tallies.by_concern.items() if tally.count < _MIN_REPEATS]
+        latest = [concern for concern in rare if not concern.is_routine][-_MAX_LAST_ERRORS:]
+        return tuple(self._repeated_line(concern, tallies.by_concern[concern]) for concern in latest)
+
+    def _repeated_line(self, concern: Concern, tally: Tally) -> RepeatedLine:
+        """Return the count of an unknown warning or error as a ``RepeatedLine``, with its texts masked."""
+        message = self._shown_text(tally.message)
         return RepeatedLine(
             # mask first: without the rest of the line, a secret would not be recognised
-            pattern=concern_of(self._masked(tally.message)).pattern,
-            account=self._shown(concern.account),
-            stream=self._shown(concern.stream),
+            pattern=concern_of(self._masked_text(tally.message)).pattern,
+            account=self._shown_text(concern.account),
+            stream=self._shown_text(concern.stream),
             raft_group=concern.raft_group,
             count=tally.count,
             first_at=tally.first_at,
             times=tally.times,
-            text=f"{self._shown(tally.connection)} {message}".lstrip(),
+            text=f"{self._shown_text(tally.connection)} {message}".lstrip(),
             message=message,
             where=tally.where,
             is_routine=concern.is_routine,
             is_refusal=concern.is_refusal,
         )
 
-    def _routed_at(self, service: _Service) -> float | None:
+    def _routed_at(self, service: _ServiceState) -> float | None:
         """Return when the last pool of routes was opened. One connection alone can be a health check."""
-        lines = [line for _, line in service.routes.values()]
-        return read_line(lines[-_POOL], self._clock).at if len(lines) >= _POOL else None
+        lines = [route.line for route in service.routes.values()]
+        return read_line(lines[-_POOL_ROUTES], self._clock).at if len(lines) >= _POOL_ROUTES else None
 
-    def _shown(self, text: str) -> str:
+    def _shown_text(self, text: str) -> str:
         """Mask a text, then truncate it. A truncated secret would not be recognised."""
-        masked = self._masked(text)
+        masked = self._masked_text(text)
         return masked if len(masked) <= MAX_TEXT else f"{masked[: MAX_TEXT - 1]}…"
 
-    def _masked(self, text: str) -> str:
-        if len(text) > _MAX_MASKED:
-            text = text[:_MAX_MASKED].rpartition(" ")[0]
+    def _masked_text(self, text: str) -> str:
+        if len(text) > _MAX_MASKED_CHARACTERS:
+            text = text[:_MAX_MASKED_CHARACTERS].rpartition(" ")[0]
         masked = self._mask(text)
         return (masked if masked.isprintable() else _CONTROL.sub(" ", masked)).strip()
 
@@ -528,40 +608,112 @@ def _opened_at(line: bytes, clock: Clock) -> float | None:
     return read_line(line, clock).at
 
 
-def _group_of(key: tuple[LogKind, str, str]) -> tuple[LogKind, str, str]:
-    """Return the key of all events that share one limit: those of a kind, or those of one named message."""
-    kind, about, _ = key
-    return kind, about if kind is LogKind.OTHER else "", ""
+def _counter_for(service: _ServiceState, key: _EventKey) -> _EventCounter:
+    """Return the counter of an event, and add a new one if necessary.
+
+    The events of one kind, or of one named message, form a group with a limit. Beyond it, they share one counter.
+    """
+    if key not in service.events:
+        is_named_message = key.kind is LogKind.OTHER
+        group = [other for other in service.events if other.kind is key.kind]
+        if is_named_message:
+            group = [other for other in group if other.about == key.about]
+        if len(group) >= _MAX_EVENTS:
+            key = _EventKey(key.kind, key.about if is_named_message else "")
+    return service.events.setdefault(key, _EventCounter())
 
 
-def _begin_run(service: _Service, at: float | None) -> None:
-    # a restart resets the complaints, but does not undo the deletion of a stream
-    service.events = {
-        key: event if key[0] is LogKind.STREAM_DELETED else _Event(total=event.total)
-        for key, event in service.events.items()
-    }
+def _extend_episode(event: _EventCounter, logged_at: float | None) -> None:
+    """Extend an event's span of time to a line. If its count is 0, a new span begins."""
+    if event.count == 0:
+        event.first_at = logged_at
+        event.last_at = logged_at
+        event.times = ()
+    elif logged_at is not None:
+        # mixed sources are not quite in the order of their times
+        event.first_at = logged_at if event.first_at is None else min(event.first_at, logged_at)
+        event.last_at = logged_at if event.last_at is None else max(event.last_at, logged_at)
+
+
+def _apply_state_change(service: _ServiceState, statement: Statement, logged_at: float | None) -> None:
+    """Update a service from a line on the life of its server: start, readiness, quorum, reload or stop."""
+    match statement.kind:
+        case LineKind.STARTED:
+            _begin_run(service, logged_at)
+        case LineKind.NAMED:
+            _note_name(service, statement.about)
+        case LineKind.STOPPED:
+            service.stopped = True
+        case LineKind.READY:  # the start has succeeded, so earlier failures to start are over
+            service.fatal = None
+            service.loading.clear()
+            service.interrupted = ()
+        case LineKind.QUORUM | LineKind.META_LEADER:
+            _note_quorum(service, logged_at)
+        case LineKind.RELOADED:
+            _forget_reloads(service)
+        case LineKind.LEADERLESS:
+            service.quorum_lost_at = logged_at
+        case _:
+            _note_setup(service, statement)
+
+
+def _note_quorum(service: _ServiceState, reached_at: float | None) -> None:
+    """Record that a server runs and has a quorum, and restart the counts of the complaints that this ends."""
+    service.fatal = None
+    service.quorum_at = reached_at
+    service.quorum_lost_at = None
+    service.stopped = False
+    for key, event in service.events.items():
+        if key.kind in _ENDED_BY_QUORUM:
+            event.count = 0
+            event.first_at = None
+
+
+def _drop_oldest(entries: dict[str, Any]) -> None:
+    oldest_key = next(iter(entries))
+    del entries[oldest_key]
+
+
+def _begin_run(service: _ServiceState, started_at: float | None) -> None:
+    """Record a start of the server, and forget the state of its previous run."""
+    if started_at is not None:
+        _note_start_time(service, started_at)
+    # streams from a run without the cluster remain until an orphan cleanup has deleted them
     service.ran_alone = service.runs_alone or (service.ran_alone and not _has_cleaned_up(service))
     service.runs_alone = False
-    earlier = service.started_with or StartSettings()
-    service.started_with = replace(earlier, client=None, websocket=None, route=None)
+    # a restart resets the complaints, but does not undo the deletion of a stream
+    service.events = {
+        key: event if key.kind is LogKind.STREAM_DELETED else _EventCounter(total=event.total)
+        for key, event in service.events.items()
+    }
+    earlier_settings = service.started_with or StartSettings()
+    service.started_with = replace(earlier_settings, client=None, websocket=None, route=None)
     service.routes.clear()
     service.tallies.by_concern.clear()
-    # copies of a log repeat the same start
-    if service.started_at is not None and at is not None and at > service.started_at and not service.stopped:
-        service.crashes = (*service.crashes, at)[-_MAX_STARTS:]
-    if service.loading and at is not None:
-        service.interrupted = (*service.interrupted, at)[-_MAX_STARTS:]
     service.loading.clear()
-    if at is not None and at > max(service.starts, default=0.0):
-        service.starts = (*service.starts, at)[-_MAX_STARTS:]
-    service.started_at = at
+    service.started_at = started_at
     service.quorum_at = None
     service.quorum_lost_at = None
     service.stopped = False
-    service.fatal = replace(service.fatal, is_starting=True) if service.fatal is not None else None
+    # a fatal error counts until the server is ready
+    if service.fatal is not None:
+        service.fatal = replace(service.fatal, is_starting=True)
 
 
-def _has_cleaned_up(service: _Service) -> bool:
+def _note_start_time(service: _ServiceState, started_at: float) -> None:
+    """Add a start to the latest starts, and note if the previous run has crashed, or ended while it loaded streams."""
+    # copies of a log repeat the same start, so only a later time is a new one
+    follows_earlier_run = service.started_at is not None and started_at > service.started_at
+    if follows_earlier_run and not service.stopped:
+        service.crashes = (*service.crashes, started_at)[-_MAX_STARTS:]
+    if service.loading:
+        service.interrupted = (*service.interrupted, started_at)[-_MAX_STARTS:]
+    if started_at > max(service.starts, default=0.0):
+        service.starts = (*service.starts, started_at)[-_MAX_STARTS:]
+
+
+def _has_cleaned_up(service: _ServiceState) -> bool:
     """Tell whether the last run had a meta leader within 30 s, in time for its deletion of orphaned streams."""
     return (
         service.started_at is not None
@@ -570,19 +722,19 @@ def _has_cleaned_up(service: _Service) -> bool:
     )
 
 
-def _forget_reloads(service: _Service) -> None:
+def _forget_reloads(service: _ServiceState) -> None:
     """Drop earlier refused reloads: only the last reload shows which configuration is loaded."""
-    for key in [key for key in service.events if key[0] is LogKind.RELOAD]:
+    for key in [key for key in service.events if key.kind is LogKind.RELOAD]:
         del service.events[key]
 
 
-def _name(service: _Service, name: str) -> None:
+def _note_name(service: _ServiceState, name: str) -> None:
     if service.server_name and len(service.former_names) < _MAX_NAMES:
         service.former_names[service.server_name] = None
     service.server_name = name
 
 
-def _note_listener(service: _Service, name: str, address: str) -> int:
+def _note_listener(service: _ServiceState, name: str, address: str) -> int:
     """Record the ``host:port`` of a listener under its name in ``StartSettings``, and return the port."""
     host, _, port = address.rpartition(":")
     if service.started_with is not None:
@@ -591,7 +743,7 @@ def _note_listener(service: _Service, name: str, address: str) -> int:
     return int(port)
 
 
-def _note_resolver(service: _Service, directory: str) -> None:
+def _note_resolver(service: _ServiceState, directory: str) -> None:
     started = service.started_with
     if started is not None and started.resolver_directory != directory:
         service.started_with = replace(
@@ -599,7 +751,7 @@ def _note_resolver(service: _Service, directory: str) -> None:
         )
 
 
-def _mark_setup(service: _Service, statement: Statement) -> None:
+def _note_setup(service: _ServiceState, statement: Statement) -> None:
     """Record the ports and the store of a starting server, and whether the server is in a meta group."""
     match statement.kind:
         case LineKind.CLIENT_PORT:
@@ -611,11 +763,13 @@ def _mark_setup(service: _Service, statement: Statement) -> None:
         case LineKind.RESOLVER:
             _note_resolver(service, statement.about)
         case LineKind.STORE:
+            # JetStream starts; in a cluster, a line on the meta group follows
             service.runs_alone = True
+            # the latest store comes last
             service.stores.pop(statement.about, None)
             service.stores[statement.about] = None
             if len(service.stores) > _MAX_STORES:
-                del service.stores[next(iter(service.stores))]
+                _drop_oldest(service.stores)
         case LineKind.NEW_META_GROUP:
             service.new_meta_group = True
             service.runs_alone = False

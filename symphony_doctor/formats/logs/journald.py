@@ -60,7 +60,7 @@ _LATEST: Final = 2**55
 """The latest accepted timestamp in microseconds, in the year 3111."""
 
 
-class _Entry(msgspec.Struct, gc=False):
+class _JournaldEntry(msgspec.Struct, gc=False):
     """MESSAGE is a list if it is not UTF-8 (systemd, Journal JSON Format)."""
 
     at: Annotated[int, msgspec.Meta(ge=0, le=_LATEST)] = msgspec.field(name="__REALTIME_TIMESTAMP")
@@ -71,8 +71,8 @@ class _Entry(msgspec.Struct, gc=False):
 
 
 def journald_lines(output: bytes) -> bytes:
-    """Return the valid entries as ``journalctl --output=short-iso`` prints them, the oldest first."""
-    decoder = msgspec.json.Decoder(_Entry, strict=False)
+    """Convert the JSON output of journalctl to the lines of ``--output=short-iso``, the oldest first."""
+    decoder = msgspec.json.Decoder(_JournaldEntry, strict=False)
     times = []
     lines = []
     # entry by entry, because the journal of a large cluster has megabytes
@@ -80,16 +80,19 @@ def journald_lines(output: bytes) -> bytes:
         try:
             entry = decoder.decode(line)
         except NOT_JSON:
-            continue
+            continue  # such as a last line that is cut off
         times.append(entry.at)
-        lines.append(_lines(entry).encode("utf-8", "replace"))
-    if times and times[0] > times[-1]:
+        lines.append(_format_entry(entry).encode("utf-8", "replace"))
+    is_newest_first = bool(times) and times[0] > times[-1]
+    if is_newest_first:
         lines.reverse()
     return b"".join(lines)
 
 
-def _lines(entry: _Entry) -> str:
+def _format_entry(entry: _JournaldEntry) -> str:
+    """Return each line of an entry's message after its time, its host and its program."""
     text = bytes(entry.message).decode("utf-8", "replace") if isinstance(entry.message, list) else entry.message or ""
-    at = datetime.fromtimestamp(entry.at / 1e6, UTC).isoformat(timespec="milliseconds")
-    begin = f"{at} {entry.host} {entry.program}{f'[{entry.process}]' if entry.process else ''}: "
-    return "".join(f"{begin}{line}\n" for line in text.split("\n") if line)
+    timestamp = datetime.fromtimestamp(entry.at / 1e6, UTC).isoformat(timespec="milliseconds")
+    process = f"[{entry.process}]" if entry.process else ""
+    prefix = f"{timestamp} {entry.host} {entry.program}{process}: "
+    return "".join(f"{prefix}{line}\n" for line in text.split("\n") if line)

@@ -55,7 +55,7 @@ _PREFIX: Final = lazy_pattern(
 _HEADING: Final = lazy_pattern(rb"\s*(?:==> (\S{1,250}) <==|(\S{1,250}) \| [A-Z]{2,20}!? \| rc=\d{1,5} >>)\s*")
 """What tail writes before the lines of each file, and ansible before those of each host."""
 _SYSLOG: Final = lazy_pattern(
-    r"([A-Z][a-z]{2}) +(\d{1,2}) (\d\d):(\d\d):(\d\d)(?:\.\d{1,9})? (\S{1,255}) [^\s:]{1,80}: "
+    r"([A-Z][a-z]{2}) +(\d{1,2}) (\d\d):(\d\d):(\d\d)(?:\.\d{1,9})? (?P<host>\S{1,255}) [^\s:]{1,80}: "
 )
 _PAIRS: Final = lazy_pattern(r"(?:time|ts|level|host|hostname)=")
 _PAIR_HOST: Final = lazy_pattern(r"\bhost(?:name)?=\"?([\w.-]{1,253})")
@@ -71,21 +71,19 @@ _NUMBERED_SYSLOG: Final = lazy_pattern(
 _EPOCH: Final = lazy_pattern(
     r"\[?(\d{10}(?:\.\d{1,9})?|\d{13}|\d{16}|\d{19})\]?:? (?:(?P<host>[\w.-]{1,253}) [^\s:\[]{1,80}\[\d+\]: )?"
 )
-_MONTHS: Final = {
-    name: at + 1
-    for at, name in enumerate(("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"))
-}
+_MONTH_NAMES: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
+_MONTHS: Final = {name: number for number, name in enumerate(_MONTH_NAMES, 1)}
 _TIME: Final = lazy_pattern(
     r"(\d{4})[-/](\d\d)[-/](\d\d)[T ](\d\d):(\d\d):(\d\d)(?:[.,](\d{1,9}))?(?: ?(Z|[+-]\d\d:?\d\d)(?![\d:]))?"
 )
-_OWN: Final = lazy_pattern(rf"\[\d{{1,7}}\] {_TIME.pattern} \[")
+_SERVER_LINE: Final = lazy_pattern(rf"\[\d{{1,7}}\] {_TIME.pattern} \[")
 """How nats-server begins a line: with its process, the time and the level. Such a line is not wrapped."""
-_TIME_WITHIN: Final = 200
+_MAX_TIME_OFFSET: Final = 200
 _A_DAY: Final = 86_400.0
 _MICROSECONDS: Final = lazy_pattern(r"[0-9]{1,18}")
 _NUMBER: Final = lazy_pattern(r"[0-9]{10,19}(?:\.[0-9]{1,9})?")
-_END: Final = 8 * 1024
-_END_LINES: Final = 50
+_MAX_SEARCHED_BYTES: Final = 8 * 1024
+_MAX_SEARCHED_LINES: Final = 50
 
 
 def owner_of(line: LogLine) -> str:
@@ -95,31 +93,41 @@ def owner_of(line: LogLine) -> str:
 
 def read_line(raw: bytes, clock: Clock) -> LogLine:
     """Parse a line in any supported log format. Unrecognised content becomes the message."""
-    text = _COLOUR.sub("", raw[:MAX_LINE].decode("utf-8", "replace").rstrip("\r\n")).removeprefix("\ufeff")
-    if own := _OWN.match(text):
-        return LogLine("", "", _time(own, clock), text)
+    text = raw[:MAX_LINE].decode("utf-8", "replace").rstrip("\r\n")
+    text = _COLOUR.sub("", text).removeprefix("\ufeff")
+    if server_line := _SERVER_LINE.match(text):
+        return LogLine("", "", _iso_time(server_line, clock), text)
+    # tools such as docker compose and kubectl put the name of the service before each line
     service = host = ""
-    if wrapped := _PREFIX.match(text):
-        service = wrapped["service"] or wrapped["pod"] or wrapped["tailed"] or wrapped["label"] or ""
-        host = wrapped["host"] or ""
-        text = text[wrapped.end() :]
-    if text.startswith("{"):
-        entry = _json_entry(text, clock)
-        if entry is not None:
-            return LogLine(service or entry.service, host or entry.host, entry.at, entry.message)
-    at: float | None = None
-    if logged := _SYSLOG.match(text):
-        return LogLine(service, logged[6], _syslog_time(logged, clock), unwrap(text[logged.end() :]))
-    if (stamp := _TIME.search(text, 0, _TIME_WITHIN)) is not None:
-        at = _time(stamp, clock)
+    if prefix := _PREFIX.match(text):
+        service = prefix["service"] or prefix["pod"] or prefix["tailed"] or prefix["label"] or ""
+        host = prefix["host"] or ""
+        text = text[prefix.end() :]
+    json_line = _read_json_line(text, clock) if text.startswith("{") else None
+    if json_line is not None:
+        return LogLine(service or json_line.service, host or json_line.host, json_line.at, json_line.message)
+    return _read_text_line(text, service, host, clock)
+
+
+def _read_text_line(text: str, service: str, host: str, clock: Clock) -> LogLine:
+    """Parse a line that is not JSON, by trying the forms of syslog, of timestamps and of ``key=value`` pairs.
+
+    ``service`` and ``host`` are from a prefix that was removed. A host in the header of a syslog line replaces that.
+    """
+    if header := _SYSLOG.match(text):  # the classic form: "Jan  8 15:04:05 host program: "
+        return LogLine(service, header["host"], _syslog_time(header, clock), unwrap(text[header.end() :]))
+    logged_at = None
+    if timestamp := _TIME.search(text, 0, _MAX_TIME_OFFSET):
+        logged_at = _iso_time(timestamp, clock)
     elif epoch := _EPOCH.match(text):
-        return LogLine(service, epoch["host"] or host, _epoch(epoch[1]), unwrap(text[epoch.end() :]))
-    if not host and _PAIRS.match(text) and (named := _PAIR_HOST.search(text)):
-        host = named[1]
-    if logged := _ISO_SYSLOG.match(text) or _NUMBERED_SYSLOG.match(text):
-        host = logged["host"]
-        text = text[logged.end() :]
-    return LogLine(service, host, at, unwrap(text))
+        return LogLine(service, epoch["host"] or host, _epoch_seconds(epoch[1]), unwrap(text[epoch.end() :]))
+    if not host and _PAIRS.match(text):
+        host_pair = _PAIR_HOST.search(text)
+        host = host_pair[1] if host_pair else ""
+    if header := _ISO_SYSLOG.match(text) or _NUMBERED_SYSLOG.match(text):
+        host = header["host"]
+        text = text[header.end() :]
+    return LogLine(service, host, logged_at, unwrap(text))
 
 
 _MESSAGE_KEYS: Final = ("MESSAGE", "message", "short_message", "msg", "log", "textPayload", "body", "line")
@@ -129,32 +137,48 @@ _INNER_KEYS: Final = ("kubernetes", "labels", "resource", "host", "attrs", "stre
 """Keys of the nested objects in which log collectors put the names of services and hosts."""
 
 
-def _json_entry(text: str, clock: Clock) -> LogLine | None:
-    """Read a line in JSON: of journald, of Docker's json-file, of a logger or of a collector."""
+def _read_json_line(text: str, clock: Clock) -> LogLine | None:
+    """Parse a line in JSON: of journald, of Docker, of a logger or of a collector. ``None`` if it has no message."""
     entry: Any = json_or_none(text)
-    key = next((key for key in _MESSAGE_KEYS if key in entry), None) if isinstance(entry, dict) else None
-    if key is None:
+    if not isinstance(entry, dict):
         return None
-    message = _COLOUR.sub("", _journald_text(entry[key])).rstrip("\r\n")
-    at = _json_time(entry, clock)
-    if at is None and (stamp := _TIME.search(message, 0, _TIME_WITHIN)):
-        at = _time(stamp, clock)
+    message_key = next((key for key in _MESSAGE_KEYS if key in entry), None)
+    if message_key is None:
+        return None
+    message = _COLOUR.sub("", _journald_text(entry[message_key])).rstrip("\r\n")
+    logged_at = _json_time(entry, clock)
+    if logged_at is None and (timestamp := _TIME.search(message, 0, _MAX_TIME_OFFSET)):
+        logged_at = _iso_time(timestamp, clock)
     # a logger has the key "msg"; under the other keys, a collector has stored a whole line
-    message = join_fields({**entry, "msg": message}) if key == "msg" else unwrap(message)
-    return LogLine(_named(entry, _SERVICE_KEYS).removeprefix("/"), _named(entry, _HOST_KEYS), at, message)
+    message = join_fields({**entry, "msg": message}) if message_key == "msg" else unwrap(message)
+    service, host = _service_and_host(entry)
+    return LogLine(service, host, logged_at, message)
 
 
-def _named(entry: dict[str, Any], keys: tuple[str, ...]) -> str:
-    inner = [entry.get(key) for key in _INNER_KEYS]
-    places = [entry, *(each for each in inner if isinstance(each, dict))]
-    places += [each["labels"] for each in places[1:] if isinstance(each.get("labels"), dict)]
-    if keys is _HOST_KEYS and isinstance(entry.get("host"), dict):
-        places.append({"host": entry["host"].get("name")})
-    found = (place.get(key) for place in places for key in keys)
-    return next((each for each in found if isinstance(each, str) and each), "")
+def _service_and_host(entry: dict[str, Any]) -> tuple[str, str]:
+    """Return the service and the host of a line in JSON. Collectors put them into nested objects, or their labels."""
+    inner_objects = [entry[key] for key in _INNER_KEYS if isinstance(entry.get(key), dict)]
+    labels = [inner["labels"] for inner in inner_objects if isinstance(inner.get("labels"), dict)]
+    objects = [entry, *inner_objects, *labels]
+    service = _first_name(objects, _SERVICE_KEYS).removeprefix("/")  # Docker's name of a container begins with it
+    host = _first_name(objects, _HOST_KEYS)
+    if not host and isinstance(entry.get("host"), dict):
+        host = _first_name([entry["host"]], ("name",))
+    return service, host
+
+
+def _first_name(objects: list[dict[str, Any]], keys: tuple[str, ...]) -> str:
+    """Return the first text that one of the objects has under one of the keys; empty if there is none."""
+    for fields in objects:
+        for key in keys:
+            name = fields.get(key)
+            if name and isinstance(name, str):
+                return name
+    return ""
 
 
 def _json_time(entry: dict[str, Any], clock: Clock) -> float | None:
+    """Return the Unix seconds of the first readable time field in a line of JSON: an ISO time or a number."""
     for key in TIME_KEYS:
         value = entry.get(key)
         text = str(value) if isinstance(value, str | int | float) and not isinstance(value, bool) else ""
@@ -162,16 +186,18 @@ def _json_time(entry: dict[str, Any], clock: Clock) -> float | None:
             if _MICROSECONDS.fullmatch(text):
                 return int(text) / 1e6
         elif stamp := _TIME.match(text):
-            return _time(stamp, clock)
+            return _iso_time(stamp, clock)
         elif _NUMBER.fullmatch(text):
-            return _epoch(text)
+            return _epoch_seconds(text)
     return None
 
 
-def _epoch(text: str) -> float:
+def _epoch_seconds(text: str) -> float:
     """Return the Unix seconds of a time in seconds, milliseconds, microseconds or nanoseconds."""
-    whole = len(text.partition(".")[0])
-    return float(text) / float(10 ** max(0, 3 * ((whole - 10 + 2) // 3)))
+    whole_part, _, _ = text.partition(".")
+    # seconds have 10 digits, and each smaller unit has 3 more
+    thousands = max(0, (len(whole_part) - 10 + 2) // 3)
+    return float(text) / float(1000**thousands)
 
 
 def _journald_text(message: object) -> str:
@@ -179,76 +205,88 @@ def _journald_text(message: object) -> str:
     if isinstance(message, str):
         return message
     if isinstance(message, list):
-        if all(isinstance(each, int) and 0 <= each <= 255 for each in message):  # noqa: PLR2004 - a byte
+        if all(isinstance(part, int) and 0 <= part <= 255 for part in message):  # noqa: PLR2004 - a byte
             return bytes(message).decode("utf-8", "replace")
-        return " ".join(each for each in message if isinstance(each, str))
+        return " ".join(part for part in message if isinstance(part, str))
     return ""
 
 
-def _time(stamp: re.Match[str], clock: Clock) -> float | None:
-    at = _second(stamp.groups()[:6], stamp[8] or "", clock.zone)
-    return at + float(f"0.{stamp[7]}") if at is not None and stamp[7] else at
+def _iso_time(timestamp: re.Match[str], clock: Clock) -> float | None:
+    """Return the Unix seconds of a match of ``_TIME``; ``None`` for an impossible date."""
+    fraction, written_zone = timestamp.group(7, 8)
+    seconds = _whole_second(timestamp.groups()[:6], written_zone or "", clock.zone)
+    return seconds + float(f"0.{fraction}") if seconds is not None and fraction else seconds
 
 
 @lru_cache(maxsize=1024)
-def _second(parts: tuple[str, ...], written: str, zone: tzinfo | None) -> float | None:
-    """Return a time to the second: many lines share one."""
+def _whole_second(parts: tuple[str, ...], written_zone: str, zone: tzinfo | None) -> float | None:
+    """Return the Unix seconds of the ``parts`` from year to second; ``None`` for an impossible date.
+
+    ``written_zone`` is ``Z`` or an offset such as ``+01:00``. If it is empty or invalid, ``zone`` applies. The
+    result is cached, because many lines share a second.
+    """
     year, month, day, hour, minute, second = map(int, parts)
-    if written == "Z":
+    if written_zone == "Z":
         zone = UTC
-    elif written:
-        hours = int(written[1:3])
-        minutes = int(written[-2:])
-        away = timedelta(hours=hours, minutes=minutes)
+    elif written_zone:
+        hours = int(written_zone[1:3])
+        minutes = int(written_zone[-2:])
+        utc_offset = timedelta(hours=hours, minutes=minutes)
         if hours < 24 and minutes < 60:  # noqa: PLR2004 - the range of zones
-            zone = timezone(-away if written[0] == "-" else away)
+            zone = timezone(-utc_offset if written_zone[0] == "-" else utc_offset)
     try:
         return datetime(year, month, day, hour, minute, second, tzinfo=zone).timestamp()
     except (ValueError, OverflowError, OSError):
         return None
 
 
-def _syslog_time(logged: re.Match[str], clock: Clock) -> float | None:
-    """Read a time without a year: the last such time before the file was written."""
-    month = _MONTHS.get(logged[1])
+def _syslog_time(header: re.Match[str], clock: Clock) -> float | None:
+    """Return the Unix seconds of a syslog time, which has no year; ``None`` for an impossible date.
+
+    The year is that in which the file was last written, unless the line would then be more than a day newer than that.
+    """
+    month_name, *numbers, _host = header.groups()
+    month = _MONTHS.get(month_name)
     if month is None:
         return None
-    day, hour, minute, second = (int(part) for part in logged.groups()[1:5])
+    day, hour, minute, second = map(int, numbers)
     try:
         year = datetime.fromtimestamp(clock.written_at, clock.zone or UTC).year
-        found = [
-            datetime(each, month, day, hour, minute, second, tzinfo=clock.zone).timestamp() for each in (year, year - 1)
-        ]
+        this_year = datetime(year, month, day, hour, minute, second, tzinfo=clock.zone).timestamp()
+        last_year = datetime(year - 1, month, day, hour, minute, second, tzinfo=clock.zone).timestamp()
     except (ValueError, OverflowError, OSError):
         return None
-    return found[0] if found[0] <= clock.written_at + _A_DAY else found[1]
+    return this_year if this_year <= clock.written_at + _A_DAY else last_year
 
 
 def is_newest_first(data: bytes, clock: Clock) -> bool:
     """Tell whether lines are in reverse order, as collectors export them: no sampled timestamp may increase."""
     lines = data.splitlines()
-    sample = lines[:: max(1, len(lines) // _END_LINES)]
+    sample = lines[:: max(1, len(lines) // _MAX_SEARCHED_LINES)]
     times: list[float] = []
     for line in sample:
-        if (at := read_line(line, clock).at) is not None:
-            if times and at > times[-1]:
+        if (logged_at := read_line(line, clock).at) is not None:
+            if times and logged_at > times[-1]:
                 return False
-            times.append(at)
+            times.append(logged_at)
     return len(times) > 2 and times[0] > times[-1]  # noqa: PLR2004
 
 
 def with_labels(blocks: Iterable[bytes]) -> Iterator[bytes]:
     """Prefix each line with the name from the preceding heading of tail or ansible."""
     label = b""
-    rest = b""
-    for block in chain(blocks, (b"\n",)):
-        *lines, rest = (rest + block).split(b"\n")
-        found = []
+    partial_line = b""
+    for block in chain(blocks, (b"\n",)):  # the added line break ends the last line
+        *lines, partial_line = (partial_line + block).split(b"\n")
+        labelled_lines = []
         for line in lines:
             heading = _HEADING.fullmatch(line)
-            label = (heading[1] or heading[2]) + b":" if heading else label
-            found.append(line if heading or not line else label + line)
-        yield b"".join(each + b"\n" for each in found)
+            if heading:
+                tail_file, ansible_host = heading.groups()
+                label = (tail_file or ansible_host) + b":"
+            needs_label = line and not heading
+            labelled_lines.append(label + line if needs_label else line)
+        yield b"".join(line + b"\n" for line in labelled_lines)
 
 
 def has_labels(data: bytes) -> bool:
@@ -258,8 +296,9 @@ def has_labels(data: bytes) -> bool:
 
 def last_time(data: bytes, clock: Clock) -> float | None:
     """Return the last timestamp in the final lines; ``None`` if they have none."""
-    for line in data[-_END:].splitlines()[: -_END_LINES - 1 : -1]:
-        at = read_line(line, clock).at
-        if at is not None:
-            return at
+    last_lines = data[-_MAX_SEARCHED_BYTES:].splitlines()[-_MAX_SEARCHED_LINES:]
+    for line in reversed(last_lines):
+        logged_at = read_line(line, clock).at
+        if logged_at is not None:
+            return logged_at
     return None

@@ -10,6 +10,7 @@ import zlib
 from collections.abc import Callable, Iterable, Iterator
 from enum import StrEnum
 from functools import cache, lru_cache
+from itertools import chain
 from typing import Final
 
 from msgspec import Struct
@@ -100,10 +101,10 @@ class Message(Struct, frozen=True):
         """Return what a line with one of the fragments states, or ``None`` if it is not this message."""
         if callable(self.states):
             return self.states(message)
-        found = re.search(self.pattern, message)
-        if found is None or self.states is None:
+        match = re.search(self.pattern, message)
+        if match is None or self.states is None:
             return None
-        value = found[1] if found.lastindex else ""
+        value = match[1] if match.lastindex else ""
         if isinstance(self.states, LineKind | LogKind):
             return Statement(self.states, value)
         return Statement(LogKind.OTHER, self.states, value)
@@ -112,14 +113,17 @@ class Message(Struct, frozen=True):
         """Return what a line with one of the fragments adds to the timeline."""
         if callable(self.history):
             return self.history(message)
-        found = re.search(self.pattern, message)
-        return Fact(self.history, found[1] if found.lastindex else "") if found and self.history else None
+        match = re.search(self.pattern, message)
+        if match is None or not self.history:
+            return None
+        about = match[1] if match.lastindex else ""
+        return Fact(self.history, about)
 
 
-_START: Final = 200
-_ROUTE_MARK: Final = lazy_pattern(rb"rid:(\d{1,18}) - Route(?: connection (created)|r connection closed)")
+_MAX_LEVEL_OFFSET: Final = 200
+_ROUTE_CHANGE: Final = lazy_pattern(rb"rid:(\d{1,18}) - Route(?: connection (created)|r connection closed)")
 _LOADING: Final = b" for stream '"
-_LOADING_MARK: Final = lazy_pattern(
+_LOADING_CHANGE: Final = lazy_pattern(
     rb"(Starting restore|Restored [^'\n]{1,40}) for stream '([^'\n]{1,255} (?:>|\\u003e) [^'\n]{1,510})'"
 )
 _QUIET_LEVEL: Final = lazy_pattern(r'\blevel"?[=:] ?"?(?:debug|trace)\b', re.IGNORECASE)
@@ -247,19 +251,24 @@ def is_refused_login(event: LogEvent) -> bool:
 
 
 def store_reason(message: str) -> FatalReason | None:
-    """Return why a server cannot read or write its store; ``None`` if the message is about something else."""
+    """Return why a server cannot read or write its store, from a line of its log.
+
+    Return ``None`` if the line is not about JetStream's files, or names no such reason.
+    """
     reason = fatal_reason(message) if _OF_STORE.search(message) else None
     return reason if reason in STORE_REASONS else None
 
 
-def _fatal(message: str) -> Statement | None:
-    refused = _REFUSED_CONFIGURATION.search(message)
-    found = refused or _FATAL.search(message)
-    if found is None:
+def _fatal_statement(message: str) -> Statement | None:
+    """Return the text and the reason of a line with which a server ends; ``None`` for any other line."""
+    refused_configuration = _REFUSED_CONFIGURATION.search(message)
+    match = refused_configuration or _FATAL.search(message)
+    if match is None:
         return None
-    text = next(each for each in found.groups() if each is not None).strip()
+    # each form of such a line has its own group
+    text = next(group for group in match.groups() if group is not None).strip()
     reason = fatal_reason(text)
-    if refused and reason is FatalReason.OTHER:
+    if refused_configuration and reason is FatalReason.OTHER:
         reason = FatalReason.CONFIGURATION
     return Statement(LineKind.FATAL, text, reason)
 
@@ -269,22 +278,26 @@ def route_marks(data: bytes) -> Iterator[tuple[int, Statement]]:
 
     Failing routes flood the log with these lines, so their prefixes are not parsed.
     """
-    for mark in _ROUTE_MARK.finditer(data):
-        yield mark.start(), Statement(LineKind.ROUTE_MADE if mark[2] else LineKind.ROUTE_CLOSED, mark[1].decode())
+    for match in _ROUTE_CHANGE.finditer(data):
+        route_id, is_created = match.groups()
+        kind = LineKind.ROUTE_MADE if is_created else LineKind.ROUTE_CLOSED
+        yield match.start(), Statement(kind, route_id.decode())
 
 
-def loading_marks(data: bytes, *, mixed: bool) -> Iterator[tuple[int, Statement]]:
+def loading_statements(data: bytes, *, mixed: bool) -> Iterator[tuple[int, Statement]]:
     """Yield the start and the end of each stream's loading, with its byte offset.
 
     A start can load 100,000 streams. So nothing is yielded if the server became ready afterwards, unless the lines of
     several servers are ``mixed``.
     """
-    last = data.rfind(_LOADING)
-    if last < 0 or (not mixed and data.rfind(b"Server is ready") > last):
+    last_loading = data.rfind(_LOADING)
+    if last_loading < 0 or (not mixed and data.rfind(b"Server is ready") > last_loading):
         return
-    for mark in _LOADING_MARK.finditer(data):
-        stream = mark[2].decode("utf-8", "replace").replace("\\u003e", ">")
-        yield mark.start(), Statement(LineKind.LOADING if mark[1].startswith(b"Starting") else LineKind.LOADED, stream)
+    for match in _LOADING_CHANGE.finditer(data):
+        action, raw_stream = match.groups()
+        kind = LineKind.LOADING if action.startswith(b"Starting") else LineKind.LOADED
+        stream = raw_stream.decode("utf-8", "replace").replace("\\u003e", ">")  # as JSON escapes it
+        yield match.start(), Statement(kind, stream)
 
 
 def last_start(data: bytes, end: int) -> bytes | None:
@@ -295,16 +308,17 @@ def last_start(data: bytes, end: int) -> bytes | None:
 
 def stored_streams(start: bytes) -> frozenset[str]:
     """Return the streams, by account and name, that a server found on its disk in the lines of one start."""
-    return frozenset(statement.about for _, statement in loading_marks(start, mixed=True))
+    return frozenset(statement.about for _, statement in loading_statements(start, mixed=True))
 
 
-def _certificate_error(message: str) -> str | None:
-    return next((word for mark, word in _CERTIFICATE_ERRORS if mark in message), None)
+def _first_reason(message: str, reasons: Iterable[tuple[str, str]]) -> str | None:
+    """Return the reason of the first pair of fragment and reason whose fragment is in the message."""
+    return next((reason for fragment, reason in reasons if fragment in message), None)
 
 
-def _of_tls_client(message: str) -> Statement | None:
-    cause = _certificate_error(message)
-    reason = f"client {cause}" if cause else next((reason for mark, reason in _TLS_REASONS if mark in message), None)
+def _failed_client_handshake(message: str) -> Statement | None:
+    certificate_error = _first_reason(message, _CERTIFICATE_ERRORS)
+    reason = f"client {certificate_error}" if certificate_error else _first_reason(message, _TLS_REASONS)
     client = _TLS_CLIENT.search(message)
     return Statement(LogKind.CLIENT_TLS, reason, client[1]) if reason and client else None
 
@@ -316,26 +330,31 @@ def _unstored_jwt(message: str) -> Statement | None:
     return Statement(LogKind.RESOLVER, full[1] or "") if full else None
 
 
-def _of_route(message: str) -> Statement | None:
+def _route_problem(message: str) -> Statement | None:
+    """Return the peer of a route that was lost or refused, with the reason of a refusal; else ``None``.
+
+    Errors that a port scan or a health check causes do not count.
+    """
     route = _RID.search(message) if " - rid:" in message else None
-    if route is None or any(each in message for each in _PROBED):
+    if route is None or any(fragment in message for fragment in _PROBED):
         return None
     # the port of a connection that came in means nothing: the host is all that is known of the peer
-    host = route[1].rpartition(":")[0]
+    host, _, _ = route[1].rpartition(":")
     text = message[route.end() :]
-    lost = _LOST_ROUTE.search(text)
-    if lost is not None:
-        return Statement(LogKind.ROUTE_LOST, "", lost[1] or host)
-    if cause := _certificate_error(text):
-        return Statement(LogKind.ROUTE, f"TLS {cause}", host)
-    return next((Statement(LogKind.ROUTE, reason, host) for mark, reason in _ROUTE_REASONS if mark in text), None)
+    if lost := _LOST_ROUTE.search(text):
+        server_name = lost[1]
+        return Statement(LogKind.ROUTE_LOST, "", server_name or host)
+    if certificate_error := _first_reason(text, _CERTIFICATE_ERRORS):
+        return Statement(LogKind.ROUTE, f"TLS {certificate_error}", host)
+    reason = _first_reason(text, _ROUTE_REASONS)
+    return Statement(LogKind.ROUTE, reason, host) if reason else None
 
 
 def _slow_request(message: str) -> Statement | None:
     return Statement(LogKind.STALLED, "requests") if "Internal subscription on " in message else None
 
 
-def _denied(message: str) -> Statement | None:
+def _denied_subject(message: str) -> Statement | None:
     denied = _DENIED.search(message)
     if denied is None:
         return None
@@ -366,16 +385,17 @@ def _refused_reload(message: str) -> Statement:
 
 
 def _failed_bucket(message: str) -> Statement:
-    found = _BUCKET.search(message) or _BUCKET_FIELD.search(message)
-    return Statement(LogKind.BUCKET, found[1].removeprefix("KV_") if found else "")
+    bucket = _BUCKET.search(message) or _BUCKET_FIELD.search(message)
+    return Statement(LogKind.BUCKET, bucket[1].removeprefix("KV_") if bucket else "")
 
 
 def _no_jetstream(message: str) -> Statement | None:
     if "not enabled for account" not in message and not re.search(r"err_code\D{0,4}10039", message):
         return None
-    key = _ACCOUNT_KEY.search(message)
-    name = None if key else _ACCOUNT_NAME.search(message)
-    return Statement(LogKind.ACCOUNT, key[0] if key else name[1] if name else "")
+    if key := _ACCOUNT_KEY.search(message):
+        return Statement(LogKind.ACCOUNT, key[0])
+    name = _ACCOUNT_NAME.search(message)
+    return Statement(LogKind.ACCOUNT, name[1] if name else "")
 
 
 def _failed_dial(message: str) -> Statement:
@@ -385,7 +405,7 @@ def _failed_dial(message: str) -> Statement:
 
 
 def _deadline(message: str) -> Statement | None:
-    return None if any(each in message for each in _OTHER_DEADLINE) else Statement(LogKind.QUORUM)
+    return None if any(fragment in message for fragment in _OTHER_DEADLINE) else Statement(LogKind.QUORUM)
 
 
 _META_LEADER: Final = lazy_pattern(r"new metadata leader: ([^\s/\"\\]{1,255})")
@@ -398,41 +418,46 @@ _EXIT: Final = lazy_pattern(r"(?i:symphony)\S*: Main process exited, code=(\w+),
 
 
 def _stream_leader(message: str) -> Fact | None:
-    found = _STREAM_LEADER.search(message)
-    name = found[1].replace("\\u003e", ">").encode(errors="replace") if found else b""
+    match = _STREAM_LEADER.search(message)
+    name = match[1].replace("\\u003e", ">").encode(errors="replace") if match else b""
     return Fact(EntryKind.STREAM_LEADER, stream=zlib.crc32(name)) if name else None
 
 
 def _meta_leader(message: str) -> Fact | None:
-    if found := _META_LEADER.search(message):
-        return Fact(EntryKind.META_LEADER, found[1])
+    if leader := _META_LEADER.search(message):
+        return Fact(EntryKind.META_LEADER, leader[1])
     if "new remote metadata leader" in message:
         return Fact(EntryKind.META_LEADER, "?")
     return Fact(EntryKind.META_LEADER) if "Self is new JetStream cluster metadata leader" in message else None
 
 
-def _route(message: str) -> Fact | None:
-    found = _ROUTE.search(message)
-    if found is None:
+def _route_fact(message: str) -> Fact | None:
+    match = _ROUTE.search(message)
+    if match is None:
         return None
-    kind = EntryKind.ROUTE_CLOSED if found[2] else EntryKind.ROUTE_OPENED
-    return Fact(kind, found[1].strip("[]"), found[3] or "")
+    host, close_reason, server_name = match.groups()
+    kind = EntryKind.ROUTE_CLOSED if close_reason else EntryKind.ROUTE_OPENED
+    return Fact(kind, host.strip("[]"), server_name or "")
 
 
-def _exited(message: str) -> Fact | None:
-    found = _EXIT.search(message)
-    if found is None or found[2] == "0":
+def _exit_fact(message: str) -> Fact | None:
+    """Return how Symphony's process has ended, from a line of systemd; ``None`` for the exit status 0."""
+    match = _EXIT.search(message)
+    if match is None:
         return None
-    if found[1] == "exited":
-        return Fact(EntryKind.EXITED, text=f"exit status {found[2]}")
-    kind = {"TERM": EntryKind.STOPPED, "KILL": EntryKind.KILLED}.get(found[3])
-    return Fact(kind) if kind else Fact(EntryKind.EXITED, text=f"signal {found[3] or found[2]}")
+    code, status, signal_name = match.groups()
+    if status == "0":
+        return None
+    if code == "exited":
+        return Fact(EntryKind.EXITED, text=f"exit status {status}")
+    kind = {"TERM": EntryKind.STOPPED, "KILL": EntryKind.KILLED}.get(signal_name)
+    return Fact(kind) if kind else Fact(EntryKind.EXITED, text=f"signal {signal_name or status}")
 
 
 def _fatal_fact(message: str) -> Fact | None:
-    if (found := _fatal(message)) is None:
+    if (statement := _fatal_statement(message)) is None:
         return None
-    return Fact(EntryKind.OUT_OF_MEMORY) if "OOM killer" in message else Fact(EntryKind.FATAL, text=found.about)
+    return Fact(EntryKind.OUT_OF_MEMORY) if "OOM killer" in message else Fact(EntryKind.FATAL, text=statement.about)
 
 
 def _full_disk(message: str) -> Fact | None:
@@ -452,7 +477,7 @@ MESSAGES: Final = (
     Message(LogKind.STALLED, ("Readloop processing time",), on_routes=True),
     Message(_slow_request, (" took too long: ",), on_routes=True),
     Message(
-        _of_route,
+        _route_problem,
         ("luster name", "has a duplicate name", "Route Error", "handshake error", "uthentication error",
          "uthentication timeout", "Unable to lookup account", "Mismatch route pool size",
          "connection closed: Read Error", "connection closed: Write Error", "connection closed: Stale Connection",
@@ -460,11 +485,11 @@ MESSAGES: Final = (
         on_routes=True,
     ),
     Message(ROUTE_ENDED, ("Client Closed - Remote: ",), r"Client Closed - Remote: (\S{1,255})", on_routes=True),
-    Message(_of_tls_client, ("TLS handshake error",), is_final=True),
+    Message(_failed_client_handshake, ("TLS handshake error",), is_final=True),
     Message(_slow_client, ("Slow Consumer Detected",)),
-    Message(_denied, ("Publish Violation", "Subscription Violation")),
-    Message(_fatal, ("FTL", "fatal", "panic: ", "OOM killer"), history=_fatal_fact),
-    Message(_fatal, ("nats-server: ", "Can't start JetStream", "Error listening on ", "Unable to listen for ",
+    Message(_denied_subject, ("Publish Violation", "Subscription Violation")),
+    Message(_fatal_statement, ("FTL", "fatal", "panic: ", "OOM killer"), history=_fatal_fact),
+    Message(_fatal_statement, ("nats-server: ", "Can't start JetStream", "Error listening on ", "Unable to listen for ",
                      "oom-kill")),
     Message(LineKind.STARTED, ("Starting nats-server",), history=EntryKind.STARTED),
     Message(LineKind.READY, ("Server is ready",), history=EntryKind.READY),
@@ -509,10 +534,10 @@ MESSAGES: Final = (
     Message(None, ("metadata leader",), history=_meta_leader),
     Message(None, ("Detected another leader",), " - S-R", history=EntryKind.DEPOSED),
     Message(None, ("has NO quorum, stalled",), "JetStream cluster stream '", history=EntryKind.STALLED),
-    Message(None, ("Route connection created", "Router connection closed"), history=_route, on_routes=True),
+    Message(None, ("Route connection created", "Router connection closed"), history=_route_fact, on_routes=True),
     Message(None, (", will be DISABLED",), "JetStream out of ", history=EntryKind.JETSTREAM_DISABLED),
     Message(None, ("Suppressed ",), r"\d messages from \S*(?i:symphony(?!-doctor)|nats)", history=EntryKind.SUPPRESSED),
-    Message(None, ("Main process exited",), history=_exited),
+    Message(None, ("Main process exited",), history=_exit_fact),
     Message(None, ("Stopping ",), r"^Stopping (?i:symphony)(?!-doctor)", history=EntryKind.STOPPED),
     Message(None, ("Killed process ",), r"ut of memory: Killed process \d+ \((?:symphony(?!-doc)|nats-server)",
             history=EntryKind.KERNEL_KILL),
@@ -525,14 +550,18 @@ _AS_BYTES: Final = ('"MESSAGE":[', '"MESSAGE" : [')
 
 def fragments_of(messages: Iterable[Message]) -> tuple[bytes, ...]:
     """Return the fewest fragments that find all lines of these messages, and all other warnings and errors."""
-    stating = (fragment for each in messages if each.states for fragment in each.fragments)
-    return fewest_fragments([*stating, *_AS_BYTES, *LEVEL_FRAGMENTS])
+    message_fragments = chain.from_iterable(row.fragments for row in messages if row.states)
+    return fewest_fragments([*message_fragments, *_AS_BYTES, *LEVEL_FRAGMENTS])
 
 
 def fewest_fragments(fragments: Iterable[str]) -> tuple[bytes, ...]:
     """Return the fragments that contain no other one."""
-    every = dict.fromkeys(fragments)
-    return tuple(each.encode() for each in every if not any(other != each and other in each for other in every))
+    distinct_fragments = dict.fromkeys(fragments)
+
+    def contains_another(fragment: str) -> bool:
+        return any(other != fragment and other in fragment for other in distinct_fragments)
+
+    return tuple(fragment.encode() for fragment in distinct_fragments if not contains_another(fragment))
 
 
 _FRAGMENTS: Final = fragments_of(MESSAGES)
@@ -554,7 +583,7 @@ def _alternatives(fragments: tuple[bytes, ...]) -> re.Pattern[bytes]:
 
 def is_quiet(message: str) -> bool:
     """Tell whether a message is of the level debug or trace."""
-    start = message[:_START]
+    start = message[:_MAX_LEVEL_OFFSET]
     return "[DBG]" in start or "[TRC]" in start or ("level" in start and _QUIET_LEVEL.search(start) is not None)
 
 
@@ -568,13 +597,18 @@ def read_message(message: str) -> Statement | None:
     if is_quiet(message):
         return None
     for fragment, row in _rows(is_route=is_of_route(message)):
-        if fragment in message and ((statement := row.read(message)) is not None or row.is_final):
-            return statement
+        if fragment in message:
+            statement = row.read(message)
+            if statement is not None or row.is_final:
+                return statement
     return None
 
 
 @cache
 def _rows(*, is_route: bool) -> tuple[tuple[str, Message], ...]:
     """Return each fragment with its row: one flat loop is several times as fast as a loop for each row."""
-    rows = (row for row in MESSAGES if row.states and (row.on_routes or not is_route))
-    return tuple((fragment, row) for row in rows for fragment in row.fragments)
+    pairs: list[tuple[str, Message]] = []
+    for row in MESSAGES:
+        if row.states and (row.on_routes or not is_route):
+            pairs += ((fragment, row) for fragment in row.fragments)
+    return tuple(pairs)

@@ -61,15 +61,18 @@ def unwrap(text: str) -> str:
 def join_fields(fields: Mapping[str, object]) -> str:
     """Return the fields of a logger as one message: its level, ``msg``, the other fields, and at last its error."""
     message = str(fields["msg"]).rstrip("\r\n")
-    level = re.split(r"[+-]", _first_text(fields, _LEVEL_KEYS))[0]
+    level, *_ = re.split(r"[+-]", _first_text(fields, _LEVEL_KEYS))  # Go has levels such as WARN+2
     tag = _TAGS.get(level.lower())
-    words = [f"[{tag}] {message}" if tag and not _OWN_TAG.match(message) else message]
+    if tag and not _OWN_TAG.match(message):
+        message = f"[{tag}] {message}"
+    parts = [message]
     for key, value in fields.items():
-        if key not in _WRAPPER_KEYS and (key, value) != _OF_SERVER and isinstance(value, str | int):
-            words.append(f"{key}={_quoted(str(value))}")
+        belongs_to_wrapper = key in _WRAPPER_KEYS or (key, value) == _OF_SERVER
+        if not belongs_to_wrapper and isinstance(value, str | int):
+            parts.append(f"{key}={_quoted(str(value))}")
     error = _first_text(fields, _ERROR_KEYS)
     ending = "" if error in {"", "<nil>"} else f", error: {error}"
-    return " ".join(words) + ending
+    return " ".join(parts) + ending
 
 
 def _first_text(fields: Mapping[str, object], keys: tuple[str, ...]) -> str:
@@ -81,13 +84,16 @@ def _first_text(fields: Mapping[str, object], keys: tuple[str, ...]) -> str:
 
 def _message_and_pairs(text: str) -> dict[str, str]:
     """Split a line of Go's default logger, which does not quote the message before its pairs."""
-    message = text.removesuffix(f" {'='.join(_OF_SERVER)}")
-    first = _FIRST_PAIR.search(text) if message == text else None
-    pairs = _read_pairs(text[first.end() :]) if first else None
-    if first is None or pairs is None:
-        return {"msg": message}
+    server_suffix = f" {'='.join(_OF_SERVER)}"
+    if text.endswith(server_suffix):
+        # a line of the embedded server has no other pairs, whatever its message contains
+        return {"msg": text.removesuffix(server_suffix)}
+    first_pair = _FIRST_PAIR.search(text)
+    pairs = _read_pairs(text[first_pair.end() :]) if first_pair else None
+    if first_pair is None or pairs is None:
+        return {"msg": text}
     pairs.pop("level", None)
-    return {**pairs, "msg": text[: first.start()]}
+    return {**pairs, "msg": text[: first_pair.start()]}
 
 
 def _read_pairs(text: str) -> dict[str, str] | None:
