@@ -91,7 +91,7 @@ _CUT_MASK: Final = lazy_pattern(
 )
 _CUT_VALUE: Final = lazy_pattern(r"secret:?[0-9a-f]{0,7}")
 
-_KEEPS_NAMES: Final = lazy_pattern(
+_BEFORE_USER_CHOSEN_NAME: Final = lazy_pattern(
     r"""(?:
       [A-Z2-7]{56}[ ]>[ ](?:[^\s'"]{1,256}[ ]>[ ])?                     # 'ACCOUNT > STREAM > CONSUMER'
     | (?:\b(?i:name|stream|bucket|consumer|durable|subjects?|mirror|source|filter|deliver|queue)
@@ -105,7 +105,7 @@ _KEEPS_NAMES: Final = lazy_pattern(
     re.VERBOSE,
 )
 """The context before a user-chosen name: `token=orders` is a valid stream name, not a secret."""
-_LOOKS_BACK: Final = 160
+_MAX_CONTEXT_CHARACTERS: Final = 160
 _BUCKETS: Final = ("KV_", "OBJ_", "KV.", "JS.", "O.")
 _UNEXPECTED: Final = lazy_pattern(
     r"(?i:\b(?:unexpected|illegal|unknown|unrecognized|bad|next|of|near|at|expected)[ \t]+)$"
@@ -119,194 +119,241 @@ _END_OF_KEY: Final = lazy_pattern(r"(?:…|\\u2026)[A-Z2-7]{4}")
 
 
 def assigned(text: str) -> Iterator[Place]:
-    """Yield the values after names of secrets, in order, disjoint."""
-    end = 0
-    for start, stop in _words(text):
-        # no value follows a line break, and after a comma only that of a header
-        if start < end or (text.startswith((",", "\n"), stop) and name_kind(text[start:stop]) < NameKind.HEADER):
+    """Yield the spans of the values that follow names of secrets, such as ``password=``, in order and disjoint."""
+    searched_until = 0
+    for word_start, word_end in _secret_words(text):
+        if word_start < searched_until:
             continue
-        before = _NAME_BEFORE.match(text[max(0, start - 64) : start][::-1])
-        first = start - (before.end() if before is not None else 0)
-        after = _NAME_AFTER.match(text, stop)
-        last = after.end() if after is not None else stop
-        name = text[first:last].rstrip(".-")
+        # no value follows a line break, and after a comma only that of a header
+        if text.startswith((",", "\n"), word_end) and name_kind(text[word_start:word_end]) < NameKind.HEADER:
+            continue
+        name_start, name_limit = _whole_name(text, word_start, word_end)
+        name = text[name_start:name_limit].rstrip(".-")
+        name_end = name_start + len(name)
         # a public key can contain the name of a secret by chance
         kind = name_kind(_PUBLIC_KEY.sub("", name))
         if (
             kind is NameKind.HARMLESS
-            or _END_OF_KEY.fullmatch(text, max(0, first - 1), first + len(name))
-            or _MASK.match(text, start)
-            or _CUT_MASK.match(text, start)
-            or _in_random_run(text, first, last)
+            or _END_OF_KEY.fullmatch(text, max(0, name_start - 1), name_end)
+            or _is_mask_at(text, word_start)
+            or _in_random_run(text, name_start, name_limit)
         ):
-            end = max(end, min(last, stop))
+            searched_until = word_end
             continue
-        for place in _values(text, first, first + len(name), name, kind):
-            if end <= place[0] < place[1] and _CUT_MASK.match(text, place[0]) is None:
-                yield place
-                end = place[1]
+        for start, end in _values_after_name(text, name_start, name_end, name, kind):
+            if searched_until <= start < end and _CUT_MASK.match(text, start) is None:
+                yield start, end
+                searched_until = end
 
 
-def _in_random_run(text: str, first: int, last: int) -> bool:
+def _whole_name(text: str, word_start: int, word_end: int) -> Place:
+    """Return the span of the name around a word, such as ``db.admin_password`` around ``password``."""
+    # a pattern cannot match backwards, so the text before the word is reversed
+    before = _NAME_BEFORE.match(text[max(0, word_start - 64) : word_start][::-1])
+    after = _NAME_AFTER.match(text, word_end)
+    start = word_start - before.end() if before is not None else word_start
+    end = after.end() if after is not None else word_end
+    return start, end
+
+
+def _is_mask_at(text: str, offset: int) -> bool:
+    """Tell whether the word "secret" at an offset begins the doctor's own mask, whole or cut off."""
+    return bool(_MASK.match(text, offset) or _CUT_MASK.match(text, offset))
+
+
+def _in_random_run(text: str, name_start: int, name_end: int) -> bool:
     """Tell whether a name is only the end of a digest: `...ypwMo=`."""
-    if text[first - 1 : first] not in {"/", "+"}:
+    if text[name_start - 1 : name_start] not in {"/", "+"}:
         return False
-    run = _RUN_BEFORE.match(text[max(0, first - 64) : last][::-1])
+    run = _RUN_BEFORE.match(text[max(0, name_start - 64) : name_end][::-1])
     return run is not None and looks_random(run[0])
 
 
 _RUN_BEFORE: Final = lazy_pattern(r"[A-Za-z0-9+/]*")
 
 
-def _words(text: str) -> Iterator[Place]:
-    """Yield the span of each word that can be part of a secret's name."""
-    raw = text.encode("utf-8", "replace")
-    # the letters of a public key or a digest form a name only by chance, and there can be thousands
-    parts = filterfalse(_IS_KEY_OR_DIGEST, set(raw.translate(_ALPHANUMERIC).split()))
-    every = {each.decode("utf-8", "replace") for each in set(b" ".join(parts).translate(_LETTERS).split())}
-    if not text.isascii():
-        # the split by bytes has kept non-ASCII punctuation too
-        every = {word for each in every for word in _WORD.findall(each)}
-    words = [word for word in every if name_kind(word)]
-    if not words:
-        return
-    if len(words) > _MAX_WORDS:
+def _secret_words(text: str) -> Iterator[Place]:
+    """Yield the span of each word that can be part of a secret's name, in order.
+
+    A long text repeats few words, so its distinct words are classified first, and only the suspicious ones are located.
+    """
+    suspicious_words = [word for word in _distinct_words(text) if name_kind(word)]
+    if len(suspicious_words) > _MAX_WORDS:
+        # one pass over the text is faster than a search for each word
         yield from (match.span() for match in _WORD.finditer(text) if name_kind(match[0]))
         return
-    yield from sorted({place for word in words for place in _places(text, word)})
+    places: set[Place] = set()
+    for word in suspicious_words:
+        places.update(_occurrences(text, word))
+    yield from sorted(places)
 
 
-def _places(text: str, word: str) -> Iterator[Place]:
+def _distinct_words(text: str) -> set[str]:
+    """Return the distinct runs of letters in a text, except those inside public keys and digests."""
+    alphanumeric_runs = set(text.encode("utf-8", "replace").translate(_ALPHANUMERIC).split())
+    # the letters of a public key or a digest form a name only by chance, and there can be thousands
+    other_runs = filterfalse(_IS_KEY_OR_DIGEST, alphanumeric_runs)
+    letter_runs = set(b" ".join(other_runs).translate(_LETTERS).split())
+    words = {run.decode("utf-8", "replace") for run in letter_runs}
+    if text.isascii():
+        return words
+    # the split by bytes has kept non-ASCII punctuation too
+    return set(_WORD.findall(" ".join(words)))
+
+
+def _occurrences(text: str, word: str) -> Iterator[Place]:
+    """Yield the spans at which a text has a word, and not only a part of a longer one."""
     size = len(word)
-    at = text.find(word)
-    while at >= 0:
-        if not (text[at - 1 : at].isalpha() or text[at + size : at + size + 1].isalpha()):
-            yield at, at + size
-        at = text.find(word, at + size)
+    offset = text.find(word)
+    while offset >= 0:
+        if not (text[offset - 1 : offset].isalpha() or text[offset + size : offset + size + 1].isalpha()):
+            yield offset, offset + size
+        offset = text.find(word, offset + size)
 
 
-def _values(text: str, first: int, last: int, name: str, kind: NameKind) -> Iterator[Place]:
+def _values_after_name(text: str, name_start: int, name_end: int, name: str, kind: NameKind) -> Iterator[Place]:
+    """Yield the secrets after one name, in the notation that the text uses there.
+
+    The notations are: an HTTP header, an XML element, an assignment, an option of a command, and a sentence.
+    """
     if kind in {NameKind.HEADER, NameKind.COOKIE}:
-        separator = _HEADER_SEPARATOR.match(text, last)
-        # a comma separates name and value only in a pair: ('Authorization', 'Basic ...')
-        if separator is None or (separator["sign"] == "," and text[first - 2 : first - 1] not in {"(", "["}):
-            return
-        if kind is NameKind.HEADER:
-            yield from _credentials(text, separator)
-        else:
-            yield from _cookies(text, separator, only_first=name.lower().startswith("set"))
+        yield from _header_values(text, name_start, name_end, name, kind)
         return
-    if _OPENS_TAG.search(text, max(0, first - 40), first) and (tag := _ATTRIBUTES.match(text, last)) is not None:
-        end = text.find("<", tag.end(), tag.end() + _MAX_QUOTED)
-        if end > 0 and not _is_harmless(text[tag.end() : end].strip(), kind):
-            yield tag.end(), end
+    is_tag_name = _OPENS_TAG.search(text, max(0, name_start - 40), name_start)
+    rest_of_tag = _ATTRIBUTES.match(text, name_end) if is_tag_name else None
+    if rest_of_tag is not None:
+        content_start = rest_of_tag.end()
+        content_end = text.find("<", content_start, content_start + _MAX_QUOTED)
+        if content_end > 0 and not _is_harmless(text[content_start:content_end].strip(), kind):
+            yield content_start, content_end
         return
-    separator = _SEPARATOR.match(text, last)
+    separator = _SEPARATOR.match(text, name_end)
     if separator is not None:
-        yield from _after_sign(text, first, separator, name, kind)
+        yield from _assigned_values(text, name_start, separator, name, kind)
     elif name.startswith("-"):
-        option = _OPTION_SEPARATOR.match(text, last)
-        if option is not None:
-            yield from _checked(text, _token(text, option.end()), kind)
+        option_separator = _OPTION_SEPARATOR.match(text, name_end)
+        if option_separator is not None:
+            yield from _unless_harmless(text, _value_at(text, option_separator.end()), kind)
     elif kind is NameKind.PASSWORD:
         # `credentials for ServiceAccount2` names an account: only a word for a password introduces a secret
-        yield from _in_sentence(text, last)
+        yield from _password_in_sentence(text, name_end)
 
 
-def _after_sign(text: str, first: int, separator: re.Match[str], name: str, kind: NameKind) -> Iterator[Place]:
-    at = separator.end()
-    if _STRUCTURE.match(text, at):
-        if kind >= NameKind.SECRET:
-            yield from _many(text, at, kind)
+def _header_values(text: str, name_start: int, name_end: int, name: str, kind: NameKind) -> Iterator[Place]:
+    """Yield the secrets after the name of a header: the credentials of `Authorization`, or the values of cookies."""
+    separator = _HEADER_SEPARATOR.match(text, name_end)
+    if separator is None:
         return
-    quoted = _quoted(text, at)
-    place = quoted or _unquoted(text, at)
+    # a comma separates name and value only in a pair: ('Authorization', 'Basic ...')
+    is_in_pair = text[name_start - 2 : name_start - 1] in {"(", "["}
+    if separator["sign"] == "," and not is_in_pair:
+        return
+    if kind is NameKind.HEADER:
+        yield from _header_credentials(text, separator)
+    else:
+        # Set-Cookie has one cookie, and then its attributes
+        is_set_cookie = name.lower().startswith("set")
+        yield from _cookie_values(text, separator, only_first=is_set_cookie)
+
+
+def _assigned_values(
+    text: str, name_start: int, separator: re.Match[str], name: str, kind: NameKind
+) -> Iterator[Place]:
+    """Yield the secrets after a name and a sign such as `=` or `:`: one value, or those of a list or a map."""
+    value_start = separator.end()
+    if _STRUCTURE.match(text, value_start):
+        if kind >= NameKind.SECRET:
+            yield from _values_in_structure(text, value_start, kind)
+        return
+    quoted_place = _quoted_value(text, value_start)
+    place = quoted_place or _unquoted_value(text, value_start)
     if place is None or _is_harmless(text[slice(*place)], kind):
         return
-    if quoted is None:
-        before = text[max(0, first - _LOOKS_BACK) : first]
-        if (
-            _is_prose(text, place, separator["sign"], name, kind)
-            or (separator.group() in {"=", ":"} and _is_given_name(before, name))
-            or (kind is NameKind.SECRET and _UNEXPECTED.search(before))
-        ):
+    if quoted_place is None:
+        # without quotes, a text can look like an assignment by chance
+        context = text[max(0, name_start - _MAX_CONTEXT_CHARACTERS) : name_start]
+        if _is_prose(text, place, separator["sign"], name, kind):
             return
+        if separator.group() in {"=", ":"} and _is_user_chosen_name(context, name):
+            return  # such as the stream `token=orders`
+        if kind is NameKind.SECRET and _UNEXPECTED.search(context):
+            return  # the error of a parser, such as `unexpected token: x`
     yield from _without_scheme(text, place, kind)
 
 
 def _without_scheme(text: str, place: Place, kind: NameKind) -> Iterator[Place]:
     """Yield the span of a value without its scheme: `abc` in `token=Bearer abc`."""
-    scheme, space, _ = text[slice(*place)].partition(" ")
+    start, end = place
+    scheme, space, _ = text[start:end].partition(" ")
     if not _SCHEME.match(scheme):
         yield place
     elif space:
-        yield place[0] + len(scheme) + 1, place[1]
-    else:
-        more = _SIMPLE.match(text, place[1] + 1)
-        if more is not None and not _is_harmless(more[0], kind):
-            yield more.span()
+        yield start + len(scheme) + 1, end
+    else:  # without quotes, the value has ended at the space after the scheme
+        next_word = _SIMPLE.match(text, end + 1)
+        if next_word is not None and not _is_harmless(next_word[0], kind):
+            yield next_word.span()
 
 
-def _is_given_name(before: str, name: str) -> bool:
-    return name.startswith(_BUCKETS) or _KEEPS_NAMES.search(before) is not None
+def _is_user_chosen_name(before: str, name: str) -> bool:
+    return name.startswith(_BUCKETS) or _BEFORE_USER_CHOSEN_NAME.search(before) is not None
 
 
 def _is_prose(text: str, place: Place, sign: str, name: str, kind: NameKind) -> bool:
-    """Tell `token: expired by 3 minutes` from `token: abc`."""
-    value = text[slice(*place)].rstrip(".,;:!?")
+    """Tell whether a value after a secret's name is a count or begins a sentence: `token: expired by 3 minutes`."""
+    start, end = place
+    value = text[start:end].rstrip(".,;:!?")
+    is_followed_by_word = _MORE_PROSE.match(text, end) is not None
     if value.isdigit():
-        return (
-            len(value) == 1
-            or _PLURAL.search(name) is not None
-            or (sign == ":" and _MORE_PROSE.match(text, place[1]) is not None)
-        )
+        is_count = len(value) == 1 or _PLURAL.search(name) is not None
+        return is_count or (sign == ":" and is_followed_by_word)
     if sign == "=" or not value.isalpha():
         return False
-    return _MORE_PROSE.match(text, place[1]) is not None or (kind is NameKind.SECRET and value.istitle())
+    return is_followed_by_word or (kind is NameKind.SECRET and value.istitle())
 
 
 _PLURAL: Final = lazy_pattern(r"(?i:word|phrase|token|secret|key|seed|pin|salt|cred|credential|code)s$")
 
 
-def _in_sentence(text: str, last: int) -> Iterator[Place]:
-    """Yield secrets in prose: `password "x"`, `the password is x1`, `the new password for bob reads Abc-123`."""
-    sentence = _SENTENCE.match(text, last)
-    if sentence is not None and _is_mixed(sentence["value"]):
-        yield from _checked(text, sentence.span("value"), NameKind.PASSWORD)
+def _password_in_sentence(text: str, name_end: int) -> Iterator[Place]:
+    """Yield the password, if any, that follows a word for "password" in prose, without a sign such as `=`."""
+    # `the new password for bob reads Abc-1234`
+    sentence = _SENTENCE.match(text, name_end)
+    if sentence is not None and _looks_like_password(sentence["value"]):
+        yield from _unless_harmless(text, sentence.span("value"), NameKind.PASSWORD)
         return
-    said = _IS.match(text, last)
-    if said is not None:
-        place = _token(text, said.end())
+    # `the password is x1`, but not `the password is wrong`
+    verb = _IS.match(text, name_end)
+    if verb is not None:
+        place = _value_at(text, verb.end())
         if place is not None and not text[slice(*place)].rstrip(".,;:!?").isalpha():
-            yield from _checked(text, place, NameKind.PASSWORD)
-    elif text[last : last + 1] in {" ", "\t"}:
-        quoted = _quoted(text, last + 1)
-        if quoted is not None:
-            yield from _checked(text, quoted, NameKind.PASSWORD)
-        else:
-            # login NAME password VALUE, as in .netrc
-            place = _token(text, last + 1)
-            if place is not None and _has_both(text[slice(*place)]):
-                yield from _checked(text, place, NameKind.PASSWORD)
+            yield from _unless_harmless(text, place, NameKind.PASSWORD)
+        return
+    # `password "x"`, or `password x1` as in .netrc
+    if text[name_end : name_end + 1] in {" ", "\t"}:
+        quoted_place = _quoted_value(text, name_end + 1)
+        place = quoted_place or _unquoted_value(text, name_end + 1)
+        if place is not None and (quoted_place or _has_letter_and_digit(text[slice(*place)])):
+            yield from _unless_harmless(text, place, NameKind.PASSWORD)
 
 
 _SENTENCE: Final = lazy_pattern(r"""(?:[ \t]+[^\W\d_]{1,24}){0,3}[ \t]*:?[ \t]+["']?(?P<value>[^\s"'<>]{8,128})""")
 _CLASSES_OF_PASSWORDS: Final = (str.islower, str.isupper, str.isdigit)
 
 
-def _is_mixed(value: str) -> bool:
+def _looks_like_password(value: str) -> bool:
     """Tell whether a word mixes characters as password policies require. Host, stream and file names seldom do."""
-    return not _NAMED.search(value) and all(any(map(test, value)) for test in _CLASSES_OF_PASSWORDS)
+    return not _LIKE_A_NAME.search(value) and all(any(map(test, value)) for test in _CLASSES_OF_PASSWORDS)
 
 
-_NAMED: Final = lazy_pattern(r"[/\\:@=(){}\[\]]|\d{4}-\d\d-\d\dT|^(?:KV|OBJ|SHA|TLS)[_-]|\.\w{2,4}$")
+_LIKE_A_NAME: Final = lazy_pattern(r"[/\\:@=(){}\[\]]|\d{4}-\d\d-\d\dT|^(?:KV|OBJ|SHA|TLS)[_-]|\.\w{2,4}$")
 
 
-def _has_both(value: str) -> bool:
+def _has_letter_and_digit(value: str) -> bool:
     return any(map(str.isdigit, value)) and any(map(str.isalpha, value))
 
 
-def _checked(text: str, place: Place | None, kind: NameKind) -> Iterator[Place]:
+def _unless_harmless(text: str, place: Place | None, kind: NameKind) -> Iterator[Place]:
     if place is not None and not _is_harmless(text[slice(*place)], kind):
         yield place
 
@@ -314,92 +361,103 @@ def _checked(text: str, place: Place | None, kind: NameKind) -> Iterator[Place]:
 _STRUCTURE: Final = lazy_pattern(r"""[\[{](?:\s{1,64}|(?=\\*["'\[{\]}])|$)""")
 
 
-def _many(text: str, at: int, kind: NameKind) -> Iterator[Place]:
-    """Yield the texts in a list, or the values in a map of names to texts."""
-    in_map = text[at] == "{"
-    opened = _STRUCTURE.match(text, at)
-    at = opened.end() if opened is not None else at + 1
+def _values_in_structure(text: str, offset: int, kind: NameKind) -> Iterator[Place]:
+    """Yield the secrets among the quoted texts of the list, or the quoted values of the map, that opens at an offset.
+
+    After a name for passwords, all of them count. After another name, only the items of a list count that mix letters
+    and digits. The search ends at the first item that is not a quoted text.
+    """
+    is_map = text[offset] == "{"
+    opening = _STRUCTURE.match(text, offset)
+    offset = opening.end() if opening is not None else offset + 1
     while True:
-        place = _quoted(text, at)
+        place = _quoted_value(text, offset)
+        if place is not None and is_map:  # this is a key, and its value follows
+            _, key_end = place
+            colon = _SEPARATOR.match(text, _after_quote(text, key_end))
+            place = _quoted_value(text, colon.end()) if colon is not None else None
         if place is None:
             return
-        at = _after_quote(text, place[1])
-        if in_map:
-            colon = _SEPARATOR.match(text, at)
-            place = _quoted(text, colon.end()) if colon is not None else None
-            if place is None:
-                return
-            at = _after_quote(text, place[1])
-        value = text[slice(*place)]
-        if not _is_harmless(value, kind) and (kind is NameKind.PASSWORD or (not in_map and _has_both(value))):
+        start, end = place
+        value = text[start:end]
+        is_suspicious = kind is NameKind.PASSWORD or (not is_map and _has_letter_and_digit(value))
+        if is_suspicious and not _is_harmless(value, kind):
             yield place
-        comma = _COMMA.match(text, at)
+        comma = _COMMA.match(text, _after_quote(text, end))
         if comma is None:
             return
-        at = comma.end()
+        offset = comma.end()
 
 
 _COMMA: Final = lazy_pattern(r"\s{0,64},\s{0,64}")
 
 
-def _after_quote(text: str, at: int) -> int:
-    while text[at : at + 1] == "\\":
-        at += 1
-    return at + 1
+def _after_quote(text: str, offset: int) -> int:
+    while text[offset : offset + 1] == "\\":
+        offset += 1
+    return offset + 1
 
 
-def _quoted(text: str, at: int) -> Place | None:
-    """Return the span of the quoted text at an offset. Without a closing quote, it runs to the end of the line."""
-    quote = _QUOTE.match(text, at)
-    if quote is None:
+def _quoted_value(text: str, offset: int) -> Place | None:
+    """Return the span of the text inside the quotes that open at an offset; ``None`` if no quote opens there.
+
+    In JSON within JSON, backslashes precede the opening quote, and as many precede the closing one. Without a closing
+    quote, the text runs to the end of the line.
+    """
+    opening = _QUOTE.match(text, offset)
+    if opening is None:
         return None
-    depth = len(quote["escape"])
-    sign = quote["quote"]
-    start = quote.end()
+    opening_backslashes = len(opening["escape"])
+    # at this depth of nesting, one backslash of the value itself is written as so many
+    escaped_backslash_size = 2 * (opening_backslashes + 1)
+    quote = opening["quote"]
+    start = opening.end()
     line_end = text.find("\n", start, start + _MAX_QUOTED)
     limit = line_end if line_end >= 0 else min(len(text), start + _MAX_QUOTED)
-    end = text.find(sign, start, limit)
+    end = text.find(quote, start, limit)
     while end >= 0:
-        slashes = 0
-        while end - slashes > start and text[end - slashes - 1] == "\\":
-            slashes += 1
-        if slashes >= depth and (slashes - depth) % (2 * (depth + 1)) == 0:
-            return start, end - depth
-        if slashes < depth:
-            # the enclosing string ends before this one is closed
-            return start, end - slashes
-        end = text.find(sign, end + 1, limit)
+        backslashes = 0
+        while end - backslashes > start and text[end - backslashes - 1] == "\\":
+            backslashes += 1
+        if backslashes < opening_backslashes:
+            return start, end - backslashes  # the enclosing string ends before this one is closed
+        if (backslashes - opening_backslashes) % escaped_backslash_size == 0:
+            return start, end - opening_backslashes
+        end = text.find(quote, end + 1, limit)  # this quote is a part of the value
     return start, limit
 
 
-def _unquoted(text: str, at: int) -> Place | None:
-    value = _UNQUOTED.match(text, at)
+def _unquoted_value(text: str, offset: int) -> Place | None:
+    value = _UNQUOTED.match(text, offset)
     return value.span() if value is not None else None
 
 
-def _token(text: str, at: int) -> Place | None:
-    return _quoted(text, at) or _unquoted(text, at)
+def _value_at(text: str, offset: int) -> Place | None:
+    return _quoted_value(text, offset) or _unquoted_value(text, offset)
 
 
-def _credentials(text: str, separator: re.Match[str]) -> Iterator[Place]:
+def _header_credentials(text: str, separator: re.Match[str]) -> Iterator[Place]:
     """Yield the credentials after the scheme of an `Authorization`, or the whole value if it has no scheme."""
-    place = _quoted(text, separator.end())
+    place = _quoted_value(text, separator.end())
     if place is None:
-        value = _HEADER_VALUE.match(text, separator.end())
-        if value is None:
+        unquoted = _HEADER_VALUE.match(text, separator.end())
+        if unquoted is None:
             return
-        place = value.span()
-    value_text = text[slice(*place)]
-    if separator["sign"] == "," and " " not in value_text:
+        place = unquoted.span()
+    start, end = place
+    value = text[start:end]
+    if separator["sign"] == "," and " " not in value:
         return  # ["authorization", "users"] is a path of settings
-    scheme, space, rest = value_text.partition(" ")
-    if space and rest.strip() and re.fullmatch(r"[A-Za-z][\w-]*", scheme):
-        if not _SCHEME.match(scheme) and rest.replace(" ", "").isalpha() and rest.islower():
+    first_word, _, rest = value.partition(" ")
+    may_have_scheme = rest.strip() and re.fullmatch(r"[A-Za-z][\w-]*", first_word)
+    if may_have_scheme:
+        is_sentence = not _SCHEME.match(first_word) and rest.replace(" ", "").isalpha() and rest.islower()
+        if is_sentence:
             return
-        place = place[1] - len(rest.lstrip()), place[1]
-        value_text = rest.lstrip()
-    if not _is_harmless(value_text, NameKind.SECRET) and not _SCHEME.match(value_text):
-        yield place
+        value = rest.lstrip()
+        start = end - len(value)
+    if not _is_harmless(value, NameKind.SECRET) and not _SCHEME.match(value):
+        yield start, end
 
 
 # the credentials are one word, or parameters with commas between them
@@ -410,44 +468,42 @@ _HEADER_VALUE: Final = lazy_pattern(
 )
 
 
-def _cookies(text: str, separator: re.Match[str], *, only_first: bool) -> Iterator[Place]:
-    quoted = _quoted(text, separator.end())
-    at = quoted[0] if quoted is not None else separator.end()
-    limit = quoted[1] if quoted is not None else len(text)
-    while (cookie := _COOKIE.match(text, at, limit)) is not None:
+def _cookie_values(text: str, separator: re.Match[str], *, only_first: bool) -> Iterator[Place]:
+    """Yield the values in the `name=value; name=value` after a header's separator, except the harmless ones."""
+    offset, limit = _quoted_value(text, separator.end()) or (separator.end(), len(text))
+    while (cookie := _COOKIE.match(text, offset, limit)) is not None:
         if not _is_harmless(cookie["value"], NameKind.SECRET):
             yield cookie.span("value")
         if only_first or cookie["more"] is None:
             return
-        at = cookie.end()
+        offset = cookie.end()
 
 
 _COOKIE: Final = lazy_pattern(r"""[^\s=;,"'\\]{1,256}=\\*"?(?P<value>[^\s;,"'\\\])]+)\\*"?(?P<more>;[ ]*)?""")
 
 
 def _is_harmless(value: str, kind: NameKind) -> bool:
-    """Tell whether a value is known to be harmless, although its name suggests a secret."""
-    if (
-        not value
-        or _MASK.search(value)
-        or _CUT_MASK.match(value)
-        or _CUT_VALUE.fullmatch(value)
-        or _CONSTANTS.fullmatch(value)
-    ):
+    """Tell whether a value is known to be harmless, although its name suggests a secret.
+
+    Harmless are the doctor's own masks, placeholders such as `${VAR}`, words about a secret's state, and paths.
+    """
+    is_masked = _MASK.search(value) or _CUT_MASK.match(value) or _CUT_VALUE.fullmatch(value)
+    if not value or is_masked or _CONSTANTS.fullmatch(value):
         return True
-    plain = value.rstrip(".,;:!?…").lower()
-    if plain in _STATES or "bearer".startswith(plain) or "basic".startswith(plain):
+    word = value.rstrip(".,;:!?…").lower()
+    is_start_of_scheme = "bearer".startswith(word) or "basic".startswith(word)  # a text can be cut off there
+    if word in _STATES or is_start_of_scheme:
         return True
-    if kind is NameKind.OPAQUE:
+    if kind is NameKind.OPAQUE:  # after a weak name such as `key`, only a random value is a secret
         return not looks_random(value)
-    if kind is NameKind.SECRET and _DURATION.fullmatch(value):
+    if kind is NameKind.SECRET and _DURATION.fullmatch(value):  # such as the lifetime of a token
         return True
     return _PATH.fullmatch(value) is not None and not looks_random(value)
 
 
 _CLASSES: Final = str.maketrans(ascii_lowercase + ascii_uppercase + digits, "a" * 26 + "A" * 26 + "0" * 10)
 _CHANGES: Final = ("aA", "Aa", "a0", "0a", "A0", "0A")
-_RANDOM: Final = 0.38
+_MIN_SHARE_OF_CHANGES: Final = 0.38
 _HEXADECIMAL: Final = lazy_pattern(r"[0-9a-f-]+|[0-9A-F-]+")
 _SHORTEST_RANDOM: Final = 16
 _SHORTEST_HEXADECIMAL: Final = 32
@@ -461,4 +517,4 @@ def looks_random(value: str) -> bool:
     if _HEXADECIMAL.fullmatch(value):
         return size >= _SHORTEST_HEXADECIMAL and "-" not in value
     classes = value.translate(_CLASSES)
-    return sum(map(classes.count, _CHANGES)) >= _RANDOM * size
+    return sum(map(classes.count, _CHANGES)) >= _MIN_SHARE_OF_CHANGES * size

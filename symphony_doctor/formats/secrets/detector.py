@@ -14,7 +14,7 @@ import binascii
 import re
 from collections.abc import Iterable, Iterator
 from enum import StrEnum
-from itertools import chain, islice
+from itertools import islice
 from typing import Final
 
 from msgspec import Struct
@@ -85,6 +85,12 @@ _BORDERS: Final = bytes(ord(" ") if chr(byte) in "\t\n\r\0,;&|(){}[]?`" else byt
 
 def _words(content: bytes) -> set[str]:
     """Return the distinct words of a document. A name, its separator and the start of its value form one word."""
+    joined = _join_names_and_values(_unescape(content))
+    return {word.decode("utf-8", "replace") for word in set(joined.translate(_BORDERS).split())}
+
+
+def _unescape(content: bytes) -> bytes:
+    """Replace the escapes of JSON and of URLs by their characters, however deeply they are nested."""
     if b"\\" in content:
         # each level of JSON inside JSON doubles the backslashes
         while b"\\\\" in content:
@@ -92,20 +98,28 @@ def _words(content: bytes) -> set[str]:
         content = _ESCAPED_SIGN.sub(_plain_sign, _replaced(content, _ESCAPES))
     if b"%" in content:
         content = _URL_SIGN.sub(_plain_sign, content)
+    return content
+
+
+def _join_names_and_values(content: bytes) -> bytes:
+    """Rewrite the many ways to give a name a value as `name=value` or `name:value`, without spaces.
+
+    The conditions only save time: they skip a pattern that cannot match.
+    """
     content = _replaced(content, _JOINED)
     if b" -" in content or b'"-' in content:
-        content = _OPTION.sub(rb"\1=", content)
+        content = _OPTION.sub(rb"\1=", content)  # --token abc
     if b"assw" in content or b"ASSW" in content or b"assph" in content:
-        content = _SPOKEN.sub(rb"\1:", content)
+        content = _SPOKEN.sub(rb"\1:", content)  # the password is abc1
     if b"user" in content or b" -u" in content or b" -U" in content:
-        content = _USER_AND_MORE.sub(b" password=", content)
+        content = _USER_AND_MORE.sub(b" password=", content)  # -u bob:abc
     if b" -u" in content or b" -U" in content:
-        content = _WITH_USER.sub(rb"\1 password=", content)
+        content = _WITH_USER.sub(rb"\1 password=", content)  # -u bob -p abc
     if b"earer " in content:
-        content = _BEARER.sub(b"earer=", content)
+        content = _BEARER.sub(b"earer=", content)  # Bearer abc1
     if b"uthori" in content:
-        content = _SCHEME.sub(rb"\1:\2=", content)
-    return {word.decode("utf-8", "replace") for word in set(content.translate(_BORDERS).split())}
+        content = _SCHEME.sub(rb"\1:\2=", content)  # an Authorization header with its scheme
+    return content
 
 
 def _replaced(content: bytes, pairs: Iterable[tuple[bytes, bytes]]) -> bytes:
@@ -119,34 +133,46 @@ def _plain_sign(match: re.Match[bytes]) -> bytes:
 
 
 def detect(content: bytes) -> Iterator[Suspect]:
-    """Yield the suspected secrets in line order. The search stops after ``_MAX_SUSPECTS`` texts."""
-    places = {Suspect(_line(content, match.start()), Suspicion.KEY) for match in _PRIVATE_BLOCK.finditer(content)}
-    public = _PUBLIC_BLOCK.sub(b"", content) if b"-----BEGIN" in content else content
-    hidden: dict[str, Suspicion] = {}
-    everything = (found for part in _parts(public) for found in chain(_suspicious(_words(part)), _near_access(part)))
-    for found in islice(everything, _MAX_SUSPECTS):
-        # retry without the name, which ``_words`` may have inserted or unescaped
-        lines = tuple(_lines(content, found.text, found.name)) or tuple(_lines(content, found.text, ""))
-        places.update(Suspect(line, found.kind) for line in lines)
+    """Yield the suspected secrets of a document, in the order of its lines.
+
+    First find suspicious texts among its distinct words, at most ``_MAX_SUSPECTS``. Then find the lines that have them.
+    """
+    suspects = {Suspect(_line_number(content, key.start()), Suspicion.KEY) for key in _PRIVATE_BLOCK.finditer(content)}
+    escaped_texts: dict[str, Suspicion] = {}
+    for suspect in islice(_suspect_texts(content), _MAX_SUSPECTS):
+        lines = tuple(_lines_with(content, suspect.text, suspect.name))
         if not lines:
-            hidden[found.text] = found.kind
-    if hidden:
-        places.update(_in_escaped_lines(content, hidden))
-    yield from sorted(places)
+            # retry without the name, which ``_words`` may have inserted or unescaped
+            lines = tuple(_lines_with(content, suspect.text, ""))
+        if not lines:
+            escaped_texts[suspect.text] = suspect.kind
+        suspects.update(Suspect(line, suspect.kind) for line in lines)
+    if escaped_texts:
+        suspects.update(_in_escaped_lines(content, escaped_texts))
+    yield from sorted(suspects)
 
 
-def _parts(content: bytes) -> Iterator[bytes]:
+def _suspect_texts(content: bytes) -> Iterator[_SuspectText]:
+    """Yield the suspicious texts of a document, outside of its certificates and public keys."""
+    if b"-----BEGIN" in content:
+        content = _PUBLIC_BLOCK.sub(b"", content)
+    for part in _split_document(content):
+        yield from _suspects_in_words(_words(part))
+        yield from _suspects_near_password(part)
+
+
+def _split_document(content: bytes) -> Iterator[bytes]:
     """Cut a document at ends of lines or objects: its distinct words need several times its size."""
     start = 0
-    while len(content) - start > _PART_SIZE:
-        end = max(content.rfind(border, start, start + _PART_SIZE) for border in (b"\n", b"},"))
-        end = end + 1 if end > start else start + _PART_SIZE
+    while len(content) - start > _MAX_PART_BYTES:
+        end = max(content.rfind(border, start, start + _MAX_PART_BYTES) for border in (b"\n", b"},"))
+        end = end + 1 if end > start else start + _MAX_PART_BYTES
         yield content[start:end]
         start = end
     yield content[start:] if start else content
 
 
-_PART_SIZE: Final = 1024 * 1024
+_MAX_PART_BYTES: Final = 1024 * 1024
 _MAX_SUSPECTS: Final = 300
 _MAX_PLACES: Final = 20
 """Maximum lines reported for one suspicious text."""
@@ -154,110 +180,123 @@ _PUBLIC_BLOCK: Final = re.compile(rb"-----BEGIN [A-Z0-9 ]*(?:CERTIFICATE|PUBLIC 
 _PRIVATE_BLOCK: Final = re.compile(rb"-----BEGIN [A-Z0-9 ]*PRIVATE KEY")
 
 
-class _Found(Struct, frozen=True):
+class _SuspectText(Struct, frozen=True):
     text: str
     kind: Suspicion
     name: str = ""
 
 
-def _line(content: bytes, at: int) -> int:
-    return content.count(b"\n", 0, at) + 1
+def _line_number(content: bytes, offset: int) -> int:
+    return content.count(b"\n", 0, offset) + 1
 
 
-def _lines(content: bytes, wanted: str, after: str) -> Iterator[int]:
-    """Yield the first lines that hold a text after a name."""
-    text = wanted.encode("utf-8", "replace")
-    name = after.encode("utf-8", "replace")
-    line = 1
-    counted = 0
-    places = 0
-    at = content.find(text)
-    while at >= 0 and places < _MAX_PLACES:
-        start = content.rfind(b"\n", 0, at) + 1
-        if name in content[max(start, at - _NEAR) : at]:
-            line = line + content.count(b"\n", counted, at)
-            counted = at
-            places = places + 1
-            yield line
-            end = content.find(b"\n", at)
-            at = content.find(text, end) if end >= 0 else -1
-        else:
-            at = content.find(text, at + 1)
+def _lines_with(content: bytes, text: str, name: str) -> Iterator[int]:
+    """Yield the numbers of the first lines in which a text stands shortly after a name. An empty name always fits."""
+    encoded_text = text.encode("utf-8", "replace")
+    encoded_name = name.encode("utf-8", "replace")
+    line_number = 1
+    counted_until = 0
+    reported_lines = 0
+    offset = content.find(encoded_text)
+    while offset >= 0 and reported_lines < _MAX_PLACES:
+        line_start = content.rfind(b"\n", 0, offset) + 1
+        text_before = content[max(line_start, offset - _MAX_NAME_DISTANCE_BYTES) : offset]
+        if encoded_name not in text_before:
+            offset = content.find(encoded_text, offset + 1)
+            continue
+        line_number += content.count(b"\n", counted_until, offset)
+        counted_until = offset
+        reported_lines += 1
+        yield line_number
+        # report each line once
+        line_end = content.find(b"\n", offset)
+        offset = content.find(encoded_text, line_end) if line_end >= 0 else -1
 
 
-_NEAR: Final = 128
+_MAX_NAME_DISTANCE_BYTES: Final = 128
 """Bytes between the beginning of a name and its value, at most."""
 
 
-def _in_escaped_lines(content: bytes, hidden: dict[str, Suspicion]) -> Iterator[Suspect]:
+def _in_escaped_lines(content: bytes, escaped_texts: dict[str, Suspicion]) -> Iterator[Suspect]:
     """Locate suspects that appear only after unescaping. Report line 1 for those that no single line contains."""
-    left = dict(hidden)
+    unlocated = dict(escaped_texts)
     for number, line in enumerate(content.split(b"\n"), 1):
-        if left and (b"%" in line or b"\\" in line or b"&" in line):
+        if unlocated and (b"%" in line or b"\\" in line or b"&" in line):
             plain = " ".join(_words(line))
-            for text in [text for text in left if text in plain]:
-                yield Suspect(number, left.pop(text))
-    yield from (Suspect(1, kind) for kind in left.values())
+            for text in [text for text in unlocated if text in plain]:
+                yield Suspect(number, unlocated.pop(text))
+    yield from (Suspect(1, kind) for kind in unlocated.values())
 
 
-def _suspicious(words: set[str], *, encoded: bool = False) -> Iterator[_Found]:
-    """Yield each text that could be a secret. ``encoded`` is true if the words were decoded from base64."""
+def _suspects_in_words(words: set[str], *, encoded: bool = False) -> Iterator[_SuspectText]:
+    """Yield each text that could be a secret: in a login, a password hash, after a credential's name, or by its form.
+
+    ``encoded`` is true if the words were decoded from base64; then they are not decoded again.
+    """
     for word in words:
         if "@" in word:
-            yield from (
-                _Found(match["password"], Suspicion.LOGIN) for match in _LOGIN.finditer(word) if _is_login(match)
-            )
+            logins = filter(_is_login, _LOGIN.finditer(word))
+            yield from (_SuspectText(login["password"], Suspicion.LOGIN) for login in logins)
         if "$" in word or "*" in word:
-            yield from (_Found(match[0], Suspicion.HASH) for match in _HASH.finditer(word))
-    for word in _with_names_of_access(words):
-        pair = _unexplained(word)
+            yield from (_SuspectText(match[0], Suspicion.HASH) for match in _HASH.finditer(word))
+    for word in _words_with_credential_name(words):
+        pair = _unexplained_pair(word)
         if pair is not None:
-            yield _Found(pair[1], Suspicion.VALUE, pair[0])
-    long = "\n".join([word for word in words if len(word) >= _LONG])
-    seeds = {text for text in _SEED.findall(long) if _has_checksum(text.upper())}
-    yield from (_Found(text, Suspicion.SEED) for text in seeds)
-    yield from (_Found(text, Suspicion.OPAQUE) for text in set(_TOKEN.findall(long)) if not _is_public(text))
-    for run in set(_RUN.findall(_PSEUDONYM.sub("", _DIGEST.sub("", long)))) - seeds:
+            name, value = pair
+            yield _SuspectText(value, Suspicion.VALUE, name)
+    yield from _suspects_in_long_words(words, encoded=encoded)
+
+
+def _suspects_in_long_words(words: set[str], *, encoded: bool) -> Iterator[_SuspectText]:
+    """Yield the secrets that need no name: seeds, JWTs that are not public, and random or encoded runs of letters."""
+    long_words = "\n".join([word for word in words if len(word) >= _MIN_RUN_CHARACTERS])
+    seeds = {text for text in _SEED.findall(long_words) if _has_checksum(text.upper())}
+    yield from (_SuspectText(seed, Suspicion.SEED) for seed in seeds)
+    jwts = set(_TOKEN.findall(long_words))
+    yield from (_SuspectText(jwt, Suspicion.OPAQUE) for jwt in jwts if not _is_public(jwt))
+    # digests and pseudonyms look random, but are not secret
+    unexplained_text = _PSEUDONYM.sub("", _DIGEST.sub("", long_words))
+    for run in set(_RUN.findall(unexplained_text)) - seeds:
         kind = _run_kind(run, encoded=encoded)
         if kind is not None:
-            yield _Found(run, kind)
+            yield _SuspectText(run, kind)
 
 
 _NEARBY: Final = (
     rb"""\w{0,24}(?:[^\w\n]{1,4}[A-Za-z]{1,24}){0,4}?[^\w\n]{1,4}(?P<near>(?=[^\s"',;<>]{0,63}\d)[^\s"',;<>]{6,64})"""
 )
-_ABOUT_ACCESS: Final = {
-    mark: re.compile(mark + _NEARBY) for mark in (b"assw", b"ASSW", b"assphrase", b"ennwort", b"passe")
+_NEAR_PASSWORD: Final = {
+    fragment: re.compile(fragment + _NEARBY) for fragment in (b"assw", b"ASSW", b"assphrase", b"ennwort", b"passe")
 }
 """Fragments of words for "password". `token` and `credentials` are omitted: harmless names often follow them."""
 
 
-def _near_access(content: bytes) -> Iterator[_Found]:
+def _suspects_near_password(content: bytes) -> Iterator[_SuspectText]:
     """Yield words with mixed case and digits that closely follow a word for "password", even without `=` or `:`."""
-    near: set[bytes] = set()
-    for mark, pattern in _ABOUT_ACCESS.items():
-        if mark in content:
-            near.update(match["near"] for match in pattern.finditer(content))
-    for text in (each.decode("utf-8", "replace") for each in near):
-        kinds = (str.islower, str.isupper, str.isdigit)
-        if all(any(map(test, text)) for test in kinds) and _NO_PASSWORD.search(text) is None and not _is_public(text):
-            yield _Found(text, Suspicion.NEAR)
+    nearby_words: set[bytes] = set()
+    for fragment, pattern in _NEAR_PASSWORD.items():
+        if fragment in content:
+            nearby_words.update(match["near"] for match in pattern.finditer(content))
+    for word in nearby_words:
+        text = word.decode("utf-8", "replace")
+        is_mixed = all(any(map(test, text)) for test in (str.islower, str.isupper, str.isdigit))
+        if is_mixed and _NO_PASSWORD.search(text) is None and not _is_public(text):
+            yield _SuspectText(text, Suspicion.NEAR)
 
 
 _NO_PASSWORD: Final = re.compile(r"[/\\:@=(){}\[\]]|\dT\d|^(?:KV|OBJ|SHA|TLS)[_-]|\.\w{2,4}$")
 
 
-def _with_names_of_access(words: set[str]) -> Iterator[str]:
+def _words_with_credential_name(words: set[str]) -> Iterator[str]:
     """Yield the words with a credential-related name. Results are cached, because the same few names recur."""
-    known: dict[str, bool] = {}
+    is_credential_by_name: dict[str, bool] = {}
     for word in words:
-        name = word[: max(word.rfind("="), word.rfind(":"), word.rfind(">"), word.rfind("\uff1a"))].translate(
-            _NO_DIGITS
-        )
-        speaks = known.get(name)
-        if speaks is None:
-            speaks = known[name] = _ACCESS.search(name) is not None
-        if speaks:
+        last_separator = max(word.rfind("="), word.rfind(":"), word.rfind(">"), word.rfind("\uff1a"))
+        name = word[:last_separator].translate(_NO_DIGITS)
+        is_credential = is_credential_by_name.get(name)
+        if is_credential is None:
+            is_credential = is_credential_by_name[name] = _CREDENTIAL_NAME.search(name) is not None
+        if is_credential:
             yield word
 
 
@@ -293,7 +332,7 @@ _HASH: Final = re.compile(
     r"(?:\$[\w-]{1,24}\$|\{[A-Z][A-Z0-9-]{2,14}\})[\w./+=$,-]{16,}|(?<!\w)\*[0-9A-F]{40}(?!\w)|(?<=\w\$)[\w./+-]{6,}\$[\w./+=-]{12,}"
 )
 
-_ACCESS: Final = re.compile(
+_CREDENTIAL_NAME: Final = re.compile(
     r"(?<!com)(?<!by)p(?:a|ha)ss?(?:w|ph|c|k|e?(?![a-z]))|(?<![a-z])p(?:w|ws|wd|sw|swd|in|uk|sk)(?![a-z])|pwd?(?![a-z])|mdp|otp|passwo"
     r"|secre|segre|tok[ek]n|cred|bearer|api.?key|(?<!o)auth|salt|seed|pepper|cookie|sess|(?<![a-z])(?:e?k(?!8)|sid|sig|sas|key)(?![a-z])"
     r"|(?:secret|access|private|enc\w*|master|shared|sign\w*|account)[_-]?key"
@@ -302,7 +341,7 @@ _ACCESS: Final = re.compile(
     re.IGNORECASE,
 )
 """Stems of credential-related names; `k8` begins Kubernetes and the codes of its checks."""
-_ABOUT: Final = re.compile(
+_DESCRIPTIVE_NAME: Final = re.compile(
     r"(?:(?<!secret_)(?<!secret)id|file|path|dir|url|uri|ttl|time|timeout|type|kind|names?|required|count|size|length|limit|at|age|expir\w*"
     r"|interval|claim|policy|enabled|violation|errors?|failed|status|public|lookup|scheme|method|nodes|verify|users?|hosts?"
     r"|port|headers?|version|algorithm|state|hint|buckets?|rotation|resets?|store|service|reviews?|records?|keyboard|ordered"
@@ -310,7 +349,7 @@ _ABOUT: Final = re.compile(
     re.IGNORECASE,
 )
 """Suffixes of names whose values only describe a secret."""
-_GIVEN: Final = re.compile(
+_KEY_OF_CHOSEN_NAME: Final = re.compile(
     r"(?:^|[\W_])(?:name|stream|subjects?|bucket|consumer|mirror|source|filter|topic|kind|key_?id|title|detail)$|^(?:KV|OBJ)_",
     re.IGNORECASE,
 )
@@ -318,7 +357,7 @@ _GIVEN: Final = re.compile(
 _FINGERPRINT: Final = re.compile(
     r"secret:(?:[0-9a-f]{8}|empty)|(?<![a-z])s(?:e(?:c(?:r(?:e(?:t(?::[0-9a-f]{0,8})?)?)?)?)?)?(?:…|\.{3}|\\+u2026|&hellip;|&#8230;)"
 )
-_SAID: Final = re.compile(
+_HARMLESS_VALUE: Final = re.compile(
     r"\W*|true|false|null|none|nil|yes|no|on|off|enabled|disabled|required|basic|bearer|digest|negotiate"
     r"|\W*(?:redacted|masked|hidden|removed)\W*|[*.#_-]+|x{3,}|[$%<{].*"
     r"|-?[\d.]+(?:[nuµm]?s|m|h|d)"
@@ -326,54 +365,65 @@ _SAID: Final = re.compile(
     re.IGNORECASE,
 )
 _PAIR: Final = re.compile(r"[=:>\uff1a]+")
-_LONGEST_NAME: Final = 60
+_MAX_NAME_CHARACTERS: Final = 60
 _MAX_PAIRS: Final = 8
 
 
-def _unexplained(word: str) -> tuple[str, str] | None:
-    """Return name and value of a `name=value` without a harmless explanation; it may have several names."""
-    if _FINGERPRINT.search(word) is not None or word.startswith("$") or (word[0] == "/" and word.count("/") > 1):
+def _unexplained_pair(word: str) -> tuple[str, str] | None:
+    """Return the first name of a credential in a word, with its value, if that has no harmless explanation.
+
+    A word is `name=value`, or a chain such as `header:token=value`, in which each part can name the next one.
+    """
+    is_variable_or_path = word.startswith("$") or (word[0] == "/" and word.count("/") > 1)
+    if _FINGERPRINT.search(word) is not None or is_variable_or_path:
         return None
     if ">" in word and word[0] != "<":
         return None  # 'ACCOUNT > STREAM'
     parts = _PAIR.split(word, maxsplit=_MAX_PAIRS)
-    for number, name in enumerate(parts[:-1]):
-        plain = name.strip("\"'\\<-").removeprefix("/")
-        if _GIVEN.search(plain) is not None:
-            return None
-        # after `Authorization` stands a scheme
-        written = parts[number + 2 if "uthori" in plain and number + 2 < len(parts) else number + 1]
-        value = written.strip("\"'\\")
-        speaks = "/" not in plain and len(plain) <= _LONGEST_NAME and _ACCESS.search(plain) and not _ABOUT.search(plain)
-        if (
-            speaks
-            and value
-            and not _is_explained(plain, value, in_sentence=":" in word and "=" not in word and written == value)
-        ):
-            return plain, value
+    for position, written_name in enumerate(parts[:-1]):
+        name = written_name.strip("\"'\\<-").removeprefix("/")
+        if _KEY_OF_CHOSEN_NAME.search(name) is not None:
+            return None  # the rest is a name that a tenant has chosen
+        has_scheme = "uthori" in name and position + 2 < len(parts)  # as in `Authorization:Basic=value`
+        written_value = parts[position + 2] if has_scheme else parts[position + 1]
+        value = written_value.strip("\"'\\")
+        may_be_prose = ":" in word and "=" not in word and written_value == value
+        if value and _names_credential(name) and not _is_explained(name, value, in_sentence=may_be_prose):
+            return name, value
     return None
 
 
-_WEAK: Final = re.compile(r"(?:^|[^a-z])(?:keys?|auth|sid|sig|k|sess\w*|\w*ord|\w*wort)$", re.IGNORECASE)
-_STRONG: Final = re.compile(r"pass|secr|tok|api|acc|enc|prev|priv|sign|pw|kenn|wacht|l[oö]sen", re.IGNORECASE)
+def _names_credential(name: str) -> bool:
+    """Tell whether a name is that of a credential itself, and not of a path or of a fact about a credential."""
+    if "/" in name or len(name) > _MAX_NAME_CHARACTERS:
+        return False
+    return bool(_CREDENTIAL_NAME.search(name)) and not _DESCRIPTIVE_NAME.search(name)
+
+
+_WEAK_NAME: Final = re.compile(r"(?:^|[^a-z])(?:keys?|auth|sid|sig|k|sess\w*|\w*ord|\w*wort)$", re.IGNORECASE)
+_STRONG_NAME: Final = re.compile(r"pass|secr|tok|api|acc|enc|prev|priv|sign|pw|kenn|wacht|l[oö]sen", re.IGNORECASE)
 
 
 def _is_explained(name: str, value: str, *, in_sentence: bool) -> bool:
-    if _SAID.fullmatch(value) is not None or _is_public(value) or "bearer".startswith(value.rstrip(".…").lower()):
+    """Tell whether the value after a credential's name is harmless: a constant, public, a count, or a word of prose."""
+    is_start_of_scheme = "bearer".startswith(value.rstrip(".…").lower())  # a text can be cut off there
+    if _HARMLESS_VALUE.fullmatch(value) is not None or _is_public(value) or is_start_of_scheme:
         return True
     if name == "key_salt" and _KEY_SALT.fullmatch(value) is not None:
-        return True
-    if _WEAK.search(name) is not None and _STRONG.search(name) is None:
-        return not _is_opaque(value, _SHORT)
+        return True  # the doctor's own salt is public
+    # after a weak name such as `key`, only a random value is suspicious
+    if _WEAK_NAME.search(name) is not None and _STRONG_NAME.search(name) is None:
+        return not _is_opaque(value, _MIN_KEY_CHARACTERS)
     if value.isdigit():
-        return len(value) < _DIGITS or (name.lower().endswith("s") and not name.lower().endswith("ss"))
+        is_plural = name.lower().endswith("s") and not name.lower().endswith("ss")
+        return len(value) < _MIN_PASSWORD_DIGITS or is_plural
     # a plain word counts as prose, unless the name before it is an identifier
     return in_sentence and value.strip(".,!").isalpha() and not _IDENTIFIER.search(name)
 
 
 _KEY_SALT: Final = re.compile(r"[0-9a-f]{16}")
 """The tag that ``symphony-doctor credentials`` adds to an account's JWT, which is public."""
-_DIGITS: Final = 3
+_MIN_PASSWORD_DIGITS: Final = 3
 """Minimum digits of a number that can be a password. A shorter one is a count."""
 _IDENTIFIER: Final = re.compile(r"[\w][_-]\w|[a-z][A-Z]")
 
@@ -382,9 +432,9 @@ def _set_of(text: str) -> frozenset[str]:
     return frozenset(text.split())
 
 
-_SHORT: Final = 14
-_LONG: Final = 24
-_REST: Final = 18
+_MIN_KEY_CHARACTERS: Final = 14
+_MIN_RUN_CHARACTERS: Final = 24
+_MIN_OPAQUE_CHARACTERS: Final = 18
 _RUN: Final = re.compile(r"[A-Za-z0-9+/_~-]{24,}(?:\.[\w-]{6,}){0,4}")
 _PSEUDONYM: Final = re.compile(r"(?<![A-Za-z0-9])(?:[A-Za-z]\d){4}[A-Za-z]\d*(?![A-Za-z0-9])")
 """How anonymized bundles spell names: letters and digits by turns."""
@@ -396,7 +446,7 @@ _KNOWN_FORM: Final = re.compile(
     r"[0-9a-fA-F_-]+|[A-Z2-7]+|[A-Z0-9_-]+|(?:[a-z0-9]{0,20}[/_.-]){1,64}[a-z0-9]{0,20}|[a-z]+\d{0,4}"
 )
 _PART: Final = re.compile(r"[/_.-]")
-_LONGEST_LANGUAGE: Final = 0.58
+_MIN_SHARE_OF_COMMON_PAIRS: Final = 0.58
 """Threshold for the share of common letter pairs. Names and words exceed it; random text stays below."""
 _LETTER_PAIRS: Final = _set_of(
     "ab ac ad af ag ai ak al am an ap ar as at au av aw ay ba be bi bl bo br bu by ca cc ce ch ci ck cl co cr ct "
@@ -410,31 +460,40 @@ _LETTER_PAIRS: Final = _set_of(
 
 
 def _run_kind(run: str, *, encoded: bool) -> Suspicion | None:
-    """Classify a long run of letters and digits. ``encoded`` is true if it was itself decoded from base64."""
+    """Return the kind of secret that a long run of letters and digits could be; ``None`` if it is harmless.
+
+    If the run is base64 for a text, that text decides. ``encoded`` is true if the run was itself decoded from base64.
+    """
     if _is_public(run):
         return None
-    if not encoded and (plain := _text(run)) is not None:
-        if _PRIVATE_BLOCK.search(plain) is not None:
+    decoded = None if encoded else _base64_text(run)
+    if decoded is not None:
+        if _PRIVATE_BLOCK.search(decoded) is not None:
             return Suspicion.KEY
-        return next((found.kind for found in _suspicious(_words(plain), encoded=True)), None)
+        first_suspect = next(_suspects_in_words(_words(decoded), encoded=True), None)
+        return first_suspect.kind if first_suspect else None
     # ignore the IDs inside a path or a name
     rest = "".join(part for part in _PART.split(run) if _KNOWN_FORM.fullmatch(part) is None)
-    return Suspicion.OPAQUE if _is_opaque(rest, _REST) else None
+    return Suspicion.OPAQUE if _is_opaque(rest, _MIN_OPAQUE_CHARACTERS) else None
 
 
-def _is_opaque(text: str, length: int) -> bool:
+def _is_opaque(text: str, min_length: int) -> bool:
     """Tell whether a text is neither language nor a digest, an id or a time."""
-    if len(text) < length or _KNOWN_FORM.fullmatch(text) is not None:
+    if len(text) < min_length or _KNOWN_FORM.fullmatch(text) is not None:
         return False
     plain = text.lower()
-    pairs = [plain[at : at + 2] for at in range(len(plain) - 1) if plain[at : at + 2].isalnum()]
-    return sum(pair in _LETTER_PAIRS for pair in pairs) < _LONGEST_LANGUAGE * len(pairs)
+    pairs = [plain[offset : offset + 2] for offset in range(len(plain) - 1) if plain[offset : offset + 2].isalnum()]
+    return sum(pair in _LETTER_PAIRS for pair in pairs) < _MIN_SHARE_OF_COMMON_PAIRS * len(pairs)
 
 
-def _text(run: str) -> bytes | None:
+def _base64_text(run: str) -> bytes | None:
     """Decode a run of base64; ``None`` if the result is not text."""
-    raw = _bytes(run)
-    return raw if len(raw) >= _SHORT and raw.isascii() and raw.decode().replace("\n", "").isprintable() else None
+    raw = _decode_base64(run)
+    return (
+        raw
+        if len(raw) >= _MIN_KEY_CHARACTERS and raw.isascii() and raw.decode().replace("\n", "").isprintable()
+        else None
+    )
 
 
 _PUBLIC_KEY: Final = re.compile(r"[OANUCX][A-Z2-7]{55}")
@@ -443,16 +502,17 @@ _PUBLIC_KEY: Final = re.compile(r"[OANUCX][A-Z2-7]{55}")
 def _is_public(text: str) -> bool:
     """Tell whether a text is a public key of NATS, or a JWT of an operator or account."""
     if text.startswith("eyJ") and "." in text:
-        claims = _bytes(text.split(".")[1])
+        claims = _decode_base64(text.split(".")[1])
         return b'"type":"operator"' in claims or b'"type":"account"' in claims
     return _PUBLIC_KEY.fullmatch(text) is not None
 
 
-def _bytes(text: str) -> bytes:
-    whole = text.rstrip("=")
-    # a cut text is decoded as far as it goes
-    whole = whole[: len(whole) - (len(whole) % 4 == 1)]
+def _decode_base64(text: str) -> bytes:
+    """Decode base64 of either alphabet, as far as it goes if it is cut off. Return nothing if it is invalid."""
+    digits = text.rstrip("=")
+    if len(digits) % 4 == 1:
+        digits = digits[:-1]  # a single digit is less than a byte
     try:
-        return base64.urlsafe_b64decode(whole.replace("/", "_").replace("+", "-") + "=" * (-len(whole) % 4))
+        return base64.urlsafe_b64decode(digits.replace("/", "_").replace("+", "-") + "=" * (-len(digits) % 4))
     except (binascii.Error, ValueError):
         return b""

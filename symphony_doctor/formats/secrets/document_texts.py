@@ -32,29 +32,38 @@ _ATTRIBUTE: Final = lazy_pattern(r'="([^"]*)"')
 
 
 def change_texts(document: str, form: Form, change: Callable[[str], str]) -> str:
-    """Return the document with each text transformed. An unchanged text keeps its original escapes."""
+    """Return the document with ``change`` applied to each of its texts. An unchanged text keeps its escapes."""
     if form is Form.PLAIN:
         return change(document)
+    if form is Form.QUOTED:
+        return _QUOTED.sub(lambda match: _change_quoted(match[0], change), document)
+    return _change_markup(document, change)
+
+
+def _change_quoted(quoted: str, change: Callable[[str], str]) -> str:
+    """Change the text of a JSON string, which is given and returned with its quotes. An invalid one stays."""
+    try:
+        text = json.loads(quoted, strict=False)
+    except ValueError:
+        return quoted
+    changed = change(text)
+    return quoted if changed == text else json.dumps(changed)
+
+
+def _change_markup(document: str, change: Callable[[str], str]) -> str:
+    """Change the texts and the values of attributes in HTML or XML. Styles, scripts and comments stay."""
     import html  # noqa: PLC0415 - the screen does not need its table of entities
 
-    def quoted(match: re.Match[str]) -> str:
-        try:
-            text = json.loads(match[0], strict=False)
-        except ValueError:
-            return match[0]
+    def change_escaped(escaped: str) -> str:
+        text = html.unescape(escaped)
         changed = change(text)
-        return match[0] if changed == text else json.dumps(changed)
+        return escaped if changed == text else html.escape(changed)
 
-    def escaped(text: str) -> str:
-        plain = html.unescape(text)
-        changed = change(plain)
-        return text if changed == plain else html.escape(changed)
+    def change_part(part: re.Match[str]) -> str:
+        if part["own"]:  # a style, a script, a comment or a declaration
+            return part[0]
+        if part["tag"]:
+            return _ATTRIBUTE.sub(lambda attribute: f'="{change_escaped(attribute[1])}"', part[0])
+        return change_escaped(part[0])
 
-    def markup(match: re.Match[str]) -> str:
-        if match["own"]:
-            return match[0]
-        if match["tag"]:
-            return _ATTRIBUTE.sub(lambda attribute: f'="{escaped(attribute[1])}"', match[0])
-        return escaped(match[0])
-
-    return (_QUOTED.sub(quoted, document)) if form is Form.QUOTED else _MARKUP.sub(markup, document)
+    return _MARKUP.sub(change_part, document)

@@ -9,8 +9,9 @@ from bisect import bisect_right
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from enum import StrEnum
-from functools import lru_cache, partial
-from typing import Final
+from functools import lru_cache
+from itertools import chain
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
@@ -25,14 +26,15 @@ _LETTERS: Final = lazy_pattern(r"[A-Za-z0-9_-]+")
 
 def jwts(text: str) -> Iterator[re.Match[str]]:
     """Yield whatever looks like a JWT, of NATS or not, whole or cut off."""
-    at = 0
-    while (at := text.find("eyJ", at)) >= 0:
-        match = _JWT.match(text, at)
+    offset = text.find("eyJ")
+    while offset >= 0:
+        match = _JWT.match(text, offset)
         if match is not None:
             yield match
         # if the first eyJ in a run of letters does not start a JWT, no later one in that run does
-        letters = match or _LETTERS.match(text, at)
-        at = letters.end() if letters is not None else at + 1
+        letters = match or _LETTERS.match(text, offset)
+        searched_until = letters.end() if letters is not None else offset + 1
+        offset = text.find("eyJ", searched_until)
 
 
 SHORTEST: Final = 24
@@ -86,7 +88,7 @@ _USERINFO: Final = lazy_pattern(
 _LOGIN_SCHEME: Final = lazy_pattern(r"(?i:ssh|sftp|scp|rsync)$")
 _BEARER: Final = lazy_pattern(r"(?i:\bbearer\s+)(?P<value>[A-Za-z0-9._~+/=-]{8,})")
 _BASE64: Final = lazy_pattern(r"(?<![A-Za-z0-9+/_-])([A-Za-z0-9+/_-]{24,})={0,2}")
-_BEGIN_BYTES: Final = SHORTEST // 4 * 3
+_DECODED_START_BYTES: Final = SHORTEST // 4 * 3
 _READABLE: Final = lazy_pattern(r"[\t\n\r -~]+")
 _URL_ALPHABET: Final = str.maketrans("-_", "+/")
 
@@ -109,7 +111,7 @@ _ENTITIES: Final = {
     "lt": "<",
     "gt": ">",
 }
-_WORD: Final = lazy_pattern(r"[A-Za-z0-9_.-]{0,19}")
+_SHORT_WORD: Final = lazy_pattern(r"[A-Za-z0-9_.-]{0,19}")
 """A word that is too short to be recognised as a secret without a name."""
 _MAX_PASSES: Final = 8
 
@@ -118,34 +120,36 @@ _AFTER_NAME: Final = lazy_pattern(r"""["']?\s{0,8}[:=]\s{0,8}["']?""")
 
 
 def find(text: str) -> tuple[SecretSpan, ...]:
-    """Every secret in a text, disjoint and in order.
+    """Return the spans of all secrets in a text, in order. Overlapping ones are joined, and masks are skipped.
 
-    Nkey seeds by checksum, PEM private keys, JWTs other than those of operators and accounts, passwords and tokens in
-    URLs and other logins, tokens of known services, password hashes, random texts, and what stands after a name such as
-    `password`, in a header or after an option of a command. Also in JSON within a text, in URLs and in HTML.
+    Secrets are nkey seeds, PEM private keys, JWTs other than those of operators and accounts, passwords and tokens in
+    URLs and other logins, tokens of known services, password hashes, random texts, and the value after a name such as
+    `password`, in a header or after an option of a command. They are also found behind escapes of JSON, URLs and HTML.
     """
-    if _WORD.fullmatch(text) is not None:
+    if _SHORT_WORD.fullmatch(text) is not None:
         return ()
-    masked = [match.span() for match in FINGERPRINT.finditer(text)] if "secret:" in text else []
-    found: list[SecretSpan] = []
+    masks = [match.span() for match in FINGERPRINT.finditer(text)] if "secret:" in text else []
+    candidates = [*_candidates(text), *_in_escaped_text(text)]
     # The longer of two secrets that start together comes first.
-    for span in sorted((*_candidates(text), *_escaped(text)), key=lambda span: (span.start, -span.end)):
-        if found and found[-1].kind is SecretKind.SEED and _AFTER_NAME.fullmatch(text, found[-1].end, span.start):
+    candidates.sort(key=lambda span: (span.start, -span.end))
+    spans: list[SecretSpan] = []
+    for span in candidates:
+        previous = spans[-1] if spans else None
+        if previous and previous.kind is SecretKind.SEED and _AFTER_NAME.fullmatch(text, previous.end, span.start):
             continue  # the end of the seed matched the name of a secret by chance
-        if found and span.start < found[-1].end:
-            last = found[-1]
-            if span.end > last.end:
-                found[-1] = SecretSpan(last.start, span.end, last.kind)
-        elif span.start < span.end and not _touches(span, masked):
-            found.append(span)
-    return tuple(found)
+        if previous and span.start < previous.end:
+            if span.end > previous.end:
+                spans[-1] = SecretSpan(previous.start, span.end, previous.kind)
+        elif span.start < span.end and not _overlaps_mask(span, masks):
+            spans.append(span)
+    return tuple(spans)
 
 
-def _touches(span: SecretSpan, masked: list[tuple[int, int]]) -> bool:
+def _overlaps_mask(span: SecretSpan, masks: list[tuple[int, int]]) -> bool:
     """Tell whether a span overlaps an existing mask, which means that it was already searched."""
-    at = bisect_right(masked, (span.start, span.start))
-    before = at > 0 and masked[at - 1][1] > span.start
-    return before or (at < len(masked) and masked[at][0] < span.end)
+    position = bisect_right(masks, (span.start, span.start))
+    neighbours = masks[max(0, position - 1) : position + 1]
+    return any(start < span.end and span.start < end for start, end in neighbours)
 
 
 def mask(text: str, fingerprint: Callable[[str], str]) -> str:
@@ -158,6 +162,7 @@ def mask(text: str, fingerprint: Callable[[str], str]) -> str:
         parts: list[str] = []
         end = 0
         for span in spans:
+            # a secret has the same fingerprint with and without its escapes
             secret = text[span.start : span.end] if span.plain is None else span.plain
             parts += (text[end : span.start], fingerprint(secret))
             end = span.end
@@ -172,7 +177,8 @@ def may_stand_alone(text: str) -> bool:
     """
     # such secrets span no quote or line break, so each distinct part between these is searched once
     parts = "\n".join(dict.fromkeys(text.replace('"', "\n").split("\n")))
-    return any(True for search in (_by_form, partial(_escaped, search=_by_form)) for _ in search(parts))
+    spans = chain(_by_form(parts), _in_escaped_text(parts, _by_form))
+    return any(True for _ in spans)
 
 
 def _by_form(text: str) -> Iterator[SecretSpan]:
@@ -189,44 +195,54 @@ _JSON: Final = lazy_pattern(r"eyJ(?<![A-Za-z0-9+_]{2}eyJ)(?!\w…)")
 def _keys(text: str) -> Iterator[SecretSpan]:
     for seed in nkey.find_seeds(text):
         yield SecretSpan(seed.start, seed.end, SecretKind.SEED)
-    # The plain search for a mark is what makes a text without secrets cheap.
+    # The plain search for this text is what makes a text without secrets cheap.
     if "-----BEGIN" in text:
         for match in _PEM.finditer(text):
             yield SecretSpan(*match.span(), SecretKind.PRIVATE_KEY)
 
 
 def _candidates(text: str) -> Iterator[SecretSpan]:
+    """Yield the results of all searches for secrets, unordered and possibly overlapping."""
     yield from _keys(text)
-    tokens = tuple(jwts(text)) if "eyJ" in text else ()
-    public = [match.span() for match in tokens if jwt.peek_kind(match[0]) in {"operator", "account"}]
-    known = frozenset(public)
-    yield from (SecretSpan(*match.span(), SecretKind.TOKEN) for match in tokens if match.span() not in known)
+    public_jwts = []
+    for token in jwts(text):
+        if jwt.peek_kind(token[0]) in {"operator", "account"}:
+            public_jwts.append(token.span())
+        else:
+            yield SecretSpan(*token.span(), SecretKind.TOKEN)
     if "://" in text:
         yield from _in_urls(text)
     if "earer" in text or "EARER" in text:
         yield from _bearers(text)
-    yield from _by_form_and_name(text, public)
+    yield from _by_form_and_name(text, public_jwts)
 
 
-def _tokens(text: str, long: frozenset[bytes], public: list[tuple[int, int]]) -> Iterator[tuple[int, int]]:
+def _service_tokens(
+    text: str, long_runs: frozenset[bytes], public_jwts: list[tuple[int, int]]
+) -> Iterator[tuple[int, int]]:
     """Yield tokens of services, except where a public key in a path or a JWT's signature begins like one by chance."""
-    for start, end in secret_formats.tokens(text, long):
-        at = bisect_right(public, (start, len(text)))
-        signed_to = public[at - 1][1] if at else 0
-        is_signed = end <= signed_to and _SIGNATURE.fullmatch(text, text.rfind(".", 0, signed_to), signed_to)
-        if not is_signed and not nkey.is_public(text[start:end].partition("/")[0]):
+    for start, end in secret_formats.tokens(text, long_runs):
+        position = bisect_right(public_jwts, (start, len(text)))
+        _, jwt_end = public_jwts[position - 1] if position else (0, 0)
+        is_in_signed_jwt = end <= jwt_end and _SIGNATURE.fullmatch(text, text.rfind(".", 0, jwt_end), jwt_end)
+        first_segment, _, _ = text[start:end].partition("/")
+        if not is_in_signed_jwt and not nkey.is_public(first_segment):
             yield start, end
 
 
 _SIGNATURE: Final = lazy_pattern(r"\.[A-Za-z0-9_-]{86}")
 
 
-def _by_form_and_name(text: str, public: list[tuple[int, int]]) -> Iterator[SecretSpan]:
-    long = runs(text.encode("utf-8", "replace"))
+def _by_form_and_name(text: str, public_jwts: list[tuple[int, int]]) -> Iterator[SecretSpan]:
+    """Yield hashes, tokens, random texts, passwords in logins and options, values after names, and secrets in base64.
+
+    ``public_jwts`` are the spans of the JWTs of operators and accounts, which look random but are not secret.
+    """
+    long_runs = runs(text.encode("utf-8", "replace"))
     for places, kind in (
         (secret_formats.hashes(text), SecretKind.PASSWORD_HASH),
-        (_tokens(text, long, public), SecretKind.TOKEN),
-        (secret_formats.random_runs(text, filter(_may_be_random, long), public), SecretKind.TOKEN),
+        (_service_tokens(text, long_runs, public_jwts), SecretKind.TOKEN),
+        (secret_formats.random_runs(text, filter(_may_be_random, long_runs), public_jwts), SecretKind.TOKEN),
         (secret_formats.logins(text), SecretKind.PASSWORD),
         (secret_formats.options(text), SecretKind.PASSWORD),
         (assigned(text), SecretKind.PASSWORD),
@@ -234,74 +250,94 @@ def _by_form_and_name(text: str, public: list[tuple[int, int]]) -> Iterator[Secr
         for start, end in places:
             if not is_public(text[start:end]):
                 yield SecretSpan(start, end, kind)
-    yield from encoded(text, long)
+    yield from encoded(text, long_runs)
 
 
-def _escaped(text: str, search: Callable[[str], Iterator[SecretSpan]] = _candidates) -> Iterator[SecretSpan]:
-    """Yield the secrets that are seen only once escapes are taken out: of JSON, of URLs, of HTML."""
-    if not any(mark in text and pattern.search(text) for mark, pattern in _ESCAPES.items()):
+def _in_escaped_text(text: str, search: Callable[[str], Iterator[SecretSpan]] = _candidates) -> Iterator[SecretSpan]:
+    """Yield the secrets that ``search`` finds once the escapes of JSON, URLs and HTML are replaced.
+
+    The spans are those in the original text.
+    """
+    if not any(prefix in text and pattern.search(text) for prefix, pattern in _ESCAPES.items()):
         return
-    plain: list[str] = []
-    size = end = 0
-    places = [0]
-    origins = [0]
-    for match in _ESCAPE.finditer(text):
-        if match.start() < end:
-            continue
-        line = text.rfind("\n", end, match.start()) + 1
-        if line > 0 or not plain:
-            # lines without escapes have been searched
-            last = text.find("\n", end, match.start()) if plain else end
-            rest = text[end : last + 1] if plain else ""
-            plain.append(rest)
-            size += len(rest)
-            places.append(size)
-            origins.append(line)
-            end = line
-        sign = _ENTITIES[match["entity"]] if match["entity"] else chr(int(match["code"] or match["byte"], 16))
-        if sign.isspace() or not sign.isprintable():
-            sign = "\ufffd"
-        plain += (text[end : match.start()], sign)
-        size += match.start() - end + 1
-        end = match.end()
-        places.append(size)
-        origins.append(end)
-    if not plain:
-        return
-    last = text.find("\n", end)
-    plain.append(text[end : last if last >= 0 else len(text)])
-
-    def origin(at: int) -> int:
-        index = bisect_right(places, at) - 1
-        return origins[index] + at - places[index]
-
-    searched = "".join(plain)
-    for span in search(searched):
-        start = origin(span.start)
-        stop = origin(span.end)
-        secret = searched[span.start : span.end]
-        yield SecretSpan(start, stop, span.kind, None if "\ufffd" in secret or secret == text[start:stop] else secret)
+    unescaped = _UnescapedLines(text)
+    for span in search(unescaped.text):
+        start = unescaped.original_offset(span.start)
+        end = unescaped.original_offset(span.end)
+        secret = unescaped.text[span.start : span.end]
+        # the span carries the unescaped secret only if that is exact, and differs from the original
+        is_plain_useful = _UNPRINTABLE not in secret and secret != text[start:end]
+        yield SecretSpan(start, end, span.kind, secret if is_plain_useful else None)
 
 
-def encoded(text: str, long: Iterable[bytes]) -> Iterator[SecretSpan]:
-    """Yield each whole run of base64 whose decoded text contains a secret."""
-    kinds: dict[str, SecretKind] = {}
-    # a report repeats an account's key for each of its streams
-    every = tuple(long)
-    # decode all beginnings in one call, to rule out keys and digests cheaply
-    begins = _raw("".join([each[:SHORTEST].decode() for each in every]))
-    for number, each in enumerate(every):
-        if not begins[number * _BEGIN_BYTES : (number + 1) * _BEGIN_BYTES].isascii():
-            continue
-        run = each.decode()
-        plain = decoded(run)
-        inside = find(plain) if plain is not None else ()
-        if inside:
-            kinds[run] = inside[0].kind
-    if kinds:
+_UNPRINTABLE: Final = "\ufffd"
+
+
+class _UnescapedLines:
+    """Those lines of a text that have escapes, with the escapes replaced. The other lines need no second search."""
+
+    def __init__(self, original: str) -> None:
+        """Build ``text``. After each escape and each omitted line, note which offset of the original it has reached."""
+        parts: list[str] = []
+        size = 0
+        copied_until = 0
+        self._offsets = [0]
+        self._original_offsets = [0]
+        for escape in _ESCAPE.finditer(original):
+            line_start = original.rfind("\n", copied_until, escape.start()) + 1
+            if line_start > 0:
+                # finish the line of the previous escape, if any, and jump to the line of this one
+                if parts:
+                    rest_of_line = original[copied_until : original.index("\n", copied_until) + 1]
+                    parts.append(rest_of_line)
+                    size += len(rest_of_line)
+                copied_until = line_start
+                self._offsets.append(size)
+                self._original_offsets.append(copied_until)
+            part = original[copied_until : escape.start()] + _escaped_character(escape)
+            parts.append(part)
+            size += len(part)
+            copied_until = escape.end()
+            self._offsets.append(size)
+            self._original_offsets.append(copied_until)
+        rest_of_line, _, _ = original[copied_until:].partition("\n")
+        self.text = "".join((*parts, rest_of_line))
+
+    def original_offset(self, offset: int) -> int:
+        """Return the offset in the original text for one in ``text``."""
+        index = bisect_right(self._offsets, offset) - 1
+        return self._original_offsets[index] + offset - self._offsets[index]
+
+
+def _escaped_character(escape: re.Match[str]) -> str:
+    """Return the character of an escape. A placeholder stands for white space, so that it does not end a secret."""
+    if escape["entity"]:
+        return _ENTITIES[escape["entity"]]
+    character = chr(int(escape["code"] or escape["byte"], 16))
+    return character if character.isprintable() and not character.isspace() else _UNPRINTABLE
+
+
+def encoded(text: str, long_runs: Iterable[bytes]) -> Iterator[SecretSpan]:
+    """Yield each whole run of base64 whose decoded text contains a secret. ``long_runs`` is the result of ``runs``."""
+    # each distinct run is decoded once: a report repeats an account's key for each of its streams
+    kind_by_run: dict[str, SecretKind] = {}
+    for run in _runs_that_start_as_text(tuple(long_runs)):
+        decoded_text = decoded(run)
+        secrets = find(decoded_text) if decoded_text is not None else ()
+        if secrets:
+            kind_by_run[run] = secrets[0].kind
+    if kind_by_run:
         for match in _BASE64.finditer(text):
-            if match[1] in kinds:
-                yield SecretSpan(*match.span(), kinds[match[1]])
+            if match[1] in kind_by_run:
+                yield SecretSpan(*match.span(), kind_by_run[match[1]])
+
+
+def _runs_that_start_as_text(long_runs: tuple[bytes, ...]) -> Iterator[str]:
+    """Yield the runs whose start is base64 for ASCII. One call decodes all starts, and rules out keys and digests."""
+    decoded_starts = _decode_base64("".join([run[:SHORTEST].decode() for run in long_runs]))
+    for number, run in enumerate(long_runs):
+        if decoded_starts[number * _DECODED_START_BYTES : (number + 1) * _DECODED_START_BYTES].isascii():
+            yield run.decode()
 
 
 def _may_be_random(run: bytes) -> bool:
@@ -311,11 +347,11 @@ def _may_be_random(run: bytes) -> bool:
 
 def decoded(run: str) -> str | None:
     """Decode a run of base64; ``None`` if the result is not text, as for keys, digests and paths."""
-    text = _raw(run.rstrip("=")).decode("ascii", "replace")
+    text = _decode_base64(run.rstrip("=")).decode("ascii", "replace")
     return text if _READABLE.fullmatch(text) else None
 
 
-def _raw(run: str) -> bytes:
+def _decode_base64(run: str) -> bytes:
     """Decode as much of a run of base64 as possible; empty if it is invalid."""
     try:
         return binascii.a2b_base64(run.translate(_URL_ALPHABET) + "=" * (-len(run) % 4))
@@ -334,10 +370,10 @@ _SENTENCE_WORD: Final = 24
 
 
 def _in_urls(text: str) -> Iterator[SecretSpan]:
+    """Yield the password in each URL. A user without a password is a token, except with schemes such as ssh."""
     for match in _USERINFO.finditer(text):
-        start = match.start("user")
-        end = match.end() - 1
-        if FINGERPRINT.fullmatch(text, start, end):
+        is_masked = FINGERPRINT.fullmatch(text, match.start("user"), match.end() - 1)
+        if is_masked:
             continue
         if match["password"] is not None:
             yield SecretSpan(*match.span("password"), SecretKind.PASSWORD)
@@ -346,7 +382,7 @@ def _in_urls(text: str) -> Iterator[SecretSpan]:
 
 
 def is_public(value: str) -> bool:
-    """Whether a value is a public key, or the JWT of an operator or account: meant to be read."""
+    """Tell whether a value is a public key, or the JWT of an operator or account. These are not secret."""
     return nkey.is_public(value) or jwt.peek_kind(value) in {"operator", "account"}
 
 
@@ -374,20 +410,28 @@ _KEY_LENGTH: Final = 16
 
 def sounds_secret(names: tuple[str, ...]) -> bool:
     """Tell whether a key path suggests a secret: a key names one, and the last key does not merely describe it."""
-    sounds = [(_known if len(name) <= _LONGEST_NAME else _sound)(name) for name in names]
-    return any(secret for secret, _ in sounds) and not sounds[-1][1]
+    hints = [
+        _classify_short_name(name) if len(name) <= _MAX_CACHED_NAME_CHARACTERS else _classify_name(name)
+        for name in names
+    ]
+    return any(hint.is_secret for hint in hints) and not hints[-1].is_description
 
 
-def _sound(name: str) -> tuple[bool, bool]:
+class _NameHint(NamedTuple):
+    is_secret: bool
+    is_description: bool
+
+
+def _classify_name(name: str) -> _NameHint:
     """Return whether a name suggests a secret, and whether it suggests a mere description of one."""
-    if nkey.is_public(name):
-        return False, False  # a public key can contain such a name by chance
+    if nkey.is_public(name):  # a public key can contain such a name by chance
+        return _NameHint(is_secret=False, is_description=False)
     plain = re.sub(r"[^a-z0-9]+", "", re.sub(r"[-_.]pass$|^pass$", "password", name.lower()))
-    return _SECRET_NAME.search(plain) is not None, _DESCRIPTION.search(plain) is not None
+    return _NameHint(_SECRET_NAME.search(plain) is not None, _DESCRIPTION.search(plain) is not None)
 
 
-_LONGEST_NAME: Final = 64
-_known = lru_cache(maxsize=4096)(_sound)
+_MAX_CACHED_NAME_CHARACTERS: Final = 64
+_classify_short_name = lru_cache(maxsize=4096)(_classify_name)
 
 
 def is_secret(names: tuple[str, ...], value: str) -> bool:
@@ -402,18 +446,21 @@ def is_secret(names: tuple[str, ...], value: str) -> bool:
         return not _is_path(value)
     if _PASSWORD.fullmatch(value):
         return True
-    if _UUID.fullmatch(value) or not _OPAQUE.fullmatch(value) or _is_path(value):
+    may_be_key = _OPAQUE.fullmatch(value) and not _UUID.fullmatch(value) and not _is_path(value)
+    if not may_be_key:
         return False
-    entropy = _entropy(value)
-    if len(value) >= _OPAQUE_LENGTH and entropy >= (_HEX_ENTROPY if _HEX.fullmatch(value) else _TEXT_ENTROPY):
+    if _is_long_and_random(value):
         return True
-    name = names[-1].lower() if names else ""
+    # a shorter or less random value counts after a weak name such as `key`
+    has_key_name = bool(names) and _KEY_NAME.search(names[-1].lower()) is not None
     return (
-        len(value) >= _KEY_LENGTH
-        and entropy >= _KEY_ENTROPY
-        and bool(_KEY_NAME.search(name))
-        and any(map(str.isdigit, value))
+        has_key_name and len(value) >= _KEY_LENGTH and _entropy(value) >= _KEY_ENTROPY and any(map(str.isdigit, value))
     )
+
+
+def _is_long_and_random(value: str) -> bool:
+    min_entropy = _HEX_ENTROPY if _HEX.fullmatch(value) else _TEXT_ENTROPY
+    return len(value) >= _OPAQUE_LENGTH and _entropy(value) >= min_entropy
 
 
 _PASSWORD: Final = lazy_pattern(
@@ -428,8 +475,7 @@ def is_random(value: str) -> bool:
     """Tell whether a word looks random: it has high entropy, or often switches between cases and digits."""
     if not _RANDOM.fullmatch(value) or _UUID.fullmatch(value) or is_public(value):
         return False
-    entropy = _entropy(value)
-    if len(value) >= _OPAQUE_LENGTH and entropy >= (_HEX_ENTROPY if _HEX.fullmatch(value) else _TEXT_ENTROPY):
+    if _is_long_and_random(value):
         return True
     mixed = any(map(str.islower, value)) and any(map(str.isupper, value)) and any(map(str.isdigit, value))
     return mixed and len(_BORDER.findall(value)) * _MAX_IN_A_ROW >= len(value)

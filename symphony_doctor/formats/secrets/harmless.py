@@ -93,14 +93,14 @@ def _pattern(shape: Shape) -> re.Pattern[str]:
     return re.compile(shape.value)
 
 
-_STRICT: Final = frozenset(
+_RESTRICTIVE_SHAPES: Final = frozenset(
     {
         Shape.FLAG, Shape.PORT, Shape.NUMBER, Shape.SIZE, Shape.DURATION, Shape.TIME, Shape.WORD, Shape.VERSION,
         Shape.DIGEST, Shape.CIPHER, Shape.IMAGE,
     }
 )  # fmt: skip
 """Shapes that are too restrictive to hold a real secret."""
-_SIMPLE: Final = lazy_pattern(r"[A-Za-z0-9 ._:/-]{0,15}")
+_TOO_SHORT_FOR_SECRET: Final = lazy_pattern(r"[A-Za-z0-9 ._:/-]{0,15}")
 """Text that is too short for a seed, token or key, and lacks the `@` or `=` that marks a password."""
 _URL: Final = lazy_pattern(r"(?P<scheme>[A-Za-z][A-Za-z0-9+.-]*://)?(?:(?P<login>.*)@)?(?P<place>[^?#]*)(?P<query>.*)")
 _WRAPPED: Final = lazy_pattern(r"(?i:(url\(\s*\"?))(.*?)(\"?\s*\))")
@@ -109,23 +109,26 @@ _WRAPPED: Final = lazy_pattern(r"(?i:(url\(\s*\"?))(.*?)(\"?\s*\))")
 def shown(rule: Rule, text: str, fingerprint: Fingerprint, *, names: tuple[str, ...] = ()) -> tuple[str, bool]:
     """Return the text to display for a value, and whether any of it is masked.
 
-    `names` is its key path. If the path or the value suggests a secret, documents are searched for the value.
+    The whole value is masked unless it has the shape that its allowlist ``rule`` expects. Even then, the secrets in an
+    address or in free text are masked. `names` is the value's key path. If the path or the value suggests a secret,
+    documents are searched for the value.
     """
     if not text or secret_values.is_public(text):
         return text, False
     shape = rule.plain if isinstance(rule, Block) else rule
     if shape is None or not _pattern(shape).fullmatch(text):
         return masked(text, fingerprint, names), True
-    if shape in _STRICT or _SIMPLE.fullmatch(text):
+    if shape in _RESTRICTIVE_SHAPES or _TOO_SHORT_FOR_SECRET.fullmatch(text):
         return text, False
     if shape in {Shape.ADDRESS, Shape.PLACE}:
-        address = _address(text, fingerprint)
+        address = _masked_address(text, fingerprint)
         return address, address != text
     parts = re.split(r"[/\\]", text) if shape is Shape.PATH else [text]
-    if shape is not Shape.IDENTIFIER and any(map(secret_values.is_random, parts)):
+    may_be_random = shape is Shape.IDENTIFIER
+    if not may_be_random and any(map(secret_values.is_random, parts)):
         return fingerprint(text), True
-    plain = secret_values.mask(text, fingerprint)
-    return plain, plain != text
+    masked_text = secret_values.mask(text, fingerprint)
+    return masked_text, masked_text != text
 
 
 _FAMILIES: Final = ("unix@", "abns@", "fd@", "sockpair@", "rhttp@")
@@ -133,18 +136,20 @@ _FAMILIES: Final = ("unix@", "abns@", "fd@", "sockpair@", "rhttp@")
 
 
 def shown_words(text: str, fingerprint: Fingerprint) -> str:
-    """Return names and addresses of a directive, with logins and random words masked; an `Unlisted` text as a whole."""
+    """Return the arguments of a directive with logins and random words masked. An `Unlisted` text is masked whole."""
     if isinstance(text, Unlisted):
         return masked(str(text), fingerprint)
     words = []
     for word in text.split(" "):
-        if "@" in word[1:] and not word.startswith(_FAMILIES):
-            words.append(_address(word, fingerprint))
-        else:
-            words.append(
-                "/".join(fingerprint(part) if secret_values.is_random(part) else part for part in word.split("/"))
-            )
+        has_login = "@" in word[1:] and not word.startswith(_FAMILIES)
+        words.append(_masked_address(word, fingerprint) if has_login else _mask_random_segments(word, fingerprint))
     return secret_values.mask(" ".join(words), fingerprint)
+
+
+def _mask_random_segments(path: str, fingerprint: Fingerprint) -> str:
+    return "/".join(
+        fingerprint(segment) if secret_values.is_random(segment) else segment for segment in path.split("/")
+    )
 
 
 def fitting(shapes: Iterable[Shape], text: str) -> Shape | None:
@@ -162,25 +167,27 @@ def masked(text: str, fingerprint: Fingerprint, names: tuple[str, ...] = ()) -> 
     return fingerprint(text if spans or secret_values.is_secret(plain_names, text) else Unlisted(text))
 
 
-def _address(text: str, fingerprint: Fingerprint) -> str:
+def _masked_address(text: str, fingerprint: Fingerprint) -> str:
     """Return an address with the login, the query and random parts of the path masked."""
     wrapped = _WRAPPED.fullmatch(text)
-    if wrapped is not None:
-        return f"{wrapped[1]}{_address(wrapped[2], fingerprint)}{wrapped[3]}"
+    if wrapped is not None:  # the form URL("...") of a resolver
+        opening, url, closing = wrapped.groups()
+        return f"{opening}{_masked_address(url, fingerprint)}{closing}"
     match = _URL.fullmatch(text)
     if match is None:
         return fingerprint(text)
-    login = match["login"]
-    query = match["query"]
     parts = [match["scheme"] or ""]
+    login = match["login"]
     if login is not None:
-        # documents are searched for the password; a user without one is a token
-        fingerprint(login.partition(":")[2] or login)
+        # this call registers the password, so that documents are searched for it; a user without one is a token
+        _, _, password = login.partition(":")
+        fingerprint(password or login)
         parts.append(f"{fingerprint(Unlisted(login))}@")
-    place = match["place"].split("/")
-    parts.append("/".join(fingerprint(part) if secret_values.is_random(part) else part for part in place))
-    if query[1:]:
-        parts.append(f"{query[0]}{fingerprint(query[1:])}")
+    parts.append(_mask_random_segments(match["place"], fingerprint))
+    separator = match["query"][:1]  # ? or #
+    query = match["query"][1:]
+    if query:
+        parts.append(f"{separator}{fingerprint(query)}")
     return "".join(parts)
 
 
@@ -191,12 +198,12 @@ _TERMS: Final = lazy_pattern(
 )
 """Known terms with digits. In any other word, digits suggest a password."""
 _SEPARATORS: Final = lazy_pattern(r"[._-]")
-_LONGEST_KEY: Final = 64
+_MAX_KEY_CHARACTERS: Final = 64
 
 
 def is_key_name(key: str) -> bool:
     """Tell whether a key reads as the name of a setting, made of words: people write passwords as keys as well."""
-    if len(key) > _LONGEST_KEY:
+    if len(key) > _MAX_KEY_CHARACTERS:
         return False
     if _WORDS.fullmatch(key):
         return True
@@ -215,4 +222,4 @@ _VARIABLE: Final = lazy_pattern(r"[A-Z]{1,24}(?:_[A-Z]{1,24}|_\d{1,3})*")
 
 def is_variable_name(name: str) -> bool:
     """Tell whether it reads as the name of an environment variable: a password can begin with a dollar sign."""
-    return len(name) <= _LONGEST_KEY and _VARIABLE.fullmatch(name) is not None
+    return len(name) <= _MAX_KEY_CHARACTERS and _VARIABLE.fullmatch(name) is not None

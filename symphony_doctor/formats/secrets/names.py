@@ -95,22 +95,27 @@ _MAX_NAME_LENGTH: Final = 64
 
 def name_kind(name: str) -> NameKind:
     """Classify a name such as `DB_PASS`, `x-api-key` or `clientSecret`."""
-    return _judge(name[-_MAX_NAME_LENGTH:])
+    return _classify(name[-_MAX_NAME_LENGTH:])
 
 
 @lru_cache(maxsize=16384)
-def _judge(name: str) -> NameKind:
-    parts = [part.lower() for part in _PARTS.findall(name)]
-    if not parts:
+def _classify(name: str) -> NameKind:
+    """Split a name into words, and return the strongest hint at a secret among them.
+
+    A name that only describes a secret is harmless, such as `password_file`, `max_tokens` or `token_id`.
+    """
+    words = [word.lower() for word in _PARTS.findall(name)]
+    if not words:
         return NameKind.HARMLESS
-    joined = "".join(parts)
+    joined = "".join(words)
     if joined in _HEADERS:
         return NameKind.HEADER
     if joined in _COOKIES:
         return NameKind.COOKIE
-    if len(parts) > 1 and (parts[-1] in _DESCRIPTIONS or parts[0] in _QUALIFIERS or _is_id(parts)):
+    is_description = len(words) > 1 and (words[-1] in _DESCRIPTIONS or words[0] in _QUALIFIERS or _is_id(words))
+    if is_description:
         return NameKind.HARMLESS
-    return max(_of_words(parts), _of_stems(joined))
+    return max(_kind_by_words(words), _kind_by_stems(joined))
 
 
 def _is_id(parts: list[str]) -> bool:
@@ -118,7 +123,8 @@ def _is_id(parts: list[str]) -> bool:
     return parts[-1] in {"id", "ids"} and parts[-2] not in {"secret", "session"}
 
 
-def _of_words(parts: list[str]) -> NameKind:
+def _kind_by_words(parts: list[str]) -> NameKind:
+    """Classify a name by the short words, such as `pin`, that suggest a secret only if they stand alone."""
     if not _PASSWORD_WORDS.isdisjoint(parts):
         return NameKind.PASSWORD
     if not _SECRET_WORDS.isdisjoint(parts):
@@ -129,7 +135,8 @@ def _of_words(parts: list[str]) -> NameKind:
     return NameKind.OPAQUE if last in _OPAQUE_WORDS else NameKind.HARMLESS
 
 
-def _of_stems(joined: str) -> NameKind:
+def _kind_by_stems(joined: str) -> NameKind:
+    """Classify a name by the long words, such as `password`, that suggest a secret anywhere in it."""
     plain = _OTHER_WORDS.sub("", joined)
     stem = next((stem for stem in _STEMS if stem in plain), None)
     if stem is not None:

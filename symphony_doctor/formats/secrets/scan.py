@@ -27,7 +27,7 @@ def unquoted(text: str) -> str:
 def in_url(text: str, plain: str) -> Iterator[tuple[SecretKind, str]]:
     """Yield kind and text of each secret that is found in the decoded ``plain``, but not in the encoded ``text``."""
     if plain != text:
-        known = {text[span.start : span.end] for span in secret_values.find(text)}
+        visible_secrets = {text[span.start : span.end] for span in secret_values.find(text)}
         for span in secret_values.find(plain):
-            if span.kind in _ENCODED and plain[span.start : span.end] not in known:
+            if span.kind in _ENCODED and plain[span.start : span.end] not in visible_secrets:
                 yield span.kind, plain[span.start : span.end]

@@ -37,7 +37,7 @@ _BY_PREFIX: Final = lazy_pattern(
     )""",
     re.VERBOSE,
 )
-_BY_MARK: Final = {
+_BY_SUBSTRING: Final = {
     # HashiCorp Vault
     **dict.fromkeys(("hvs.", "hvb.", "hvr."), lazy_pattern(r"hv[sbr]\.[\w-]{20,}")),
     "s.": lazy_pattern(r"s\.(?<![\w.-]s\.)[A-Za-z0-9]{24}(?![\w.])"),
@@ -121,20 +121,20 @@ _COMMANDS: Final = {
 _VALUE: Final = r"""(?:\\?"(?P<double>[^"\\\n]{1,512})|'(?P<single>[^'\n]{1,512})|(?P<bare>[^\s"'`,;|&]{1,512}))"""
 _OPTION: Final = lazy_pattern(rf"""(?<=[\s"'\[])-(?P<flag>[pPwauU])(?P<gap>\\?["'],[ ]*|[ =]?){_VALUE}""")
 _OPTIONS: Final = lazy_pattern(r"""[ "']-[pPwauU]""")
-_TAKES: Final = {
+_PROGRAMS_BY_FLAG: Final = {
     "p": lazy_pattern(r"\b(?:mysql\w*|mariadb[\w-]*|mongo\w*|sshpass|login|cqlsh|7za?|psftp|influx|couchbase\w*)\b"),
     "P": lazy_pattern(r"\b(?:mosquitto_\w+|sqlcmd|bcp|isql|tsql|zip|unzip|wget)\b"),
     "w": lazy_pattern(r"\b(?:ldap\w+|ipmitool)\b"),
     "a": lazy_pattern(r"\b(?:redis|valkey|keydb)-cli\b"),
 }
 """Programs whose option of one letter takes a password."""
-_OTHER_USE: Final = lazy_pattern(
+_PROGRAMS_WITHOUT_PASSWORD: Final = lazy_pattern(
     r"\b(?:nats-server|compose|run|create|ssh|scp|sftp|rsync|mkdir|install|cp|ps|psql|pg_\w+|createdb|redis-cli|kill|nc|nmap"
     r"|telnet|systemctl|journalctl|tar|patch|pgrep|python\d?|node|java|perf|strace|lsof|mosquitto_\w+|curl|git|make|tmux)\b"
 )
 _NAMED_USER: Final = lazy_pattern(r"\s(?:-u|-U|--user(?:name)?|--login)\b")
-_PLACE: Final = lazy_pattern(r"[~./][\w./-]*|[\w.-]*:[\d:/a-z]+|\d+(?:[-:,./]\d+)*(?:/(?:tcp|udp))?")
-_LINE: Final = 240
+_PATH_OR_PORT: Final = lazy_pattern(r"[~./][\w./-]*|[\w.-]*:[\d:/a-z]+|\d+(?:[-:,./]\d+)*(?:/(?:tcp|udp))?")
+_MAX_COMMAND_CHARACTERS: Final = 240
 
 
 def tokens(text: str, runs: Iterable[bytes]) -> Iterator[Place]:
@@ -144,41 +144,47 @@ def tokens(text: str, runs: Iterable[bytes]) -> Iterator[Place]:
     # of thousands of public keys, some begin as a token does
     if joined and not all(nkey.is_public(match[0]) for match in _BY_PREFIX.finditer(joined)):
         yield from (match.span() for match in _BY_PREFIX.finditer(text))
-    yield from _marked(text, _BY_MARK)
+    yield from _search_by_substring(text, _BY_SUBSTRING)
 
 
 def hashes(text: str) -> Iterator[Place]:
     """Yield the password hashes in a text."""
-    return _marked(text, _HASHES)
+    return _search_by_substring(text, _HASHES)
 
 
-def _marked(text: str, patterns: Mapping[str, re.Pattern[str]]) -> Iterator[Place]:
-    for pattern in {pattern: None for mark, pattern in patterns.items() if mark in text}:
+def _search_by_substring(text: str, patterns: Mapping[str, re.Pattern[str]]) -> Iterator[Place]:
+    """Yield the matches of each pattern whose substring is in the text: the group `value`, else the whole match."""
+    distinct_patterns = dict.fromkeys(pattern for substring, pattern in patterns.items() if substring in text)
+    for pattern in distinct_patterns:
         group = "value" if "value" in pattern.groupindex else 0
         yield from (match.span(group) for match in pattern.finditer(text))
 
 
 def logins(text: str) -> Iterator[Place]:
-    """Yield the passwords in `user:password@host:port` without a scheme, and in those of Oracle."""
-    at = text.find("@")
-    while at >= 0:
-        if _HOST.match(text, at + 1) is not None:
-            before = text[max(0, at - _MAX_LOGIN) : at]
-            token = _BEFORE_AT.match(before[::-1])
-            if token is not None:
-                login = token[0][::-1]
-                user, colon, password = (
-                    login.rpartition("=")[2].partition(":") if "=" in login else login.partition(":")
-                )
-                if colon and _is_login(user, password):
-                    yield at - len(password), at
-        at = text.find("@", at + 1)
-    if "/" in text and any(mark in text for mark in ("racle:", "sqlplus", "rman", "expdp", "impdp", "sqlldr")):
+    """Yield the passwords in `user:password@host:port` without a scheme, in logins of Oracle, and in known commands."""
+    at_sign = text.find("@")
+    while at_sign >= 0:
+        if _HOST.match(text, at_sign + 1) is not None and (password := _password_before(text, at_sign)):
+            yield at_sign - len(password), at_sign
+        at_sign = text.find("@", at_sign + 1)
+    if "/" in text and any(word in text for word in ("racle:", "sqlplus", "rman", "expdp", "impdp", "sqlldr")):
         yield from (match.span("value") for match in _ORACLE.finditer(text))
-    yield from _marked(text, _COMMANDS)
+    yield from _search_by_substring(text, _COMMANDS)
+
+
+def _password_before(text: str, at_sign: int) -> str:
+    """Return the password of the `user:password` that ends at an offset; empty if there is no such login."""
+    # a pattern cannot match backwards, so the text is reversed
+    reversed_word = _BEFORE_AT.match(text[max(0, at_sign - _MAX_LOGIN) : at_sign][::-1])
+    if reversed_word is None:
+        return ""
+    _, _, login = reversed_word[0][::-1].rpartition("=")  # without a leading `name=`
+    user, _, password = login.partition(":")
+    return password if _is_login(user, password) else ""
 
 
 def _is_login(user: str, password: str) -> bool:
+    """Tell whether `user:password` is a login, and not a URL, a label such as `mailto:`, or an address with a port."""
     return (
         bool(password)
         and "//" not in password[:2]
@@ -190,34 +196,49 @@ def _is_login(user: str, password: str) -> bool:
 
 
 def options(text: str) -> Iterator[Place]:
-    """Yield the passwords after `-p` and other options of one letter."""
+    """Yield the passwords after `-p` and other options of one letter, also in `-u user:password`."""
     if _OPTIONS.search(text) is None:
-        return
+        return  # this quick search rules out most texts
     for match in _OPTION.finditer(text):
-        group = next(name for name in ("double", "single", "bare") if match[name] is not None)
-        value = match[group]
+        quoting = next(name for name in ("double", "single", "bare") if match[name] is not None)
+        value = match[quoting]
+        start, end = match.span(quoting)
         flag = match["flag"]
-        line = text[max(0, match.start() - _LINE) : match.start()].rpartition("\n")[2]
-        start, end = match.span(group)
         if flag in "uU":
-            user, sign, password = value.partition("%" if flag == "U" else ":")
-            if sign and password and not (user.isdigit() and password.isdigit()) and not user.startswith("/"):
+            if password := _password_after_user(flag, value):
                 yield end - len(password), end
-        elif _takes_password(line, flag, match["gap"], value):
+            continue
+        _, _, command = text[max(0, match.start() - _MAX_COMMAND_CHARACTERS) : match.start()].rpartition("\n")
+        if _takes_password(command, flag, match["gap"], value):
             yield start, end
 
 
-def _takes_password(line: str, flag: str, gap: str, value: str) -> bool:
+def _password_after_user(flag: str, value: str) -> str:
+    """Return the password in the value of `-u user:password` or `-U user%password`; empty if it has none."""
+    separator = "%" if flag == "U" else ":"
+    user, _, password = value.partition(separator)
+    is_user_and_group_id = user.isdigit() and password.isdigit()
+    return "" if is_user_and_group_id or user.startswith("/") else password
+
+
+def _takes_password(command: str, flag: str, gap: str, value: str) -> bool:
+    """Tell whether the value of an option of one letter is a password.
+
+    ``command`` is the line before the option, and ``gap`` the text between flag and value. For a known program, the
+    flag decides. For other programs, only `-p` and `-P` count: after a user, or with a value that is not a plain word.
+    """
     if value.startswith(("-", "$", "%")):
-        return False
-    if _TAKES[flag].search(line) is not None:
+        return False  # another option, or a variable
+    if _PROGRAMS_BY_FLAG[flag].search(command) is not None:
         return True
-    if flag in "wa" or not gap or _OTHER_USE.search(line) is not None or _PLACE.fullmatch(value):
+    if flag in "wa" or not gap:
+        return False
+    has_user = _NAMED_USER.search(command) is not None
+    if _PROGRAMS_WITHOUT_PASSWORD.search(command) is not None or _PATH_OR_PORT.fullmatch(value):
         # `-p 4222` is a port, unless a user stands before it
-        return flag == "p" and bool(gap) and value.isdigit() and _NAMED_USER.search(line) is not None
-    return _NAMED_USER.search(line) is not None or (
-        any(map(str.isalpha, value)) and any(not each.isalpha() and each not in "-_" for each in value)
-    )
+        return flag == "p" and value.isdigit() and has_user
+    has_digit_or_sign = any(not character.isalpha() and character not in "-_" for character in value)
+    return has_user or (any(map(str.isalpha, value)) and has_digit_or_sign)
 
 
 _PUBLIC: Final = lazy_pattern(
@@ -228,31 +249,36 @@ _PUBLIC: Final = lazy_pattern(
 _RUN: Final = lazy_pattern(r"(?<![A-Za-z0-9+/_-])[A-Za-z0-9+/_-]{27,}={0,2}")
 _FOLDERS: Final = lazy_pattern(r"^/?(?:[a-z_-]{3,}/)+")
 _FILE: Final = lazy_pattern(r"/[a-z]{2,}(?:[A-Z][a-z]+)*$")
-_SHORTEST: Final = 27
+_MIN_KEY_CHARACTERS: Final = 27
 
 
 def random_runs(text: str, runs: Iterable[bytes], public: Iterable[Place]) -> Iterator[Place]:
-    """Yield long random texts, which are keys and tokens without a name; digests and public keys are left out."""
-    found = {run for run in (each.decode() for each in runs) if _is_key(run)}
-    if not found:
+    """Yield the spans of long random texts, which are keys and tokens without a name.
+
+    ``runs`` are the distinct candidates. Digests, certificates, public keys and the spans in ``public`` are omitted.
+    """
+    random_texts = set(filter(_is_key, map(bytes.decode, runs)))
+    if not random_texts:
         return
-    known = sorted((*public, *(match.span() for match in _PUBLIC.finditer(text))))
-    at = 0
+    public_spans = iter(sorted((*public, *(match.span() for match in _PUBLIC.finditer(text)))))
+    beyond_text = len(text), len(text)
+    public_start, public_end = next(public_spans, beyond_text)
     for match in _RUN.finditer(text):
-        if match[0].rstrip("=") not in found:
+        run = match[0]
+        if run.rstrip("=") not in random_texts:
             continue
-        while at < len(known) and known[at][1] <= match.start():
-            at += 1
-        if at == len(known) or known[at][0] >= match.end():
-            # a key in a URL or path, without the folders around it
-            yield (
-                match.start() + len(match[0]) - len(_FOLDERS.sub("", match[0])),
-                match.start() + len(_FILE.sub("", match[0])),
-            )
+        # both are in the order of the text, so skip the public spans that end before this run
+        while public_end <= match.start():
+            public_start, public_end = next(public_spans, beyond_text)
+        if public_start >= match.end():
+            # of a key in a URL or a path, omit the folders before it and the file after it
+            start = match.end() - len(_FOLDERS.sub("", run))
+            end = match.start() + len(_FILE.sub("", run))
+            yield start, end
 
 
 def _is_key(run: str) -> bool:
     # a server logs an account as KEY/name, and its key is random too
     rest = "/".join(part for part in run.split("/") if not nkey.is_public(part))
     has_both_cases = not rest.isupper() and not rest.islower()
-    return len(rest) >= _SHORTEST and has_both_cases and any(map(str.isdigit, rest)) and looks_random(rest)
+    return len(rest) >= _MIN_KEY_CHARACTERS and has_both_cases and any(map(str.isdigit, rest)) and looks_random(rest)
