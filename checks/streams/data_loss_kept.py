@@ -95,7 +95,8 @@ def lost_streams(cluster: Cluster) -> _StreamsByPlace:
     for node in cluster.nodes:
         points = node.store.value.restore_points if isinstance(node.store, Seen) else ()
         for point in points:
-            if streams := _lost_streams_in(point):
+            streams = _lost_streams_in(point)
+            if streams:
                 lost[node.name, point.path] = streams
     return lost
 

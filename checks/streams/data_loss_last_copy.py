@@ -363,9 +363,9 @@ def _unreachable_streams(
 
     streams_by_replica_nodes: dict[tuple[str, ...], list[StreamKey]] = {}
     for key, peers in prediction.copies.items():
-        if not peers or not all(is_unreachable(peer) for peer in peers):
-            continue
-        if peers & returning_peers or key in streams_of_renamed:
+        are_all_unreachable = peers and all(is_unreachable(peer) for peer in peers)
+        is_expected_back = peers & returning_peers
+        if not are_all_unreachable or is_expected_back or key in streams_of_renamed:
             continue
         replica_nodes = tuple(sorted(down_name_by_peer.get(peer) or prediction.peer_name(peer) for peer in peers))
         streams_by_replica_nodes.setdefault(replica_nodes, []).append(key)

@@ -119,7 +119,11 @@ def _marker_evidence(node: Node) -> EvidenceEntry:
 
 
 def _left_marker_finding(node: Node) -> Finding:
-    """Return the finding that a node with the marker of an unfinished copy runs in the cluster."""
+    """Return the finding that a node runs in the cluster, although it has the marker of an unfinished copy.
+
+    The remedy releases the node from the marker. If the interrupted repair has moved its former store aside, that
+    store can have the only copy of streams, so the operator must choose the remedy.
+    """
     detail = "It was started by hand. The doctor does not restart it while it has the marker."
     replaced = node.store.get().replaced
     if replaced is not None:
@@ -134,7 +138,11 @@ def _left_marker_finding(node: Node) -> Finding:
 
 
 def _unfinished_copy_finding(cluster: Cluster, prediction: Prediction, waiting: list[Node]) -> Finding:
-    """Return the finding that some nodes wait for their copy of a store. Those of an empty majority get it too."""
+    """Return the finding that an interrupted repair has not yet copied a store to the ``waiting`` nodes.
+
+    The remedy finishes the copy from the newest node that has streams and no marker. It also fills the other nodes
+    of an empty majority, which could otherwise outvote the data.
+    """
     targets = [node for node in cluster.nodes if node in waiting or node.name in prediction.empty_majority]
     readable = [node for node in cluster.nodes if isinstance(node.store, Seen)]
     sources = [node.name for node in readable if held_streams(node) and not awaits_copy(node)]

@@ -58,7 +58,8 @@ def only_replica_lost(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     yield from gaps_of(cluster, Kind.STORE)
     for node in cluster.nodes:
-        if streams := recreated_on(node):
+        streams = recreated_on(node)
+        if streams:
             yield _finding(cluster, node, streams)
 
 

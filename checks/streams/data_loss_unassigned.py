@@ -101,8 +101,8 @@ def standalone_streams(cluster: Cluster) -> Iterator[Finding | Gap]:
     names = tuple(sorted(unassigned_by_node))
     streams = distinct_streams(unassigned_by_node.values())
     # if the nodes have different NATS operators: the nodes whose operator the cluster keeps, and the other nodes
-    kept, foreign = kept_and_foreign(cluster)
-    has_mixed_identities = any(name in kept for name in names) and any(name in foreign for name in names)
+    main_nodes, foreign_nodes = kept_and_foreign(cluster)
+    has_mixed_identities = any(name in main_nodes for name in names) and any(name in foreign_nodes for name in names)
     detail = _deletion_warning(cluster, names, streams)
     if has_mixed_identities:
         detail += " These nodes have different identities, so their data cannot be merged."
@@ -118,7 +118,7 @@ def standalone_streams(cluster: Cluster) -> Iterator[Finding | Gap]:
         subject=Subject("node", ", ".join(names)),
         nodes=names,
         evidence=evidence[:MAX_EVIDENCE],
-        remedies=_saving_remedies(cluster, names, streams, kept, foreign),
+        remedies=_saving_remedies(cluster, names, streams, main_nodes, foreign_nodes),
         decision=choice_of_data(cluster, names) if has_mixed_identities else "",
     )
     nodes_to_read = _nodes_to_read(cluster, names, streams)
@@ -181,17 +181,17 @@ def _saving_remedies(
     cluster: Cluster,
     names: tuple[str, ...],
     streams: tuple[StreamKey, ...],
-    kept: tuple[str, ...],
-    foreign: tuple[str, ...],
+    main_nodes: tuple[str, ...],
+    foreign_nodes: tuple[str, ...],
 ) -> tuple[Remedy, ...]:
     """Choose the procedure that saves the unassigned ``streams`` on the nodes ``names``.
 
-    The cluster keeps the NATS operator of the ``kept`` nodes. The ``foreign`` nodes have another one, so their accounts
-    will not exist in the cluster. Both are empty if all nodes agree. The first case that applies decides:
+    If the nodes have different NATS operators, the cluster keeps that of ``main_nodes``. The accounts of
+    ``foreign_nodes`` will then not exist. Both are empty if all nodes agree. The first case that applies decides:
 
     1. system_account was changed: restore it. If the files are right, give them the meta group of the previous one.
-    2. Only foreign nodes have the streams: give them the identity of the kept nodes.
-    3. Foreign nodes and one kept node have streams, and `join` can be used: keep the data of that node.
+    2. Only foreign nodes have the streams: give them the identity of the main nodes.
+    3. Foreign nodes and one main node have streams, and `join` can be used: keep the data of that node.
     4. A node would not start with JetStream: correct its nats.config first.
     5. A stream is replicated: `fix` keeps its files, and restores them.
     6. Otherwise: the same, or `join` for a single instance. The printed steps back up the streams and restore them.
@@ -200,23 +200,23 @@ def _saving_remedies(
     if system_account_remedies:
         return system_account_remedies
     is_new_cluster = not Prediction(cluster).assignments
-    kept_nodes_with_streams = tuple(name for name in names if name not in foreign)
-    foreign_nodes_with_streams = tuple(name for name in names if name in foreign)
-    if not kept_nodes_with_streams:
-        return (share_identity(cluster, kept, foreign),)
+    main_nodes_with_streams = tuple(name for name in names if name not in foreign_nodes)
+    foreign_nodes_with_streams = tuple(name for name in names if name in foreign_nodes)
+    if not main_nodes_with_streams:
+        return (share_identity(cluster, main_nodes, foreign_nodes),)
     if foreign_nodes_with_streams:
-        primary = source_of(cluster, kept_nodes_with_streams)
-        # join needs the primary running; started beside another kept node, it would get a leader and delete its streams
-        can_primary_run = len(kept) == 1 or any(node.is_up for node in cluster.nodes if node.name == primary)
-        if len(kept_nodes_with_streams) == 1 and can_primary_run:
+        primary = source_of(cluster, main_nodes_with_streams)
+        # join needs the primary running; started beside another main node, it would get a leader and delete its streams
+        can_primary_run = len(main_nodes) == 1 or any(node.is_up for node in cluster.nodes if node.name == primary)
+        if len(main_nodes_with_streams) == 1 and can_primary_run:
             directories = join_arguments(cluster, primary)
             if directories is not None:
                 return (keep_one(cluster, primary, foreign_nodes_with_streams, directories),)
         if is_new_cluster:
             # save only the streams of the identity that is kept
-            kept_streams = held_by(cluster, *kept_nodes_with_streams)
-            names = kept_nodes_with_streams
-            streams = tuple(key for key in streams if key in kept_streams)
+            main_streams = held_by(cluster, *main_nodes_with_streams)
+            names = main_nodes_with_streams
+            streams = tuple(key for key in streams if key in main_streams)
     preparation = prepare_start(cluster, names)
     if preparation:
         return (preparation,)
@@ -225,13 +225,17 @@ def _saving_remedies(
         return (adopt(names, streams),)
     backup = _backup_remedy(cluster, names, streams, is_new_cluster=is_new_cluster)
     # only the printed steps give other nodes the identity too
-    if backup.action or foreign:
+    if backup.action or foreign_nodes:
         return (backup,)
     return (adopt(names, streams), backup)
 
 
 def _system_account_remedies(cluster: Cluster, names: tuple[str, ...]) -> tuple[Remedy, ...]:
-    """Return the remedies for nodes whose system_account was changed; nothing if it was not."""
+    """Return the remedies for the nodes among ``names`` whose system_account was changed; nothing if there are none.
+
+    If their files have the identity of another cluster, the files are restored. Otherwise the meta group is moved to
+    the new account if that is possible, or else the former account is set again.
+    """
     identity = DataIdentity(cluster)
     if not identity.foreign_files.keys().isdisjoint(names):
         return restore_identity(cluster, identity)
@@ -239,7 +243,10 @@ def _system_account_remedies(cluster: Cluster, names: tuple[str, ...]) -> tuple[
     if not changed:
         return ()
     move = move_meta_group(cluster, identity, tuple(node.name for node in changed))
-    return (move or restore_in_file(changed[0], "system_account", former_system_account(changed[0]) or ""),)
+    if move:
+        return (move,)
+    former_account = former_system_account(changed[0]) or ""
+    return (restore_in_file(changed[0], "system_account", former_account),)
 
 
 def _backup_remedy(
@@ -292,6 +299,7 @@ def streams_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: the streams are restored, and `nats stream ls -a` lists them.
     """
     logs = yield from require(cluster, lambda node: node.log)
+    # a stream that exists again is not reported
     existing = {StreamKey(stream.account, stream.name) for stream in cluster.streams}
     # DL009 reports the streams of which the doctor has a copy
     existing.update(distinct_streams(lost_streams(cluster).values()))
@@ -405,7 +413,7 @@ def runs_alone(cluster: Cluster) -> Iterator[Finding | Gap]:
         jetstream = node.jetstream
         directories = node.stream_directories
         if isinstance(jetstream, Missing) or isinstance(directories, Missing) or jetstream.lacking is not None:
-            continue
+            continue  # the comparison needs the server's complete report and the directories
         is_standalone = jetstream.value.enabled and jetstream.value.meta is None
         # once nats.config has its cluster block again, DL001 reports the streams that the restart endangers
         if not is_standalone or will_be_clustered(node, cluster):

@@ -67,7 +67,8 @@ def new_replica_not_compared(cluster: Cluster) -> Iterator[Finding | Gap]:
         streams = uncompared_replicas(cluster, node)
         if not streams:
             continue
-        if streams == replicas_with_gaps(node):
+        is_loss_of_blocks = streams == replicas_with_gaps(node)
+        if is_loss_of_blocks:
             yield _lost_blocks_finding(cluster, node, streams)
         else:
             yield _new_store_finding(cluster, node, streams)

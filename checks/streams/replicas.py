@@ -108,7 +108,7 @@ def replica_unhealthy(cluster: Cluster, *, most_lag: int = 1000) -> Iterator[Fin
     remedy_chooser = _RemedyChooser(cluster, servers)
     for stream in cluster.streams:
         if stream.state is None or not stream.by_leader:
-            continue
+            continue  # only the leader knows the state of the replicas
         faults = fault_finder.faults_of(stream, stream.state)
         if faults:
             yield _finding(stream, stream.state, faults, remedy_chooser.remedies_for(stream, faults))
@@ -143,6 +143,7 @@ class _FaultFinder:
     """Finds the faulty replicas of streams, with lookup tables that are built once for all streams."""
 
     def __init__(self, cluster: Cluster, servers: Mapping[str, Seen[JetStream]], *, max_lag: int) -> None:
+        """Build the lookup tables. A replica may be up to ``max_lag`` operations behind its leader."""
         self._cluster = cluster
         self._servers = servers
         self._max_lag = max_lag
@@ -158,6 +159,7 @@ class _FaultFinder:
         earlier_state = self._earlier_states.get((stream.account, stream.name))
         faults = {}
         for replica in state.replicas:
+            # a leader that has had no contact with a peer knows only its ID
             node = self._nodes_by_name.get(replica.name) if replica.has_name else self._nodes_by_peer.get(replica.peer)
             earlier_replica = replica_before(earlier_state, replica)
             fault = _replica_fault(replica, self._max_lag, earlier_replica, self._seconds_between_samples)

@@ -347,7 +347,8 @@ def _full_disk_finding(node: Node, store: Store, disk: Disk, full_percent: float
     percent = disk.used_percent
     severity = _severity(percent, full_percent)
     commands = [Inspect(("df", "-h", NodePath(store.path)))]
-    if volume := _mount_point(store, disk):
+    volume = _mount_point(store, disk)
+    if volume:
         commands.append(Inspect(("du", "-axh", "-d", "1", NodePath(volume))))
     # a depth of 3 shows the accounts, and the streams of each
     commands.append(Inspect(("du", "-xh", "-d", "3", NodePath(store.path))))

@@ -97,7 +97,7 @@ def stream_takes_requests(cluster: Cluster) -> Iterator[Finding | Gap]:
             continue
         subjects = own_subjects(stream.config)
         if not subjects or retention.setting(stream.config, "no_ack"):
-            continue
+            continue  # it acknowledges nothing
         # unknown services matter only if some stream acknowledges messages
         yield from unreported_gaps
         unreported_gaps.clear()
@@ -218,6 +218,7 @@ def filter_matches_nothing(cluster: Cluster) -> Iterator[Finding | Gap]:
         filters = reader.delivery.filters
         subjects = subjects_of(consumer.account, consumer.stream) if filters else None
         unmatched = _unmatched_filters(filters, subjects)
+        # no filter matches any more, but the consumer still delivers messages from before the subjects changed
         is_draining = len(unmatched) == len(filters) and (consumer.waiting or consumer.unacknowledged)
         if unmatched and not is_draining:
             yield _consumer_finding(cluster, reader, unmatched, subjects or ())
@@ -367,7 +368,7 @@ def subject_not_served(cluster: Cluster) -> Iterator[Finding | Gap]:
     for (account, name), missing in missing_by_stream.items():
         stream = cluster.stream(account, name)
         if stream is None or stream.state is None:
-            continue
+            continue  # without its state, its leader is unknown
         leader = by_server_name(cluster).get(stream.state.leader)
         missing_on_leader = [subscription for subscription in missing if leader and subscription.node == leader.name]
         if missing_on_leader:
