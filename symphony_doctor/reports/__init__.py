@@ -1,4 +1,4 @@
-"""Reports: a ``Report`` in, a text out; no input or output, and one module for each format."""
+"""Renderers that turn a ``Report`` into text, one module for each format. They do no input or output."""
 
 from __future__ import annotations
 
@@ -11,26 +11,26 @@ from symphony_doctor.formats.secrets.document_texts import Form
 from symphony_doctor.model.report import Report
 
 WIDTH: Final = 80
-"""Columns of a terminal that does not tell its width."""
+"""The columns of a terminal that does not report its width."""
 
 
 class Renderer(Protocol):
-    """Turns a report into a document; what a format has no use for it ignores.
+    """A function that turns a report into a document. It ignores the options that its format does not use.
 
-    ``verbosity`` is -1 for one line, 0, or 1 and more for every check.
+    ``verbosity`` is -1 for one line, 0 for the usual report, and 1 or more for all details.
     """
 
     def __call__(self, report: Report, *, verbosity: int = 0, width: int = WIDTH, color: bool = False) -> str:
         """Return the document, with a line feed at its end."""
 
 
-def _renderer(function: str, *used: str) -> Renderer:
-    """Return a renderer that imports ``MODULE:FUNCTION`` of this package, and passes on the ``used`` options."""
+def _renderer(function: str, *used_options: str) -> Renderer:
+    """Return a renderer that imports ``MODULE:FUNCTION`` of this package, and passes on the ``used_options``."""
     module, _, name = function.partition(":")
 
     def render(report: Report, **options: object) -> str:
-        given = {key: value for key, value in options.items() if key in used}
-        document: str = getattr(import_module(f"{__name__}.{module}"), name)(report, **given)
+        passed_options = {key: value for key, value in options.items() if key in used_options}
+        document: str = getattr(import_module(f"{__name__}.{module}"), name)(report, **passed_options)
         return document
 
     return render
@@ -54,4 +54,4 @@ FORMATS: Final[Mapping[str, Renderer]] = MappingProxyType(
 FORMS: Final[Mapping[str, Form]] = MappingProxyType(
     {"json": Form.QUOTED, "sarif": Form.QUOTED, "prometheus": Form.QUOTED, "html": Form.MARKUP, "junit": Form.MARKUP}
 )
-"""How texts stand in the documents that are not plain text."""
+"""How texts are escaped in each format that is not plain text."""

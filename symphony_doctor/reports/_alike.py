@@ -24,7 +24,10 @@ def names_of(finding: Finding) -> set[str]:
 
 
 def pattern(text: str, names: Collection[str], *, without_values: bool = False) -> tuple[str | None, ...]:
-    """Return the words of a text with ``None`` for each name, and optionally for numbers, addresses and paths."""
+    """Return the words of a text with ``None`` in place of each name, so that similar texts compare equal.
+
+    With ``without_values``, numbers, addresses and paths are replaced too.
+    """
     return tuple(
         None if word in names or _ACCOUNT.fullmatch(word) or (without_values and _is_value(word)) else word
         for word in _WORD.split(text)
@@ -42,37 +45,52 @@ def differences(texts: Sequence[str]) -> list[tuple[str, ...]]:
 
 
 def on_all(texts: Sequence[str]) -> str:
-    """Return the first text with the nodes of all, if they differ at most in one "on NODE"; else an empty string."""
+    """Merge texts that differ only in one "on NODE" into one text that names all the nodes.
+
+    Equal texts give that text. Return an empty string if the texts differ in any other way.
+    """
     match differences(texts):
         case []:
             return texts[0]
-        case [names] if _WORD.split(texts[0]).count(names[0]) == 1:
-            # a node within a list is followed by a comma or "and"
-            place = re.compile(rf"(?<=\bon ){re.escape(names[0])}(?![\w,-]|\.\w| and )")
-            merged, count = place.subn(lambda _: named(names), texts[0])
-            return merged if count else ""
+        case [nodes] if _WORD.split(texts[0]).count(nodes[0]) == 1:
+            # a node that a comma or "and" follows is already part of a list, and must not match
+            first_node = re.compile(rf"(?<=\bon ){re.escape(nodes[0])}(?![\w,-]|\.\w| and )")
+            merged, replacement_count = first_node.subn(lambda _: short_list(nodes), texts[0])
+            return merged if replacement_count else ""
     return ""
 
 
 def one_sentence(texts: Sequence[str]) -> str:
-    """Return a sentence that states all texts of one pattern."""
-    if len(set(texts)) < len(texts):  # such as streams of one name in several accounts
+    """Return one sentence for texts that differ only in names: ``Stream A is full; the same for streams B and C``."""
+    has_duplicates = len(set(texts)) < len(texts)  # such as streams of one name in several accounts
+    if has_duplicates:
         return with_others(texts[0], len(texts) - 1)
     if merged := on_all(texts):
         return merged
-    rows = list(zip(*differences(texts), strict=True))
-    others = [f"{name} ({', '.join(rest)})" if rest else name for name, *rest in rows[1:]]
-    noun = re.search(rf"(?i)\b({_NOUNS}) {re.escape(rows[0][0])}", texts[0])
-    kind = f"{noun[1].lower()}{'s' if len(others) > 1 else ''} " if noun else ""
-    return f"{texts[0]}; the same for {kind}{named(others)}"
+    names_in_first, *names_in_others = zip(*differences(texts), strict=True)
+    others = [f"{name} ({', '.join(rest)})" if rest else name for name, *rest in names_in_others]
+    noun = _noun_before(names_in_first[0], texts[0], len(others))
+    return f"{texts[0]}; the same for {noun}{short_list(others)}"
 
 
-def named(names: Sequence[str]) -> str:
-    """Join the first few names, and count the others."""
+def _noun_before(name: str, text: str, count: int) -> str:
+    """Return the noun before a name in a text, such as ``stream``, inflected for ``count`` and followed by a space.
+
+    Return an empty string if no known noun precedes the name.
+    """
+    match = re.search(rf"(?i)\b({_NOUNS}) {re.escape(name)}", text)
+    if not match:
+        return ""
+    noun = match[1].lower()
+    return f"{noun}s " if count > 1 else f"{noun} "
+
+
+def short_list(names: Sequence[str]) -> str:
+    """Join the first few distinct names, and count the others."""
     unique = list(dict.fromkeys(names))
-    return join_names(
-        unique if len(unique) <= _MAX_NAMED else [*unique[:_MAX_NAMED], f"{len(unique) - _MAX_NAMED} more"]
-    )
+    if len(unique) <= _MAX_NAMED:
+        return join_names(unique)
+    return join_names([*unique[:_MAX_NAMED], f"{len(unique) - _MAX_NAMED} more"])
 
 
 def with_others(title: str, count: int) -> str:

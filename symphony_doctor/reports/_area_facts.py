@@ -37,12 +37,13 @@ class Fact(Struct, frozen=True):
 
 
 def fact_of(area: str, report: Report) -> Fact | None:
-    """Return what was seen of an area; ``None`` if the evidence supports no statement."""
+    """Return a statement about an area without findings; ``None`` if the evidence supports none."""
     describe = _DESCRIBERS.get(area)
     return describe(report) if describe else None
 
 
 def _nodes(report: Report) -> Fact | None:
+    """State how many nodes are up, and whether there can be further nodes. Return ``None`` if none is up."""
     nodes = report.overview.nodes
     running = [node for node in nodes if node.state is NodeState.UP]
     if not running:
@@ -51,18 +52,24 @@ def _nodes(report: Report) -> Fact | None:
     if len(nodes) == 1 and may_have_peers:
         count = Count("nodes-up", 1, 1, is_partial=True)
         return Fact(f"{_node_group([nodes[0].name])} is up; its peers are unknown", is_complete=False, count=count)
+
+    are_all_up = len(running) == len(nodes)
     has_member_list = any({"files", "nats"}.intersection(node.sources) for node in report.nodes)
-    if len(running) == len(nodes) and report.has_unread_config and not has_member_list:
-        # the greeting of a server names only the peers that run
+    # without such a list, the nodes are known from the greeting of a server, which names only the peers that run
+    may_miss_down_nodes = report.has_unread_config and not has_member_list
+    if are_all_up and may_miss_down_nodes:
         count = Count("nodes-up", len(running), len(nodes), is_partial=True)
         return Fact(f"{len(running)} are up; there may be others", is_complete=False, count=count)
-    text = f"{len(running)} of {len(nodes)} {'is' if len(running) == 1 else 'are'} up"
-    if unknown := [node.name for node in nodes if node.state is NodeState.UNKNOWN]:
-        text += f"; the state of {_node_group(unknown)} is unknown"
+
+    verb = "is" if len(running) == 1 else "are"
+    text = f"{len(running)} of {len(nodes)} {verb} up"
+    unknown_nodes = [node.name for node in nodes if node.state is NodeState.UNKNOWN]
+    if unknown_nodes:
+        text += f"; the state of {_node_group(unknown_nodes)} is unknown"
     elif versions := {node.version for node in running if node.version}:
         text += f"; nats-server {listing(sorted(versions), 3)}"
-    count = Count("nodes-up", len(running), len(nodes), is_partial=bool(unknown))
-    return Fact(text, is_complete=len(running) == len(nodes), count=count)
+    count = Count("nodes-up", len(running), len(nodes), is_partial=bool(unknown_nodes))
+    return Fact(text, is_complete=are_all_up, count=count)
 
 
 def _configuration(report: Report) -> Fact | None:
@@ -72,16 +79,18 @@ def _configuration(report: Report) -> Fact | None:
 
 
 def _identity(report: Report) -> Fact | None:
+    """State that the nodes share their identity, or that too few files were read to compare it."""
     if _nodes_agree(report, "ID001", "ID002"):
         return Fact("all nodes have the same operator and system account")
-    read = [node.name for node in report.nodes if "files" in node.sources]
-    if 0 < len(read) < len(report.nodes):
-        extent = "not compared" if len(read) == 1 else "partly compared"
-        return Fact(f"{extent}: only the files of {_node_group(read)} were read", is_complete=False)
+    read_nodes = [node.name for node in report.nodes if "files" in node.sources]
+    if 0 < len(read_nodes) < len(report.nodes):
+        extent = "not compared" if len(read_nodes) == 1 else "partly compared"
+        return Fact(f"{extent}: only the files of {_node_group(read_nodes)} were read", is_complete=False)
     return None
 
 
 def _routes(report: Report) -> Fact | None:
+    """State how many pairs of nodes are connected, or else that their routes are at least configured."""
     routes = report.overview.routes
     open_count = sum(route.state in {RouteState.OPEN, RouteState.LEARNED} for route in routes)
     if routes and open_count == len(routes):
@@ -103,46 +112,60 @@ def _accounts(report: Report) -> Fact | None:
 
 
 def _streams(report: Report) -> Fact | None:
+    """State how many streams have a leader, and whether their replicas are current.
+
+    If no leader reported its state, the statement rests on the files. Return ``None`` if these show nothing either.
+    """
     streams = report.overview.streams
-    led = [stream for stream in streams if any(copy.state is CopyState.LEADER for copy in stream.copies)]
-    if not led:
+    led_streams = [stream for stream in streams if _has_leading_replica(stream)]
+    if not led_streams:
         if streams and _nodes_agree(report, "JS002"):
             return Fact("all replicas have their files; no leader reported its state", is_complete=False)
         return None
-    states = {copy.state for stream in led for copy in stream.copies}
-    replica_counts = {stream.num_replicas for stream in led}
-    replicas = None
-    if not states <= _CURRENT or any(stream.is_faulty for stream in led):
+
+    replica_states: set[CopyState] = set()
+    for stream in led_streams:
+        replica_states.update(copy.state for copy in stream.copies)
+    are_all_current = replica_states <= _CURRENT and not any(stream.is_faulty for stream in led_streams)
+    replica_counts = {stream.num_replicas for stream in led_streams}
+    common_replica_count = None
+    if not are_all_current:
         condition = "a leader"
     elif len(replica_counts) == 1:
-        replicas = replica_counts.pop()
-        condition = plural(replicas, "current replica")
+        common_replica_count = replica_counts.pop()
+        condition = plural(common_replica_count, "current replica")
     else:
         condition = "current replicas"
-    text = f"{_stream_group(led)} {'has' if len(led) == 1 else 'have'} {condition}"
-    is_partial = len(led) < len(streams) or report.overview.may_lack_streams
+
+    verb = "has" if len(led_streams) == 1 else "have"
+    text = f"{_stream_group(led_streams)} {verb} {condition}"
+    is_partial = len(led_streams) < len(streams) or report.overview.may_lack_streams
     if is_partial:
         text += "; others unknown"
-    count = Count("led-streams", len(led), len(led), is_partial, replicas)
+    count = Count("led-streams", len(led_streams), len(led_streams), is_partial, common_replica_count)
     # while clients write, a replica is often a few messages behind
-    return Fact(text, is_complete=states <= {*_CURRENT, CopyState.LAGGING}, count=count)
+    return Fact(text, is_complete=replica_states <= {*_CURRENT, CopyState.LAGGING}, count=count)
+
+
+def _has_leading_replica(stream: Placement) -> bool:
+    return any(copy.state is CopyState.LEADER for copy in stream.copies)
 
 
 def degraded_streams(overview: Overview) -> Fact | None:
-    """Count the streams that have fewer working replicas than configured; ``None`` if none is known to."""
+    """State how many streams have fewer working replicas than configured; ``None`` if no such stream is known."""
     faulty = [stream for stream in overview.streams if stream.is_faulty]
     if not faulty:
         return None
-    # only a leader knows whether all replicas work
+    # only a leader knows whether all replicas work, so further streams can be degraded
     is_partial = overview.may_lack_streams or any(_is_unexamined(stream) for stream in overview.streams)
     count = Count("degraded-streams", len(faulty), len(overview.streams), is_partial)
     share = f"at least {len(faulty)}" if is_partial else f"{len(faulty)} of {len(overview.streams)}"
     have = "has" if len(faulty) == 1 else "have"
-    replicas = {(sum(copy.state in _WORKING for copy in stream.copies), stream.num_replicas) for stream in faulty}
-    # a copy that was not seen may work, and one that was seen only on a disk may not
-    has_unseen_copy = any(copy.state in _UNCONFIRMED for stream in faulty for copy in stream.copies)
-    if len(replicas) == 1 and not has_unseen_copy:
-        working, wanted = replicas.pop()
+
+    working_and_wanted = {(_working_replica_count(stream), stream.num_replicas) for stream in faulty}
+    are_equally_degraded = len(working_and_wanted) == 1
+    if are_equally_degraded and not any(map(_has_unconfirmed_replica, faulty)):
+        working, wanted = working_and_wanted.pop()
         return Fact(f"{share} {have} {working} of {plural(wanted, 'replica')}", count=replace(count, replicas=working))
     if leaderless_count := sum(stream.has_leader is False for stream in faulty):
         are = "is" if len(faulty) == 1 else "are"
@@ -150,8 +173,17 @@ def degraded_streams(overview: Overview) -> Fact | None:
     return Fact(f"{share} {have} a replica that is missing or behind", count=count)
 
 
+def _working_replica_count(stream: Placement) -> int:
+    return sum(copy.state in _WORKING for copy in stream.copies)
+
+
+def _has_unconfirmed_replica(stream: Placement) -> bool:
+    """Tell whether a replica was not seen, or was seen only on a disk. Such a replica may or may not work."""
+    return any(copy.state in _UNCONFIRMED for copy in stream.copies)
+
+
 def _is_unexamined(stream: Placement) -> bool:
-    return not stream.is_faulty and any(copy.state in _UNCONFIRMED for copy in stream.copies)
+    return not stream.is_faulty and _has_unconfirmed_replica(stream)
 
 
 def _stream_group(streams: list[Placement]) -> str:
@@ -180,17 +212,16 @@ def _nodes_agree(report: Report, *codes: str) -> bool:
 
 
 def _local_fact(report: Report, code: str, statement: str) -> Fact | None:
-    """Return a statement with the nodes on which its check has passed."""
+    """Return a statement with the nodes on which the check ``code`` has passed; ``None`` if it passed on none."""
     result = next((result for result in report.results if result.code == code), None)
     if result is None:
         return None
     if result.status is Status.PASSED:
         return Fact(f"{statement} on {_node_group([node.name for node in report.nodes])}")
     if result.passed_on:
-        unread = [node.name for node in report.nodes if node.name not in result.passed_on]
-        return Fact(
-            f"{statement} on {_node_group(result.passed_on)}; unknown on {_node_group(unread)}", is_complete=False
-        )
+        unchecked_nodes = [node.name for node in report.nodes if node.name not in result.passed_on]
+        text = f"{statement} on {_node_group(result.passed_on)}; unknown on {_node_group(unchecked_nodes)}"
+        return Fact(text, is_complete=False)
     return None
 
 

@@ -22,34 +22,64 @@ from symphony_doctor.model.overview import (
 from symphony_doctor.reports._words import ago, elsewhere_words, listing, plural, shorten, unplaced_words
 from symphony_doctor.reports.html.timeline import MOMENT_WORDS
 
-_LONGEST: Final = 18
+_MAX_NAME_LENGTH: Final = 18
 _CONNECTED: Final = frozenset({RouteState.OPEN, RouteState.LEARNED, RouteState.ONE_WAY})
 _MISSING: Final = FAULTY - {CopyState.LAGGING}
-_HOLDS: Final = frozenset({CopyState.LEADER, CopyState.REPLICA, CopyState.LAGGING, CopyState.HELD})
-_LASTING: Final = frozenset({MomentKind.QUORUM_LOST, MomentKind.ROUTE})
-_UNSAID: Final = frozenset({RouteState.OPEN, RouteState.DOWN, RouteState.UNKNOWN})
-"""States of routes that their nodes tell already, or that there is nothing to tell of."""
+_PRESENT: Final = frozenset({CopyState.LEADER, CopyState.REPLICA, CopyState.LAGGING, CopyState.HELD})
+_PERSISTENT_MOMENTS: Final = frozenset({MomentKind.QUORUM_LOST, MomentKind.ROUTE})
+_ROUTES_WITHOUT_NOTE: Final = frozenset({RouteState.OPEN, RouteState.DOWN, RouteState.UNKNOWN})
+"""The states of routes that get no note: they are healthy or unknown, or the note on a node explains them."""
 
 
 def node_rows(overview: Overview) -> Iterator[list[str]]:
-    """Yield the headers, and then for each node its state, its routes and the numbers of its streams."""
+    """Yield the header of the table of nodes, and then a row for each node.
+
+    A single node has no column for routes, and a cluster without streams has no columns for them.
+    """
     routes = {frozenset((route.one, route.other)): route for route in overview.routes}
-    placements = Counter(stream.copies for stream in overview.streams)
-    is_any_unasked = any(stream.has_leader is None for stream in overview.streams)
+    placement_counts = Counter(stream.copies for stream in overview.streams)
+    has_unknown_leader = any(stream.has_leader is None for stream in overview.streams)
     has_routes = len(overview.nodes) > 1
-    headers = ["node", "state", "routes"] if has_routes else ["node", "state"]
-    yield [*headers, "leads", "replicas", "missing"] if placements else headers
-    for at, (node, name) in enumerate(zip(overview.nodes, _short_names(overview.nodes), strict=True)):
-        row = [name, f"{node.state}, meta leader" if node.is_leader else str(node.state)]
+
+    headers = ["node", "state"]
+    if has_routes:
+        headers.append("routes")
+    if placement_counts:
+        headers += ["leads", "replicas", "missing"]
+    yield headers
+
+    names = _short_names(overview.nodes)
+    for index, node in enumerate(overview.nodes):
+        state = f"{node.state}, meta leader" if node.is_leader else str(node.state)
+        row = [names[index], state]
         if has_routes:
-            own = (routes.get(frozenset((node.name, other.name))) for other in overview.nodes if other is not node)
-            row.append(_route_count([_is_connected(node, route) for route in own]))
-        if placements:
-            # a node that is down has its replicas on disk
-            on_disk = {CopyState.OFFLINE} if node.state is NodeState.DOWN else set()
-            row.append(_at_least(_copies(placements, at, {CopyState.LEADER}), is_partial=is_any_unasked))
-            row += [_count(placements, at, _HOLDS | on_disk), _count(placements, at, _MISSING - on_disk)]
+            peers = [other for other in overview.nodes if other is not node]
+            peer_routes = [routes.get(frozenset((node.name, peer.name))) for peer in peers]
+            row.append(_route_count([_is_connected(node, route) for route in peer_routes]))
+        if placement_counts:
+            row += _stream_cells(placement_counts, node, index, has_unknown_leader=has_unknown_leader)
         yield row
+
+
+def _stream_cells(
+    placement_counts: Counter[tuple[Copy, ...]], node: NodeView, node_index: int, *, has_unknown_leader: bool
+) -> list[str]:
+    """Return how many streams a node leads, of how many it has a replica, and of how many its replica is missing.
+
+    ``placement_counts`` has the number of streams for each arrangement of replicas, in the order of the nodes.
+    """
+
+    def count(states: Collection[CopyState]) -> int:
+        return sum(streams for copies, streams in placement_counts.items() if copies[node_index].state in states)
+
+    # the replicas of a node that is down are offline, but still on its disk
+    on_disk = {CopyState.OFFLINE} if node.state is NodeState.DOWN else set()
+    has_unknown_replica = count({CopyState.UNKNOWN}) > 0
+    return [
+        _at_least(count({CopyState.LEADER}), is_partial=has_unknown_leader),
+        _at_least(count(_PRESENT | on_disk), is_partial=has_unknown_replica),
+        _at_least(count(_MISSING - on_disk), is_partial=has_unknown_replica),
+    ]
 
 
 def notes(overview: Overview, now: float) -> Iterator[str]:
@@ -61,11 +91,13 @@ def notes(overview: Overview, now: float) -> Iterator[str]:
 
 
 def _short_names(nodes: tuple[NodeView, ...]) -> list[str]:
-    """Return names for the head of a column: of host names the first part, where it tells them apart."""
+    """Return names that fit into a column. Long host names lose their domain, if they stay distinct without it."""
     names = [node.name for node in nodes]
-    first = [name.partition(".")[0] for name in names]
-    fit = all(len(name) <= _LONGEST for name in names)
-    return [shorten(name, _LONGEST) for name in (names if fit or len(set(first)) < len(names) else first)]
+    without_domains = [name.partition(".")[0] for name in names]
+    is_any_too_long = any(len(name) > _MAX_NAME_LENGTH for name in names)
+    if is_any_too_long and len(set(without_domains)) == len(names):
+        names = without_domains
+    return [shorten(name, _MAX_NAME_LENGTH) for name in names]
 
 
 def _is_connected(node: NodeView, route: RouteView | None) -> bool | None:
@@ -76,90 +108,102 @@ def _is_connected(node: NodeView, route: RouteView | None) -> bool | None:
 
 
 def _route_count(connected: list[bool | None]) -> str:
-    unknown = connected.count(None)
-    if unknown == len(connected):
+    unknown_count = connected.count(None)
+    if unknown_count == len(connected):
         return "unknown"
-    return f"{connected.count(True)} of {len(connected)}{f', {unknown} unknown' if unknown else ''}"
-
-
-def _count(placements: Counter[tuple[Copy, ...]], at: int, states: Collection[CopyState]) -> str:
-    """Count the streams of which a node has such a copy; what is not known of others makes it the least number."""
-    return _at_least(_copies(placements, at, states), is_partial=_copies(placements, at, {CopyState.UNKNOWN}) > 0)
-
-
-def _copies(placements: Counter[tuple[Copy, ...]], at: int, states: Collection[CopyState]) -> int:
-    return sum(streams for copies, streams in placements.items() if copies[at].state in states)
+    text = f"{connected.count(True)} of {len(connected)}"
+    return f"{text}, {unknown_count} unknown" if unknown_count else text
 
 
 def _at_least(count: int, *, is_partial: bool) -> str:
-    return "?" if is_partial and not count else f"{count}+" if is_partial else str(count)
+    """Return a count as text. A lower bound is written as ``3+``, or as ``?`` if it is zero."""
+    if not is_partial:
+        return str(count)
+    return f"{count}+" if count else "?"
 
 
 def _node_notes(overview: Overview, now: float) -> Iterator[str]:
     for node in overview.nodes:
         if node.state is not NodeState.UP:
-            heard = f"; last contact {ago(node.heard_at, now)}" if node.heard_at is not None else ""
-            yield f"{one_line(node.name)} {_IS[node.state]}: {one_line(node.how)}{heard}"
+            last_contact = f"; last contact {ago(node.heard_at, now)}" if node.heard_at is not None else ""
+            yield f"{one_line(node.name)} {_NODE_STATE_TEXTS[node.state]}: {one_line(node.how)}{last_contact}"
 
 
-_IS: Final = {NodeState.DOWN: "is down", NodeState.UNKNOWN: "is in an unknown state"}
+_NODE_STATE_TEXTS: Final = {NodeState.DOWN: "is down", NodeState.UNKNOWN: "is in an unknown state"}
 
 
 def _route_notes(overview: Overview) -> Iterator[str]:
     for route in overview.routes:
-        if route.state not in _UNSAID:
+        if route.state not in _ROUTES_WITHOUT_NOTE:
             yield f"{one_line(route.one)} and {one_line(route.other)}: {one_line(route.why)}"
 
 
 def _moment_notes(overview: Overview, now: float) -> Iterator[str]:
-    """Tell since when, as the logs know it, where something is not as it should be."""
-    is_up = {node.name for node in overview.nodes if node.state is NodeState.UP}
-    is_well = len(is_up) == len(overview.nodes) and not any(stream.is_faulty for stream in overview.streams)
-    if is_well and all(route.state is RouteState.OPEN for route in overview.routes):
+    """Yield from the logs when the present faults began: a stop, a lost quorum, a route error.
+
+    Yield nothing if all nodes, streams and routes are healthy.
+    """
+    running_nodes = {node.name for node in overview.nodes if node.state is NodeState.UP}
+    is_healthy = (
+        len(running_nodes) == len(overview.nodes)
+        and not any(stream.is_faulty for stream in overview.streams)
+        and all(route.state is RouteState.OPEN for route in overview.routes)
+    )
+    if is_healthy:
         return
-    reached = {moment.node: moment.at or 0.0 for moment in overview.moments if moment.kind is MomentKind.QUORUM_REACHED}
+    quorum_reached_at = {
+        moment.node: moment.at or 0.0 for moment in overview.moments if moment.kind is MomentKind.QUORUM_REACHED
+    }
     for moment in overview.moments:
-        is_over = moment.is_over or (
-            moment.kind is MomentKind.QUORUM_LOST and reached.get(moment.node, 0.0) >= (moment.at or 0.0)
+        if moment.at is None or moment.is_over:
+            continue
+        has_quorum_again = (
+            moment.kind is MomentKind.QUORUM_LOST and quorum_reached_at.get(moment.node, 0.0) >= moment.at
         )
-        stopped = moment.kind is MomentKind.STOPPED and moment.node not in is_up
-        if moment.at is not None and not is_over and (stopped or moment.kind in _LASTING):
+        is_unresolved = moment.kind in _PERSISTENT_MOMENTS and not has_quorum_again
+        is_still_stopped = moment.kind is MomentKind.STOPPED and moment.node not in running_nodes
+        if is_unresolved or is_still_stopped:
             yield f"Log of {one_line(moment.node)}: {MOMENT_WORDS[moment.kind]} {ago(moment.at, now)}"
 
 
 def _stream_notes(overview: Overview) -> Iterator[str]:
+    """Yield the number of streams, and then a line for each group of streams with the same faults."""
     faulty = [stream for stream in overview.streams if stream.is_faulty]
     if not overview.streams:
         yield "no streams found"
     elif not faulty:
-        unknown = sum(stream.has_leader is None for stream in overview.streams)
-        known = f"; the leader of {unknown} is unknown" if unknown else ""
-        yield f"{plural(len(overview.streams), 'stream')}, no missing leader or replica found{known}"
+        unknown_count = sum(stream.has_leader is None for stream in overview.streams)
+        caveat = f"; the leader of {unknown_count} is unknown" if unknown_count else ""
+        yield f"{plural(len(overview.streams), 'stream')}, no missing leader or replica found{caveat}"
     else:
         yield f"{plural(len(overview.streams), 'stream')}, {len(faulty)} with a problem:"
-        alike: dict[str, list[str]] = {}
-        count = Counter(stream.stream for stream in faulty)
+        name_counts = Counter(stream.stream for stream in faulty)
+        names_by_faults: dict[str, list[str]] = {}
         for stream in faulty:
-            account = f" of {shorten(stream.account_name or stream.account)}" if count[stream.stream] > 1 else ""
-            alike.setdefault(_trouble(stream, overview), []).append(f"{shorten(stream.stream, 40)}{account}")
-        for words, names in alike.items():
-            yield f"- {listing(names, len(names))}: {words}"
+            name = shorten(stream.stream, 40)
+            is_ambiguous = name_counts[stream.stream] > 1
+            if is_ambiguous:
+                name += f" of {shorten(stream.account_name or stream.account)}"
+            names_by_faults.setdefault(_describe_faults(stream, overview), []).append(name)
+        for faults, names in names_by_faults.items():
+            yield f"- {listing(names, len(names))}: {faults}"
 
 
-def _trouble(stream: Placement, overview: Overview) -> str:
-    words = ["no leader"] if stream.has_leader is False else []
-    for state, said in _SAID.items():
+def _describe_faults(stream: Placement, overview: Overview) -> str:
+    """Return the faults of a stream as a list in one line: ``no leader, offline on node2``."""
+    faults = ["no leader"] if stream.has_leader is False else []
+    for state, label in _REPLICA_FAULT_LABELS.items():
         nodes = [node.name for node, copy in zip(overview.nodes, stream.copies, strict=True) if copy.state is state]
         if nodes:
-            words.append(f"{said} {listing(nodes)}")
+            faults.append(f"{label} {listing(nodes)}")
     if stream.elsewhere:
-        words.append(elsewhere_words(stream.elsewhere))
+        faults.append(elsewhere_words(stream.elsewhere))
     if stream.unplaced:
-        words.append(unplaced_words(stream.num_replicas, stream.unplaced))
-    return ", ".join(words)
+        faults.append(unplaced_words(stream.num_replicas, stream.unplaced))
+    return ", ".join(faults)
 
 
-_SAID: Final = {
+_REPLICA_FAULT_LABELS: Final = {
     CopyState.ABSENT: "missing on",
     CopyState.OFFLINE: "offline on",
     CopyState.LAGGING: "behind on",

@@ -11,7 +11,7 @@ from symphony_doctor.model.report import CheckResult, Report, Status
 from symphony_doctor.model.words import plural
 from symphony_doctor.reports._words import listing
 
-_WORDS: Final = {
+_MEANS_TEXTS: Final = {
     Means.SYSTEM_CREDENTIALS: "system account, with {source}",
     Means.SYSTEM_SEED: "system account, with a seed in {source}",
     Means.MONITORING_PORT: "monitoring port",
@@ -22,39 +22,65 @@ _WORDS: Final = {
 
 
 def access_words(report: Report) -> str:
-    """Say by which means the state of the servers was obtained; nothing if no server was reached."""
-    if (probe := report.overview.probe) is not None:
-        name = one_line(probe.source.rpartition("/")[2])
-        return "Symphony account" if probe.is_own_user else f"the user in {name}" if name else ""
-    used = [each for each in report.access if each.failure is None]
-    # the name of a file is enough for one line; the JSON report has its path
-    said = (_WORDS[each.means].format(source=each.source.rpartition("/")[2], account=each.account) for each in used)
-    words = ", ".join(dict.fromkeys(said))
-    if any(each.means.is_system for each in used):
-        return one_line(words)
-    if not words and not any("info" in node.sources for node in report.nodes):
-        return ""
-    # a bundle of an earlier release does not have its means
-    is_unknown = not words and any("nats" in node.sources for node in report.nodes)
-    return "" if is_unknown else f"{one_line(words) or 'open ports only'}; no login to the system account"
+    """Describe how the state of the servers was obtained, for the line "Access" of a report.
+
+    Return an empty string if no server was reached, or if the means are unknown.
+    """
+    probe = report.overview.probe
+    if probe is not None:
+        if probe.is_own_user:
+            return "Symphony account"
+        file_name = one_line(_file_name(probe.source))
+        return f"the user in {file_name}" if file_name else ""
+
+    successful = [access for access in report.access if access.failure is None]
+    descriptions = [
+        _MEANS_TEXTS[access.means].format(source=_file_name(access.source), account=access.account)
+        for access in successful
+    ]
+    text = ", ".join(dict.fromkeys(descriptions))
+    if any(access.means.is_system for access in successful):
+        return one_line(text)
+    if not text:
+        was_port_reached = any("info" in node.sources for node in report.nodes)
+        # a bundle of an earlier release has the answers of servers, but does not record how they were obtained
+        has_unrecorded_login = any("nats" in node.sources for node in report.nodes)
+        if not was_port_reached or has_unrecorded_login:
+            return ""
+    return f"{one_line(text) or 'open ports only'}; no login to the system account"
+
+
+def _file_name(path: str) -> str:
+    """Return the last part of a path, which is enough for one line. The JSON report has the whole path."""
+    return path.rpartition("/")[2]
 
 
 def counts(results: Iterable[CheckResult], unit: str = "") -> str:
-    """Count checks that found nothing: ``12 passed, 9 passed on node1, 2 skipped``. ``unit`` names the first."""
-    every = list(results)
-    partly = [each.passed_on for each in every if each.passed_on]
-    nodes = [node for node in (partly[0] if partly else ()) if all(node in each for each in partly)]
-    where = listing(nodes, 2) if nodes else "some nodes"
-    numbers = {
-        "passed": sum(each.status is Status.PASSED for each in every),
-        f"passed on {where}": len(partly),
-        "skipped": sum(each.status is Status.SKIPPED for each in every) - len(partly),
+    """Count the checks that found nothing: ``12 passed, 9 passed on node1, 2 skipped``.
+
+    A ``unit`` such as ``check`` follows the first number. A check that passed on only some nodes has the status
+    "skipped", but is not counted as such.
+    """
+    all_results = list(results)
+    partly_passed = [result for result in all_results if result.passed_on]
+    count_by_outcome = {
+        "passed": sum(result.status is Status.PASSED for result in all_results),
+        f"passed on {_common_nodes_text(partly_passed)}": len(partly_passed),
+        "skipped": sum(result.status is Status.SKIPPED for result in all_results) - len(partly_passed),
     }
     parts: list[str] = []
-    for outcome, number in numbers.items():
-        if not number:
+    for outcome, count in count_by_outcome.items():
+        if not count:
             continue
-        names_unit = unit and not parts
-        amount = plural(number, unit) if names_unit else number
+        is_first_number = not parts
+        amount = plural(count, unit) if unit and is_first_number else count
         parts.append(f"{amount} {outcome}")
     return ", ".join(parts)
+
+
+def _common_nodes_text(results: list[CheckResult]) -> str:
+    """Name the nodes on which all of these checks passed; ``some nodes`` if there are none."""
+    common_nodes = list(results[0].passed_on) if results else []
+    for result in results[1:]:
+        common_nodes = [node for node in common_nodes if node in result.passed_on]
+    return listing(common_nodes, 2) if common_nodes else "some nodes"

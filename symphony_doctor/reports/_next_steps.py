@@ -9,8 +9,7 @@ from msgspec import Struct
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.finding import CommandHost, Severity
-from symphony_doctor.model.lookup import by_key
-from symphony_doctor.model.report import Report
+from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.reports._words import listing
 from symphony_doctor.reports.areas import down_nodes
 
@@ -36,23 +35,29 @@ class NextStep(Struct, frozen=True):
 
 
 def next_steps(report: Report, *, is_healthy: bool) -> Iterator[NextStep]:
-    """Yield the steps after the verdict, the most useful first."""
+    """Yield the steps that a report recommends after its verdict, the most useful first.
+
+    A report on bundles only says where its commands belong. Unfinished work comes before any new offer.
+    """
     if report.origin is not None:
         yield from map(NextStep, _origin_lines(report, report.origin))
         return
     if report.pending_restart:
         yield NextStep("To complete the repair", shell_line(*report.pending_restart))
         return
-    for earlier in report.unfinished:
-        words = "To continue" if earlier.command else f"To continue, repeat that `{earlier.name}`."
-        yield NextStep(words, earlier.command, repairs=True)
-    # a restart cannot continue before the problems are repaired
-    if any(earlier.name != "restart" or not _has_problems(report) for earlier in report.unfinished):
+    for interrupted in report.unfinished:
+        text = "To continue" if interrupted.command else f"To continue, repeat that `{interrupted.name}`."
+        yield NextStep(text, interrupted.command, repairs=True)
+    # a restart cannot continue before the problems are repaired, so the offers must follow it
+    can_continue_now = any(
+        interrupted.name != "restart" or not _has_problems(report) for interrupted in report.unfinished
+    )
+    if can_continue_now:
         return
     offers = list(_offers(report))
     yield from offers
-    # A few checks do not show that this is a good time for a restart. Beside problems, the report has the command
-    # only if these can wait.
+    # Setting up access restarts a node, and a few selected checks do not show that this is a good time for it.
+    # A report with problems has a `credentials_command` only if these problems can wait.
     is_good_time = (is_healthy or _has_problems(report)) and not report.is_narrowed
     if report.credentials_command and is_good_time:
         state = "is healthy" if is_healthy else "has no error"
@@ -62,8 +67,13 @@ def next_steps(report: Report, *, is_healthy: bool) -> Iterator[NextStep]:
 
 
 def _offers(report: Report) -> Iterator[NextStep]:
-    """Yield the commands that repair the problems, and that collect the missing evidence."""
-    if report.is_interactive and report.reading_repair and not report.is_narrowed:
+    """Yield the commands that repair the problems, and those that collect the missing evidence.
+
+    A person at a terminal gets one `fix` that does both, if there is one. Otherwise a command that reads more nodes
+    comes before the repair, and any other diagnosis comes after it.
+    """
+    offers_one_command = report.is_interactive and report.reading_repair and not report.is_narrowed
+    if offers_one_command:
         purpose = "To check and repair all nodes (asks before changes)"
         if _has_problems(report):
             purpose = "Run this next. It reads all nodes, plans the repair, and asks before changes"
@@ -77,46 +87,58 @@ def _offers(report: Report) -> Iterator[NextStep]:
         return
     if repair:
         yield repair
-    if report.next_command not in {(), report.credentials_command}:
+    # the command that sets up access is offered separately
+    if report.next_command and report.next_command != report.credentials_command:
         yield NextStep("To see the rest", shell_line(*report.next_command))
 
 
 def repair_step(report: Report) -> NextStep | None:
-    """Return the first offered `fix` that needs no decision. It names its checks if it leaves other problems."""
-    problems = [found for found in report.with_one_repair().roots if found.severity > Severity.INFO]
-    codes_by_command = by_key(
-        (remedy.fix_command, found.code)
-        for found in problems
-        for remedy in found.finding.remedies
-        # a choice is offered only together with its explanation
-        if remedy.fix_arguments and not remedy.is_choice
-    )
+    """Return the first offered `fix` that needs no decision of the operator; ``None`` if there is none.
+
+    If that command does not repair all problems, the text names the checks whose problems it repairs.
+    """
+    problems = [root for root in report.with_one_repair().roots if root.severity > Severity.INFO]
+    codes_by_command: dict[str, list[str]] = {}
+    for problem in problems:
+        for remedy in problem.finding.remedies:
+            # a choice is offered only together with its explanation
+            if remedy.fix_arguments and not remedy.is_choice:
+                codes_by_command.setdefault(remedy.fix_command, []).append(problem.code)
     if not codes_by_command:
         return None
-    command, codes = next(iter(codes_by_command.items()))
-    words = "To repair"
-    if len(codes) < len(problems):
-        words += f" {listing(dict.fromkeys(codes), 3)}"
+    first_command = next(iter(codes_by_command))
+    repaired_codes = codes_by_command[first_command]
+    text = "To repair"
+    if len(repaired_codes) < len(problems):
+        text += f" {listing(dict.fromkeys(repaired_codes), 3)}"
     if report.is_interactive:
-        words += " (asks before changes)"
-    return NextStep(words, command, repairs=True)
+        text += " (asks before changes)"
+    return NextStep(text, first_command, repairs=True)
 
 
 def _origin_lines(report: Report, origin: CommandHost) -> Iterator[str]:
-    """Yield where the commands of a report on bundles belong."""
-    remedies = (remedy for found in report.roots if found.severity > Severity.INFO for remedy in found.finding.remedies)
-    if not any(remedy.commands or remedy.action for remedy in remedies):
+    """Yield on which machine to run the commands of a report on bundles; nothing if the report has no commands."""
+    problems = [root for root in report.roots if root.severity > Severity.INFO]
+    if not any(map(_has_commands, problems)):
         return
     yield f"This is a bundle. Commands that name no host are for {one_line(origin.name)}."
     if origin.has_pseudonyms:
         yield "Replace its pseudonyms in commands. `bundle collect` has printed where the list of real names is."
 
 
+def _has_commands(reported: ReportedFinding) -> bool:
+    return any(remedy.commands or remedy.action for remedy in reported.finding.remedies)
+
+
 def _other_ways_to_see_more(report: Report) -> Iterator[NextStep]:
-    """Yield the next step of a partial report if no other diagnosis from here can see more."""
+    """Yield advice on how to complete a partial report, when no command from this machine can collect more.
+
+    Yield nothing if the report has problems, unless all nodes are down.
+    """
     are_pods = any(node.is_pod for node in report.nodes)
     unread_hosts = [] if are_pods else [node.name for node in report.nodes if "files" not in node.sources]
-    if len(down_nodes(report)) == len(report.nodes) and not are_pods:
+    are_all_down = len(down_nodes(report)) == len(report.nodes)
+    if are_all_down and not are_pods:
         yield NextStep("To see the rest, run the doctor as root on another node.")
     elif _has_problems(report):
         return  # their remedies come first
@@ -133,4 +155,4 @@ def _other_ways_to_see_more(report: Report) -> Iterator[NextStep]:
 
 
 def _has_problems(report: Report) -> bool:
-    return any(found.severity > Severity.INFO for found in report.findings)
+    return any(reported.severity > Severity.INFO for reported in report.findings)

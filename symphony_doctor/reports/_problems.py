@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from itertools import chain
 from typing import Final
 
 from msgspec import Struct
@@ -15,11 +16,19 @@ from symphony_doctor.model.finding import CommandHost, EvidenceEntry, Finding, R
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report, ReportedFinding, findings_by_root
 from symphony_doctor.model.steps import Doctor, OkToStop, Wait
-from symphony_doctor.reports._alike import differences, named, names_of, on_all, one_sentence, pattern, with_others
+from symphony_doctor.reports._alike import (
+    differences,
+    names_of,
+    on_all,
+    one_sentence,
+    pattern,
+    short_list,
+    with_others,
+)
 from symphony_doctor.reports._words import listing, paragraphs, shorten
 
-_ALIKE: Final = 3
-"""From so many root findings of one check on, they are shown as one problem. Two must be equal for that."""
+_MIN_FINDINGS_TO_MERGE: Final = 3
+"""This many root findings of one check are shown as one problem. Fewer are merged only if they are equal."""
 
 _MAX_CASES: Final = 8
 _MAX_EVIDENCE: Final = 6
@@ -56,25 +65,24 @@ class Repair(Struct, frozen=True):
 
     @property
     def blocks(self) -> tuple[Block, ...]:
-        """Return the blocks of all findings. Single commands after the same sentence share it."""
-        found: list[Block] = []
+        """Return the manual steps of all findings in one sequence.
+
+        If consecutive findings differ only in one final command, their commands stand together below one sentence.
+        """
+        merged: list[Block] = []
         previous: tuple[Block, ...] = ()
         for blocks in self.by_hand:
-            if (
-                blocks
-                and _frame(blocks) == _frame(previous)
-                and all(len(each[-1].lines) == 1 for each in (blocks, previous))
-            ):
-                found[-1] = Block(found[-1].text, found[-1].lines + blocks[-1].lines)
+            if _differ_only_in_last_command(blocks, previous):
+                merged[-1] = Block(merged[-1].text, merged[-1].lines + blocks[-1].lines)
             else:
-                found += blocks
+                merged += blocks
             previous = blocks
-        return tuple(found)
+        return tuple(merged)
 
     @property
     def length(self) -> int:
         """Return the number of commands and tasks by hand."""
-        return sum(len(each.lines) or 1 for each in self.blocks)
+        return sum(len(block.lines) or 1 for block in self.blocks)
 
     @property
     def is_long(self) -> bool:
@@ -82,15 +90,18 @@ class Repair(Struct, frozen=True):
         return self.length > _MAX_COMMANDS
 
 
-def _frame(blocks: tuple[Block, ...]) -> tuple[Block | str, ...]:
-    return (*blocks[:-1], blocks[-1].text) if blocks else ()
+def _differ_only_in_last_command(blocks: tuple[Block, ...], other: tuple[Block, ...]) -> bool:
+    if not blocks or not other:
+        return False
+    has_same_lead = blocks[:-1] == other[:-1] and blocks[-1].text == other[-1].text
+    return has_same_lead and len(blocks[-1].lines) == len(other[-1].lines) == 1
 
 
 class Problem(Struct, frozen=True):
-    """One or more root findings of one check, and the findings that they explain, as harmless text.
+    """One or more root findings of one check, and the findings that they explain. Its texts are safe to print.
 
-    ``title`` states the first finding, and those that equal it but for names. ``cases`` state the others in the same
-    way, and ``more_cases`` is the number of findings that are not listed. ``roots`` are the reported root findings.
+    ``title`` states the first finding, and those that differ from it only in names. ``cases`` state the others in the
+    same way, and ``more_cases`` is the number of findings that are not listed. ``roots`` are the root findings.
     """
 
     severity: Severity
@@ -108,7 +119,7 @@ class Problem(Struct, frozen=True):
     @property
     def headline(self) -> str:
         """Return the title, with the number of the root findings that it does not state."""
-        return with_others(self.title, len(self.roots) - len(_equal_titles(self.roots)[0]))
+        return with_others(self.title, len(self.roots) - len(_title_groups(self.roots)[0]))
 
     @property
     def has_many(self) -> bool:
@@ -117,55 +128,72 @@ class Problem(Struct, frozen=True):
 
     @property
     def is_data_at_risk(self) -> bool:
-        """Tell whether it is of the family that comes before all others."""
+        """Tell whether it warns of a loss of data. Such problems are shown before all others."""
         return self.code.startswith("DL")
 
     @property
     def is_note(self) -> bool:
-        """Tell whether it is only worth knowing, together with all that it explains."""
-        return all(severity is Severity.INFO for severity in (self.severity, *(e.severity for e in self.explained)))
+        """Tell whether the problem and all findings that it explains are only information."""
+        return self.severity is Severity.INFO and all(related.severity is Severity.INFO for related in self.explained)
 
 
 def problems_of(report: Report, *, verbose: bool) -> tuple[Problem, ...]:
-    """Return the problems in the order of the report; ``verbose`` keeps every finding by itself and in full.
+    """Group the findings of a report into problems: root causes, each with the findings that it explains.
 
-    Each finding then has the command that repairs only that finding.
+    Usually, similar root causes become one problem, and the evidence is cut short. With ``verbose``, each root cause
+    stays separate, with all its evidence and with the command that repairs only that finding.
     """
     if not verbose:
         report = report.with_one_repair()
-    by_id = {item.id: item for item in report.findings}
-    # a finding whose cause is not there is a root, so none is lost
-    trees = findings_by_root(report.findings)
-    roots = [item for item in by_id.values() if item.id in trees]
-    groups = by_key(((root.severity, root.code), root) for root in roots)
-    joined = {key for key, alike in groups.items() if len(alike) >= _ALIKE or _are_equal(alike)}
-    units: list[list[ReportedFinding]] = []
+    findings_by_id = {reported.id: reported for reported in report.findings}
+    # a finding whose cause is not in the report counts as a root, so that none is lost
+    findings_by_root_id = findings_by_root(report.findings)
+    roots = [reported for reported in findings_by_id.values() if reported.id in findings_by_root_id]
+    if verbose:
+        root_groups = [[root] for root in roots]
+        max_evidence = None
+    else:
+        root_groups = _group_similar_roots(roots)
+        max_evidence = _MAX_EVIDENCE if len(root_groups) == 1 else _MAX_EVIDENCE_OF_MANY
+
+    all_nodes = tuple(node.name for node in report.nodes)
+    problems = []
+    for group in root_groups:
+        explained: list[ReportedFinding] = []
+        for root in group:
+            explained += [reported for reported in findings_by_root_id[root.id] if reported.id != root.id]
+        problems.append(_build_problem(group, tuple(explained), all_nodes, max_evidence=max_evidence))
+    return tuple(problems)
+
+
+def _group_similar_roots(roots: list[ReportedFinding]) -> list[list[ReportedFinding]]:
+    """Return the root findings in groups, each of which is shown as one problem.
+
+    Findings of the same check and severity form a group if they are many, or equal except for names.
+    A group takes the place of its first finding. Every other finding is a group of its own.
+    """
+    roots_by_kind = by_key(((root.severity, root.code), root) for root in roots)
+    merged_kinds = {
+        kind for kind, similar in roots_by_kind.items() if len(similar) >= _MIN_FINDINGS_TO_MERGE or _are_equal(similar)
+    }
+    groups = []
     for root in roots:
-        alike = groups[root.severity, root.code]
-        if verbose or (root.severity, root.code) not in joined:
-            units.append([root])
-        elif alike[0] is root:
-            units.append(alike)
-    most = _MAX_EVIDENCE if len(units) == 1 else _MAX_EVIDENCE_OF_MANY
-    everywhere = tuple(node.name for node in report.nodes)
-    return tuple(
-        _problem(
-            unit,
-            tuple(item for root in unit for item in trees[root.id] if item.id != root.id),
-            everywhere,
-            most=None if verbose else most,
-        )
-        for unit in units
-    )
+        kind = (root.severity, root.code)
+        similar = roots_by_kind[kind]
+        if kind not in merged_kinds:
+            groups.append([root])
+        elif root is similar[0]:
+            groups.append(similar)
+    return groups
 
 
 def _are_equal(roots: Sequence[ReportedFinding]) -> bool:
     """Tell whether findings differ only in names, and their details also in values."""
     details = {pattern(root.finding.detail, names_of(root.finding), without_values=True) for root in roots}
-    return len(details) == len(_equal_titles(roots)) == 1
+    return len(details) == len(_title_groups(roots)) == 1
 
 
-def _equal_titles(roots: Sequence[ReportedFinding]) -> list[list[str]]:
+def _title_groups(roots: Sequence[ReportedFinding]) -> list[list[str]]:
     """Return the titles of findings, in groups that differ only in names."""
     titles = ((one_line(root.finding.title), names_of(root.finding)) for root in roots)
     return list(by_key((pattern(title, names), title) for title, names in titles).values())
@@ -173,22 +201,24 @@ def _equal_titles(roots: Sequence[ReportedFinding]) -> list[list[str]]:
 
 def explained_groups(problem: Problem) -> list[tuple[str, list[ReportedFinding]]]:
     """Return the findings that go away with a problem, and those that can stay, each after their label."""
-    following = [found for found in problem.explained if not found.only_waits]
-    waiting = [found for found in problem.explained if found.only_waits]
+    following = [related for related in problem.explained if not related.only_waits]
+    waiting = [related for related in problem.explained if related.only_waits]
     return [(label, group) for label, group in (("Related", following), ("Also found", waiting)) if group]
 
 
 def related_words(problem: Problem, findings: Iterable[ReportedFinding]) -> str:
-    """Return the headlines of some findings below a problem, worst first. Omit those that the reader has seen.
+    """Return one line with the headlines of findings that a problem explains, the worst first.
 
-    Of the findings of one check, only the first is named, with the number of the others.
+    Of each check, only the first finding is named, with the number of the others. A headline is omitted if the
+    problem or another check has the same one, because the reader has already seen it.
     """
     code_by_headline = {_headline(root): root.code for root in problem.roots}
     headlines_by_code: dict[str, list[str]] = {}
     for related in sorted(findings, key=lambda related: -related.severity):
         headline = _headline(related)
         first_code = code_by_headline.setdefault(headline, related.code)
-        if first_code == related.code:
+        repeats_other_check = first_code != related.code
+        if not repeats_other_check:
             headlines_by_code.setdefault(related.code, []).append(headline)
     groups = list(headlines_by_code.values())
     parts = [with_others(headlines[0], len(headlines) - 1) for headlines in groups[:_MAX_RELATED]]
@@ -207,56 +237,83 @@ _MAX_RELATED: Final = 3
 
 
 def place_of(
-    nodes: tuple[str, ...], subjects: Iterable[Subject], everywhere: tuple[str, ...], *, full: bool = False
+    nodes: tuple[str, ...], subjects: Iterable[Subject], all_nodes: tuple[str, ...], *, full: bool = False
 ) -> str:
-    """Say where a problem is: on which nodes, and what it is about."""
+    """Describe where a problem is: ``on node1; stream ORDERS of account alice``.
+
+    Long names and long lists of nodes are shortened, unless ``full`` is set.
+    """
     parts = []
-    if nodes and len(everywhere) > 1 and set(nodes) == set(everywhere):
-        parts.append(f"on all {len(everywhere)} nodes")
+    is_on_all_nodes = len(all_nodes) > 1 and set(nodes) == set(all_nodes)
+    if is_on_all_nodes:
+        parts.append(f"on all {len(all_nodes)} nodes")
     elif nodes:
-        parts.append(f"on {listing(nodes, len(nodes) if full else 8)}")
+        max_names = len(nodes) if full else 8
+        parts.append(f"on {listing(nodes, max_names)}")
     for subject in subjects:
-        if subject.kind == "node" and subject.name in nodes:
+        is_already_named = subject.kind == "node" and subject.name in nodes
+        if is_already_named:
             continue
         name = one_line(subject.name) if full else shorten(subject.name, 40)
-        words = f"{one_line(subject.kind)} {name}"
+        text = f"{one_line(subject.kind)} {name}"
         if subject.account:
-            words += f" of account {one_line(subject.account) if full else shorten(subject.account)}"
-        parts.append(words)
+            account = one_line(subject.account) if full else shorten(subject.account)
+            text += f" of account {account}"
+        parts.append(text)
     return "; ".join(parts)
 
 
-def _problem(
+def _build_problem(
     roots: list[ReportedFinding],
     explained: tuple[ReportedFinding, ...],
-    everywhere: tuple[str, ...],
+    all_nodes: tuple[str, ...],
     *,
-    most: int | None,
+    max_evidence: int | None,
 ) -> Problem:
+    """Merge root findings of one check into one problem. If ``max_evidence`` is ``None``, nothing is shortened."""
     first = roots[0]
-    nodes = tuple(dict.fromkeys(node for root in roots for node in root.finding.nodes))
-    details = tuple(dict.fromkeys(line for root in roots for line in paragraphs(root.finding.detail)))
-    evidence = tuple(dict.fromkeys(clean_entry(entry) for root in roots for entry in root.finding.evidence))
-    shown = _foremost(evidence, {one_line(node) for node in nodes}, most)
-    single = len(roots) == 1
-    summaries = {root.id for root in roots if root.is_summary}
-    summarised = [item for item in explained if item.cause in summaries]
-    groups = _equal_titles(roots)
-    title, *cases = map(one_sentence, groups[:_MAX_CASES])
+    is_single = len(roots) == 1
+    nodes = distinct_nodes(roots)
+    subjects = (first.finding.subject,) if is_single else ()
+    evidence = _limit_evidence(distinct_evidence(roots), {one_line(node) for node in nodes}, max_evidence)
+
+    details = tuple(dict.fromkeys(chain.from_iterable(paragraphs(root.finding.detail) for root in roots)))
+    if not is_single:
+        # the first paragraph explains the meaning for all cases
+        details = details[:1]
+
+    title_groups = _title_groups(roots)
+    title, *cases = map(one_sentence, title_groups[:_MAX_CASES])
+
+    # a summary is repaired through the remedies of the findings that it stands for
+    summary_ids = {root.id for root in roots if root.is_summary}
+    summarised = [related for related in explained if related.cause in summary_ids]
+    findings_to_repair = [reported.finding for reported in (*roots, *summarised) if not reported.is_summary]
     return Problem(
         severity=first.severity,
         code=one_line(first.code),
         title=title,
         cases=tuple(cases),
-        more_cases=sum(map(len, groups[_MAX_CASES:])),
-        place=place_of(nodes, (first.finding.subject,) if single else (), everywhere, full=most is None),
-        # of cases with different details the first one's says what it means
-        details=details if single or len(details) == 1 else details[:1],
-        evidence=shown,
+        more_cases=sum(map(len, title_groups[_MAX_CASES:])),
+        place=place_of(nodes, subjects, all_nodes, full=max_evidence is None),
+        details=details,
+        evidence=evidence,
         explained=explained,
-        repairs=repairs_of(each.finding for each in (*roots, *summarised) if not each.is_summary),
+        repairs=repairs_of(findings_to_repair),
         roots=tuple(roots),
     )
+
+
+def distinct_nodes(findings: Iterable[ReportedFinding]) -> tuple[str, ...]:
+    """Return the nodes that some findings name, in their order and without duplicates."""
+    nodes = chain.from_iterable(reported.finding.nodes for reported in findings)
+    return tuple(dict.fromkeys(nodes))
+
+
+def distinct_evidence(findings: Iterable[ReportedFinding]) -> tuple[EvidenceEntry, ...]:
+    """Return the evidence of some findings without duplicates, with each text on one line."""
+    entries = chain.from_iterable(reported.finding.evidence for reported in findings)
+    return tuple(dict.fromkeys(map(clean_entry, entries)))
 
 
 def clean_entry(entry: EvidenceEntry) -> EvidenceEntry:
@@ -264,16 +321,18 @@ def clean_entry(entry: EvidenceEntry) -> EvidenceEntry:
     return EvidenceEntry(*map(one_line, (entry.source, entry.where, entry.expected, entry.actual)))
 
 
-def _foremost(evidence: tuple[EvidenceEntry, ...], concerned: set[str], most: int | None) -> tuple[EvidenceEntry, ...]:
-    """Choose the lines to show, those of the nodes concerned before the others, in their order."""
-    if most is None or len(evidence) <= most:
+def _limit_evidence(
+    evidence: tuple[EvidenceEntry, ...], affected_nodes: set[str], max_entries: int | None
+) -> tuple[EvidenceEntry, ...]:
+    """Return at most ``max_entries`` entries in their original order. Those of the affected nodes are preferred."""
+    if max_entries is None or len(evidence) <= max_entries:
         return evidence
-    ranked = sorted(range(len(evidence)), key=lambda index: (evidence[index].source not in concerned, index))
-    return tuple(evidence[index] for index in sorted(ranked[:most]))
+    ranked = sorted(range(len(evidence)), key=lambda index: (evidence[index].source not in affected_nodes, index))
+    return tuple(evidence[index] for index in sorted(ranked[:max_entries]))
 
 
-class _Shared(Struct):
-    """Remedies with the same words but for their costs, and the findings that have them."""
+class _SharedRemedy(Struct):
+    """Remedies whose texts differ only in their costs, and the findings that have them."""
 
     remedies: dict[Remedy, None]
     findings: list[Finding]
@@ -282,8 +341,8 @@ class _Shared(Struct):
     @property
     def remedy(self) -> Remedy:
         """Return the first remedy, with the costs of all."""
-        costs = dict.fromkeys(cost for remedy in self.remedies for cost in remedy.costs)
-        return replace(next(iter(self.remedies)), costs=tuple(costs))
+        first = next(iter(self.remedies))
+        return replace(first, costs=_distinct_costs(self.remedies))
 
     @property
     def alone(self) -> Remedy:
@@ -299,102 +358,157 @@ class _Shared(Struct):
     def names(self) -> set[str]:
         return set().union(*map(names_of, self.findings))
 
-    def kind(self) -> tuple[object, ...]:
-        """Return all that equal remedies have in common. Destructive ones may differ only in names."""
-        remedy = self.alone
+    def merge_key(self) -> tuple[object, ...]:
+        """Return a key that is equal for the remedies that can be shown as one.
+
+        Their texts may differ in names. Their titles may also differ in values, unless the remedy is destructive.
+        """
         names = self.names
-        # the cost and the risk of an edit are those of the restart that all share
-        shares_restart = self.remedy.alone is not None and bool(self.remedy.without_restart)
-        own_parts = replace(remedy, costs=() if shares_restart else self.remedy.costs).parts
-        parts = tuple((label, pattern(words, names)) for label, words in own_parts)
-        risk = None if shares_restart else remedy.risk
-        title = pattern(one_line(self.action), names, without_values=risk is not Risk.DESTRUCTIVE)
-        return title, parts, risk, self.remedy.alone is None, self.remedy.fix_host, self.is_first
+        # the cost and the risk of such an edit are those of the restart that all share, so they are not compared
+        shares_restart = _is_edit_before_shared_restart(self.remedy)
+        costs = () if shares_restart else self.remedy.costs
+        risk = None if shares_restart else self.alone.risk
+        parts = replace(self.alone, costs=costs).parts
+        part_patterns = tuple((label, pattern(text, names)) for label, text in parts)
+        title_pattern = pattern(one_line(self.action), names, without_values=risk is not Risk.DESTRUCTIVE)
+        return title_pattern, part_patterns, risk, self.remedy.alone is None, self.remedy.fix_host, self.is_first
+
+
+def _distinct_costs(remedies: Iterable[Remedy]) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(chain.from_iterable(remedy.costs for remedy in remedies)))
+
+
+def _is_edit_before_shared_restart(remedy: Remedy) -> bool:
+    """Tell whether a remedy edits a file, and shares the restart after it with the remedies of other findings."""
+    return remedy.alone is not None and bool(remedy.without_restart)
 
 
 def repairs_of(findings: Iterable[Finding]) -> tuple[Repair, ...]:
-    """Return the remedies of some findings. Equal ones become one, with the commands of all."""
-    by_words: dict[tuple[str, Risk, CommandHost | None], _Shared] = {}
+    """Return the remedies of some findings as repairs. Similar remedies become one repair with the commands of all."""
+    # first collect the remedies with the same text, then merge those that differ only in names and values
+    shared_by_text: dict[tuple[str, Risk, CommandHost | None], _SharedRemedy] = {}
     for finding in findings:
         for position, remedy in enumerate(finding.remedies):
-            shared = by_words.setdefault(
-                (replace(remedy, costs=()).text, remedy.risk, remedy.fix_host), _Shared({}, [])
-            )
+            text = replace(remedy, costs=()).text
+            shared = shared_by_text.setdefault((text, remedy.risk, remedy.fix_host), _SharedRemedy({}, []))
             shared.remedies[remedy] = None
             shared.findings.append(finding)
             shared.is_first |= position == 0
-    groups = by_key((shared.kind(), shared) for shared in by_words.values()).values()
-    # two remedies of one finding are alternatives, however much they resemble each other
-    return tuple(
-        _repair(members)
-        for group in groups
-        for members in ([[shared] for shared in group] if _has_alternatives(group) else [group])
-    )
+    similar_groups = by_key((shared.merge_key(), shared) for shared in shared_by_text.values())
+
+    repairs: list[Repair] = []
+    for group in similar_groups.values():
+        if _has_alternatives(group):
+            # two remedies of one finding are alternatives, however much they resemble each other
+            repairs += [_build_repair([shared]) for shared in group]
+        else:
+            repairs.append(_build_repair(group))
+    return tuple(repairs)
 
 
-def _has_alternatives(group: Sequence[_Shared]) -> bool:
-    places = [place for shared in group for place in {(finding.subject, finding.nodes) for finding in shared.findings}]
+def _has_alternatives(group: Sequence[_SharedRemedy]) -> bool:
+    """Tell whether two remedies of a group are for the same subject on the same nodes."""
+    places: list[tuple[Subject, tuple[str, ...]]] = []
+    for shared in group:
+        places += {(finding.subject, finding.nodes) for finding in shared.findings}
     return len(set(places)) < len(places)
 
 
-def _repair(group: Sequence[_Shared]) -> Repair:
-    remedies = [remedy for shared in group for remedy in shared.remedies]
-    words = _one_remedy(group)
+def _build_repair(group: Sequence[_SharedRemedy]) -> Repair:
+    """Return one repair for similar remedies: it has one text for all of them, and the commands of each."""
+    remedies = list(chain.from_iterable(shared.remedies for shared in group))
+    merged = _merge_remedies(group)
+    fix_commands = [remedy.fix_command for remedy in remedies if remedy.fix_command]
+    manual_steps = [blocks for blocks in map(by_hand, remedies) if blocks]
     return Repair(
-        title=one_line(words.title),
-        parts=parts_of(words),
-        caution="" if words.risk is Risk.SAFE else str(words.risk),
-        fix_commands=tuple(dict.fromkeys(remedy.fix_command for remedy in remedies if remedy.fix_command)),
-        by_hand=tuple(dict.fromkeys(filter(None, map(by_hand, remedies)))),
+        title=one_line(merged.title),
+        parts=parts_of(merged),
+        caution="" if merged.risk is Risk.SAFE else str(merged.risk),
+        fix_commands=tuple(dict.fromkeys(fix_commands)),
+        by_hand=tuple(dict.fromkeys(manual_steps)),
         is_first=group[0].is_first,
-        fix_lead=_lead(words.fix_host),
+        fix_lead=_fix_host_line(merged.fix_host),
         is_alternative=any(remedy.is_alternative for remedy in remedies),
         is_last_resort=all(remedy.is_last_resort for remedy in remedies),
         calls_doctor=any(map(_calls_doctor, remedies)),
-        changes_object=SAME_IN_CHART in words.notes,
+        changes_object=SAME_IN_CHART in merged.notes,
         only_diagnoses=all(map(_only_diagnoses, remedies)),
     )
 
 
-def _one_remedy(group: Sequence[_Shared]) -> Remedy:
-    """Return the words for remedies that differ only in names and values."""
-    first = group[0].remedy
+def _merge_remedies(group: Sequence[_SharedRemedy]) -> Remedy:
+    """Return one remedy whose texts stand for a group of remedies that differ only in names and values.
+
+    Where possible, its title names all nodes. Otherwise it gets the follow-up "The same for ...".
+    """
+    merged = group[0].remedy
     if len(group) == 1:
-        return first
-    if first.alone is not None:
-        last = group[-1].remedy  # it has the restart that they share
-        if not last.without_restart and last.procedure:
+        return merged
+    shares_restart = merged.alone is not None
+    if shares_restart:
+        # the last remedy contains the restart that all share
+        last = group[-1].remedy
+        is_whole_repair = not last.without_restart and last.procedure
+        if is_whole_repair:
             return last
-        costs = dict.fromkeys(cost for shared in group for cost in shared.remedy.costs)
-        risks = [last.risk, *(shared.alone.risk for shared in group if last.risk is not Risk.SAFE)]
-        first = replace(first, follow_ups=last.follow_ups, costs=tuple(costs), risk=max(risks, key=list(Risk).index))
+        costs = _distinct_costs(shared.remedy for shared in group)
+        merged = replace(merged, follow_ups=last.follow_ups, costs=costs, risk=_shared_restart_risk(group))
+
     titles = [one_line(shared.action) for shared in group]
-    # a list of nodes must not suggest that they may stop together
-    is_edit = first.risk is Risk.SAFE or (first.alone is not None and bool(first.without_restart))
-    parts = {
-        (shared.remedy if first.alone is None else replace(shared.remedy, follow_ups=(), costs=())).parts
-        for shared in group
-    }
-    if is_edit and len(parts) == 1 and (title := on_all(titles)):
-        return replace(first, title=title)
-    others = named(_other_objects(group))
+    # a list of nodes in the title must not suggest that they may stop together
+    may_list_nodes = merged.risk is Risk.SAFE or _is_edit_before_shared_restart(merged)
+    if may_list_nodes and _have_same_parts(group, ignores_restart=shares_restart):
+        title_for_all_nodes = on_all(titles)
+        if title_for_all_nodes:
+            return replace(merged, title=title_for_all_nodes)
+
+    same_for_others = _same_for_others(group, titles)
+    if shares_restart:
+        return replace(merged, follow_ups=(same_for_others, *merged.follow_ups))
+    return replace(merged, follow_ups=(*merged.follow_ups, same_for_others))
+
+
+def _shared_restart_risk(group: Sequence[_SharedRemedy]) -> Risk:
+    """Return the highest risk of remedies that share a restart. They are safe if the last one, which has it, is."""
+    last_risk = group[-1].remedy.risk
+    if last_risk is Risk.SAFE:
+        return last_risk
+    risks = [last_risk, *(shared.alone.risk for shared in group)]
+    return max(risks, key=list(Risk).index)
+
+
+def _have_same_parts(group: Sequence[_SharedRemedy], *, ignores_restart: bool) -> bool:
+    """Tell whether the texts around the action are equal. A shared restart adds follow-ups and costs to only some."""
+    remedies = [shared.remedy for shared in group]
+    if ignores_restart:
+        remedies = [replace(remedy, follow_ups=(), costs=()) for remedy in remedies]
+    return len({remedy.parts for remedy in remedies}) == 1
+
+
+def _same_for_others(group: Sequence[_SharedRemedy], titles: Sequence[str]) -> str:
+    """Return the follow-up that extends the first remedy of a group to the objects of the other remedies."""
+    text = f"The same for {short_list(_other_objects(group))}"
     names = set().union(*(shared.names for shared in group))
-    has_own_values = any(not names.issuperset(words) for words in differences(titles))
-    same = f"The same for {others}{', with the values that -v shows' if has_own_values else ''}"
-    return replace(first, follow_ups=(same, *first.follow_ups) if first.alone else (*first.follow_ups, same))
+    differ_in_values = any(not names.issuperset(words) for words in differences(titles))
+    return f"{text}, with the values that -v shows" if differ_in_values else text
 
 
-def _other_objects(group: Sequence[_Shared]) -> list[str]:
-    """Return the objects of all remedies but the first; their nodes if that is all in which they differ."""
+def _other_objects(group: Sequence[_SharedRemedy]) -> list[str]:
+    """Name the subjects of all remedies but the first. If these differ only in their nodes, name the nodes."""
     first = group[0].findings[0]
-    others = [finding for shared in group[1:] for finding in shared.findings]
-    own_name = pattern(first.subject.name.replace("/", " "), first.nodes)
-    if all(
-        finding.nodes != first.nodes and pattern(finding.subject.name.replace("/", " "), finding.nodes) == own_name
-        for finding in others
-    ):
-        return [node for finding in others for node in finding.nodes]
+    others = list(chain.from_iterable(shared.findings for shared in group[1:]))
+    first_pattern = _subject_pattern(first)
+    differ_only_in_nodes = all(
+        finding.nodes != first.nodes and _subject_pattern(finding) == first_pattern for finding in others
+    )
+    if differ_only_in_nodes:
+        return list(chain.from_iterable(finding.nodes for finding in others))
     return [finding.subject.name for finding in others]
+
+
+def _subject_pattern(finding: Finding) -> tuple[str | None, ...]:
+    """Return the words in the name of a finding's subject, with ``None`` in place of its nodes."""
+    return pattern(finding.subject.name.replace("/", " "), finding.nodes)
 
 
 def usual_repairs(repairs: Iterable[Repair]) -> tuple[Repair, ...]:
@@ -423,7 +537,8 @@ def _only_diagnoses(remedy: Remedy) -> bool:
     return False
 
 
-def _lead(host: CommandHost | None) -> str:
+def _fix_host_line(host: CommandHost | None) -> str:
+    """Return the line above a `fix` command that names its machine; empty for the doctor's own machine."""
     if host is None:
         return ""
     ssh = ", which needs SSH to the other nodes" if host.needs_ssh else ""
@@ -441,37 +556,46 @@ def by_hand(remedy: Remedy) -> tuple[Block, ...]:
 
 
 def remedy_lines(remedy: Remedy) -> tuple[str, ...]:
-    """Return the command of the doctor and the way by hand as plain text."""
-    manual = tuple(block_lines(by_hand(remedy)))
+    """Return the `fix` command of a remedy and its manual steps as lines of plain text."""
+    manual_lines = tuple(block_lines(by_hand(remedy)))
     if not remedy.fix_command:
-        return manual
-    return (*filter(None, (_lead(remedy.fix_host), remedy.fix_command)), *(("Or by hand:", *manual) if manual else ()))
+        return manual_lines
+    host_line = _fix_host_line(remedy.fix_host)
+    lines = [host_line, remedy.fix_command] if host_line else [remedy.fix_command]
+    if manual_lines:
+        lines += ["Or by hand:", *manual_lines]
+    return tuple(lines)
 
 
-def foremost(repairs: Iterable[Repair]) -> tuple[tuple[Repair, ...], int]:
-    """Return the repairs of many findings with few commands, and for how many findings they are left out.
+def limit_commands(repairs: Iterable[Repair]) -> tuple[tuple[Repair, ...], int]:
+    """Shorten the repairs of many findings to a few manual commands, and show each `fix` command only once.
 
-    Only what is safe is left out, and never a part of what one finding needs.
+    Return the shortened repairs, and the number of findings whose manual steps were omitted. The steps of one finding
+    are shown completely or not at all, and those of the first finding are always shown.
     """
     shown: list[Repair] = []
-    length = 0
-    left = 0
-    offered: set[str] = set()
+    shown_length = 0
+    omitted_count = 0
+    shown_fix_commands: set[str] = set()
     for repair in repairs:
-        if repair.caution or not repair.is_first:
+        is_risky_or_fallback = repair.caution or not repair.is_first
+        if is_risky_or_fallback:
             shown.append(repair)
             continue
-        kept = replace(
-            repair, by_hand=(), fix_commands=tuple(each for each in repair.fix_commands if each not in offered)
-        )
-        offered.update(repair.fix_commands)
-        for blocks in repair.by_hand:
-            longer = replace(kept, by_hand=(*kept.by_hand, blocks))
-            if left or ((length or kept.by_hand) and length + longer.length > _MAX_COMMANDS):
-                left += 1
+        new_fix_commands = tuple(command for command in repair.fix_commands if command not in shown_fix_commands)
+        shown_fix_commands.update(repair.fix_commands)
+        short = replace(repair, by_hand=(), fix_commands=new_fix_commands)
+        for steps_of_finding in repair.by_hand:
+            extended = replace(short, by_hand=(*short.by_hand, steps_of_finding))
+            is_first_finding = not shown_length and not short.by_hand
+            fits = is_first_finding or shown_length + extended.length <= _MAX_COMMANDS
+            if fits and not omitted_count:
+                short = extended
             else:
-                kept = longer
-        length += kept.length
-        if kept.by_hand or kept.fix_commands or not (repair.by_hand or repair.fix_commands):
-            shown.append(kept)
-    return tuple(shown), left
+                omitted_count += 1
+        shown_length += short.length
+        had_commands = repair.by_hand or repair.fix_commands
+        has_commands = short.by_hand or short.fix_commands
+        if has_commands or not had_commands:
+            shown.append(short)
+    return tuple(shown), omitted_count

@@ -6,12 +6,13 @@ import posixpath
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
+from itertools import chain
 from typing import Final
 
 from msgspec import Struct
 
 from symphony_doctor.formats.printable import one_line
-from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.finding import Gap, Severity
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.overview import NodeState, Verified
 from symphony_doctor.model.probe import ProbeResults
@@ -39,63 +40,66 @@ from symphony_doctor.reports.verified import verified_lines
 
 
 def muted_words(report: Report) -> str:
-    """Count what is muted, to stand at the end of a sentence; empty where nothing is."""
+    """Return ``, 2 findings muted`` for the end of a sentence; empty if nothing is muted."""
     return f", {plural(len(report.muted), 'finding')} muted" if report.muted else ""
 
 
 def muted_by(report: Report) -> Iterator[tuple[ReportedFinding, MuteResult, int]]:
-    """Yield each finding that is muted by itself, with its mute, and how many findings are folded beneath it."""
-    by_id = {item.id: item for item in report.muted}
-    beneath = Counter(cause for item in report.muted for cause in _causes(by_id, item))
-    seen: set[str] = set()
-    for muting in report.mutes:
-        for id_ in muting.findings:
-            if id_ in by_id and id_ not in seen:
-                seen.add(id_)
-                yield by_id[id_], muting, beneath[id_]
+    """Yield each finding that a mute matches, with the first such mute and the number of findings that it explains."""
+    muted_by_id = {muted.id: muted for muted in report.muted}
+    related_counts = Counter[str]()
+    for muted in report.muted:
+        related_counts.update(_cause_ids(muted_by_id, muted))
+    yielded_ids: set[str] = set()
+    for mute_result in report.mutes:
+        for finding_id in mute_result.findings:
+            if finding_id in muted_by_id and finding_id not in yielded_ids:
+                yielded_ids.add(finding_id)
+                yield muted_by_id[finding_id], mute_result, related_counts[finding_id]
 
 
-def _causes(by_id: dict[str, ReportedFinding], item: ReportedFinding) -> set[str]:
-    """Return the ids of what explains a finding, at any depth."""
+def _cause_ids(by_id: dict[str, ReportedFinding], reported: ReportedFinding) -> set[str]:
+    """Return the IDs of the cause of a finding, of the cause of that cause, and so on."""
     causes: set[str] = set()
-    while item.cause is not None and item.cause not in causes:
-        causes.add(item.cause)
-        if item.cause not in by_id:
+    while reported.cause is not None and reported.cause not in causes:
+        causes.add(reported.cause)
+        if reported.cause not in by_id:
             break
-        item = by_id[item.cause]
+        reported = by_id[reported.cause]
     return causes
 
 
 def mute_lines(report: Report) -> Iterator[Notice]:
-    """Yield what is muted and why, then the mutes that are over, then those that mute nothing."""
-    for item, muting, count in muted_by(report):
-        folded = f", with {plural(count, 'related finding')}" if count else ""
-        words = f"{item.severity.word.upper()} {one_line(item.code)} {one_line(item.finding.title)}{folded}"
-        yield Notice("Muted", f"{words}: {one_line(muting.mute.reason)} (until {muting.mute.until})")
-    for muting in report.mutes:
-        about = f"{one_line(muting.mute.code)} on {one_line(muting.mute.object)}"
-        where = one_line(muting.mute.where)
-        if muting.state is MuteState.WORSE:
-            text = f"{about} was muted as {muting.limit.word}, but it or a related finding is worse now ({where})"
+    """Yield a notice for each muted finding, and then for each mute that has ended or matches nothing."""
+    for muted, mute_result, related_count in muted_by(report):
+        related = f", with {plural(related_count, 'related finding')}" if related_count else ""
+        headline = f"{muted.severity.word.upper()} {one_line(muted.code)} {one_line(muted.finding.title)}{related}"
+        yield Notice("Muted", f"{headline}: {one_line(mute_result.mute.reason)} (until {mute_result.mute.until})")
+    for mute_result in report.mutes:
+        target = f"{one_line(mute_result.mute.code)} on {one_line(mute_result.mute.object)}"
+        where = one_line(mute_result.mute.where)
+        if mute_result.state is MuteState.WORSE:
+            text = f"{target} was muted as {mute_result.limit.word}, but it or a related finding is worse now ({where})"
             yield Notice("Mute ended", text, loud=True)
-        elif muting.state is MuteState.EXPIRED:
-            text = f"{about} was muted until {muting.mute.until}: {one_line(muting.mute.reason)} ({where})"
-            yield Notice("Mute ended", text, loud=bool(muting.over))
-        elif muting.state is MuteState.UNUSED:
-            yield Notice("Mute unused", f"{about}: no such finding ({where})")
+        elif mute_result.state is MuteState.EXPIRED:
+            text = f"{target} was muted until {mute_result.mute.until}: {one_line(mute_result.mute.reason)} ({where})"
+            yield Notice("Mute ended", text, loud=bool(mute_result.over))
+        elif mute_result.state is MuteState.UNUSED:
+            yield Notice("Mute unused", f"{target}: no such finding ({where})")
 
 
 def threshold_words(report: Report) -> Iterator[str]:
-    """Yield each threshold that is not the usual one: with it other things are found."""
-    for each in report.thresholds:
-        yield f"{one_line(each.code)} {one_line(each.name)} = {each.value:g}, default {each.usual:g}"
+    """Yield each threshold that differs from its default, because it changes what the checks find."""
+    for threshold in report.thresholds:
+        name = f"{one_line(threshold.code)} {one_line(threshold.name)}"
+        yield f"{name} = {threshold.value:g}, default {threshold.usual:g}"
 
 
 _SOURCES: Final = {"files": "files", "nats": "NATS", "info": "INFO"}
-"""The sources that every node can be looked at by, and what they are called."""
+"""The sources that every node can have, with their names in reports."""
 
 _LABELS: Final = {**_SOURCES, "http": "HTTP", "account": "STATZ"}
-"""The UI ports are named where they answered; that they did not is said by the check about them."""
+"""The names of all sources. UI ports are listed only if they responded, because a check reports the others."""
 
 _NARROWED: Final = "This covers only the selected checks, not the whole cluster"
 
@@ -108,7 +112,7 @@ _OUTCOMES: Final = {
 
 
 class Notice(Struct, frozen=True):
-    """A line under a label; ``loud`` is one that takes something from the verdict's worth."""
+    """A labelled line of a report. It is ``loud`` if it makes the verdict less reliable."""
 
     label: str
     text: str
@@ -116,7 +120,11 @@ class Notice(Struct, frozen=True):
 
 
 class Verdict(Struct, frozen=True):
-    """One sentence; ``severity`` of the worst finding, ``proven`` where all is well and all was looked at."""
+    """The conclusion of a report.
+
+    ``severity`` is that of the worst finding. ``proven`` means that no problem was found and nothing needed is
+    missing.
+    """
 
     text: str
     severity: Severity | None
@@ -139,97 +147,152 @@ def heading(report: Report) -> str:
 
 def made_by(report: Report) -> str:
     """Return the version of the doctor and the time of the report."""
-    at = datetime.fromtimestamp(report.generated_at, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
-    return f"symphony-doctor {one_line(report.doctor_version)}, {at}"
+    generated_at = datetime.fromtimestamp(report.generated_at, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
+    return f"symphony-doctor {one_line(report.doctor_version)}, {generated_at}"
 
 
 def earlier_words(report: Report) -> str:
-    """Name the worst incident of the last 24 hours, if the cluster has no problem now."""
+    """Name the worst incident of the last 24 hours. Return an empty string if the cluster has a problem now."""
     timeline = report.overview.timeline
     is_diagnosis = report.overview.probe is None and report.overview.verified is None
-    if timeline is None or not is_diagnosis or any(each.severity > Severity.INFO for each in report.findings):
+    if timeline is None or not is_diagnosis:
         return ""
-    # what still goes on is for the checks to judge
-    worst = worst_incident(each for each in timeline.episodes if not each.is_open)
-    return f"At {time_of_day(worst.at)[:5]} {headline_of(worst)}" if worst is not None else ""
+    if any(reported.severity > Severity.INFO for reported in report.findings):
+        return ""
+    # an episode that still goes on is for the checks to judge
+    worst = worst_incident(episode for episode in timeline.episodes if not episode.is_open)
+    if worst is None:
+        return ""
+    hour_and_minute = time_of_day(worst.at)[:5]
+    return f"At {hour_and_minute} {headline_of(worst)}"
 
 
 def partial_view(report: Report) -> str:
-    """Say how much was seen, such as ``from node1``; empty if requested evidence is missing or a node is not up."""
-    is_up = all(node.state is NodeState.UP for node in report.overview.nodes)
-    is_flawed = report.is_interrupted or report.problems or report.results_of(Status.CRASHED)
-    if not is_up or is_flawed or report.is_unproven or report.is_partial or any(node.missing for node in report.nodes):
+    """Return the limit of a healthy verdict: ``from node1``, or ``without the system account``.
+
+    Return an empty string if the run is too incomplete for such a verdict, or if a node is not up.
+    """
+    are_all_up = all(node.state is NodeState.UP for node in report.overview.nodes)
+    if not are_all_up or _is_incomplete(report):
         return ""
-    read = [node.name for node in report.nodes if "files" in node.sources]
-    if not read:
+    lacks_node_evidence = report.is_partial or any(node.missing for node in report.nodes)
+    read_nodes = [node.name for node in report.nodes if "files" in node.sources]
+    if lacks_node_evidence or not read_nodes:
         return ""
-    return f"from {listing(read, 3)}" if len(read) < len(report.nodes) else "without the system account"
+    return f"from {listing(read_nodes, 3)}" if len(read_nodes) < len(report.nodes) else "without the system account"
+
+
+def _is_incomplete(report: Report) -> bool:
+    """Tell whether the run lacks requested evidence, was interrupted, had unusable input, or had a crashed check."""
+    return bool(report.is_unproven or report.is_interrupted or report.problems or report.results_of(Status.CRASHED))
 
 
 def counted_verdict(report: Report) -> Verdict:
-    """Judge the run, with the counts of its findings and checks. Monitoring systems depend on this text."""
-    problems = [item for item in problems_of(report, verbose=True) if not item.is_note]
-    severity = max((item.severity for item in report.findings), default=None)
+    """Return the verdict with the counts of findings and checks. Monitoring systems depend on this text.
+
+    The first case that applies decides the first sentence. The reasons to doubt the result follow it.
+    """
+    problems = [problem for problem in problems_of(report, verbose=True) if not problem.is_note]
+    severity = max((reported.severity for reported in report.findings), default=None)
     doubts = doubts_of(report)
     if problems:
-        found = f"{_problem_words(problems, report)}{muted_words(report)}"
-        return Verdict(". ".join([found, *doubts]), severity, proven=False)
-    if report.differences or report.pending_restart:
+        problem_counts = f"{_problem_words(problems, report)}{muted_words(report)}"
+        return Verdict(". ".join([problem_counts, *doubts]), severity, proven=False)
+
+    is_repair_incomplete = report.differences or report.pending_restart
+    if is_repair_incomplete:
         return Verdict(". ".join(doubts), severity, proven=False)
-    is_read = any(node.sources for node in report.nodes)
-    if not is_read or not report.results:
-        lack = "No check ran" if is_read else "Could not connect to any node"
-        return Verdict(". ".join([lack, *doubts]), severity, proven=False)
-    left = [item for item in report.since.still if item.severity > Severity.INFO] if report.since else []
-    if left:
-        still = f"No new problem{_since(report)}; {_remaining(len(left))}{muted_words(report)}"
-        worst = max(item.severity for item in left)
-        return Verdict(". ".join([still, *doubts]), worst, proven=False)
-    if (probe := report.overview.probe) is not None:
-        return _probe_verdict(report, probe, severity)
-    if (verified := report.overview.verified) is not None and not report.findings:
-        return _verified_verdict(report, verified, doubts)
+
+    was_any_node_read = any(node.sources for node in report.nodes)
+    if not was_any_node_read or not report.results:
+        failure = "No check ran" if was_any_node_read else "Could not connect to any node"
+        return Verdict(". ".join([failure, *doubts]), severity, proven=False)
+
+    baseline_findings = report.since.still if report.since else ()
+    older_problems = [older for older in baseline_findings if older.severity > Severity.INFO]
+    if older_problems:
+        nothing_new = (
+            f"No new problem{_since(report)}; {_older_findings_text(len(older_problems))}{muted_words(report)}"
+        )
+        worst = max(older.severity for older in older_problems)
+        return Verdict(". ".join([nothing_new, *doubts]), worst, proven=False)
+
+    if report.overview.probe is not None:
+        return _probe_verdict(report, report.overview.probe, severity)
+    if report.overview.verified is not None and not report.findings:
+        return _verified_verdict(report, report.overview.verified, doubts)
     return _verdict_without_problems(report, severity, doubts)
 
 
 def _verdict_without_problems(report: Report, severity: Severity | None, doubts: list[str]) -> Verdict:
-    """Return the verdict of a diagnosis that has found nothing but notes."""
-    idle = len(_not_given(report))
-    has_skipped = bool(skipped_checks(report))
-    passed = sum(result.status is Status.PASSED for result in report.applicable)
-    checks = f"{plural(passed, 'check')} passed"
+    """Return the verdict of a diagnosis that has found nothing but notes.
+
+    The cluster is called healthy if there are no doubts, or if they come only from limited access.
+    """
     notes = f", {plural(len(report.findings), 'note')}" if report.findings else ""
+    ending = f"{notes}{muted_words(report)}"
     if report.timeouts:
         incomplete = f"{timeout_words(report)}, so the diagnosis is incomplete: {counts(report.applicable, 'check')}"
-        others = [doubt for doubt in doubts if doubt not in {timeout_words(report), skipped_words(report)}]
-        text = ". ".join([f"{incomplete}{notes}{muted_words(report)}", *others])
-        return Verdict(text, severity, proven=False)
-    if doubts and not report.is_narrowed and (where := partial_view(report)):
-        text = f"Healthy as seen {where}: {counts(report.applicable, 'check')}{notes}{muted_words(report)}"
-        return Verdict(text, severity, proven=True)
-    if doubts:
+        already_stated = {timeout_words(report), skipped_words(report)}
+        other_doubts = [doubt for doubt in doubts if doubt not in already_stated]
+        return Verdict(". ".join([f"{incomplete}{ending}", *other_doubts]), severity, proven=False)
+    if not doubts:
+        optional_count = len(_optional_checks(report))
+        skipped = f", {optional_count} skipped" if optional_count else ""
+        return Verdict(f"Healthy: {_passed_checks_text(report)}{skipped}{ending}", severity, proven=True)
+    limit = "" if report.is_narrowed else partial_view(report)
+    if limit:
+        return Verdict(f"Healthy as seen {limit}: {counts(report.applicable, 'check')}{ending}", severity, proven=True)
+    return _doubtful_verdict(report, severity, doubts)
+
+
+def _doubtful_verdict(report: Report, severity: Severity | None, doubts: list[str]) -> Verdict:
+    """Return the verdict of a diagnosis that has found no problem, but did not check everything.
+
+    It counts as proven only if the user selected some checks, and all of these passed.
+    """
+    if report.has_unread_config:
         # a node whose configuration is unknown may be down
-        start = "" if report.is_narrowed else "No problem found, but not everything was checked: "
-        start = "The diagnosis is incomplete: " if report.has_unread_config else start
-        if (rest := counts(skipped_checks(report), "check")) in doubts:
-            checks = counts(report.applicable, "check")
-            doubts = [each for each in doubts if each != rest]
-        text = ". ".join([f"{start}{checks}{muted_words(report)}", *doubts])
-        return Verdict(text, severity, proven=doubts == [_NARROWED] and not has_skipped)
-    skipped = f", {idle} skipped" if idle else ""
-    return Verdict(f"Healthy: {checks}{skipped}{notes}{muted_words(report)}", severity, proven=True)
+        opening = "The diagnosis is incomplete: "
+    elif report.is_narrowed:
+        opening = ""
+    else:
+        opening = "No problem found, but not everything was checked: "
+
+    skipped = skipped_checks(report)
+    skipped_counts = counts(skipped, "check")
+    if skipped_counts in doubts:
+        # this doubt is only a count, so it joins the count of the passed checks
+        check_counts = counts(report.applicable, "check")
+        doubts = [doubt for doubt in doubts if doubt != skipped_counts]
+    else:
+        check_counts = _passed_checks_text(report)
+    text = ". ".join([f"{opening}{check_counts}{muted_words(report)}", *doubts])
+    return Verdict(text, severity, proven=doubts == [_NARROWED] and not skipped)
+
+
+def _passed_checks_text(report: Report) -> str:
+    passed_count = sum(result.status is Status.PASSED for result in report.applicable)
+    return f"{plural(passed_count, 'check')} passed"
+
+
+def _all_gaps(report: Report) -> Iterator[Gap]:
+    return chain.from_iterable(result.gaps for result in report.results)
 
 
 def _probe_verdict(report: Report, probe: ProbeResults, severity: Severity | None) -> Verdict:
     """Return the verdict of a `probe` without problems. It does not cover cluster health."""
     place = passed_words(probe)
-    if report.is_unproven or report.is_interrupted or report.problems or report.results_of(Status.CRASHED):
-        text = f"No failure {place}, but the probe is incomplete" if place else "The probe is incomplete"
-        # the lines below the matrix have the reasons of steps, but not that of nodes that were not found
-        lacking = [gap.missing.why for each in report.results for gap in each.gaps if gap.node is None]
-        why = f": {one_line(lacking[0])}" if lacking and place and len(report.nodes) < 2 else ""  # noqa: PLR2004
-        return Verdict(f"{text}{muted_words(report)}{why}", severity, proven=False)
-    return Verdict(f"Probe passed {place}".rstrip() + muted_words(report), severity, proven=True)
+    if not _is_incomplete(report):
+        return Verdict(f"Probe passed {place}".rstrip() + muted_words(report), severity, proven=True)
+    text = f"No failure {place}, but the probe is incomplete" if place else "The probe is incomplete"
+    text += muted_words(report)
+    # the lines below the matrix explain each step, but not why no further node was found
+    cluster_reasons = [gap.missing.why for gap in _all_gaps(report) if gap.node is None]
+    has_several_nodes = len(report.nodes) > 1
+    if cluster_reasons and place and not has_several_nodes:
+        text += f": {one_line(cluster_reasons[0])}"
+    return Verdict(text, severity, proven=False)
 
 
 def _verified_verdict(report: Report, verified: Verified, doubts: list[str]) -> Verdict:
@@ -238,64 +301,89 @@ def _verified_verdict(report: Report, verified: Verified, doubts: list[str]) -> 
         return Verdict("No stream was verified", None, proven=False)
     streams = plural(verified.streams, "stream")
     text = f"No damage found in {streams} on {listing(verified.nodes, 3)}{muted_words(report)}"
-    if report.is_unproven or report.is_interrupted or report.problems or report.results_of(Status.CRASHED):
+    if _is_incomplete(report):
         text = ". ".join([f"{text}, but not everything was verified", *doubts])
         return Verdict(text, None, proven=False)
     return Verdict(text, None, proven=True)
 
 
 def access_problems(report: Report) -> tuple[str, ...]:
-    """Return each problem of the access to the cluster once, with its remedy: nothing else can be proven before."""
-    nodes: dict[str, dict[str, None]] = {}
-    places = _denied_places(report)
-    # credentials that one node accepts are good: that another one rejects them is a fault of the cluster
-    is_accepted = any("nats" in node.sources for node in report.nodes)
-    is_accepted |= any(area_of(each.code) == "Identity" for each in report.findings)
-    for gap in (gap for result in report.results for gap in result.gaps):
+    """Return a line for each problem of the doctor's access, with the affected nodes and the remedy.
+
+    Reports show these first, because nothing else can be proven until they are solved.
+    """
+    nodes_by_problem = _nodes_by_access_problem(report)
+    lines = []
+    named_nodes: set[str] = set()
+    for problem, nodes in nodes_by_problem.items():
+        is_on_all_nodes = len(nodes) == len(report.nodes) > 1
+        label = f"All {len(nodes)} nodes" if is_on_all_nodes else listing(nodes)
+        lines.append(f"{label}: {one_line(problem)}")
+        named_nodes.update(nodes)
+    return (*lines, *_unreadable_node_lines(report, named_nodes))
+
+
+def _nodes_by_access_problem(report: Report) -> dict[str, dict[str, None]]:
+    """Map the sentence about each denied access to the nodes that have it, as an ordered set."""
+    denied_places = _denied_places(report)
+    was_login_accepted = any("nats" in node.sources for node in report.nodes)
+    has_identity_fault = any(area_of(reported.code) == "Identity" for reported in report.findings)
+    # in both cases, a rejected login is a fault of the cluster and not of the credentials
+    are_credentials_good = was_login_accepted or has_identity_fault
+    offers_better_access = report.next_command and not report.next_reads_nodes
+
+    nodes_by_problem: dict[str, dict[str, None]] = {}
+    for gap in _all_gaps(report):
         missing = gap.missing
-        if missing.reason in _ACCESS and gap.node is not None:
-            if is_accepted and missing.reason in {*_REJECTED, Reason.NOT_SYSTEM_ACCOUNT}:
-                continue
-            where = "" if missing.reason in _REJECTED else places.get((gap.node, missing.reason), missing.where)
-            text = sentence(missing.reason, where, missing.detail, missing.name)
-            text += "" if report.next_command and not report.next_reads_nodes else _ACCESS[missing.reason]
-            nodes.setdefault(text, {})[gap.node] = None
-    every = len(report.nodes)
-    return (
-        *(
-            f"{f'All {every} nodes' if len(named) == every > 1 else listing(named)}: {one_line(text)}"
-            for text, named in nodes.items()
-        ),
-        *_unreachable(report, {name for named in nodes.values() for name in named}),
-    )
+        if missing.reason not in _ACCESS_ADVICE or gap.node is None:
+            continue  # it is not about the access to a node
+        if are_credentials_good and missing.reason in {*_REJECTED, Reason.NOT_SYSTEM_ACCOUNT}:
+            continue
+        # without the address, all nodes that reject the credentials share one sentence
+        where = "" if missing.reason in _REJECTED else denied_places.get((gap.node, missing.reason), missing.where)
+        problem = sentence(missing.reason, where, missing.detail, missing.name)
+        if not offers_better_access:
+            problem += _ACCESS_ADVICE[missing.reason]
+        nodes_by_problem.setdefault(problem, {})[gap.node] = None
+    return nodes_by_problem
 
 
 def _denied_places(report: Report) -> dict[tuple[str, Reason], str]:
-    """Return one place for all the files of a node that may not be read: their common directory, or their list."""
-    paths: dict[tuple[str, Reason], set[str]] = {}
-    for gap in (gap for result in report.results for gap in result.gaps):
-        if gap.node and (reason := gap.missing.reason) in {Reason.PERMISSION_DENIED, Reason.REMOTE_PERMISSION_DENIED}:
-            paths.setdefault((gap.node, reason), set()).add(gap.missing.where)
-    common = {key: posixpath.commonpath(each) for key, each in paths.items() if all(x.startswith("/") for x in each)}
-    return {key: listing(sorted(paths[key]), 4) if path == "/" else path for key, path in common.items()}
+    """Return, by node and reason, one place that stands for all files which the doctor may not read.
+
+    The place is their common directory, or their list if they share only the root. Relative paths give no place.
+    """
+    denied_paths: dict[tuple[str, Reason], set[str]] = {}
+    for gap in _all_gaps(report):
+        reason = gap.missing.reason
+        if gap.node and reason in {Reason.PERMISSION_DENIED, Reason.REMOTE_PERMISSION_DENIED}:
+            denied_paths.setdefault((gap.node, reason), set()).add(gap.missing.where)
+    places = {}
+    for node_and_reason, paths in denied_paths.items():
+        if all(path.startswith("/") for path in paths):
+            directory = posixpath.commonpath(paths)
+            places[node_and_reason] = listing(sorted(paths), 4) if directory == "/" else directory
+    return places
 
 
-def _unreachable(report: Report, reported: set[str]) -> Iterator[str]:
-    """Yield why no file of a node could be read, or nothing at all, but for nodes that a finding calls down."""
-    known = down_nodes(report) | reported | {gap.node for gap in report.timeouts}
+def _unreadable_node_lines(report: Report, named_nodes: set[str]) -> Iterator[str]:
+    """Yield the reason for each node of which no file, or nothing at all, could be read.
+
+    Skip the nodes that the report already explains: ``named_nodes``, and those that are down or timed out.
+    """
+    explained_nodes = down_nodes(report) | named_nodes | {gap.node for gap in report.timeouts}
     for node in report.nodes:
-        source, _, why = node.missing[0].partition(": ") if node.missing else ("", "", "")
-        if (
-            source
-            and node.name not in known
-            and (not node.sources or (source == "files" and source not in node.sources))
-        ):
-            yield one_line(why or source)
+        if node.name in explained_nodes or not node.missing:
+            continue
+        source, _, reason = node.missing[0].partition(": ")
+        lacks_all_files = source == "files" and source not in node.sources
+        if source and (lacks_all_files or not node.sources):
+            yield one_line(reason or source)
 
 
 _REJECTED: Final = frozenset({Reason.CREDENTIALS_REFUSED, Reason.IDENTITY_REFUSED})
 
-_ACCESS: Final = {
+_ACCESS_ADVICE: Final = {
     Reason.IDENTITY_REFUSED: ". Use credentials of the system account (--creds FILE)",
     Reason.CREDENTIALS_REFUSED: ". Use credentials of the system account (--creds FILE)",
     Reason.NOT_SYSTEM_ACCOUNT: "",
@@ -305,95 +393,108 @@ _ACCESS: Final = {
     Reason.REMOTE_PERMISSION_DENIED: "",
     Reason.KUBERNETES_PERMISSION: "",
 }
-"""Reasons that only the person who runs the doctor can remove, each with what its sentence does not say yet."""
+"""The reasons that only the operator can remove, each with the advice that its usual sentence lacks."""
 
 
 def footer(report: Report, *, verbose: bool) -> tuple[Notice, ...]:
-    """Return what was looked at, what was not and why, and what failed by itself."""
-    crashed = [
+    """Return all notices at the end of a report: failures of the run, mutes, what was read, and what was skipped."""
+    lines = [
         Notice("CRASHED", f"{_check_label(result)}: {one_line(result.reason)}", loud=True)
         for result in report.results_of(Status.CRASHED)
     ]
-    broken = [Notice("Unusable", one_line(problem), loud=True) for problem in report.problems]
+    if report.is_interrupted:
+        lines.append(Notice("Interrupted", "the report is incomplete", loud=True))
+    lines += [Notice("Unusable", one_line(problem), loud=True) for problem in report.problems]
+    lines += _baseline_notices(report)
+    lines += mute_lines(report)
+    lines += [Notice("Threshold", text) for text in threshold_words(report)]
+    lines += _evidence_notices(report)
+    lines += [Notice("Unfinished", one_line(command.text), loud=True) for command in report.unfinished]
+    lines += [Notice("Differs", one_line(text), loud=True) for text in report.differences]
+
     skipped = skipped_checks(report)
-    partly = tuple(result for result in report.results_of(Status.FAILED) if result.reason)
-    return (
-        *crashed,
-        *([Notice("Interrupted", "the report is incomplete", loud=True)] if report.is_interrupted else ()),
-        *broken,
-        *_became(report),
-        *mute_lines(report),
-        *(Notice("Threshold", text) for text in threshold_words(report)),
-        *([Notice("Access", words)] if (words := access_words(report)) else ()),
-        Notice("Read", _evidence_summary(report)),
-        *(Notice(label, text) for label, text in verified_lines(report.overview.verified)),
-        *(Notice(label, text) for label, text in probe_lines(report.overview.probe)),
-        *([Notice("Not read", lacking)] if (lacking := _sources(report, _SOURCES, given=False)) else ()),
-        *(Notice("Unavailable", one_line(why), loud=True) for why in report.unseen),
-        *(Notice("Unfinished", one_line(earlier.text), loud=True) for earlier in report.unfinished),
-        *(Notice("Differs", one_line(text), loud=True) for text in report.differences),
-        *_by_reason("Skipped", skipped),
-        *_by_reason("Incomplete", partly),
-        *_by_reason("Optional", _not_given(report)),
-        *_masked(report),
-        *missing_lines(report.nodes, "" if verbose else "\n".join(result.reason for result in (*skipped, *partly))),
-    )
+    # these found a fault, but also lacked some evidence
+    incomplete = [result for result in report.results_of(Status.FAILED) if result.reason]
+    lines += _notices_by_reason("Skipped", skipped)
+    lines += _notices_by_reason("Incomplete", incomplete)
+    lines += _notices_by_reason("Optional", _optional_checks(report))
+    lines += _masking_notices(report)
+    # only a verbose report repeats for each node what the reasons of checks already state
+    stated_reasons = "" if verbose else "\n".join(result.reason for result in (*skipped, *incomplete))
+    lines += missing_lines(report.nodes, stated_reasons)
+    return tuple(lines)
+
+
+def _evidence_notices(report: Report) -> Iterator[Notice]:
+    """Yield how the cluster was accessed, what was read, and what was not."""
+    if access := access_words(report):
+        yield Notice("Access", access)
+    yield Notice("Read", _evidence_summary(report))
+    yield from (Notice(label, text) for label, text in verified_lines(report.overview.verified))
+    yield from (Notice(label, text) for label, text in probe_lines(report.overview.probe))
+    if unread_sources := _describe_sources(report, _SOURCES, were_read=False):
+        yield Notice("Not read", unread_sources)
+    yield from (Notice("Unavailable", one_line(reason), loud=True) for reason in report.unseen)
 
 
 def notices(report: Report) -> tuple[Notice, ...]:
-    """Return what an operator must know besides the findings: crashes, unusable input, changes, ended mutes."""
-    skipped = {"Access", "Read", "Not read", "Skipped", "Incomplete", "Optional", "Muted", "Mute unused", "Masked"}
-    # these stand below the matrix
-    skipped |= {label for label, _ in probe_lines(report.overview.probe)}
-    nodes = {node.name for node in report.nodes if node.missing}
-    return tuple(
-        line
-        for line in footer(report, verbose=False)
-        if line.label not in skipped and not (line.label == "Unavailable" and nodes and line.text not in report.unseen)
-    )
+    """Return the notices that even a short report shows: crashes, unusable input, changes and ended mutes."""
+    hidden = {"Access", "Read", "Not read", "Skipped", "Incomplete", "Optional", "Muted", "Mute unused", "Masked"}
+    # the lines of a probe stand below its matrix
+    hidden |= {label for label, _ in probe_lines(report.overview.probe)}
+    lacks_node_evidence = any(node.missing for node in report.nodes)
+    shown = []
+    for notice in footer(report, verbose=False):
+        is_about_one_node = notice.label == "Unavailable" and lacks_node_evidence and notice.text not in report.unseen
+        if notice.label not in hidden and not is_about_one_node:
+            shown.append(notice)
+    return tuple(shown)
 
 
-def _masked(report: Report) -> Iterator[Notice]:
-    entries = (entry for reported in report.findings for entry in reported.finding.evidence)
-    how = fingerprint_help((entry.source, entry.where, f"{entry.actual} {entry.expected}") for entry in entries)
-    if how is not None:
-        yield Notice("Masked", one_line(how))
+def _masking_notices(report: Report) -> Iterator[Notice]:
+    """Yield how to see the real value, if the evidence shows a secret as a fingerprint."""
+    entries = chain.from_iterable(reported.finding.evidence for reported in report.findings)
+    advice = fingerprint_help((entry.source, entry.where, f"{entry.actual} {entry.expected}") for entry in entries)
+    if advice is not None:
+        yield Notice("Masked", one_line(advice))
 
 
-def _remaining(count: int) -> str:
-    return f"{plural(count, 'older finding')} remain{'s' if count == 1 else ''}"
+def _older_findings_text(count: int) -> str:
+    verb = "remains" if count == 1 else "remain"
+    return f"{plural(count, 'older finding')} {verb}"
 
 
 def _since(report: Report) -> str:
     return f" since {one_line(report.since.at)}" if report.since else ""
 
 
-def _became(report: Report) -> Iterator[Notice]:
-    """Tell what became of the findings of the report that this one was narrowed by."""
+def _baseline_notices(report: Report) -> Iterator[Notice]:
+    """Yield for each finding of the baseline whether it is resolved, remains or is unknown; nothing without one."""
     if report.since is None:
         return
-    for label, items in (
+    for label, findings in (
         ("Resolved", report.since.gone),
         ("Remains", report.since.still),
         ("Unknown", report.since.unknown),
     ):
-        for item in items:
-            yield Notice(label, f"{item.severity.word.upper()} {one_line(item.code)} {one_line(item.title)}")
+        for finding in findings:
+            yield Notice(label, f"{finding.severity.word.upper()} {one_line(finding.code)} {one_line(finding.title)}")
     if not (report.since.gone or report.since.still or report.since.unknown):
         yield Notice("Baseline", "no finding existed before")
 
 
 def skipped_checks(report: Report) -> tuple[CheckResult, ...]:
     """Return the skipped checks that are not optional."""
-    optional = {result.code for result in _not_given(report)}
-    return tuple(each for each in report.applicable if each.status is Status.SKIPPED and each.code not in optional)
+    optional_codes = {result.code for result in _optional_checks(report)}
+    skipped = [result for result in report.applicable if result.status is Status.SKIPPED]
+    return tuple(result for result in skipped if result.code not in optional_codes)
 
 
-def _not_given(report: Report) -> tuple[CheckResult, ...]:
+def _optional_checks(report: Report) -> tuple[CheckResult, ...]:
     """Return the checks that lack only optional input, such as a load balancer, if every node was fully read."""
     if any(not {"files", "nats"} <= set(node.sources) for node in report.nodes):
         return ()
-    return tuple(each for each in report.applicable if each.status is Status.SKIPPED and not each.unproven)
+    return tuple(result for result in report.applicable if result.status is Status.SKIPPED and not result.unproven)
 
 
 def _problem_words(problems: list[Problem], report: Report) -> str:
@@ -403,119 +504,155 @@ def _problem_words(problems: list[Problem], report: Report) -> str:
     text += f", {plural(explained, 'related finding')}" if explained else ""
     if report.since is None:
         return text
-    older = f"; {_remaining(len(report.since.still))}" if report.since.still else ""
+    older = f"; {_older_findings_text(len(report.since.still))}" if report.since.still else ""
     return f"New{_since(report)}: {text}{older}"
 
 
 def doubts_of(report: Report) -> list[str]:
     """Return a sentence without its full stop for each reason not to call the cluster healthy."""
-    crashed = len(report.results_of(Status.CRASHED))
-    doubts = ["The run was interrupted and is incomplete"] if report.is_interrupted else []
+    doubts = []
+    if report.is_interrupted:
+        doubts.append("The run was interrupted and is incomplete")
     if report.timeouts:
         doubts.append(timeout_words(report))
     if report.differences:
         doubts.append(f"The repair left {plural(len(report.differences), 'difference')} from the state before it")
     if report.pending_restart:
         doubts.append("The repair is not in effect until a restart")
-    if crashed:
-        doubts.append(f"{plural(crashed, 'check')} crashed")
-    if report.overview.probe is not None:
-        # the matrix shows what was not tried
-        return doubts
-    skipped = skipped_checks(report)
-    if skipped:
+    if crashed := report.results_of(Status.CRASHED):
+        doubts.append(f"{plural(len(crashed), 'check')} crashed")
+    # the matrix of a probe already shows what was not tried
+    if report.overview.probe is None:
+        doubts += _coverage_doubts(report)
+    return doubts
+
+
+def _coverage_doubts(report: Report) -> list[str]:
+    """Return a sentence for each way in which the run did not cover the whole cluster."""
+    doubts = []
+    incomplete_nodes = [node for node in report.nodes if node.missing or not node.sources]
+    if skipped_checks(report):
         doubts.append(skipped_words(report))
-    lacking = sum(bool(node.missing or not node.sources) for node in report.nodes)
-    if lacking and not skipped:
-        doubts.append(f"Some data of {plural(lacking, 'node')} could not be read")
+    elif incomplete_nodes:
+        doubts.append(f"Some data of {plural(len(incomplete_nodes), 'node')} could not be read")
     if report.unseen:
         doubts.append(f"{plural(len(report.unseen), 'given source')} could not be used")
     if report.problems:
         doubts.append(f"{plural(len(report.problems), 'input')} could not be used")
-    return [*doubts, _NARROWED] if report.is_narrowed else doubts
+    if report.is_narrowed:
+        doubts.append(_NARROWED)
+    return doubts
 
 
 def skipped_words(report: Report) -> str:
-    """Say in one sentence, without its full stop, how many checks were skipped and why."""
+    """Return one sentence, without its full stop, on how many checks were skipped and why.
+
+    The reason is omitted if another line of the report states it, or offers the command that removes it.
+    """
     skipped = skipped_checks(report)
     if not skipped:
         return "Some evidence is missing"
-    count = f"{plural(len(skipped), 'check')} skipped"
     down = down_nodes(report)
     needed = [result for result in skipped if not is_optional(result)]
-    is_explained = bool(report.next_command or access_problems(report))
-    if (
-        is_explained
-        and any(result.passed_on for result in skipped)
-        and not all(is_skipped_for(each, down) for each in needed)
-    ):
-        return counts(skipped, "check")
-    if needed and all(is_skipped_for(result, down) for result in needed):
+    is_only_for_down_nodes = all(is_skipped_for(result, down) for result in needed)
+    if needed and is_only_for_down_nodes:
         verb = "is" if len(down) == 1 else "are"
         return f"{plural(len(needed), 'check')} skipped because {listing(sorted(down), 3)} {verb} down"
-    if report.timeouts or access_problems(report) or not any(result.gaps for result in needed):
-        return count
-    in_part = [result for result in needed if result.passed_on]
-    if 2 * len(in_part) > len(skipped):
-        nodes = Counter(tuple(dict.fromkeys(gap.node or "" for gap in result.gaps)) for result in in_part)
-        lacking, _ = nodes.most_common(1)[0]
-        others = f"; {plural(len(skipped) - len(in_part), 'check')} skipped" if len(in_part) < len(skipped) else ""
-        words = f"{plural(len(in_part), 'check')} did not cover {listing(lacking, 3)}"
-        return f"{words}: {main_reason(in_part)}{others}"
+
+    is_explained_elsewhere = bool(report.next_command or access_problems(report))
+    passed_on_some_nodes = any(result.passed_on for result in skipped)
+    if needed and is_explained_elsewhere and passed_on_some_nodes:
+        return counts(skipped, "check")
+
+    count_text = f"{plural(len(skipped), 'check')} skipped"
+    is_reason_known = any(result.gaps for result in needed)
+    if report.timeouts or access_problems(report) or not is_reason_known:
+        return count_text
+
+    partly_passed = [result for result in needed if result.passed_on]
+    if 2 * len(partly_passed) > len(skipped):
+        return _uncovered_nodes_text(partly_passed, len(skipped) - len(partly_passed))
     lead = "; main reason" if len(skipped) > 1 else ""
-    return f"{count}{lead}: {main_reason(needed)}"
+    return f"{count_text}{lead}: {main_reason(needed)}"
+
+
+def _uncovered_nodes_text(partly_passed: list[CheckResult], other_skipped_count: int) -> str:
+    """State which nodes these checks most often did not cover, and why. Count the other skipped checks too."""
+    uncovered_counts = Counter[tuple[str, ...]]()
+    for result in partly_passed:
+        uncovered_nodes = tuple(dict.fromkeys(gap.node or "" for gap in result.gaps))
+        uncovered_counts[uncovered_nodes] += 1
+    [(most_often_uncovered, _)] = uncovered_counts.most_common(1)
+    text = f"{plural(len(partly_passed), 'check')} did not cover {listing(most_often_uncovered, 3)}"
+    text += f": {main_reason(partly_passed)}"
+    if other_skipped_count:
+        text += f"; {plural(other_skipped_count, 'check')} skipped"
+    return text
 
 
 def _evidence_summary(report: Report) -> str:
-    others = dict.fromkeys(source for node in report.nodes for source in node.sources if source not in _SOURCES)
-    outcomes = ", ".join(
-        f"{count} {word}" for word, status in _OUTCOMES.items() if (count := len(report.results_of(status)))
-    )
-    counted = plural(len(report.results), "check")
-    read_from = _sources(report, (*_SOURCES, *others), given=True)
-    return f"{read_from or 'nothing'}; {counted}{f': {outcomes}' if outcomes else ''}"
+    """State what was read and how the checks ended: ``files of all 3 nodes; 40 checks: 39 passed, 1 failed``."""
+    used_sources = chain.from_iterable(node.sources for node in report.nodes)
+    usual_sources_first = dict.fromkeys(chain(_SOURCES, used_sources))
+    read_sources = _describe_sources(report, usual_sources_first, were_read=True) or "nothing"
+    text = f"{read_sources}; {plural(len(report.results), 'check')}"
+    count_by_outcome = {outcome: len(report.results_of(status)) for outcome, status in _OUTCOMES.items()}
+    outcomes = ", ".join(f"{count} {outcome}" for outcome, count in count_by_outcome.items() if count)
+    return f"{text}: {outcomes}" if outcomes else text
 
 
-def _sources(report: Report, sources: Iterable[str], *, given: bool) -> str:
-    """Say which sources gave which nodes, or did not: ``files and NATS of all 3 nodes, INFO of node1``."""
-    by_nodes: dict[tuple[str, ...], list[str]] = {}
+def _describe_sources(report: Report, sources: Iterable[str], *, were_read: bool) -> str:
+    """List the sources that were read, or those that were not: ``files and NATS of all 3 nodes; INFO of node1``."""
+    labels_by_nodes: dict[tuple[str, ...], list[str]] = {}
     for source in sources:
-        nodes = tuple(node.name for node in report.nodes if (source in node.sources) is given)
+        nodes = tuple(node.name for node in report.nodes if (source in node.sources) is were_read)
         if nodes:
-            by_nodes.setdefault(nodes, []).append(_LABELS.get(source) or one_line(source))
-    every = [node.name for node in report.nodes]
-    return "; ".join(f"{join_names(names)} of {_of(list(nodes), every)}" for nodes, names in by_nodes.items())
+            labels_by_nodes.setdefault(nodes, []).append(_LABELS.get(source) or one_line(source))
+    return "; ".join(
+        f"{join_names(labels)} of {_name_nodes(nodes, len(report.nodes))}" for nodes, labels in labels_by_nodes.items()
+    )
 
 
-def _of(nodes: list[str], every: list[str]) -> str:
-    return f"all {len(every)} nodes" if len(nodes) == len(every) > 1 else listing(nodes)
+def _name_nodes(nodes: tuple[str, ...], cluster_size: int) -> str:
+    return f"all {cluster_size} nodes" if len(nodes) == cluster_size > 1 else listing(nodes)
 
 
 def _check_label(result: CheckResult) -> str:
+    label = f"{one_line(result.code)} {one_line(result.name)}"
     origin = one_line(result.origin)
-    return f"{one_line(result.code)} {one_line(result.name)}{f' ({origin})' if origin else ''}"
+    return f"{label} ({origin})" if origin else label
 
 
-def _by_reason(label: str, results: Iterable[CheckResult]) -> list[Notice]:
-    codes = by_key(((it.unproven, one_line(it.reason) or "unknown reason"), one_line(it.code)) for it in results)
-    return [Notice(label, f"{' '.join(found)}: {reason}", loud) for (loud, reason), found in codes.items()]
+def _notices_by_reason(label: str, results: Iterable[CheckResult]) -> list[Notice]:
+    """Return a notice for each reason, with the codes of its checks. It is loud if requested evidence is missing."""
+    codes_by_reason = by_key(
+        ((result.unproven, one_line(result.reason) or "unknown reason"), one_line(result.code)) for result in results
+    )
+    return [
+        Notice(label, f"{' '.join(codes)}: {reason}", loud=is_unproven)
+        for (is_unproven, reason), codes in codes_by_reason.items()
+    ]
 
 
-def missing_lines(every: Iterable[NodeCoverage], said: str) -> list[Notice]:
-    """Return what could not be had of nodes, but for what the reasons of checks already say."""
-    nodes: dict[str, list[str]] = {}
-    for node in every:
+def missing_lines(nodes: Iterable[NodeCoverage], stated_reasons: str) -> list[Notice]:
+    """Return a notice for each piece of evidence that nodes lack, unless a line of ``stated_reasons`` covers it."""
+    stated_lines = stated_reasons.split("\n")
+    names_by_missing: dict[str, list[str]] = {}
+    for node in nodes:
         for missing in node.missing:
-            why = missing.partition(": ")[2] or missing
-            if not any(node.name in line and why in line for line in said.split("\n")):
-                nodes.setdefault(one_line(missing), []).append(node.name)
-    return [Notice("Unavailable", f"{listing(names)}: {why}", loud=True) for why, names in nodes.items()]
+            _source, _, reason = missing.partition(": ")
+            is_stated = any(node.name in line and (reason or missing) in line for line in stated_lines)
+            if not is_stated:
+                names_by_missing.setdefault(one_line(missing), []).append(node.name)
+    return [
+        Notice("Unavailable", f"{listing(names)}: {missing}", loud=True) for missing, names in names_by_missing.items()
+    ]
 
 
 def lacking_lines(nodes: Iterable[NodeCoverage], unseen: Iterable[str]) -> Iterator[str]:
-    """Say what was asked for and could not be had, and why; and where nothing at all was seen, that."""
-    every = tuple(nodes)
+    """Yield a line for each piece of requested evidence that is missing, and another one if nothing was read."""
+    all_nodes = tuple(nodes)
     yield from (f"Unavailable: {one_line(why)}" for why in unseen)
-    yield from (f"{line.label}: {line.text}" for line in missing_lines(every, ""))
-    if not any(node.sources for node in every):
+    yield from (f"{line.label}: {line.text}" for line in missing_lines(all_nodes, ""))
+    if not any(node.sources for node in all_nodes):
         yield "Read: nothing"

@@ -27,37 +27,41 @@ from symphony_doctor.reports.timeouts import timeout_words
 
 
 def verdict(report: Report) -> Verdict:
-    """Judge the run: never healthier than what was proven."""
-    judged = counted_verdict(report)
-    judged = replace(judged, next_steps=tuple(next_steps(report, is_healthy=judged.proven)))
-    problems = _problem_counts(report)
-    # these have another subject: a probe, the stored messages, the changes since a baseline, or some checks
-    is_about_checks = report.is_narrowed and not problems
-    if report.overview.probe or report.overview.verified or report.since or is_about_checks:
-        return judged
-    sentences = _sentences(report, problems, is_proven=judged.proven)
-    return replace(judged, text=". ".join(filter(None, sentences)))
+    """Return the verdict for people, with the next steps. It never calls a cluster healthier than was proven."""
+    counted = counted_verdict(report)
+    counted = replace(counted, next_steps=tuple(next_steps(report, is_healthy=counted.proven)))
+    problem_counts = _problem_counts(report)
+    is_about_checks = report.is_narrowed and not problem_counts
+    # these runs judge a probe, the stored messages, the changes since a baseline, or some checks, but not the cluster
+    has_other_subject = report.overview.probe or report.overview.verified or report.since or is_about_checks
+    if has_other_subject:
+        return counted
+    sentences = _sentences(report, problem_counts, is_proven=counted.proven)
+    return replace(counted, text=". ".join(filter(None, sentences)))
 
 
 def one_line_verdict(report: Report) -> str:
     """Return the whole report as one line: the cluster, the verdict, the first problem."""
-    judged = verdict(report)
+    conclusion = verdict(report)
     name = one_line(report.cluster_name) or "unnamed cluster"
-    first = next((item for item in problems_of(report, verbose=True) if not item.is_note), None)
-    about = f" - {first.code} {first.title}" if first else ""
-    more = f". {judged.next_steps[0].line}" if judged.next_steps and not first else ""
-    return f"{name} ({plural(len(report.nodes), 'node')}): {judged.text}{about}{more}"
+    first_problem = next((problem for problem in problems_of(report, verbose=True) if not problem.is_note), None)
+    problem_text = f" - {first_problem.code} {first_problem.title}" if first_problem else ""
+    next_step_text = f". {conclusion.next_steps[0].line}" if conclusion.next_steps and not first_problem else ""
+    return f"{name} ({plural(len(report.nodes), 'node')}): {conclusion.text}{problem_text}{next_step_text}"
 
 
-def _sentences(report: Report, problems: str, *, is_proven: bool) -> list[str]:
-    """Return the sentences of the verdict, without their full stops. Some can be empty."""
+def _sentences(report: Report, problem_counts: str, *, is_proven: bool) -> list[str]:
+    """Return the sentences of the verdict, without their full stops: the state of the cluster, then the doubts.
+
+    ``problem_counts`` is a text such as ``2 errors``, and empty if there is no problem. Some sentences can be empty.
+    """
     # the area rows already report the skipped checks
     skipped = skipped_words(report)
     doubts = [doubt for doubt in doubts_of(report) if doubt != skipped]
     muted = muted_words(report)
     writes = writes_of(report).text
-    if problems:
-        return [f"The cluster has {problems}{muted}", writes[:1].upper() + writes[1:], *doubts]
+    if problem_counts:
+        return [f"The cluster has {problem_counts}{muted}", writes[:1].upper() + writes[1:], *doubts]
     if report.differences or report.pending_restart:
         return doubts
     if not any(node.sources for node in report.nodes):

@@ -1,4 +1,4 @@
-"""Words that the reports for people share: counting, listing, shortening, and making text harmless."""
+"""Wording that the reports for people share: times, counts, lists and shortened names."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from symphony_doctor.model.words import plural as plural  # noqa: PLC0414 - for 
 _UNITS: Final = ((86_400, "d"), (3600, "h"), (60, "min"))
 
 
-def clock(at: float | None) -> str:
-    """Return a moment, in Unix seconds, as ``2026-01-02 03:04:05``; empty where there is none."""
-    if at is None:
+def clock(unix_time: float | None) -> str:
+    """Format a time in UTC as ``2026-01-02 03:04:05``. Return an empty string for ``None``."""
+    if unix_time is None:
         return ""
     try:
-        return datetime.fromtimestamp(at, UTC).strftime("%Y-%m-%d %H:%M:%S")
+        return datetime.fromtimestamp(unix_time, UTC).strftime("%Y-%m-%d %H:%M:%S")
     except (OverflowError, ValueError, OSError):
-        # a log can hold any number as its time
+        # a log can contain any number as its time
         return "invalid date"
 
 
@@ -33,10 +33,10 @@ def duration(seconds: float) -> str:
     return f"{seconds:.0f} s"
 
 
-def ago(at: float, now: float) -> str:
-    """Say a moment and how long before ``now`` it was, both in Unix seconds."""
-    before = f", {duration(now - at)} before this report" if now >= at else ""
-    return f"{clock(at)} UTC{before}"
+def ago(unix_time: float, now: float) -> str:
+    """Format a time, and add how long before ``now`` it was. Both are in Unix seconds."""
+    before = f", {duration(now - unix_time)} before this report" if now >= unix_time else ""
+    return f"{clock(unix_time)} UTC{before}"
 
 
 ELLIPSIS: Final = "…"
@@ -47,7 +47,7 @@ _KEY_LENGTH: Final = 24
 
 
 def paragraphs(text: str) -> tuple[str, ...]:
-    """Return the lines of a prose that have something in them."""
+    """Return the non-empty lines of a text, made safe to print."""
     return tuple(filter(None, (one_line(line) for line in printable(text).split("\n"))))
 
 
@@ -58,17 +58,19 @@ def counted(count: int, severity: Severity) -> str:
 
 def by_severity(severities: Iterable[Severity]) -> str:
     """Count severities, worst first: ``1 critical, 2 warnings``."""
-    every = list(severities)
-    return ", ".join(counted(every.count(each), each) for each in sorted(set(every), reverse=True))
+    all_severities = list(severities)
+    return ", ".join(
+        counted(all_severities.count(severity), severity) for severity in sorted(set(all_severities), reverse=True)
+    )
 
 
 def listing(names: Iterable[str], most: int = 8) -> str:
-    """Join names by commas; of many, the first few and how many more."""
+    """Join at most ``most`` names with commas, and count the others."""
     return first_few(map(one_line, names), most)
 
 
 def elsewhere_words(names: Iterable[str]) -> str:
-    """Say that a stream is assigned to what is no node of the cluster."""
+    """Say that a stream is assigned to servers that are not nodes of the cluster."""
     return f"also assigned to {listing(names)}, which is not a node of the cluster"
 
 
@@ -78,18 +80,18 @@ def unplaced_words(replicas: int, unplaced: int) -> str:
 
 
 def shorten(name: str, most: int = _KEY_LENGTH) -> str:
-    """Cut the middle out of a long name, as people compare keys: both ends are left."""
+    """Cut the middle out of a long name. Both ends stay, because people compare keys by them."""
     return cut_middle(one_line(name), most)
 
 
 def shorten_path(where: str, most: int) -> str:
-    """Cut the beginning off a place: a file is told from another by its end."""
+    """Cut the beginning off a long path, because its end distinguishes it from other files."""
     text = one_line(where)
     return text if len(text) <= most else f"{ELLIPSIS}{text[len(text) - most + 1 :]}"
 
 
 def ascii_only(text: str) -> str:
-    """Write a text in ASCII; what has no letters there becomes visible as an escape."""
+    """Return a text in ASCII, with a backslash escape for each other character."""
     return text.replace(ELLIPSIS, "...").encode("ascii", "backslashreplace").decode("ascii")
 
 

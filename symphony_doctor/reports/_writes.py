@@ -43,10 +43,14 @@ class Writes(Struct, frozen=True):
 
 
 def writes_of(report: Report) -> Writes:
-    """Return what the report can state about the writes of clients."""
+    """Return what the report can state about the writes of clients.
+
+    Writes fail if a stream has no leader or no majority. They may fail if a finding suggests it.
+    They are said to work only after a complete diagnosis, and only for the streams whose leader confirms a majority.
+    """
     # clients do not write to mirrors
     streams = [stream for stream in report.overview.streams if not stream.is_mirror]
-    findings = [found for found in (*report.findings, *report.muted) if found.severity > Severity.INFO]
+    faults = [reported for reported in (*report.findings, *report.muted) if reported.severity > Severity.INFO]
     writable = []
     stopped = []
     for stream in streams:
@@ -54,19 +58,23 @@ def writes_of(report: Report) -> Writes:
             writable.append(stream)
         elif _is_stopped(stream, report.overview.nodes):
             stopped.append(stream)
+
     # without a finding, a missing leader is an election or a new stream
-    if stopped and findings:
+    if stopped and faults:
         if len(stopped) == len(streams):
             return Writes(WriteOutcome.FAILS, "clients cannot write")
-        bound = "at least " if len(stopped) + len(writable) < len(streams) else ""
+        has_unknown_streams = len(stopped) + len(writable) < len(streams)
+        bound = "at least " if has_unknown_streams else ""
         text = f"clients cannot write to {bound}{plural(len(stopped), 'stream')}"
         return Writes(WriteOutcome.FAILS, text, tuple(stopped))
-    down = {node.name for node in report.overview.nodes if node.state is NodeState.DOWN}
-    if obstacles := _possible_obstacles(findings, down):
-        if not any(map(_is_sign_of_failure, obstacles)):
-            return Writes(WriteOutcome.UNKNOWN)
-        return Writes(WriteOutcome.MAY_FAIL, f"{'some ' if writable else ''}clients may be unable to write")
-    if not writable or report.is_narrowed or report.is_interrupted or report.results_of(Status.CRASHED):
+
+    down_nodes = {node.name for node in report.overview.nodes if node.state is NodeState.DOWN}
+    blockers = _possible_blockers(faults, down_nodes)
+    if any(map(_is_sign_of_failure, blockers)):
+        clients = "some clients" if writable else "clients"
+        return Writes(WriteOutcome.MAY_FAIL, f"{clients} may be unable to write")
+    is_incomplete = report.is_narrowed or report.is_interrupted or report.results_of(Status.CRASHED)
+    if blockers or not writable or is_incomplete:
         return Writes(WriteOutcome.UNKNOWN)
     if len(writable) == len(streams) and not report.overview.may_lack_streams:
         return Writes(WriteOutcome.WORKS, "clients can write")
@@ -74,6 +82,7 @@ def writes_of(report: Report) -> Writes:
 
 
 def _works_in_part(writable: list[Placement]) -> Writes:
+    """State that clients can write to some streams. Name Symphony's buckets if all of them are among these."""
     system_buckets = tuple(stream for stream in writable if stream.stream in SYSTEM_BUCKETS)
     if {stream.stream for stream in system_buckets} == set(SYSTEM_BUCKETS):
         return Writes(WriteOutcome.WORKS, "clients can write to Symphony's buckets", system_buckets)
@@ -97,33 +106,33 @@ def _is_writable(stream: Placement) -> bool:
     return CopyState.LEADER in responding and 2 * len(responding) > stream.num_replicas
 
 
-def _possible_obstacles(findings: list[ReportedFinding], down: set[str]) -> list[ReportedFinding]:
+def _possible_blockers(findings: list[ReportedFinding], down_nodes: set[str]) -> list[ReportedFinding]:
     """Return the findings that can fail a write although its stream has a leader: a full disk, a refused login."""
-    by_id = {found.id: found for found in findings}
-    obstacles = []
-    for found in findings:
-        root = by_id[root_id(found, by_id)]
+    by_id = {reported.id: reported for reported in findings}
+    blockers = []
+    for reported in findings:
+        root = by_id[root_id(reported, by_id)]
         # the reason why a node is down costs no more writes than the lost node itself
-        is_on_down_nodes = bool(root.finding.nodes) and down.issuperset(root.finding.nodes)
-        is_about_redundancy = is_on_down_nodes or not _ABOUT_REDUNDANCY.isdisjoint((found.code, root.code))
-        if not is_about_redundancy and not _spares_writes(found):
-            obstacles.append(found)
-    return obstacles
+        is_on_down_nodes = bool(root.finding.nodes) and down_nodes.issuperset(root.finding.nodes)
+        is_about_redundancy = is_on_down_nodes or not _ABOUT_REDUNDANCY.isdisjoint((reported.code, root.code))
+        if not is_about_redundancy and not _spares_writes(reported):
+            blockers.append(reported)
+    return blockers
 
 
-def _is_sign_of_failure(found: ReportedFinding) -> bool:
+def _is_sign_of_failure(reported: ReportedFinding) -> bool:
     """Tell whether a finding suggests that writes fail now. A server may not have loaded a mistake in a file yet."""
-    is_about_file = DamagedFiles.SETTINGS in found.traits.from_damaged_files or found.code in _ABOUT_JWT_FILES
-    return found.severity > Severity.WARNING and (bool(found.finding.claims) or not is_about_file)
+    is_about_file = DamagedFiles.SETTINGS in reported.traits.from_damaged_files or reported.code in _ABOUT_JWT_FILES
+    return reported.severity > Severity.WARNING and (bool(reported.finding.claims) or not is_about_file)
 
 
-def _spares_writes(found: ReportedFinding) -> bool:
-    """Tell whether a finding is only about reading, or about the future."""
-    effect = found.traits.affects_requests
-    if found.severity is Severity.WARNING and effect in {RequestEffect.ONLY_ERRORS, RequestEffect.POSSIBLE}:
+def _spares_writes(reported: ReportedFinding) -> bool:
+    """Tell whether a finding cannot fail a write now, because it is only about reading or about the future."""
+    effect = reported.traits.affects_requests
+    if reported.severity is Severity.WARNING and effect in {RequestEffect.ONLY_ERRORS, RequestEffect.POSSIBLE}:
         # a complaint in a log can be about failed writes
-        return not is_of_family(found.code, "LG")
+        return not is_of_family(reported.code, "LG")
     # browsers and HTTP clients write through these
-    if found.severity > Severity.WARNING and area_of(found.code) in {"Services", "Load balancer"}:
+    if reported.severity > Severity.WARNING and area_of(reported.code) in {"Services", "Load balancer"}:
         return False
-    return effect is RequestEffect.NONE or found.traits.link in {"consumer", "mirror"}
+    return effect is RequestEffect.NONE or reported.traits.link in {"consumer", "mirror"}

@@ -1,4 +1,4 @@
-"""The page of `self-test`: what this access can see, which checks are blind, and what would open their eyes."""
+"""The page of `self-test`: what the current access can read, which checks it skips, and which options would help."""
 
 from __future__ import annotations
 
@@ -31,97 +31,112 @@ _ROWS: Final[tuple[tuple[str, tuple[Kind, ...], str], ...]] = (
     ),
     ("HTTP", (Kind.UI,), "--ssh or --node DIR, on a machine with access to the UI port"),
 )
-"""A row of the table, the kinds of evidence in it, and what gives them."""
+"""Each row of the table: its name, its kinds of evidence, and the options that provide them."""
 
-_OF_THE_CLUSTER: Final = {
+_CLUSTER_HINTS: Final = {
     Kind.LOAD_BALANCERS: "--load-balancer FILE",
     Kind.CLIENT_PATHS: "--url URL, without --offline",
     Kind.CLUSTER_INFO: "a second --creds FILE for an account with access to cirata.services.cluster.info",
     Kind.CREDENTIALS: "--creds FILE",
     Kind.EARLIER: "--samples 2",
 }
-_NARROWEST: Final = 20
+_MIN_WIDTH: Final = 20
 
 
 def access_page(cluster: Cluster, report: Report, checks: tuple[Check, ...], *, width: int = 80) -> str:
     """Return the page as plain text: a table of nodes by sources, the missing evidence, and the skipped checks."""
-    columns = max(width, _NARROWEST)
-    means = _wrapped(f"Access: {words}", columns, 0) if (words := access_words(report)) else ()
-    heading = f"Access to {one_line(cluster.name) or 'an unnamed cluster'}, {plural(cluster.size, 'node')}"
-    lines = [heading, *means, "", *_table(cluster), *_reasons(cluster, columns)]
-    blind = {result.code for result in report.applicable if result.status is Status.SKIPPED}
-    seeing = len(report.applicable) - len(blind)
-    partly = sum(bool(each.passed_on) for each in report.applicable)
-    some = f", and {partly} more on some nodes" if partly else ""
-    lines += ["", f"{seeing} of {plural(len(report.applicable), 'check')} can run{some}"]
-    for hint, codes in _blind(cluster, [check for check in checks if check.code in blind]):
-        lines += _wrapped(f"skipped: {' '.join(codes)}", columns, 2)
-        lines += _wrapped(
-            f"use {with_doctor_commands(hint)}" if hint.startswith(("-", "a ", "`")) else hint, columns, 4
-        )
+    columns = max(width, _MIN_WIDTH)
+    lines = [f"Access to {one_line(cluster.name) or 'an unnamed cluster'}, {plural(cluster.size, 'node')}"]
+    if access := access_words(report):
+        lines += _wrap_indented(f"Access: {access}", columns, 0)
+    lines += ["", *_table(cluster), *_reasons(cluster, columns)]
+
+    skipped_codes = {result.code for result in report.applicable if result.status is Status.SKIPPED}
+    runnable_count = len(report.applicable) - len(skipped_codes)
+    summary = f"{runnable_count} of {plural(len(report.applicable), 'check')} can run"
+    if partly_runnable_count := sum(bool(result.passed_on) for result in report.applicable):
+        summary += f", and {partly_runnable_count} more on some nodes"
+    lines += ["", summary]
+
+    skipped_checks = [check for check in checks if check.code in skipped_codes]
+    for hint, codes in _codes_by_hint(cluster, skipped_checks):
+        names_option_or_command = hint.startswith(("-", "a ", "`"))
+        advice = f"use {with_doctor_commands(hint)}" if names_option_or_command else hint
+        lines += _wrap_indented(f"skipped: {' '.join(codes)}", columns, 2)
+        lines += _wrap_indented(advice, columns, 4)
     return ascii_only("\n".join(lines)) + "\n"
 
 
 def _table(cluster: Cluster) -> list[str]:
+    """Return the lines of a table with a row for each source and a column for each node."""
     from tabulate import tabulate  # noqa: PLC0415 - it is imported only where a table is drawn
 
     if not cluster.nodes:
         return ["no node found", *map(one_line, cluster.unseen)]
-    rows = [[source, *(_seen(node, kinds) for node in cluster.nodes)] for source, kinds, _ in _ROWS]
-    text = tabulate(
-        rows, ["", *(one_line(node.name) for node in cluster.nodes)], tablefmt="simple", disable_numparse=True
-    )
-    return [*(line.rstrip() for line in text.split("\n")), *map(one_line, cluster.unseen)]
+    rows = []
+    for source, kinds, _ in _ROWS:
+        cells = [_cell(node, kinds) for node in cluster.nodes]
+        rows.append([source, *cells])
+    headers = ["", *(one_line(node.name) for node in cluster.nodes)]
+    table = tabulate(rows, headers, tablefmt="simple", disable_numparse=True)
+    return [*(line.rstrip() for line in table.split("\n")), *map(one_line, cluster.unseen)]
 
 
-def _seen(node: Node, kinds: tuple[Kind, ...]) -> str:
-    missing = _lacking(node, kinds)
+def _cell(node: Node, kinds: tuple[Kind, ...]) -> str:
+    """Return ``yes`` if a node has all these kinds of evidence. Otherwise return how many it has, and why no more."""
+    missing = _missing_evidence(node, kinds)
     if not missing:
         return "yes"
-    worst = next((each for each in missing if each.state is not State.NOT_ASKED), missing[0])
-    part = f"{len(kinds) - len(missing)} of {len(kinds)}, " if len(missing) < len(kinds) else ""
-    return f"{part}{'not read' if worst.state is State.NOT_ASKED else worst.state.value}"
+    failures = [evidence for evidence in missing if evidence.state is not State.NOT_ASKED]
+    state = failures[0].state.value if failures else "not read"
+    read_count = len(kinds) - len(missing)
+    return f"{read_count} of {len(kinds)}, {state}" if read_count else state
 
 
 def _reasons(cluster: Cluster, columns: int) -> Iterator[str]:
-    """Yield each reason once, with the nodes that it holds for."""
-    pairs = ((each.why, node.name) for _, kinds, _ in _ROWS for node in cluster.nodes for each in _lacking(node, kinds))
-    nodes_by_why = by_key(dict.fromkeys(pairs))
-    if nodes_by_why:
+    """Yield an empty line, and then each reason for missing evidence with its nodes; nothing if none is missing."""
+    nodes_by_reason: dict[str, dict[str, None]] = {}
+    for _, kinds, _ in _ROWS:
+        for node in cluster.nodes:
+            for missing in _missing_evidence(node, kinds):
+                nodes_by_reason.setdefault(missing.why, {})[node.name] = None
+    if nodes_by_reason:
         yield ""
-    for why, names in nodes_by_why.items():
-        yield from _wrapped(f"{', '.join(names)}: {why}", columns, 0)
+    for reason, names in nodes_by_reason.items():
+        yield from _wrap_indented(f"{', '.join(names)}: {reason}", columns, 0)
 
 
-def _blind(cluster: Cluster, checks: list[Check]) -> Iterator[tuple[str, list[str]]]:
-    """Yield what would let checks decide, and the codes of those checks, the most checks first."""
+def _codes_by_hint(cluster: Cluster, checks: list[Check]) -> Iterator[tuple[str, list[str]]]:
+    """Yield each hint with the codes of the skipped checks that it would let run. The most useful hint is first."""
     by_hint = by_key((_hint(cluster, check), one_line(check.code)) for check in checks)
     yield from sorted(by_hint.items(), key=lambda pair: (-len(pair[1]), pair[1]))
 
 
 def _hint(cluster: Cluster, check: Check) -> str:
-    lacking = [kind for kind in check.needs if _is_missing(cluster, kind)]
-    hints = [_OF_THE_CLUSTER[kind] for kind in lacking if kind in _OF_THE_CLUSTER]
-    hints += [hint for _, kinds, hint in _ROWS if set(kinds) & set(lacking)]
-    if hints:
-        return ", and ".join(hints)
-    # what is merged of several sources: whichever of them is missing would help
-    either = [
-        hint
-        for source, kinds, hint in _ROWS
-        if source in {"files", "NATS"} and any(_is_missing(cluster, kind) for kind in kinds)
-    ]
-    return ", or ".join(either) if either else "no option helps; see the reasons above"
+    """Return the options that would provide the evidence which a skipped check needs, or say that none helps."""
+    missing_kinds = [kind for kind in check.needs if _is_missing(cluster, kind)]
+    needed_options = [_CLUSTER_HINTS[kind] for kind in missing_kinds if kind in _CLUSTER_HINTS]
+    needed_options += [hint for _, kinds, hint in _ROWS if set(kinds) & set(missing_kinds)]
+    if needed_options:
+        return ", and ".join(needed_options)
+    # the check needs evidence that is merged from the files and from NATS, so either source would help
+    alternatives = []
+    for source, kinds, hint in _ROWS:
+        if source in {"files", "NATS"} and any(_is_missing(cluster, kind) for kind in kinds):
+            alternatives.append(hint)
+    return ", or ".join(alternatives) if alternatives else "no option helps; see the reasons above"
 
 
 def _is_missing(cluster: Cluster, kind: Kind) -> bool:
-    holders = (cluster,) if kind in CLUSTER_KINDS else cluster.nodes
-    return not holders or any(_lacking(each, (kind,)) for each in holders)
+    owners = (cluster,) if kind in CLUSTER_KINDS else cluster.nodes
+    return not owners or any(_missing_evidence(owner, (kind,)) for owner in owners)
 
 
-def _lacking(holder: Node | Cluster, kinds: tuple[Kind, ...]) -> list[Missing]:
-    return [found for kind in kinds if isinstance(found := getattr(holder, kind), Missing) and not found.is_absence]
+def _missing_evidence(owner: Node | Cluster, kinds: tuple[Kind, ...]) -> list[Missing]:
+    """Return the evidence of these kinds that could not be read. A thing that is known to be absent does not count."""
+    all_evidence = [getattr(owner, kind) for kind in kinds]
+    return [evidence for evidence in all_evidence if isinstance(evidence, Missing) and not evidence.is_absence]
 
 
-def _wrapped(text: str, columns: int, indent: int) -> list[str]:
+def _wrap_indented(text: str, columns: int, indent: int) -> list[str]:
     return wrap(one_line(text), columns, " " * indent, " " * (indent + 2))

@@ -54,7 +54,7 @@ OTHER: Final = "Other checks"
 """The area of checks from plugins."""
 
 
-class State(StrEnum):
+class AreaState(StrEnum):
     """State of an area."""
 
     PASSED = "passed"
@@ -68,7 +68,7 @@ class Area(Struct, frozen=True):
     """An area with its state."""
 
     name: str
-    state: State
+    state: AreaState
     text: str
     is_optional: bool = False
     """all of its checks need something that was not given"""
@@ -78,47 +78,85 @@ class Area(Struct, frozen=True):
 
 
 def areas_of(report: Report) -> tuple[Area, ...]:
-    """Return the areas whose checks were selected."""
-    results = by_key((area_of(each.code), each) for each in report.applicable)
-    findings = by_key((area_of(each.code), each) for each in report.findings if each.severity > Severity.INFO)
-    names = (name for name in (*AREAS, OTHER) if name in results)
+    """Return the row of each area that has selected checks, in the order of the report."""
+    results_by_area = by_key((area_of(result.code), result) for result in report.applicable)
+    faults = [reported for reported in report.findings if reported.severity > Severity.INFO]
+    faults_by_area = by_key((area_of(fault.code), fault) for fault in faults)
     down = down_nodes(report)
-    areas = (_area(name, results[name], findings.get(name, []), report, down) for name in names)
-    return tuple(_as_tried(each, results[each.name]) if each.name == "Load balancer" else each for each in areas)
+    areas = []
+    for name in (*AREAS, OTHER):
+        if name in results_by_area:
+            area = _area_row(name, results_by_area[name], faults_by_area.get(name, []), report, down)
+            if name == "Load balancer":
+                area = _load_balancer_row(area, results_by_area[name])
+            areas.append(area)
+    return tuple(areas)
 
 
-def _as_tried(area: Area, results: list[CheckResult]) -> Area:
-    """Let a load balancer pass only for the connections that went through it: a correct file may not be loaded."""
-    tried = [result for result in results if result.code in _CONNECTIONS]
-    works = [_CONNECTIONS[result.code] for result in tried if result.status is Status.PASSED]
-    left = [result for result in tried if result.status is Status.SKIPPED]
-    unknown = [result for result in left if any(gap.missing.reason is not Reason.NOT_GIVEN for gap in result.gaps)]
-    is_offline = all(gap.missing.reason in _NOT_TRIED for result in left for gap in result.gaps)
-    if area.state in {State.WARNING, State.FAILED}:
+def _load_balancer_row(area: Area, results: list[CheckResult]) -> Area:
+    """Correct the row of the load balancer, so that it passes only for the protocols that were tried through it.
+
+    A correct configuration file is not enough, because the load balancer may not have loaded it.
+    """
+    if area.state in {AreaState.WARNING, AreaState.FAILED}:
         return area
-    if not left:
-        is_working = works and area.state is State.PASSED
-        return replace(area, text=f"it forwards {listing(works)}") if is_working else area
-    # the closed connections are read anyway, but they do not show that a load balancer works
-    of_file = [result for result in results if result.code == "LB001"]
-    is_unnamed = is_offline and any(result.status is Status.SKIPPED and is_optional(result) for result in of_file)
-    if area.state is State.SKIPPED and not works and is_offline:
-        return replace(area, is_optional=area.is_optional or is_unnamed)
-    if not works:
-        has_file = any(result.status is Status.PASSED for result in of_file)
-        done = "file is correct; " if has_file and area.state is State.PASSED else ""
-        return Area(area.name, State.SKIPPED, f"{done}not tried: {main_reason(unknown or left[:1])}", is_unnamed)
-    text = f"{listing(works)} {'works' if len(works) == 1 else 'work'}; "
-    if unknown or area.state is State.SKIPPED:
-        return Area(area.name, State.SKIPPED, text + (main_reason(unknown) if unknown else area.text))
-    names = [_CONNECTIONS[result.code] for result in left]
-    return Area(area.name, State.PASSED, f"{text}{listing(names)} {'was' if len(names) == 1 else 'were'} not tried")
+    connection_checks = [result for result in results if result.code in _CONNECTIONS]
+    working = [_CONNECTIONS[result.code] for result in connection_checks if result.status is Status.PASSED]
+    untried = [result for result in connection_checks if result.status is Status.SKIPPED]
+    if not untried:
+        is_working = working and area.state is AreaState.PASSED
+        return replace(area, text=f"it forwards {listing(working)}") if is_working else area
+    if not working:
+        return _untried_load_balancer_row(area, results, untried)
+
+    verb = "works" if len(working) == 1 else "work"
+    working_text = f"{listing(working)} {verb}"
+    prevented = [result for result in untried if _was_prevented(result)]
+    if prevented or area.state is AreaState.SKIPPED:
+        reason = main_reason(prevented) if prevented else area.text
+        return Area(area.name, AreaState.SKIPPED, f"{working_text}; {reason}")
+    untried_protocols = [_CONNECTIONS[result.code] for result in untried]
+    verb = "was" if len(untried_protocols) == 1 else "were"
+    return Area(area.name, AreaState.PASSED, f"{working_text}; {listing(untried_protocols)} {verb} not tried")
+
+
+def _untried_load_balancer_row(area: Area, results: list[CheckResult], untried: list[CheckResult]) -> Area:
+    """Return the row of a load balancer through which no connection was made. Such a row never passes.
+
+    The row is optional if the user gave no load balancer at all: neither its file, nor an address to try.
+    """
+    was_nothing_requested = all(map(_was_not_requested, untried))
+    # Only the check of the file shows that a load balancer was given. The closed connections are read in any case
+    file_checks = [result for result in results if result.code == "LB001"]
+    is_file_not_given = any(result.status is Status.SKIPPED and is_optional(result) for result in file_checks)
+    is_not_given = was_nothing_requested and is_file_not_given
+    if area.state is AreaState.SKIPPED and was_nothing_requested:
+        return replace(area, is_optional=area.is_optional or is_not_given)
+
+    prevented = [result for result in untried if _was_prevented(result)]
+    text = f"not tried: {main_reason(prevented or untried[:1])}"
+    is_file_correct = area.state is AreaState.PASSED and any(result.status is Status.PASSED for result in file_checks)
+    if is_file_correct:
+        text = f"file is correct; {text}"
+    return Area(area.name, AreaState.SKIPPED, text, is_optional=is_not_given)
+
+
+def _was_prevented(result: CheckResult) -> bool:
+    """Tell whether a check was skipped for another reason than input that the user did not give."""
+    return any(gap.missing.reason is not Reason.NOT_GIVEN for gap in result.gaps)
+
+
+def _was_not_requested(result: CheckResult) -> bool:
+    return all(gap.missing.reason in _NOT_TRIED for gap in result.gaps)
 
 
 @cache
 def area_of(code: str) -> str:
     """Return the area that a check belongs to."""
-    return next((name for name, codes in AREAS.items() if any(is_of_family(code, each) for each in codes)), OTHER)
+    for name, families in AREAS.items():
+        if any(is_of_family(code, family) for family in families):
+            return name
+    return OTHER
 
 
 def down_nodes(report: Report) -> frozenset[str]:
@@ -136,52 +174,68 @@ def is_optional(result: CheckResult) -> bool:
     return not result.unproven and all(gap.node is None for gap in result.gaps)
 
 
-def _area(
+def _area_row(
     name: str, results: list[CheckResult], findings: list[ReportedFinding], report: Report, down: frozenset[str]
 ) -> Area:
-    if findings:
-        worst = max(found.severity for found in findings)
-        state = (
-            State.FAILED
-            if worst > Severity.WARNING and any(found.cause is None for found in findings)
-            else State.WARNING
-        )
-        is_symptom = name == "Streams" and all(found.cause is not None for found in findings)
-        if is_symptom and (degraded := degraded_streams(report.overview)):
+    """Return the row of an area from its findings, or else from the results of its checks.
+
+    An area fails if it has an error and a root cause, or a crashed check. Mere symptoms make it a warning.
+    """
+    if not findings:
+        crashed = [result for result in results if result.status is Status.CRASHED]
+        if crashed:
+            return Area(name, AreaState.FAILED, f"{plural(len(crashed), 'check')} crashed")
+        return _area_without_findings(name, results, report, down)
+
+    has_error = any(reported.severity > Severity.WARNING for reported in findings)
+    has_root_cause = any(reported.cause is None for reported in findings)
+    state = AreaState.FAILED if has_error and has_root_cause else AreaState.WARNING
+    if name == "Streams" and not has_root_cause:
+        degraded = degraded_streams(report.overview)
+        if degraded:
             return Area(name, state, degraded.text, count=degraded.count)
-        # only this line says how it is known that a node is down
-        has_reason = name == "Nodes" and len(down) == 1
-        return Area(name, state, _finding_text(name, findings, report), is_repetition=not has_reason)
-    crashed = [result for result in results if result.status is Status.CRASHED]
-    if crashed:
-        return Area(name, State.FAILED, f"{plural(len(crashed), 'check')} crashed")
-    return _area_without_findings(name, results, report, down)
+    # only this row says how it is known that a node is down; any other row repeats a finding
+    explains_down_node = name == "Nodes" and len(down) == 1
+    return Area(name, state, _finding_text(name, findings, report), is_repetition=not explains_down_node)
 
 
 def _area_without_findings(name: str, results: list[CheckResult], report: Report, down: frozenset[str]) -> Area:
-    """Return the row that states what was seen, or else why the checks were skipped."""
-    if muted_count := sum(area_of(found.code) == name for found in report.muted):
-        return Area(name, State.SKIPPED, f"{plural(muted_count, 'finding')} muted")
+    """Return the row of an area without findings: a fact that was seen, or else why its checks were skipped."""
+    muted_count = sum(area_of(muted.code) == name for muted in report.muted)
+    if muted_count:
+        return Area(name, AreaState.SKIPPED, f"{plural(muted_count, 'finding')} muted")
     skipped = [result for result in results if result.status is Status.SKIPPED]
-    lacking = [result for result in skipped if not (is_optional(result) or is_skipped_for(result, down))]
-    # a fact about the area would hide that the selected check was skipped
+    needed = [result for result in skipped if not is_optional(result)]
+    # the report already explains the checks that were skipped for a node that is down
+    unexplained = [result for result in needed if not is_skipped_for(result, down)]
+
+    # a fact about the area would hide that a check which the user selected was skipped
     fact = None if report.is_narrowed and skipped else fact_of(name, report)
     if fact is not None:
-        unproven = [result for result in lacking if result.unproven]
+        unproven = [result for result in unexplained if result.unproven]
         if fact.is_complete and unproven:
-            return Area(name, State.SKIPPED, f"{fact.text}; partly checked: {main_reason(unproven)}", count=fact.count)
-        return Area(name, State.PASSED if fact.is_complete else State.SKIPPED, fact.text, count=fact.count)
-    if len(skipped) == len(results) and not any(result.passed_on for result in skipped):
-        return Area(name, State.SKIPPED, f"not checked: {main_reason(skipped)}", all(map(is_optional, skipped)))
-    if needed := [result for result in skipped if not is_optional(result)]:
-        return Area(name, State.SKIPPED, f"partly checked: {main_reason(lacking or needed)}")
-    return Area(name, State.PASSED, "no new problem" if report.since else "no problem found")
+            return Area(
+                name, AreaState.SKIPPED, f"{fact.text}; partly checked: {main_reason(unproven)}", count=fact.count
+            )
+        state = AreaState.PASSED if fact.is_complete else AreaState.SKIPPED
+        return Area(name, state, fact.text, count=fact.count)
+
+    was_nothing_checked = len(skipped) == len(results) and not any(result.passed_on for result in skipped)
+    if was_nothing_checked:
+        return Area(name, AreaState.SKIPPED, f"not checked: {main_reason(skipped)}", is_optional=not needed)
+    if needed:
+        return Area(name, AreaState.SKIPPED, f"partly checked: {main_reason(unexplained or needed)}")
+    return Area(name, AreaState.PASSED, "no new problem" if report.since else "no problem found")
 
 
 def merge_skipped(areas: Iterable[Area]) -> list[Area]:
     """Combine the areas whose checks were skipped for the same reason, in the place of the first of them."""
-    groups = by_key((area.text if area.state is State.SKIPPED else area.name, area) for area in areas)
-    return [replace(group[0], name=", ".join(area.name for area in group)) for group in groups.values()]
+    groups = by_key((area.text if area.state is AreaState.SKIPPED else area.name, area) for area in areas)
+    merged = []
+    for group in groups.values():
+        names = ", ".join(area.name for area in group)
+        merged.append(replace(group[0], name=names))
+    return merged
 
 
 def check_counts(report: Report) -> dict[str, str]:
@@ -194,11 +248,12 @@ def main_reason(skipped: Iterable[CheckResult]) -> str:
     """Return the reason that most of some skipped checks have, without the address where it differs by node."""
     reasons: Counter[str] = Counter()
     for result in skipped:
-        reasons.update(_without_node(gap.missing) for gap in result.gaps)
+        reasons.update(_reason_without_node(gap.missing) for gap in result.gaps)
     return one_line(reasons.most_common(1)[0][0]) if reasons else "unknown reason"
 
 
-def _without_node(missing: Missing) -> str:
+def _reason_without_node(missing: Missing) -> str:
+    """Return why evidence is missing, in words that are the same for all nodes, so that reasons can be counted."""
     if missing.reason is None:
         return missing.why
     if missing.reason in _WITHOUT_NODE and not missing.detail:
@@ -213,13 +268,26 @@ def _without_node(missing: Missing) -> str:
 
 
 def _finding_text(name: str, findings: list[ReportedFinding], report: Report) -> str:
-    if name == "Nodes" and (down := down_nodes(report)):
-        how = next((node.how for node in report.overview.nodes if node.name in down), "") if len(down) == 1 else ""
-        reason = f": {one_line(how)}" if how else ""
-        return f"{listing(sorted(down), 3)} {'is' if len(down) == 1 else 'are'} down{reason}"
-    worst = max(found.severity for found in findings)
-    roots = [found for found in findings if found.cause is None]
-    first = next(found for found in roots or findings if roots or found.severity is worst)
-    others = sum(not (first.is_summary and found.cause == first.id) for found in findings) - 1
-    more = f". {plural(others, 'other finding')}" if others else ""
-    return f"{one_line(first.finding.title)}{more}"
+    """Return the text of an area with findings: the title of the main finding, and the number of the others.
+
+    The main finding is the first root cause, or else the worst symptom. Nodes that are down take precedence.
+    """
+    down = down_nodes(report)
+    if name == "Nodes" and down:
+        return _down_nodes_text(report, down)
+    roots = [reported for reported in findings if reported.cause is None]
+    main = roots[0] if roots else max(findings, key=lambda reported: reported.severity)
+    # the title of a summary already stands for its related findings
+    summarised_count = sum(reported.cause == main.id for reported in findings) if main.is_summary else 0
+    other_count = len(findings) - summarised_count - 1
+    title = one_line(main.finding.title)
+    return f"{title}. {plural(other_count, 'other finding')}" if other_count else title
+
+
+def _down_nodes_text(report: Report, down: frozenset[str]) -> str:
+    """Name the nodes that are down. For a single node, add how that is known."""
+    names = listing(sorted(down), 3)
+    if len(down) > 1:
+        return f"{names} are down"
+    evidence = next((node.how for node in report.overview.nodes if node.name in down), "")
+    return f"{names} is down: {one_line(evidence)}" if evidence else f"{names} is down"

@@ -1,4 +1,4 @@
-"""A report without what an earlier one had already: what is new or worse, and what is gone."""
+"""Narrows a report to the findings that are new or worse since an earlier report, its baseline."""
 
 from __future__ import annotations
 
@@ -10,29 +10,28 @@ from symphony_doctor.reports.json_v1 import FindingV1, ReportV1, convert
 
 
 def narrowed(report: Report, before: ReportV1) -> Report:
-    """Return the report with the findings that are new or worse since ``before``; ``since`` has the others.
+    """Return the report with only the findings that are new or worse since the baseline ``before``.
 
-    A finding whose cause was there before stands by itself.
+    The field ``since`` of the result lists what became of the other findings of the baseline.
+    A new finding whose cause is no longer shown becomes a root cause.
     """
-    found = compare(before, convert(report))
-    worse = {now.id for then, now in found.changed if severity_of(now) > severity_of(then)}
-    shown = {each.id for each in found.new} | worse
-    still = [*found.still, *(now for _, now in found.changed if now.id not in worse)]
-    return replace(
-        report,
-        findings=tuple(
-            replace(each, cause=each.cause if each.cause in shown else None)
-            for each in report.findings
-            if each.id in shown
-        ),
-        since=BaselineChanges(
-            at=before.generated_at,
-            still=tuple(map(_known, still)),
-            gone=tuple(map(_known, found.gone)),
-            unknown=tuple(map(_known, found.unknown)),
-        ),
+    comparison = compare(before, convert(report))
+    worse_ids = {current.id for earlier, current in comparison.changed if severity_of(current) > severity_of(earlier)}
+    milder = [current for _, current in comparison.changed if current.id not in worse_ids]
+    shown_ids = {finding.id for finding in comparison.new} | worse_ids
+    shown = []
+    for reported in report.findings:
+        if reported.id in shown_ids:
+            cause = reported.cause if reported.cause in shown_ids else None
+            shown.append(replace(reported, cause=cause))
+    changes = BaselineChanges(
+        at=before.generated_at,
+        still=tuple(map(_earlier_finding, (*comparison.still, *milder))),
+        gone=tuple(map(_earlier_finding, comparison.gone)),
+        unknown=tuple(map(_earlier_finding, comparison.unknown)),
     )
+    return replace(report, findings=tuple(shown), since=changes)
 
 
-def _known(finding: FindingV1) -> EarlierFinding:
+def _earlier_finding(finding: FindingV1) -> EarlierFinding:
     return EarlierFinding(finding.id, finding.code, severity_of(finding), finding.title)

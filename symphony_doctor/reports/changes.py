@@ -12,36 +12,41 @@ from symphony_doctor.reports._words import listing
 
 
 def change_lines(before: Report | None, now: Report) -> Iterator[str]:
-    """Yield a line for each root cause that is new, resolved, or of another severity; at first the verdict.
+    """Yield a line for each root cause that is new, resolved or of another severity, as `--watch` shows it.
 
-    A root cause whose check is skipped now is unknown, not resolved. One that another finding explains now is neither.
+    The verdict follows if the cluster has become healthy, or if evidence was lost or regained.
+    Without an earlier report, the verdict is the only line.
     """
-    at = datetime.fromtimestamp(now.generated_at, UTC).strftime("%H:%M:%S")
+    time = datetime.fromtimestamp(now.generated_at, UTC).strftime("%H:%M:%S")
     if before is None:
-        yield f"{at} {one_line_verdict(now)}"
+        yield f"{time} {one_line_verdict(now)}"
         return
-    then = {found.id: found for found in before.roots}
-    left = {found.id for found in now.findings}
-    undecided = {result.code for result in now.results if result.status.value in {"skipped", "crashed"}}
-    # a summary lasts as long as one of its findings
-    lasting = {each.cause for each in before.findings if each.id in left}
-    for found in then.values():
-        if found.id not in left and not (found.is_summary and found.id in lasting):
-            yield f"{at} {'Unknown' if found.code in undecided else 'Resolved'}: {_title(found)}"
-    for found in now.roots:
-        if found.id not in then:
-            yield f"{at} + {finding_line(found)}"
-        elif then[found.id].severity is not found.severity:
-            yield f"{at} ! {finding_line(found)}, was {then[found.id].severity.word}"
-    if before.is_unproven != now.is_unproven or (now.is_healthy and not before.is_healthy):
-        yield f"{at} {one_line_verdict(now)}"
+    earlier_roots = {root.id: root for root in before.roots}
+    current_ids = {reported.id for reported in now.findings}
+    skipped_codes = {result.code for result in now.results if result.status.value in {"skipped", "crashed"}}
+    causes_of_remaining = {reported.cause for reported in before.findings if reported.id in current_ids}
+    for root in earlier_roots.values():
+        # a summary remains as long as one of its findings does
+        remains = root.id in current_ids or (root.is_summary and root.id in causes_of_remaining)
+        if not remains:
+            # a check that did not run cannot show that its finding is resolved
+            label = "Unknown" if root.code in skipped_codes else "Resolved"
+            yield f"{time} {label}: {_title(root)}"
+    for root in now.roots:
+        if root.id not in earlier_roots:
+            yield f"{time} + {finding_line(root)}"
+        elif earlier_roots[root.id].severity is not root.severity:
+            yield f"{time} ! {finding_line(root)}, was {earlier_roots[root.id].severity.word}"
+    has_recovered = now.is_healthy and not before.is_healthy
+    if has_recovered or before.is_unproven != now.is_unproven:
+        yield f"{time} {one_line_verdict(now)}"
 
 
-def finding_line(found: ReportedFinding) -> str:
+def finding_line(reported: ReportedFinding) -> str:
     """Return the severity, code, title and nodes of a finding."""
-    return f"{found.severity.word.upper()} {_title(found)}"
+    return f"{reported.severity.word.upper()} {_title(reported)}"
 
 
-def _title(found: ReportedFinding) -> str:
-    where = f" (on {listing(found.finding.nodes)})" if found.finding.nodes else ""
-    return f"{one_line(found.code)} {one_line(found.finding.title)}{where}"
+def _title(reported: ReportedFinding) -> str:
+    where = f" (on {listing(reported.finding.nodes)})" if reported.finding.nodes else ""
+    return f"{one_line(reported.code)} {one_line(reported.finding.title)}{where}"

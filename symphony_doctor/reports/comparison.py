@@ -1,4 +1,4 @@
-"""Two reports side by side: what is new, what is gone, what is still there, worse or better than it was."""
+"""The comparison of two saved reports: which findings are new, gone, unchanged, worse or better."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ SCHEMA: Final = "symphony-doctor/compare/v1"
 
 
 class Comparison(Struct, frozen=True):
-    """Findings by what became of them; ``changed`` are (before, after) of those whose severity is another.
+    """The findings of two reports, by what became of them.
 
-    ``undecided`` are checks that decided before and cannot now: what they found may still be there, so it is not in
-    ``gone`` but in ``unknown``.
+    ``changed`` has the earlier and the current finding where the severity differs. ``undecided`` has the codes of the
+    checks that ran only for the earlier report. Their findings may still exist, so they are ``unknown``, not ``gone``.
     """
 
     new: tuple[FindingV1, ...]
@@ -33,93 +33,119 @@ class Comparison(Struct, frozen=True):
     @property
     def is_worse(self) -> bool:
         """Tell whether something above info is new, or a finding is worse than it was."""
-        return any(severity_of(each) > Severity.INFO for each in self.new) or any(
-            severity_of(after) > severity_of(before) for before, after in self.changed
-        )
+        has_new_problem = any(severity_of(finding) > Severity.INFO for finding in self.new)
+        return has_new_problem or any(severity_of(after) > severity_of(before) for before, after in self.changed)
 
 
 def compare(before: ReportV1, after: ReportV1) -> Comparison:
-    """Compare by the ids of findings, which are the same for the same problem in every run. Summaries do not count."""
-    now = {each.id: each for each in after.findings if not each.is_summary}
-    earlier = (each for each in (*before.findings, *before.muted) if not each.is_summary)
-    old = _by_present_id(earlier, (*now.values(), *after.muted))
-    decided = {each.code for each in after.checks if each.status in {"passed", "failed"}}
-    # what is muted now is there all the same
-    muted = {each.id for each in after.muted}
-    left = [each for id_, each in old.items() if id_ not in now and id_ not in muted]
-    both = [(old[id_], each) for id_, each in now.items() if id_ in old]
-    could = {each.code for each in before.checks if each.status in {"passed", "failed"}}
+    """Sort the findings of two reports by what became of them.
+
+    Findings are matched by ID, which is the same for the same problem in every run. Summaries are ignored.
+    """
+    current_by_id = {finding.id: finding for finding in after.findings if not finding.is_summary}
+    earlier_findings = [finding for finding in (*before.findings, *before.muted) if not finding.is_summary]
+    earlier_by_id = _by_current_id(earlier_findings, (*current_by_id.values(), *after.muted))
+
+    new = []
+    unchanged = []
+    changed = []
+    for finding_id, current in current_by_id.items():
+        earlier = earlier_by_id.get(finding_id)
+        if earlier is None:
+            new.append(current)
+        elif earlier.severity == current.severity:
+            unchanged.append(current)
+        else:
+            changed.append((earlier, current))
+
+    # a finding that is muted now still exists
+    existing_ids = current_by_id.keys() | {finding.id for finding in after.muted}
+    absent = [finding for finding_id, finding in earlier_by_id.items() if finding_id not in existing_ids]
+    # only a check that ran again shows that its finding is gone
+    checked_codes = _completed_check_codes(after)
     return Comparison(
-        new=tuple(each for id_, each in now.items() if id_ not in old),
-        gone=tuple(each for each in left if each.code in decided),
-        still=tuple(each for then, each in both if then.severity == each.severity),
-        changed=tuple((then, each) for then, each in both if then.severity != each.severity),
-        unknown=tuple(each for each in left if each.code not in decided),
-        undecided=tuple(sorted(could - decided)),
+        new=tuple(new),
+        gone=tuple(finding for finding in absent if finding.code in checked_codes),
+        still=tuple(unchanged),
+        changed=tuple(changed),
+        unknown=tuple(finding for finding in absent if finding.code not in checked_codes),
+        undecided=tuple(sorted(_completed_check_codes(before) - checked_codes)),
     )
 
 
-def _by_present_id(before: Iterable[FindingV1], after: Iterable[FindingV1]) -> dict[str, FindingV1]:
-    """Return earlier findings by id. Those that are all the former subjects of a present finding count as that one."""
-    old = {each.id: each for each in before}
-    by_subject = {(each.code, each.subject): each for each in old.values()}
-    for now in after:
-        keys = [(now.code, subject) for subject in now.former_subjects]
-        if keys and now.id not in old and all(key in by_subject for key in keys):
-            former = [by_subject[key] for key in keys]
-            for each in former:
-                old.pop(each.id, None)
-            old[now.id] = max(former, key=severity_of)
-    return old
+def _completed_check_codes(report: ReportV1) -> set[str]:
+    return {check.code for check in report.checks if check.status in {"passed", "failed"}}
 
 
-def list_comparison(before: ReportV1, after: ReportV1, found: Comparison) -> str:
-    """Return the comparison as text, what is new first."""
-    counts = [
-        f"{len(found.new)} new",
-        f"{len(found.gone)} gone",
-        *([f"{len(found.changed)} with a different severity"] if found.changed else []),
-        *([f"{len(found.unknown)} unknown"] if found.unknown else []),
-        f"{len(found.still)} unchanged",
-    ]
+def _by_current_id(earlier: Iterable[FindingV1], current: Iterable[FindingV1]) -> dict[str, FindingV1]:
+    """Return the earlier findings by the IDs that they have in the current report.
+
+    A current finding can name former subjects, under which the same fault was reported. If the earlier report has a
+    finding for each of them, the worst of these takes the current ID, and the others are dropped.
+    """
+    earlier_by_id = {finding.id: finding for finding in earlier}
+    earlier_by_subject = {(finding.code, finding.subject): finding for finding in earlier_by_id.values()}
+    for finding in current:
+        if finding.id in earlier_by_id or not finding.former_subjects:
+            continue
+        former_keys = [(finding.code, subject) for subject in finding.former_subjects]
+        if all(key in earlier_by_subject for key in former_keys):
+            predecessors = [earlier_by_subject[key] for key in former_keys]
+            for predecessor in predecessors:
+                earlier_by_id.pop(predecessor.id, None)
+            earlier_by_id[finding.id] = max(predecessors, key=severity_of)
+    return earlier_by_id
+
+
+def list_comparison(before: ReportV1, after: ReportV1, comparison: Comparison) -> str:
+    """Return the comparison as text: a line with the counts, then a line for each finding, the new ones first."""
+    counts = [f"{len(comparison.new)} new", f"{len(comparison.gone)} gone"]
+    if comparison.changed:
+        counts.append(f"{len(comparison.changed)} with a different severity")
+    if comparison.unknown:
+        counts.append(f"{len(comparison.unknown)} unknown")
+    counts.append(f"{len(comparison.still)} unchanged")
     lines = [f"{one_line(before.generated_at)} to {one_line(after.generated_at)}: {', '.join(counts)}"]
     if before.cluster.name != after.cluster.name:
         lines.append(f"different clusters: {one_line(before.cluster.name)} and {one_line(after.cluster.name)}")
-    lines += _lines("new", found.new)
-    for then, each in found.changed:
-        lines.append(
-            f"{'worse' if severity_of(each) > severity_of(then) else 'better':8}{_words(each)}, was {then.severity}"
-        )
-    lines += _lines("gone", found.gone)
-    lines += _lines("unknown", found.unknown)
-    lines += _lines("still", found.still)
-    if found.undecided:
-        lines.append(f"{plural(len(found.undecided), 'check')} no longer ran: {listing(found.undecided, 20)}")
+
+    lines += _labelled_lines("new", comparison.new)
+    for earlier, current in comparison.changed:
+        label = "worse" if severity_of(current) > severity_of(earlier) else "better"
+        lines.append(f"{label:8}{_finding_line(current)}, was {earlier.severity}")
+    lines += _labelled_lines("gone", comparison.gone)
+    lines += _labelled_lines("unknown", comparison.unknown)
+    lines += _labelled_lines("still", comparison.still)
+    if comparison.undecided:
+        lines.append(f"{plural(len(comparison.undecided), 'check')} no longer ran: {listing(comparison.undecided, 20)}")
     return ascii_only("\n".join(lines)) + "\n"
 
 
-def comparison_json(before: ReportV1, after: ReportV1, found: Comparison) -> str:
-    """Return the comparison as JSON: the ids of the findings, which are in the reports."""
+def comparison_json(before: ReportV1, after: ReportV1, comparison: Comparison) -> str:
+    """Return the comparison as JSON. It has only the IDs of the findings, because the reports have the rest."""
     document = {
         "schema": SCHEMA,
         "before": before.generated_at,
         "after": after.generated_at,
-        "new": [each.id for each in found.new],
-        "gone": [each.id for each in found.gone],
-        "unknown": [each.id for each in found.unknown],
-        "still": [each.id for each in found.still],
-        "changed": [{"id": each.id, "before": then.severity, "after": each.severity} for then, each in found.changed],
-        "undecided": list(found.undecided),
+        "new": [finding.id for finding in comparison.new],
+        "gone": [finding.id for finding in comparison.gone],
+        "unknown": [finding.id for finding in comparison.unknown],
+        "still": [finding.id for finding in comparison.still],
+        "changed": [
+            {"id": finding.id, "before": earlier.severity, "after": finding.severity}
+            for earlier, finding in comparison.changed
+        ],
+        "undecided": list(comparison.undecided),
     }
     return json.dumps(document, indent=2) + "\n"
 
 
-def _lines(label: str, findings: Iterable[FindingV1]) -> list[str]:
-    ordered = sorted(findings, key=lambda each: (-severity_of(each), each.code, each.id))
-    return [f"{label:8}{_words(each)}" for each in ordered]
+def _labelled_lines(label: str, findings: Iterable[FindingV1]) -> list[str]:
+    ordered = sorted(findings, key=lambda finding: (-severity_of(finding), finding.code, finding.id))
+    return [f"{label:8}{_finding_line(finding)}" for finding in ordered]
 
 
-def _words(finding: FindingV1) -> str:
+def _finding_line(finding: FindingV1) -> str:
     return f"{finding.severity.upper()} {one_line(finding.code)} {one_line(finding.title)}"
 
 

@@ -17,45 +17,53 @@ from symphony_doctor.reports.fingerprint_help import fingerprint_help
 SCHEMA: Final = "symphony-doctor/diff/v1"
 FILES: Final = ("symphony.config", "nats.config")
 
-_LONGEST: Final = 40
-_END: Final = 14
+_MAX_VALUE_LENGTH: Final = 40
+_KEPT_END_LENGTH: Final = 14
 """Characters that are left of the end of a longer value."""
 
 
 def config_differences(cluster: Cluster) -> dict[str, tuple[Difference, ...]]:
-    """Return for each file the keys that are not the same on all nodes whose file could be read."""
-    found = {}
-    for file in FILES:
-        comparable = _are_secrets_comparable(cluster, file)
-        settings = {
-            node.name: tuple(each for each in seen.value.settings if comparable or not each.secret)
-            for node in cluster.nodes
-            if isinstance(seen := _evidence(node, file), Seen)
-        }
-        unknown = {
-            node.name: node.nats_config.value.unknown
-            for node in cluster.nodes
-            if file == FILES[1] and isinstance(node.nats_config, Seen)
-        }
-        found[file] = (
-            tuple(differences(settings, ignore=lambda _path: False, unknown=unknown)) if len(settings) > 1 else ()
-        )
-    return found
+    """Return, for each configuration file, the keys that differ between the nodes on which it could be read."""
+    return {file: _differences_in(cluster, file) for file in FILES}
+
+
+def _differences_in(cluster: Cluster, file: str) -> tuple[Difference, ...]:
+    """Return the keys of one file that differ between nodes; none if it was read on fewer than two nodes.
+
+    Secrets are omitted if their fingerprints cannot be compared.
+    """
+    includes_secrets = _are_secrets_comparable(cluster, file)
+    settings_by_node = {}
+    unresolved_by_node = {}
+    for node in cluster.nodes:
+        config = _config_of(node, file)
+        if not isinstance(config, Seen):
+            continue
+        settings = config.value.settings
+        settings_by_node[node.name] = tuple(setting for setting in settings if includes_secrets or not setting.secret)
+        if isinstance(config.value, NatsConfig):
+            unresolved_by_node[node.name] = config.value.unknown
+    if len(settings_by_node) <= 1:
+        return ()
+    return tuple(differences(settings_by_node, ignore=lambda _path: False, unknown=unresolved_by_node))
 
 
 def _are_secrets_comparable(cluster: Cluster, file: str) -> bool:
-    """Tell whether all fingerprints are of one key: bundles that were made apart may have one each."""
-    found = (_evidence(node, file) for node in cluster.nodes)
-    return len({each.value.fingerprints for each in found if isinstance(each, Seen)}) <= 1
+    """Tell whether all fingerprints were made with one key. Bundles that were made separately can have one each."""
+    configs = (_config_of(node, file) for node in cluster.nodes)
+    return len({config.value.fingerprints for config in configs if isinstance(config, Seen)}) <= 1
 
 
 def unread_file_lines(cluster: Cluster, *, asked: bool = False) -> Iterator[str]:
-    """Say of each file that could not be compared why; with ``asked`` only of those that somebody asked for."""
+    """Yield a reason for each file that could not be compared, or only in part.
+
+    With ``asked``, omit the files that the user did not ask to read.
+    """
     for node in cluster.nodes:
         for file in FILES:
-            found = _evidence(node, file)
-            if isinstance(found, Missing) and not (asked and found.state is State.NOT_ASKED):
-                yield f"{node.name}: {found.why}"
+            config = _config_of(node, file)
+            if isinstance(config, Missing) and not (asked and config.state is State.NOT_ASKED):
+                yield f"{node.name}: {config.why}"
         if isinstance(node.nats_config, Seen) and node.nats_config.value.unknown:
             yield f"{node.name}: {node.nats_config.value.unresolved.why}"
     for file in FILES:
@@ -63,55 +71,69 @@ def unread_file_lines(cluster: Cluster, *, asked: bool = False) -> Iterator[str]
             yield f"{file}: secrets were not compared, because the bundles do not have the same operator seed"
 
 
-def list_differences(cluster: Cluster, found: dict[str, tuple[Difference, ...]]) -> str:
-    """Return a table for each file: a row for each key, a column for each node; odd values are marked."""
-    from tabulate import tabulate  # noqa: PLC0415 - it is imported only where a table is drawn
-
+def list_differences(cluster: Cluster, differences_by_file: dict[str, tuple[Difference, ...]]) -> str:
+    """Return the text of `diff`: a table for each file, what could not be compared, and how to see masked values."""
     lines: list[str] = []
-    for file, every in found.items():
-        nodes = [node.name for node in cluster.nodes if isinstance(_evidence(node, file), Seen)]
-        if len(nodes) < 2:  # noqa: PLR2004 - one is compared with nothing
+    for file, file_differences in differences_by_file.items():
+        nodes = [node.name for node in cluster.nodes if isinstance(_config_of(node, file), Seen)]
+        if len(nodes) <= 1:
             lines += [f"{file}: nothing to compare; read on {plural(len(nodes), 'node')}", ""]
             continue
-        lines.append(f"{file}: {plural(len(every), 'key')} with differences between {plural(len(nodes), 'node')}")
-        if every:
-            rows = [[one_line(each.key), *(_cell(each, name) for name in nodes)] for each in every]
-            table = tabulate(rows, ["", *map(one_line, nodes)], tablefmt="simple", disable_numparse=True)
-            lines += [line.rstrip() for line in table.split("\n")]
+        key_count = plural(len(file_differences), "key")
+        lines.append(f"{file}: {key_count} with differences between {plural(len(nodes), 'node')}")
+        if file_differences:
+            lines += _table(file_differences, nodes)
         lines.append("")
     lines += dict.fromkeys(map(one_line, unread_file_lines(cluster)))
-    values = (
-        (node, where, text) for every in found.values() for each in every for node, (text, where) in each.values.items()
-    )
-    how = fingerprint_help(values)
-    lines += [one_line(how)] if how is not None else []
+    masking_advice = fingerprint_help(_shown_values(differences_by_file))
+    if masking_advice is not None:
+        lines.append(one_line(masking_advice))
     return ascii_only("\n".join(lines).rstrip("\n")) + "\n"
 
 
-def differences_json(found: dict[str, tuple[Difference, ...]]) -> str:
-    """Return the differences as JSON: for each file and key the value and the place of every node."""
-    document: dict[str, Any] = {"schema": SCHEMA, "files": {}}
-    for file, every in found.items():
-        document["files"][file] = [
-            {
-                "key": each.key,
-                "odd": list(each.odd),
-                "values": {node: {"value": value, "where": where} for node, (value, where) in each.values.items()},
-            }
-            for each in every
-        ]
-    return json.dumps(document, indent=2) + "\n"
+def _table(file_differences: tuple[Difference, ...], nodes: list[str]) -> list[str]:
+    """Return the lines of a table with a row for each key and a column for each node."""
+    from tabulate import tabulate  # noqa: PLC0415 - it is imported only where a table is drawn
+
+    rows = []
+    for difference in file_differences:
+        cells = [_cell(difference, node) for node in nodes]
+        rows.append([one_line(difference.key), *cells])
+    table = tabulate(rows, ["", *map(one_line, nodes)], tablefmt="simple", disable_numparse=True)
+    return [line.rstrip() for line in table.split("\n")]
+
+
+def _shown_values(differences_by_file: dict[str, tuple[Difference, ...]]) -> Iterator[tuple[str, str, str]]:
+    """Yield the node, the place and the text of each value in the tables."""
+    for file_differences in differences_by_file.values():
+        for difference in file_differences:
+            for node, (text, where) in difference.values.items():
+                yield node, where, text
+
+
+def differences_json(differences_by_file: dict[str, tuple[Difference, ...]]) -> str:
+    """Return the differences as JSON: for each file and key, the value and its place on every node."""
+    files = {file: list(map(_difference_document, keys)) for file, keys in differences_by_file.items()}
+    return json.dumps({"schema": SCHEMA, "files": files}, indent=2) + "\n"
+
+
+def _difference_document(difference: Difference) -> dict[str, Any]:
+    values = {node: {"value": value, "where": where} for node, (value, where) in difference.values.items()}
+    return {"key": difference.key, "odd": list(difference.odd), "values": values}
 
 
 def _cell(difference: Difference, node: str) -> str:
+    """Return the value of a key on a node, shortened. An asterisk marks a value that deviates from the majority."""
     if node not in difference.values:
         return "(unknown)"
-    text = one_line(difference.values[node][0])
-    # a fingerprint stands at the end, and is what tells two values apart
-    shown = text if len(text) <= _LONGEST else f"{text[: _LONGEST - 1 - _END]}…{text[-_END:]}"
-    # where no value is that of most nodes, none is the odd one
-    return f"* {shown}" if difference.model is not None and node in difference.odd else shown
+    value, _where = difference.values[node]
+    text = one_line(value)
+    if len(text) > _MAX_VALUE_LENGTH:
+        # the end stays, because a fingerprint stands there and distinguishes two values
+        text = f"{text[: _MAX_VALUE_LENGTH - 1 - _KEPT_END_LENGTH]}…{text[-_KEPT_END_LENGTH:]}"
+    has_majority = difference.model is not None
+    return f"* {text}" if has_majority and node in difference.odd else text
 
 
-def _evidence(node: Node, file: str) -> Evidence[SymphonyConfig | NatsConfig]:
+def _config_of(node: Node, file: str) -> Evidence[SymphonyConfig | NatsConfig]:
     return node.symphony_config if file == FILES[0] else node.nats_config

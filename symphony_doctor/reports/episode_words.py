@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from itertools import groupby
+from itertools import chain, groupby
 from typing import Final
 
 from symphony_doctor.formats.printable import one_line
@@ -11,7 +11,7 @@ from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.timeline import UNPLANNED, Episode, Event, EventKind, Lane, Scope, Timeline
 from symphony_doctor.reports._words import clock, duration, listing, plural
 
-_WORDS: Final = {
+_EVENT_TEXTS: Final = {
     EventKind.STOPPED: "{node} was stopped",
     EventKind.KILLED: "{node} was killed",
     EventKind.OUT_OF_MEMORY: "{node} was killed for lack of memory",
@@ -40,20 +40,27 @@ def event_words(event: Event) -> str:
     if event.kind is EventKind.RETURNED and not event.detail:
         # the route that it had lost can still be missing
         return f"{one_line(event.node)} no longer reported a lost quorum"
-    return _WORDS[event.kind].format(node=one_line(event.node), detail=one_line(event.detail)).rstrip(": ")
+    return _EVENT_TEXTS[event.kind].format(node=one_line(event.node), detail=one_line(event.detail)).rstrip(": ")
 
 
 def cause_words(episode: Episode) -> str:
     """Return what came first, or the name of a rolling restart."""
     if episode.is_rolling_restart:
-        return f"Rolling restart of {listing(dict.fromkeys(each.node for each in episode.absences), 5)}"
+        return f"Rolling restart of {listing(dict.fromkeys(absence.node for absence in episode.absences), 5)}"
     return event_words(episode.first)
 
 
 def effects_of(episode: Episode) -> list[str]:
-    """Return what users noticed of an episode, the worst first; nothing if no node was absent and no write failed."""
-    nodes = listing(dict.fromkeys(each.node for each in episode.outages if each.scope is Scope.NODE))
-    labels = {Scope.ALL: "no writes", Scope.NODE: f"no writes through {nodes}", Scope.STREAMS: "some streams paused"}
+    """Return what users noticed of an episode, the worst first: ``no writes for 65 s``.
+
+    The list is empty if no node was absent and no write failed.
+    """
+    cut_off_nodes = dict.fromkeys(outage.node for outage in episode.outages if outage.scope is Scope.NODE)
+    labels = {
+        Scope.ALL: "no writes",
+        Scope.NODE: f"no writes through {listing(cut_off_nodes)}",
+        Scope.STREAMS: "some streams paused",
+    }
     effects = []
     for scope, label in labels.items():
         seconds = episode.seconds_of(scope)
@@ -83,9 +90,9 @@ def length_words(episode: Episode) -> str:
     return duration(episode.until - episode.at) if episode.until - episode.at >= 1 else ""
 
 
-def time_of_day(at: float) -> str:
+def time_of_day(unix_time: float) -> str:
     """Return a moment as ``02:14:07``, in UTC."""
-    return clock(at)[-8:]
+    return clock(unix_time)[-8:]
 
 
 def event_lines(episode: Episode) -> Iterator[tuple[str, str]]:
@@ -104,43 +111,63 @@ def gap_lines(timeline: Timeline) -> Iterator[str]:
     for lane in timeline.lanes:
         if abs(lane.shift) >= 1:
             direction = "behind" if lane.shift > 0 else "ahead"
-            yield f"The log of {one_line(lane.node)} is {_exact(abs(lane.shift))} {direction}; its times are corrected"
+            offset = _exact_duration(abs(lane.shift))
+            yield f"The log of {one_line(lane.node)} is {offset} {direction}; its times are corrected"
 
 
 def _gap_words(timeline: Timeline, lane: Lane) -> str:
+    """Describe the periods of a timeline that the log of one node does not cover; empty if it covers all of it."""
     gaps = timeline.gaps(lane)
-    inner = [gap for gap in gaps if timeline.since < gap[0] and gap[1] < timeline.until]
+    if (timeline.since, timeline.until) in gaps:
+        return "none in this period"
+    inner_gaps = [(begin, end) for begin, end in gaps if timeline.since < begin and end < timeline.until]
     parts = [f"before {clock(end)[:16]}" for begin, end in gaps if begin == timeline.since]
-    parts += (f"for {duration(end - at)} from {clock(at)} (journald suppressed lines)" for at, end in inner[-3:])
-    parts += (f"after {clock(begin)[:16]}" for begin, end in gaps if end == timeline.until)
-    return "none in this period" if (timeline.since, timeline.until) in gaps else " and ".join(parts)
+    for begin, end in inner_gaps[-3:]:
+        parts.append(f"for {duration(end - begin)} from {clock(begin)} (journald suppressed lines)")
+    parts += [f"after {clock(begin)[:16]}" for begin, end in gaps if end == timeline.until]
+    return " and ".join(parts)
 
 
-def _exact(seconds: float) -> str:
+def _exact_duration(seconds: float) -> str:
     hours, rest = divmod(round(seconds), 3600)
     parts = zip((hours, *divmod(rest, 60)), ("h", "min", "s"), strict=True)
     return " ".join(f"{count} {unit}" for count, unit in parts if count)
 
 
 def worst_incident(episodes: Iterable[Episode]) -> Episode | None:
-    """Return the episode with the longest outage; without any, the latest unplanned end of a node."""
-    incidents = (each for each in episodes if each.is_incident)
-    return max(incidents, key=lambda each: (*(each.seconds_of(scope) for scope in _BY_WEIGHT), each.at), default=None)
+    """Return the incident with the longest outage, or else the latest one; ``None`` if there is no incident."""
+
+    def weight(episode: Episode) -> tuple[float, ...]:
+        outage_seconds = [episode.seconds_of(scope) for scope in _BY_WEIGHT]
+        return (*outage_seconds, episode.at)
+
+    incidents = (episode for episode in episodes if episode.is_incident)
+    return max(incidents, key=weight, default=None)
 
 
 _BY_WEIGHT: Final = (Scope.ALL, Scope.NODE, Scope.STREAMS)
 
 
 def summary_words(timeline: Timeline) -> str:
-    """Count outages and unplanned ends of nodes. Empty if the logs have none, but a node is still absent."""
-    if all((timeline.since, timeline.until) in timeline.gaps(lane) for lane in timeline.lanes):
+    """Count the outages and unplanned stops in a timeline: ``1 outage, 2 unplanned stops``.
+
+    If there are none, say so. But return an empty string instead while a node is still absent.
+    """
+    whole_period = (timeline.since, timeline.until)
+    if all(whole_period in timeline.gaps(lane) for lane in timeline.lanes):
         return "No log covers this period"
-    outages = sum(bool(each.outages) for each in timeline.episodes)
-    ends = sum(event.kind in UNPLANNED for each in timeline.episodes for event in each.events)
-    counts = [plural(count, word) for count, word in ((outages, "outage"), (ends, "unplanned stop")) if count]
-    is_whole = not any(timeline.gaps(lane) for lane in timeline.lanes)
-    none = "No outage and no unplanned stop" + ("" if is_whole else " in the logs that were read")
-    return ", ".join(counts) or ("" if timeline.absent else none)
+    outage_count = sum(bool(episode.outages) for episode in timeline.episodes)
+    events = chain.from_iterable(episode.events for episode in timeline.episodes)
+    stop_count = sum(event.kind in UNPLANNED for event in events)
+    counts = []
+    if outage_count:
+        counts.append(plural(outage_count, "outage"))
+    if stop_count:
+        counts.append(plural(stop_count, "unplanned stop"))
+    if counts or timeline.absent:
+        return ", ".join(counts)
+    has_gaps = any(timeline.gaps(lane) for lane in timeline.lanes)
+    return "No outage and no unplanned stop" + (" in the logs that were read" if has_gaps else "")
 
 
 def absent_words(timeline: Timeline) -> str:

@@ -13,9 +13,9 @@ _PLACE: Final = lazy_pattern(r"(?P<file>.+?):(?P<line>\d+)(?::\d+)?")
 
 
 def fingerprint_help(values: Iterable[tuple[str, str, str]]) -> str | None:
-    """Return how to see the first masked value on its node, `None` where no value is masked.
+    """Return a sentence with the command that shows the first masked value on its node; ``None`` if none is masked.
 
-    Each value has its node, its place as FILE:LINE:COLUMN, and the text that is shown.
+    Each of the ``values`` is a node, a place as FILE:LINE:COLUMN, and the text that the report shows.
     """
     for node, where, text in values:
         place = _PLACE.fullmatch(where)

@@ -11,18 +11,18 @@ from symphony_doctor.model.report import Report, with_fix_arguments
 
 
 def for_terminal(report: Report) -> Report:
-    """Remove the permissions from each offered `fix`, because its plan asks for them at a terminal.
+    """Remove the permit options from each offered `fix`, because at a terminal `fix` asks for confirmation instead.
 
     A report on bundles stays the same: its commands are for another person, who may use a script.
     """
     if report.origin is not None:
         return report
     findings = []
-    for found in report.findings:
+    for reported in report.findings:
         remedies = [
-            with_fix_arguments(remedy, _without_permits(remedy.fix_arguments)) for remedy in found.finding.remedies
+            with_fix_arguments(remedy, _without_permits(remedy.fix_arguments)) for remedy in reported.finding.remedies
         ]
-        findings.append(found.with_remedies(remedies))
+        findings.append(reported.with_remedies(remedies))
     repair_arguments = _without_permits(report.repair_arguments)
     return replace(report, findings=tuple(findings), repair_arguments=repair_arguments, is_interactive=True)
 

@@ -1,4 +1,4 @@
-"""An inventory as a file for people: ``init`` writes it, and they go on from there."""
+"""The text of the inventory file that `init` writes, for the operator to edit."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _BARE = re.compile(r"[A-Za-z0-9_-]+")
 
 
 class Entry(Struct, frozen=True):
-    """A key with its value, why it is there, and whether it is only a proposal: that is commented out."""
+    """A key with its value. ``why`` becomes a comment above it, and a ``proposed`` entry is commented out."""
 
     key: str
     value: str | bool | tuple[str, ...]
@@ -32,7 +32,7 @@ class Table(Struct, frozen=True):
 
 
 def inventory_text(tables: Iterable[Table], made_by: str) -> str:
-    """Return the file; every value in it is from elsewhere, and written so that nothing of it is TOML."""
+    """Return the inventory as TOML. Values and comments come from outside, so they are escaped and cannot add keys."""
     lines = [f"# Written by {one_line(made_by)}; docs/inventory.md describes all keys."]
     for table in tables:
         if table.name:
@@ -47,15 +47,18 @@ def quoted(text: str) -> str:
 
 
 def _table(table: Table) -> Iterator[str]:
+    """Yield the lines of a table, with reasons as comments. What is only proposed is commented out."""
     if table.why:
         yield f"# {one_line(table.why)}"
-    mark = "# " if table.proposed else ""
     if table.name:
-        yield f"{mark}[nodes.{table.name if _BARE.fullmatch(table.name) else quoted(table.name)}]"
+        prefix = "# " if table.proposed else ""
+        name = table.name if _BARE.fullmatch(table.name) else quoted(table.name)
+        yield f"{prefix}[nodes.{name}]"
     for entry in table.entries:
         if entry.why:
             yield f"# {one_line(entry.why)}"
-        yield f"{mark or ('# ' if entry.proposed else '')}{entry.key} = {_value(entry.value)}"
+        prefix = "# " if table.proposed or entry.proposed else ""
+        yield f"{prefix}{entry.key} = {_value(entry.value)}"
 
 
 def _value(value: str | bool | tuple[str, ...]) -> str:  # noqa: FBT001 - a value, no switch

@@ -117,7 +117,7 @@ def _streams(streams: Iterable[tuple[str, str]]) -> list[StreamV1]:
 
 
 def parts_v1(remedy: Remedy) -> PartsV1:
-    """Convert the parts of a remedy."""
+    """Convert the texts of a remedy to the class of the JSON schema."""
     return PartsV1(
         action=writable(remedy.title),
         condition=writable_or_none(remedy.condition or None),
@@ -131,7 +131,7 @@ def parts_v1(remedy: Remedy) -> PartsV1:
 
 
 def changes_v1(remedy: Remedy) -> list[ChangeV1]:
-    """Return the changes of nodes that a remedy asks for now, in their order."""
+    """Return the changes of nodes that a remedy asks for, in their order. They end at a stop that is refused now."""
     changes: list[ChangeV1] = []
     for step in remedy.procedure:
         if isinstance(step, OkToStop) and step.refusal:
@@ -141,6 +141,7 @@ def changes_v1(remedy: Remedy) -> list[ChangeV1]:
 
 
 def _changes_of(step: AnyStep) -> Iterator[ChangeV1]:
+    """Yield the changes that one step of a remedy makes on its node; nothing if it changes no node."""
     if step.subject is None:
         return
     node = writable(step.subject)

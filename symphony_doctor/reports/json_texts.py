@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 def writable(text: str) -> str:
-    """Return a text that any JSON reader takes: a lone surrogate, as of a file's name, becomes an escape."""
+    """Return a text that every JSON reader accepts. A lone surrogate, as in a file name, becomes an escape."""
     return text.encode("utf-8", "backslashreplace").decode("utf-8")
 
 

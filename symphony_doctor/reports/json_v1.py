@@ -13,7 +13,7 @@ from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import EvidenceEntry, Remedy, Severity, Subject
 from symphony_doctor.model.overview import Verified
-from symphony_doctor.model.probe import ProbeClient, ProbeResults, ProbeStep
+from symphony_doctor.model.probe import ProbeBucket, ProbeClient, ProbeResults, ProbeStep
 from symphony_doctor.model.report import (
     BaselineChanges,
     CheckResult,
@@ -52,7 +52,7 @@ def without_commands(document: str) -> str:
 
 
 class MuteV1(Struct, frozen=True):
-    """A mute and what became of it: the ids of what it mutes, and of what it would mute if it were not over."""
+    """A mute and its state. ``findings`` are the IDs that it mutes; ``over`` are those that it matches once ended."""
 
     code: str
     object: str
@@ -66,20 +66,20 @@ class MuteV1(Struct, frozen=True):
     over: list[str]
 
 
-def mute_v1(muting: MuteResult) -> MuteV1:
-    """Convert a mute and what became of it."""
-    mute = muting.mute
+def mute_v1(mute_result: MuteResult) -> MuteV1:
+    """Convert a mute and its effect to the class of the JSON schema."""
+    mute = mute_result.mute
     return MuteV1(
         code=writable(mute.code),
         object=writable(mute.object),
         account=writable_or_none(mute.account),
         reason=writable(mute.reason),
         until=mute.until.isoformat(),
-        severity=SEVERITIES[muting.limit],
+        severity=SEVERITIES[mute_result.limit],
         where=writable(mute.where),
-        state=muting.state.value,
-        findings=writable_all(muting.findings),
-        over=writable_all(muting.over),
+        state=mute_result.state.value,
+        findings=writable_all(mute_result.findings),
+        over=writable_all(mute_result.over),
     )
 
 
@@ -99,13 +99,13 @@ _SOURCES: Final = ("files", "nats", "info", "http")
 
 
 class DoctorV1(Struct, frozen=True):
-    """The program that looked."""
+    """The program that made the report."""
 
     version: str
 
 
 class NodeV1(Struct, frozen=True):
-    """A node: what it was looked at by, and what could not be had of it."""
+    """A node, with the sources that were read and the evidence that is missing."""
 
     name: str
     sources: list[str]
@@ -223,7 +223,7 @@ class FindingV1(Struct, frozen=True):
 
 
 class SinceV1(Struct, frozen=True):
-    """What `--baseline` narrowed the report by: when that was made, the ids of its findings by what became of them."""
+    """The baseline of a report: its time, and the IDs of its findings by what became of them."""
 
     at: str
     still: list[str]
@@ -327,14 +327,14 @@ class ReportV1(Struct, frozen=True):
 
 
 def to_json(report: Report) -> str:
-    """Return the report as an indented document in ASCII; a terminal finds nothing in it to obey."""
+    """Return the report as indented JSON. It is ASCII, so it contains no control codes for a terminal."""
     return "".join(to_json_parts(report))
 
 
 def to_json_parts(report: Report) -> Iterator[str]:
     """Yield the same document in parts, as ``json_parts`` does."""
-    frame = _with_findings(report, [])
-    parts = json_parts(frame, "findings", report.findings, _finding, default=_members, allow_nan=False)
+    frame = _report_v1(report, [])
+    parts = json_parts(frame, "findings", report.findings, _finding, default=_json_members, allow_nan=False)
     return map(without_commands, parts)
 
 
@@ -349,15 +349,19 @@ def schema() -> dict[str, Any]:
 
 def convert(report: Report) -> ReportV1:
     """Convert the model to the classes of the schema."""
-    return _with_findings(report, [_finding(found) for found in report.findings])
+    return _report_v1(report, [_finding(reported) for reported in report.findings])
 
 
-def _with_findings(report: Report, findings: list[FindingV1]) -> ReportV1:
-    at = datetime.fromtimestamp(report.generated_at, UTC).isoformat(timespec="seconds")
+def _report_v1(report: Report, findings: list[FindingV1]) -> ReportV1:
+    """Convert a report to the class of the JSON schema, with ``findings`` in place of its own.
+
+    The caller passes them, so that a very large report can convert and write its findings in parts.
+    """
+    generated_at = datetime.fromtimestamp(report.generated_at, UTC).isoformat(timespec="seconds")
     return ReportV1(
         schema=SCHEMA,
         doctor=DoctorV1(writable(report.doctor_version)),
-        generated_at=at.replace("+00:00", "Z"),
+        generated_at=generated_at.replace("+00:00", "Z"),
         cluster=ClusterV1(writable(report.cluster_name), [_node(node) for node in report.nodes]),
         summary=_summary(report),
         checks=[_check(result) for result in report.results],
@@ -365,14 +369,17 @@ def _with_findings(report: Report, findings: list[FindingV1]) -> ReportV1:
         problems=writable_all(report.problems),
         unseen=writable_all(report.unseen),
         since=_since(report.since) if report.since else None,
-        muted=[_finding(found) for found in report.muted],
-        mutes=[mute_v1(muting) for muting in report.mutes],
-        thresholds=[ThresholdV1(writable(it.code), writable(it.name), it.value, it.usual) for it in report.thresholds],
+        muted=[_finding(muted) for muted in report.muted],
+        mutes=[mute_v1(mute_result) for mute_result in report.mutes],
+        thresholds=[
+            ThresholdV1(writable(threshold.code), writable(threshold.name), threshold.value, threshold.usual)
+            for threshold in report.thresholds
+        ],
         interrupted=report.is_interrupted,
         access=[
-            AccessV1(each.means.value, writable(each.source), writable(each.account))
-            for each in report.access
-            if each.failure is None
+            AccessV1(access.means.value, writable(access.source), writable(access.account))
+            for access in report.access
+            if access.failure is None
         ],
         next_command=writable(shell_line(*report.next_command)) if report.next_command else None,
         verified=_verified(report.overview.verified) if report.overview.verified is not None else None,
@@ -380,19 +387,24 @@ def _with_findings(report: Report, findings: list[FindingV1]) -> ReportV1:
         differences=writable_all(report.differences),
         pending_restart=writable(shell_line(*report.pending_restart)) if report.pending_restart else None,
         unfinished=[
-            UnfinishedV1(writable(earlier.name), writable(earlier.text), writable(earlier.command) or None)
-            for earlier in report.unfinished
+            UnfinishedV1(writable(interrupted.name), writable(interrupted.text), writable(interrupted.command) or None)
+            for interrupted in report.unfinished
         ],
         statements=statements_v1(report),
     )
 
 
 def _since(since: BaselineChanges) -> SinceV1:
-    still, gone, unknown = ([writable(item.id) for item in items] for items in (since.still, since.gone, since.unknown))
-    return SinceV1(writable(since.at), still, gone, unknown)
+    return SinceV1(
+        at=writable(since.at),
+        still=[writable(finding.id) for finding in since.still],
+        gone=[writable(finding.id) for finding in since.gone],
+        unknown=[writable(finding.id) for finding in since.unknown],
+    )
 
 
 def _summary(report: Report) -> SummaryV1:
+    """Count the findings by severity and the checks by status, and list the nodes that each source covers."""
     coverage: dict[str, list[str]] = {source: [] for source in _SOURCES}
     for node in report.nodes:
         for source in node.sources:
@@ -415,6 +427,7 @@ def _node(node: NodeCoverage) -> NodeV1:
 
 
 def _check(result: CheckResult) -> CheckV1:
+    """Convert the result of a check to the class of the JSON schema."""
     return CheckV1(
         code=writable(result.code),
         name=writable(result.name),
@@ -427,24 +440,25 @@ def _check(result: CheckResult) -> CheckV1:
     )
 
 
-def _finding(found: ReportedFinding) -> FindingV1:
-    finding = found.finding
+def _finding(reported: ReportedFinding) -> FindingV1:
+    """Convert a finding to the class of the JSON schema, with texts that every JSON reader accepts."""
+    finding = reported.finding
     return FindingV1(
-        id=writable(found.id),
-        code=writable(found.code),
-        name=writable(found.name),
-        severity=SEVERITIES[found.severity],
+        id=writable(reported.id),
+        code=writable(reported.code),
+        name=writable(reported.name),
+        severity=SEVERITIES[reported.severity],
         title=writable(finding.title),
         detail=writable(finding.detail),
         nodes=writable_all(finding.nodes),
         subject=_subject(finding.subject),
         evidence=[_evidence(entry) for entry in finding.evidence],
-        cause=writable_or_none(found.cause),
+        cause=writable_or_none(reported.cause),
         remedies=[_remedy(remedy) for remedy in finding.remedies],
-        docs=writable(found.docs),
-        former_subjects=[_subject(each) for each in finding.former_subjects],
-        is_summary=found.is_summary,
-        only_waits=found.only_waits,
+        docs=writable(reported.docs),
+        former_subjects=[_subject(subject) for subject in finding.former_subjects],
+        is_summary=reported.is_summary,
+        only_waits=reported.only_waits,
         claims=[claim_v1(claim) for claim in finding.claims],
     )
 
@@ -458,6 +472,7 @@ def _evidence(entry: EvidenceEntry) -> EvidenceV1:
 
 
 def _remedy(remedy: Remedy) -> RemedyV1:
+    """Convert a remedy to the class of the JSON schema, with texts that every JSON reader accepts."""
     return RemedyV1(
         title=writable(remedy.text),
         commands=writable_all(remedy.lines),
@@ -465,7 +480,7 @@ def _remedy(remedy: Remedy) -> RemedyV1:
         risk=remedy.risk.value,
         parameters={writable(name): writable(value) for name, value in remedy.parameters},
         steps=[StepV1(writable_or_none(node), writable_all(lines)) for node, lines in remedy.steps],
-        blocks=[BlockV1(writable(each.text), writable_all(each.lines)) for each in remedy.blocks],
+        blocks=[BlockV1(writable(block.text), writable_all(block.lines)) for block in remedy.blocks],
         fix_command=writable(remedy.fix_command) or None,
         fix_host=writable(remedy.fix_host.name) if remedy.fix_host else None,
         parts=parts_v1(remedy),
@@ -473,39 +488,75 @@ def _remedy(remedy: Remedy) -> RemedyV1:
     )
 
 
-def _verified(sums: Verified) -> VerifiedV1:
-    skipped = [SkippedStreamV1(*map(writable, (account, name, missing.why))) for account, name, missing in sums.skipped]
-    nodes = [writable(each) for each in sums.nodes]
-    return VerifiedV1(nodes, sums.streams, sums.copies, sums.size, sums.unchecked, sums.alone, skipped)
-
-
-def _probe(results: ProbeResults) -> ProbeV1:
-    def step(found: ProbeStep) -> ProbeStepV1:
-        if found.seconds is not None:
-            return ProbeStepV1("passed", round(found.seconds * 1000, 3), "")
-        if found.failure is None:
-            return ProbeStepV1("not tried", None, "")
-        return ProbeStepV1("failed" if found.is_fault else "unknown", None, writable(found.failure.why))
-
-    def named(steps: Iterable[tuple[str, ProbeStep]]) -> dict[str, ProbeStepV1]:
-        return {writable(name): step(each) for name, each in steps}
-
-    def client(each: ProbeClient) -> ProbeClientV1:
-        steps = step(each.login), named(each.messages), step(each.write), step(each.read)
-        return ProbeClientV1(writable(each.name), each.is_public, writable(each.node) or None, *steps)
-
-    bucket = results.bucket
-    providers = results.providers.value if isinstance(results.providers, Seen) else ()
-    steps = step(bucket.create), step(bucket.remove), named(bucket.leftovers)
-    return ProbeV1(
-        account=writable(results.account) or None,
-        clients=[client(each) for each in results.clients],
-        bucket=ProbeBucketV1(bucket.name, bucket.replicas, bucket.storage, *steps) if bucket.name else None,
-        oidc=named((each.url, each.fetch) for each in providers),
+def _verified(totals: Verified) -> VerifiedV1:
+    """Convert the totals of `verify` to the class of the JSON schema."""
+    return VerifiedV1(
+        nodes=[writable(node) for node in totals.nodes],
+        streams=totals.streams,
+        copies=totals.copies,
+        size=totals.size,
+        size_without_checksums=totals.unchecked,
+        streams_not_compared=totals.alone,
+        skipped=[
+            SkippedStreamV1(writable(account), writable(stream), writable(missing.why))
+            for account, stream, missing in totals.skipped
+        ],
     )
 
 
-def _members(value: object) -> dict[str, object]:
+def _probe(results: ProbeResults) -> ProbeV1:
+    """Convert the results of `probe` to the class of the JSON schema."""
+    providers = results.providers.value if isinstance(results.providers, Seen) else ()
+    return ProbeV1(
+        account=writable(results.account) or None,
+        clients=[_probe_client(client) for client in results.clients],
+        bucket=_probe_bucket(results.bucket) if results.bucket.name else None,
+        oidc=_probe_steps_by_name((provider.url, provider.fetch) for provider in providers),
+    )
+
+
+def _probe_client(client: ProbeClient) -> ProbeClientV1:
+    """Convert the steps of one client of a probe to the class of the JSON schema."""
+    return ProbeClientV1(
+        name=writable(client.name),
+        public=client.is_public,
+        node=writable(client.node) or None,
+        login=_probe_step(client.login),
+        messages=_probe_steps_by_name(client.messages),
+        write=_probe_step(client.write),
+        read=_probe_step(client.read),
+    )
+
+
+def _probe_bucket(bucket: ProbeBucket) -> ProbeBucketV1:
+    return ProbeBucketV1(
+        name=bucket.name,
+        replicas=bucket.replicas,
+        storage=bucket.storage,
+        create=_probe_step(bucket.create),
+        remove=_probe_step(bucket.remove),
+        leftovers=_probe_steps_by_name(bucket.leftovers),
+    )
+
+
+def _probe_steps_by_name(steps: Iterable[tuple[str, ProbeStep]]) -> dict[str, ProbeStepV1]:
+    return {writable(name): _probe_step(step) for name, step in steps}
+
+
+def _probe_step(step: ProbeStep) -> ProbeStepV1:
+    if step.seconds is not None:
+        return ProbeStepV1("passed", round(step.seconds * 1000, 3), "")
+    if step.failure is None:
+        return ProbeStepV1("not tried", None, "")
+    return ProbeStepV1("failed" if step.is_fault else "unknown", None, writable(step.failure.why))
+
+
+def _json_members(value: object) -> dict[str, object]:
+    """Return the fields of a schema class for ``json.dumps``. Raises ``TypeError`` for any other value.
+
+    The fields of optional features are omitted while they are empty. A report that does not use these features
+    therefore has the same keys as one of a release without them.
+    """
     if not isinstance(value, Struct):
         raise TypeError(f"{type(value).__name__} is not part of a report")
     members = {name: getattr(value, name) for name in value.__struct_fields__}
@@ -514,10 +565,9 @@ def _members(value: object) -> dict[str, object]:
     if isinstance(value, FindingV1) and not value.is_summary:
         del members["is_summary"]
     if isinstance(value, ReportV1):
-        # a report without these is as it always was
-        there = {
+        written_only_if = {
             "since": value.since,
-            "muted": value.mutes,
+            "muted": value.mutes,  # with any mute, even if it mutes nothing
             "mutes": value.mutes,
             "thresholds": value.thresholds,
             "interrupted": value.interrupted,
@@ -527,5 +577,5 @@ def _members(value: object) -> dict[str, object]:
             "pending_restart": value.pending_restart,
             "unfinished": value.unfinished,
         }
-        return {name: member for name, member in members.items() if there.get(name, True)}
+        return {name: member for name, member in members.items() if written_only_if.get(name, True)}
     return members

@@ -19,80 +19,98 @@ _FORBIDDEN: Final = re.compile(r"[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U00
 def to_junit(report: Report) -> str:
     """Render a report as one test suite. A finding above info is a failure, a crashed check an error."""
     suites = Element("testsuites")
-    suite = SubElement(suites, "testsuite", _attributes(report))
+    suite = SubElement(suites, "testsuite", _suite_attributes(report))
     for result in report.results:
-        muted = [found for found in report.muted if found.code == result.code]
-        _case(suite, result, [found for found in report.findings if found.code == result.code], muted)
+        findings = [reported for reported in report.findings if reported.code == result.code]
+        muted = [reported for reported in report.muted if reported.code == result.code]
+        _add_test_case(suite, result, findings, muted)
     for number, problem in enumerate((*report.problems, *report.unseen), 1):
         case = SubElement(suite, "testcase", classname="symphony-doctor", name=f"evidence {number}", time="0")
-        SubElement(case, "error", message=_text(problem), type="unavailable")
+        SubElement(case, "error", message=_xml_line(problem), type="unavailable")
     indent(suites)
     return f'<?xml version="1.0" encoding="UTF-8"?>\n{tostring(suites, encoding="unicode")}\n'
 
 
-def _attributes(report: Report) -> dict[str, str]:
-    failed = {found.code for found in report.findings if found.severity > Severity.INFO}
-    lost = len(report.problems) + len(report.unseen)
-    muted = {found.code for found in report.muted} - failed - {each.code for each in report.results_of(Status.CRASHED)}
+def _suite_attributes(report: Report) -> dict[str, str]:
+    """Return the name, the time and the counts of the test suite.
+
+    Each unavailable input is a further test with an error. A check whose faults are all muted counts as skipped.
+    """
+    crashed = report.results_of(Status.CRASHED)
+    failed_codes = {reported.code for reported in report.findings if reported.severity > Severity.INFO}
+    muted_codes = {reported.code for reported in report.muted} - failed_codes - {result.code for result in crashed}
+    unavailable_count = len(report.problems) + len(report.unseen)
     return {
-        "name": _text(report.cluster_name) or "unnamed cluster",
-        "tests": str(len(report.results) + lost),
-        "failures": str(len(failed)),
-        "errors": str(len(report.results_of(Status.CRASHED)) + lost),
-        "skipped": str(len(report.results_of(Status.SKIPPED)) + len(muted)),
+        "name": _xml_line(report.cluster_name) or "unnamed cluster",
+        "tests": str(len(report.results) + unavailable_count),
+        "failures": str(len(failed_codes)),
+        "errors": str(len(crashed) + unavailable_count),
+        "skipped": str(len(report.results_of(Status.SKIPPED)) + len(muted_codes)),
         "time": f"{sum(result.duration_ms for result in report.results) / 1000:.3f}",
         "timestamp": datetime.fromtimestamp(report.generated_at, UTC).strftime("%Y-%m-%dT%H:%M:%S"),
     }
 
 
-def _case(suite: Element, result: CheckResult, findings: list[ReportedFinding], muted: list[ReportedFinding]) -> None:
+def _add_test_case(
+    suite: Element, result: CheckResult, findings: list[ReportedFinding], muted: list[ReportedFinding]
+) -> None:
+    """Add one check as a test case. Its findings above info are failures; its notes and muted findings are output."""
     case = SubElement(
         suite,
         "testcase",
-        classname=f"symphony-doctor.{_text(result.code)[:2]}",
-        name=f"{_text(result.code)} {_text(result.name)}",
+        classname=f"symphony-doctor.{_xml_line(result.code)[:2]}",
+        name=f"{_xml_line(result.code)} {_xml_line(result.name)}",
         time=f"{result.duration_ms / 1000:.3f}",
     )
     if result.status is Status.CRASHED:
-        SubElement(case, "error", message=_text(result.reason), type="crashed")
+        SubElement(case, "error", message=_xml_line(result.reason), type="crashed")
     elif result.status is Status.SKIPPED:
-        SubElement(case, "skipped", message=_text(result.reason))
+        SubElement(case, "skipped", message=_xml_line(result.reason))
     elif _is_muted(findings, muted):
-        SubElement(case, "skipped", message=f"muted: {_text(muted[0].finding.title)}")
-    for found in findings:
-        if found.severity > Severity.INFO:
-            failure = SubElement(case, "failure", message=_text(found.finding.title), type=found.severity.word)
-            failure.text = _details(found)
+        SubElement(case, "skipped", message=f"muted: {_xml_line(muted[0].finding.title)}")
+    for reported in findings:
+        if reported.severity > Severity.INFO:
+            failure = SubElement(
+                case, "failure", message=_xml_line(reported.finding.title), type=reported.severity.word
+            )
+            failure.text = _details(reported)
         else:
-            SubElement(case, "system-out").text = _text(found.finding.title)
-    for found in muted:
-        SubElement(case, "system-out").text = f"muted: {found.severity.word.upper()} {_text(found.finding.title)}"
+            SubElement(case, "system-out").text = _xml_line(reported.finding.title)
+    for reported in muted:
+        SubElement(
+            case, "system-out"
+        ).text = f"muted: {reported.severity.word.upper()} {_xml_line(reported.finding.title)}"
 
 
 def _is_muted(findings: list[ReportedFinding], muted: list[ReportedFinding]) -> bool:
     """Tell whether all that a check found above info is muted."""
-    return bool(muted) and all(found.severity is Severity.INFO for found in findings)
+    return bool(muted) and all(reported.severity is Severity.INFO for reported in findings)
 
 
-def _details(found: ReportedFinding) -> str:
-    finding = found.finding
-    lines = [f"on {', '.join(finding.nodes)}"] if finding.nodes else []
-    lines += [finding.detail] if finding.detail else []
-    lines += [
-        f"{each.source}, {each.where}: expected {each.expected}, found {each.actual}" for each in finding.evidence
+def _details(reported: ReportedFinding) -> str:
+    """Return the text of a failure: the nodes, the detail, the evidence, the cause and the remedies of a finding."""
+    finding = reported.finding
+    facts = []
+    if finding.nodes:
+        facts.append(f"on {', '.join(finding.nodes)}")
+    if finding.detail:
+        facts.append(finding.detail)
+    facts += [
+        f"{entry.source}, {entry.where}: expected {entry.expected}, found {entry.actual}" for entry in finding.evidence
     ]
-    lines += [f"explained by {found.cause}"] if found.cause else []
-    shown = [_text(line) for line in lines]
+    if reported.cause:
+        facts.append(f"explained by {reported.cause}")
+    lines = [_xml_line(fact) for fact in facts]
     for remedy in finding.remedies:
         action, *parts = described(remedy)
-        shown.append(f"{_kept(action)}:")
-        shown += [f"  {_kept(line)}" for line in (*parts, *remedy_lines(remedy))]
-    return "\n".join(shown)
+        lines.append(f"{_valid_xml(action)}:")
+        lines += [f"  {_valid_xml(line)}" for line in (*parts, *remedy_lines(remedy))]
+    return "\n".join(lines)
 
 
-def _text(text: str) -> str:
-    return _kept(one_line(text))
+def _xml_line(text: str) -> str:
+    return _valid_xml(one_line(text))
 
 
-def _kept(text: str) -> str:
+def _valid_xml(text: str) -> str:
     return _FORBIDDEN.sub("\ufffd", text)

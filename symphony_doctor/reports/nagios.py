@@ -23,39 +23,46 @@ class PluginStatus(IntEnum):
 
 
 def status_of(report: Report) -> PluginStatus:
-    """Return the status: what was found counts more than what could not be looked at."""
-    worst = max((found.severity for found in report.findings), default=Severity.INFO)
+    """Return the exit status for a report. A finding takes precedence over missing evidence."""
+    worst = max((reported.severity for reported in report.findings), default=Severity.INFO)
     if worst >= Severity.ERROR:
         return PluginStatus.CRITICAL
     if worst is Severity.WARNING or report.pending_restart:
         return PluginStatus.WARNING
-    doubtful = report.is_unproven or report.problems or report.results_of(Status.CRASHED) or report.is_partial
-    return PluginStatus.UNKNOWN if doubtful else PluginStatus.OK
+    is_incomplete = report.is_unproven or report.problems or report.results_of(Status.CRASHED) or report.is_partial
+    return PluginStatus.UNKNOWN if is_incomplete else PluginStatus.OK
 
 
 def to_nagios(report: Report) -> str:
     """Render a report as ``SYMPHONY CRITICAL - text | critical=0 error=1 ...``, then a line for each root cause."""
-    root = next(iter(report.roots), None)
-    about = f": {root.code} {root.finding.title}" if root is not None and root.severity > Severity.INFO else ""
-    text = _safe(f"{report.cluster_name or 'unnamed cluster'}: {counted_verdict(report).text}{about}")
-    counts = {severity.word: report.count(severity) for severity in reversed(Severity)}
-    counts |= {status.value: len(report.results_of(status)) for status in Status} | {"nodes": len(report.nodes)}
-    counts |= {"muted": len(report.muted)} if report.mutes else {}
-    data = " ".join(f"{name}={count}" for name, count in counts.items())
-    lines = [f"{_SERVICE} {status_of(report).name} - {text} | {data}"]
+    text = f"{report.cluster_name or 'unnamed cluster'}: {counted_verdict(report).text}"
+    roots = report.roots
+    if roots and roots[0].severity > Severity.INFO:
+        text += f": {roots[0].code} {roots[0].finding.title}"
+    lines = [f"{_SERVICE} {status_of(report).name} - {_plugin_text(text)} | {_performance_data(report)}"]
     lines += [
-        _safe(f"{found.severity.word.upper()} {found.code} {found.finding.title}")
-        for found in report.roots
-        if found.severity > Severity.INFO
+        _plugin_text(f"{root.severity.word.upper()} {root.code} {root.finding.title}")
+        for root in roots
+        if root.severity > Severity.INFO
     ]
     return "\n".join(lines) + "\n"
 
 
+def _performance_data(report: Report) -> str:
+    """Return the numbers of findings by severity, of checks by status, and of nodes, as ``name=count`` pairs."""
+    counts = {severity.word: report.count(severity) for severity in reversed(Severity)}
+    counts |= {status.value: len(report.results_of(status)) for status in Status}
+    counts["nodes"] = len(report.nodes)
+    if report.mutes:
+        counts["muted"] = len(report.muted)
+    return " ".join(f"{name}={count}" for name, count in counts.items())
+
+
 def unknown(reason: str) -> str:
     """Return the line of a run that could not be made."""
-    return f"{_SERVICE} {PluginStatus.UNKNOWN.name} - {_safe(reason)}\n"
+    return f"{_SERVICE} {PluginStatus.UNKNOWN.name} - {_plugin_text(reason)}\n"
 
 
-def _safe(text: str) -> str:
-    """Keep a text from ending the part that it stands in: performance data begins with a bar."""
+def _plugin_text(text: str) -> str:
+    """Return a text as one ASCII line without a vertical bar, which would begin the performance data."""
     return ascii_only(one_line(text)).replace("|", "/")

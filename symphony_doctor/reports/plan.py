@@ -1,8 +1,9 @@
-"""The steps of a repair, and what it leaves to a person, as plain text: pure."""
+"""The steps of a repair, and what it leaves to a person, as plain text."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
+from itertools import chain
 
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.blocks import block_lines, blocks_of
@@ -40,10 +41,13 @@ def step_lines(planned: PlannedStep) -> list[str]:
     """Return the reason, the place, the costs and the results of a repair."""
     step = planned.step
     lines = [f"for:   {planned.code} {one_line(planned.problem)}", f"where: {one_line(step.where)}"]
-    lines += [f"{f'{label.lower()}:':<6} {one_line(words)}" for label, words in step.parts if label != "Then"]
+    for label, text in step.parts:
+        if label != "Then":
+            prefix = f"{label.lower()}:"
+            lines.append(f"{prefix:<6} {one_line(text)}")
     lines += [f"then:  {one_line(change)}" for change in step.changes]
     lines += map(one_line, planned.difference)
-    lines += [f"later: {one_line(words)}" for label, words in step.parts if label == "Then"]
+    lines += [f"later: {one_line(text)}" for label, text in step.parts if label == "Then"]
     if planned.cause is not None:
         lines.append("only if the finding remains after its cause is repaired")
     if step.risk is Risk.DESTRUCTIVE:
@@ -89,32 +93,35 @@ def foreseen_lines(reported: ReportedFinding) -> list[str]:
 
 def declined_text(steps: Collection[DeclinedStep], width: int | None = None) -> str:
     """Return the problems that a plan does not repair, with the reasons; empty without any."""
-    return _text(["", "Not repaired:", *_declined(steps)], width) if steps else ""
+    return _text(["", "Not repaired:", *_unrepaired_lines(steps)], width) if steps else ""
 
 
 def afterwards_text(outcomes: Iterable[Outcome], render: Render) -> str:
-    """Return the commands that steps leave to people."""
-    made = (each for each in outcomes if each.verdict.is_made)
-    left = dict.fromkeys(step for each in made for step in each.planned.step.afterwards)
-    if not left:
+    """Return the commands that the operator must run to complete the applied repairs; empty without any."""
+    applied_steps = [outcome.planned.step for outcome in outcomes if outcome.verdict.is_made]
+    manual_steps = dict.fromkeys(chain.from_iterable(step.afterwards for step in applied_steps))
+    if not manual_steps:
         return ""
-    return f"To complete the repair:\n{_commands(render(left), 4)}"
+    return f"To complete the repair:\n{_commands(render(manual_steps), 4)}"
 
 
 def left_text(report: Report, *, is_shown: bool = False, width: int | None = None) -> str:
-    """Return what only a person can decide or do about each problem that is left.
+    """Return the list "To do by hand": each remaining problem, with the decision or the remedy that it needs.
 
-    Where the report ``is_shown`` to the same person, these are only the decisions: it has all else.
+    If the report itself ``is_shown`` to the same person, it has the remedies, so only the decisions are listed.
+    Return an empty string if there is nothing to list.
     """
+    problems = [root for root in report.roots if root.severity > Severity.INFO]
+    if is_shown:
+        problems = [problem for problem in problems if problem.finding.decision]
     lines = []
-    for item in report.roots:
-        finding = item.finding
-        needed: tuple[str, ...] = (finding.decision,) if finding.decision else ()
-        if finding.remedies and not (needed or is_shown):
-            needed = described(finding.remedies[0])
-        if item.severity > Severity.INFO and (needed or not is_shown):
-            lines += [f"  {item.code} {one_line(finding.title)}"]
-            lines += [f"      {one_line(line)}" for line in needed]
+    for problem in problems:
+        finding = problem.finding
+        lines.append(f"  {problem.code} {one_line(finding.title)}")
+        if finding.decision:
+            lines.append(f"      {one_line(finding.decision)}")
+        elif finding.remedies:
+            lines += [f"      {one_line(line)}" for line in described(finding.remedies[0])]
     return _text(["To do by hand:", *lines], width) if lines else ""
 
 
@@ -122,36 +129,38 @@ def next_text(report: Report, diagnosis: str, width: int | None = None) -> str:
     """Return the offered repair, or else the ``diagnosis`` that shows the remedies, or the command that sees more."""
     if step := repair_step(report):
         return f"{step.words}:\n  {step.command}\n"
-    if any(found.severity > Severity.INFO for found in report.roots):
+    if any(root.severity > Severity.INFO for root in report.roots):
         return f"{left_text(report, width=width)}To see the steps:\n  {diagnosis}\n"
     return f"To see the rest:\n  {shell_line(*report.next_command)}\n" if report.next_command else ""
 
 
 def _commands(commands: Iterable[Command | str], indent: int) -> str:
-    """Return commands as they are, also where they are not ASCII: another one would not work."""
+    """Return commands as indented lines. They are not converted to ASCII, because a changed command would not work."""
     return "".join(f"{' ' * indent}{line}\n" for line in block_lines(blocks_of(commands, in_order=True)))
 
 
-def is_alike(one: PlannedStep, other: PlannedStep) -> bool:
-    """Tell whether the heading says all of a safe step that follows another one, as for hundreds of streams."""
-    first = one.step
-    second = other.step
-    alike = ("action", "where", "changes", "risk", "afterwards", "parts")
+def is_alike(previous: PlannedStep, planned: PlannedStep) -> bool:
+    """Tell whether a safe step has the same details as the previous one, so that a plan shows only its title.
+
+    This keeps a plan for hundreds of streams short.
+    """
+    detail_fields = ("action", "where", "changes", "risk", "afterwards", "parts")
     return (
-        second.risk is Risk.SAFE
-        and (one.code, one.cause) == (other.code, other.cause)
-        and all(getattr(first, name) == getattr(second, name) for name in alike)
+        planned.step.risk is Risk.SAFE
+        and (previous.code, previous.cause) == (planned.code, planned.cause)
+        and all(getattr(previous.step, name) == getattr(planned.step, name) for name in detail_fields)
     )
 
 
-def _declined(steps: Iterable[DeclinedStep]) -> Iterator[str]:
-    """Yield the problems that stay, and once for all problems of a check that have the same reason why."""
-    alike = by_key(((each.code, each.action, each.reason), one_line(each.problem)) for each in steps)
-    for (code, action, reason), problems in alike.items():
+def _unrepaired_lines(steps: Iterable[DeclinedStep]) -> Iterator[str]:
+    """Yield the problems that are not repaired. Those of one check with the same reason share one line for it."""
+    groups = by_key(((step.code, step.action, step.reason), one_line(step.problem)) for step in steps)
+    for (code, action, reason), problems in groups.items():
         yield from (f"  {code} {problem}" for problem in problems[:_MAX_DECLINED])
         if len(problems) > _MAX_DECLINED:
             yield f"  and {len(problems) - _MAX_DECLINED} more"
-        yield f"      {f'{action} was refused: ' if action else ''}{one_line(reason)}"
+        refusal = f"{action} was refused: " if action else ""
+        yield f"      {refusal}{one_line(reason)}"
 
 
 def _text(lines: list[str], width: int | None = None) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from itertools import chain
 from typing import Final
 
 from msgspec import Struct
@@ -13,29 +14,29 @@ from symphony_doctor.model.server import Route, Server
 from symphony_doctor.model.words import join_names
 from symphony_doctor.reports._words import plural, shorten, shorten_path
 
-_LONGEST: Final = 24
+_MAX_NAME_LENGTH: Final = 24
 
-_ENOUGH: Final = 0.02
-"""The share of all files from which on the time of the others can be told."""
+_MIN_SHARE_FOR_ESTIMATE: Final = 0.02
+"""The share of all files that must be read before the remaining time is estimated."""
 
 
 class Waiting(Struct, frozen=True):
-    """Something that is waited for, until ``until`` (the clock's seconds) at the most, 0 where that is not known."""
+    """An activity that the doctor waits for. ``until`` is its deadline in seconds of the clock, or 0 if unknown."""
 
     what: str
     until: float
 
 
 class Read(Struct, frozen=True):
-    """What was read of a node so far: files, and their share of all, from 0 to 1; ``since`` is the clock's seconds."""
+    """The number of files read from a node, and their share of all, from 0 to 1. Reading began at ``since``."""
 
     files: int
     share: float
     since: float
 
-    def left(self, now: float) -> float:
-        """Return about how many seconds the others still take, 0 where that cannot be told yet."""
-        return (now - self.since) * (1 - self.share) / self.share if self.share >= _ENOUGH else 0.0
+    def seconds_left(self, now: float) -> float:
+        """Estimate how long the remaining files take. Return 0 if too few were read for an estimate."""
+        return (now - self.since) * (1 - self.share) / self.share if self.share >= _MIN_SHARE_FOR_ESTIMATE else 0.0
 
 
 def progress_lines(
@@ -49,23 +50,30 @@ def progress_lines(
     stopped: bool = False,
     results: Sequence[str] = (),
 ) -> tuple[str, ...]:
-    """Return the lines of one moment, for a terminal of ``size`` columns and lines.
+    """Return the progress display at the time ``now``: a heading, a line for each node, and the first results.
 
-    ``nodes`` are the names of those that always have a line, by who they are; others have one while they are
-    waited for. ``results`` follow as far as there is room.
+    ``waiting``, ``nodes`` and ``files`` have the same keys, such as the place of a node. ``nodes`` has the names of
+    those that always get a line; any other key gets one only while the doctor waits for it. The lines are cut to a
+    terminal of ``size`` columns and rows. ``stopped`` means that the user has interrupted the run.
     """
     width, height = size
-    others = {who: shorten_path(who, _LONGEST) for who in waiting if who not in nodes}
-    names = {who: shorten(name, _LONGEST) for who, name in nodes.items()} | others
-    column = max(map(len, names.values()), default=0)
-    lines = [f"  {name:<{column}}  {_words(waiting.get(who, ()), files.get(who), now)}" for who, name in names.items()]
-    room = max(1, height - 3)
-    if len(lines) > room:
-        lines = [*lines[:room], f"  and {len(lines) - room} more"]
-    if results and len(lines) + 1 < room:
-        lines += ["So far:", *(f"  {one_line(each)}" for each in results)][: room - len(lines)]
-    every = [_head(waiting, nodes, began, now, stopped=stopped), *lines]
-    return tuple(line if len(line) < width else f"{line[: max(0, width - 2)]}…" for line in every)
+    names = {key: shorten(name, _MAX_NAME_LENGTH) for key, name in nodes.items()}
+    names |= {key: shorten_path(key, _MAX_NAME_LENGTH) for key in waiting if key not in nodes}
+    name_width = max(map(len, names.values()), default=0)
+    lines = []
+    for key, name in names.items():
+        activity = _activity_text(waiting.get(key, ()), files.get(key), now)
+        lines.append(f"  {name:<{name_width}}  {activity}")
+
+    max_lines = max(1, height - 3)
+    if len(lines) > max_lines:
+        lines = [*lines[:max_lines], f"  and {len(lines) - max_lines} more"]
+    free_lines = max_lines - len(lines)
+    if results and free_lines > 1:
+        result_lines = ["So far:", *(f"  {one_line(result)}" for result in results)]
+        lines += result_lines[:free_lines]
+    lines.insert(0, _heading(waiting, nodes, began, now, stopped=stopped))
+    return tuple(line if len(line) < width else f"{line[: max(0, width - 2)]}…" for line in lines)
 
 
 def first_result(server: Evidence[Server], routes: Evidence[tuple[Route, ...]]) -> str:
@@ -80,27 +88,33 @@ def first_result(server: Evidence[Server], routes: Evidence[tuple[Route, ...]]) 
     )
 
 
-def _head(
+def _heading(
     waiting: Mapping[str, Sequence[Waiting]], nodes: Mapping[str, str], began: float, now: float, *, stopped: bool
 ) -> str:
+    """Return the first line of the display: the elapsed time, the finished nodes, and the time to the last deadline."""
     if stopped:
         return "Interrupted. Writing a partial report; press Ctrl-C again to cancel it"
-    left = max((each.until - now for every in waiting.values() for each in every if each.until), default=0.0)
-    done = sum(not waiting.get(who) for who in nodes)
     parts = [f"Running for {now - began:.1f} s"]
     if nodes:
-        parts.append(f"{done} of {plural(len(nodes), 'node')} done")
-    if left > 0:
-        parts.append(f"at most {left:.0f} s left for this step" if left >= 1 else "less than 1 s left for this step")
+        done_count = sum(not waiting.get(key) for key in nodes)
+        parts.append(f"{done_count} of {plural(len(nodes), 'node')} done")
+    activities = chain.from_iterable(waiting.values())
+    seconds_left = max((activity.until - now for activity in activities if activity.until), default=0.0)
+    if seconds_left >= 1:
+        parts.append(f"at most {seconds_left:.0f} s left for this step")
+    elif seconds_left > 0:
+        parts.append("less than 1 s left for this step")
     return ", ".join(parts)
 
 
-def _words(waiting: Sequence[Waiting], read: Read | None, now: float) -> str:
+def _activity_text(waiting: Sequence[Waiting], read: Read | None, now: float) -> str:
+    """Say what the doctor waits for on one node. While it reads files, add their number and the remaining time."""
     if not waiting:
         return "done"
-    # what began last says most: a page of an answer, and not the connection that brings it
-    what = one_line(waiting[-1].what)
-    if what != "reading files" or read is None:
-        return what
-    left = read.left(now)
-    return f"{what}: {read.files:,} so far{f', about {left:.0f} s left' if left >= 1 else ''}"
+    # the latest activity is the most specific: a page of an answer, and not the connection that brings it
+    activity = one_line(waiting[-1].what)
+    if activity != "reading files" or read is None:
+        return activity
+    text = f"{activity}: {read.files:,} so far"
+    seconds_left = read.seconds_left(now)
+    return f"{text}, about {seconds_left:.0f} s left" if seconds_left >= 1 else text

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from enum import StrEnum
+from itertools import chain
 from typing import Any, Final
 
 from msgspec import Struct
@@ -18,7 +19,7 @@ from symphony_doctor.model.words import cut_middle, first_few, plural, wrap
 from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT, Removal, StreamPlan, Treatment
 
 _WIDTH: Final = 79
-_NAMED: Final = 4
+_MAX_NAMES: Final = 4
 
 
 class Status(StrEnum):
@@ -44,114 +45,134 @@ class Result(Struct, frozen=True):
 def plan_text(removal: Removal, step_lines: Iterable[str]) -> str:
     """Return the plan around the lines of its steps."""
     count = len(removal.remaining)
-    state = "" if removal.is_up else f", which {'are' if removal.further_servers else 'is'} down"
+    verb = "are" if removal.further_servers else "is"
+    state = "" if removal.is_up else f", which {verb} down"
     lines = [one_line(f"Plan: remove {removal.names}{state}. {plural(count, 'node')} remain."), "", *step_lines]
-    notes = [*_few(removal), *_losses(removal)]
+    notes = [*_few_replicas_lines(removal), *_loss_lines(removal)]
     if count % 2 == 0:
         notes.append(f"{count} nodes tolerate no more failures than {count - 1}.")
-    return "\n".join((*lines, *([""] if notes else []), *notes))
+    if notes:
+        lines += ["", *notes]
+    return "\n".join(lines)
 
 
 def preparation_lines(removal: Removal) -> Iterator[str]:
     """Yield the changes of streams that make the node dispensable."""
-    yield from _raised(removal)
-    yield from _streams("Move to another node", removal.treated(Treatment.MOVE))
+    yield from _scale_up_lines(removal)
+    yield from _stream_group_lines("Move to another node", removal.treated(Treatment.MOVE))
 
 
 def completion_lines(removal: Removal) -> Iterator[str]:
     """Yield the changes of streams after the removal of the peer."""
-    yield from _streams("Copy a replica to another node", removal.treated(Treatment.REPLACE))
-    yield from _scaled("down", removal.treated(Treatment.LOWER))
+    yield from _stream_group_lines("Copy a replica to another node", removal.treated(Treatment.REPLACE))
+    yield from _scaling_lines("down", removal.treated(Treatment.LOWER))
     if not removal.is_up:
         yield from preparation_lines(removal)
 
 
-def _scaled(direction: str, streams: Sequence[StreamPlan]) -> Iterator[str]:
-    for replicas, alike in sorted(by_key((each.replicas, each) for each in streams).items()):
-        yield from _streams(f"Scale {direction} to {replicas} replicas", alike)
+def _scaling_lines(direction: str, streams: Sequence[StreamPlan]) -> Iterator[str]:
+    for replicas, alike in sorted(by_key((stream.replicas, stream) for stream in streams).items()):
+        yield from _stream_group_lines(f"Scale {direction} to {replicas} replicas", alike)
 
 
-def _raised(removal: Removal) -> Iterator[str]:
-    yield from _scaled("up", removal.treated(Treatment.RAISE))
-    yield from _streams("Finish an interrupted change", [each for each in removal.streams if each.is_marked])
-    if names := [f"{each.name} > {name}" for each in removal.streams for name in each.consumers]:
-        yield f"Give {plural(len(names), 'consumer')} the replicas of the stream: {first_few(names, _NAMED)}."
+def _scale_up_lines(removal: Removal) -> Iterator[str]:
+    """Yield the changes that give streams and their consumers more replicas, or finish an interrupted change."""
+    yield from _scaling_lines("up", removal.treated(Treatment.RAISE))
+    interrupted = [stream for stream in removal.streams if stream.is_marked]
+    yield from _stream_group_lines("Finish an interrupted change", interrupted)
+    consumers = []
+    for stream in removal.streams:
+        consumers += [f"{stream.name} > {consumer}" for consumer in stream.consumers]
+    if consumers:
+        names = first_few(consumers, _MAX_NAMES)
+        yield f"Give {plural(len(consumers), 'consumer')} the replicas of the stream: {names}."
 
 
-def _streams(what: str, streams: Sequence[StreamPlan]) -> list[str]:
+def _stream_group_lines(action: str, streams: Sequence[StreamPlan]) -> list[str]:
     if not streams:
         return []
-    size = size_words(sum(each.size for each in streams))
-    names = first_few([cut_middle(each.name, 40) for each in streams], _NAMED)
-    return [f"{what}: {plural(len(streams), 'stream')} of {size} ({names})."]
+    size = size_words(sum(stream.size for stream in streams))
+    names = first_few([cut_middle(stream.name, 40) for stream in streams], _MAX_NAMES)
+    return [f"{action}: {plural(len(streams), 'stream')} of {size} ({names})."]
 
 
-def _few(removal: Removal) -> Iterator[str]:
-    few = [each for each in removal.streams if each.why_few and each.replicas < MIN_FAULT_TOLERANT]
-    if few:
+def _few_replicas_lines(removal: Removal) -> Iterator[str]:
+    """Yield the streams that keep too few replicas to tolerate a failure, with the first sentence of the reason."""
+    vulnerable = [stream for stream in removal.streams if stream.why_few and stream.replicas < MIN_FAULT_TOLERANT]
+    if vulnerable:
         yield "These streams get no more replicas. Each pauses while its node restarts:"
-    for each in few[:_NAMED]:
-        yield _wrapped(f"{each.name} of account {each.account_name}: {each.why_few.partition('. ')[0]}", "  - ")
-    if len(few) > _NAMED:
-        yield f"  and {len(few) - _NAMED} more; --json lists all"
+    for stream in vulnerable[:_MAX_NAMES]:
+        yield _wrap(f"{stream.name} of account {stream.account_name}: {stream.why_few.partition('. ')[0]}", "  - ")
+    if len(vulnerable) > _MAX_NAMES:
+        yield f"  and {len(vulnerable) - _MAX_NAMES} more; --json lists all"
 
 
-def _losses(removal: Removal) -> Iterator[str]:
+def _loss_lines(removal: Removal) -> Iterator[str]:
     if removal.lost:
-        yield one_line(f"DATA LOSS: only {removal.names} {'have' if removal.further_servers else 'has'} this data:")
-        yield from (_wrapped(each.words, "  - ") for each in removal.lost)
-    for each in removal.doubts:
-        yield _wrapped(f"POSSIBLE DATA LOSS: {each}")
+        verb = "have" if removal.further_servers else "has"
+        yield one_line(f"DATA LOSS: only {removal.names} {verb} this data:")
+        yield from (_wrap(loss.words, "  - ") for loss in removal.lost)
+    for doubt in removal.doubts:
+        yield _wrap(f"POSSIBLE DATA LOSS: {doubt}")
 
 
-def _wrapped(text: str, first: str = "") -> str:
+def _wrap(text: str, first: str = "") -> str:
     indent = " " * len(first)
     return "\n".join(wrap(one_line(text), _WIDTH, first, indent))
 
 
 def balancer_advice(cluster: Cluster, node: Node | None, name: str) -> tuple[str, ...]:
-    """Return what to change in the load balancers, with file and line if they were read."""
+    """Return how to take a removed node out of the load balancers.
+
+    If their configuration was read, name each entry of the node with its file and line. Otherwise give general advice.
+    """
     files = cluster.load_balancers.value if isinstance(cluster.load_balancers, Seen) else ()
-    pools = [pool for file in files if isinstance(file.content, Seen) for pool in file.content.value.pools]
-    found = tuple(
-        f"In the load balancer, remove {server.address} from {pool.title} ({server.where})."
-        for pool in pools
-        for server in pool.servers
-        if node is not None and server.nodes == (node.name,)
-    )
-    return found or (f"Remove {name} from the load balancer (UI, WebSocket and client ports) and from DNS.",)
+    pools = chain.from_iterable(file.content.value.pools for file in files if isinstance(file.content, Seen))
+    advice = []
+    for pool in pools:
+        for server in pool.servers:
+            leads_only_to_node = node is not None and server.nodes == (node.name,)
+            if leads_only_to_node:
+                advice.append(f"In the load balancer, remove {server.address} from {pool.title} ({server.where}).")
+    return tuple(advice) or (f"Remove {name} from the load balancer (UI, WebSocket and client ports) and from DNS.",)
 
 
 def restore_advice(removal: Removal, backups: str) -> Iterator[str]:
     """Yield for each account with lost streams a sentence, and in a second line the command that restores them."""
-    lost = by_key((each.account, each.stream) for each in removal.lost if not each.consumer)
-    for account, names in lost.items():
-        options = (f"--account={account}", *(f"--stream={each}" for each in names))
+    streams_by_account = by_key((loss.account, loss.stream) for loss in removal.lost if not loss.consumer)
+    for account, names in streams_by_account.items():
+        options = (f"--account={account}", *(f"--stream={name}" for name in names))
         command = shell_line("symphony-doctor", "backup", "restore", backups, *options)
-        yield f"Restore {one_line(first_few(names, _NAMED))} from your backup:\n{command}"
+        yield f"Restore {one_line(first_few(names, _MAX_NAMES))} from your backup:\n{command}"
 
 
 def _advice_lines(advice: str, first: str = "  - ") -> Iterator[str]:
     sentence, _, command = advice.partition("\n")
-    yield _wrapped(sentence, first)
+    yield _wrap(sentence, first)
     if command:
         yield f"    {one_line(command)}"
 
 
 def result_text(result: Result) -> str:
-    """Return the last lines of a call. The verdict is the last one."""
-    lines = [""] if result.problems and result.removal else []
-    lines += (line for each in result.problems for line in _advice_lines(each, ""))
+    """Return the end of the output of `remove-node`: its problems, the operator's tasks, and the verdict."""
+    lines = []
+    if result.problems and result.removal:
+        lines.append("")  # a plan stands above
+    for problem in result.problems:
+        lines += _advice_lines(problem, "")
     if result.advice:
-        lines += ["", "Left for you:", *(line for each in result.advice for line in _advice_lines(each)), ""]
-    compared = f" {plural(result.compared, 'stream')} compared: no difference." if result.compared else ""
-    verdict = {
+        lines += ["", "Left for you:"]
+        for advice in result.advice:
+            lines += _advice_lines(advice)
+        lines.append("")
+    comparison = f" {plural(result.compared, 'stream')} compared: no difference." if result.compared else ""
+    verdicts = {
         Status.PLANNED: "Nothing was changed.",
         Status.REFUSED: f"{result.node} was not removed. Nothing was changed.",
         Status.UNFINISHED: f"The removal of {result.node} is not complete. The same command continues it.",
-        Status.REMOVED: f"{result.node} is removed.{compared}",
-    }[result.status]
-    return "\n".join((*lines, _wrapped(verdict)))
+        Status.REMOVED: f"{result.node} is removed.{comparison}",
+    }
+    return "\n".join((*lines, _wrap(verdicts[result.status])))
 
 
 def result_document(result: Result) -> dict[str, Any]:
@@ -168,26 +189,27 @@ def result_document(result: Result) -> dict[str, Any]:
 
 
 def _plan_document(removal: Removal) -> dict[str, Any]:
+    """Return the plan of a removal for `--json`. It lists only the streams that change or keep too few replicas."""
     return {
         "is_up": removal.is_up,
         "is_peer": removal.is_peer,
         "remaining": list(removal.remaining),
         "streams": [
             {
-                "account": each.account,
-                "stream": each.name,
-                "treatment": each.treatment.value,
-                "replicas_before": each.had,
-                "replicas": each.replicas,
-                "bytes": each.size,
-                "consumers": list(each.consumers),
-                "why_few_replicas": each.why_few,
+                "account": stream.account,
+                "stream": stream.name,
+                "treatment": stream.treatment.value,
+                "replicas_before": stream.had,
+                "replicas": stream.replicas,
+                "bytes": stream.size,
+                "consumers": list(stream.consumers),
+                "why_few_replicas": stream.why_few,
             }
-            for each in removal.streams
-            if each.changes or each.why_few
+            for stream in removal.streams
+            if stream.changes or stream.why_few
         ],
         "routes": [{"node": node, "address": address} for node, address in removal.routes],
         "restarts": list(removal.restarts),
-        "lost": [{"account": each.account, "stream": each.stream, "consumer": each.consumer} for each in removal.lost],
+        "lost": [{"account": loss.account, "stream": loss.stream, "consumer": loss.consumer} for loss in removal.lost],
         "unknown": list(removal.doubts),
     }

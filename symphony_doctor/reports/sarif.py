@@ -7,6 +7,7 @@ import posixpath
 import re
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
+from itertools import chain
 from typing import Any, Final, TypeAlias
 from urllib.parse import quote
 
@@ -37,13 +38,13 @@ _Place: TypeAlias = tuple[str, re.Match[str]]
 
 
 def to_sarif(report: Report) -> str:
-    """Render a report as one run: rules, results with places, and what was not had as notifications."""
+    """Render a report as one SARIF run: checks are rules, findings are results, and failures are notifications."""
     rules = _rules(report)
-    numbers = {code: number for number, code in enumerate(rules)}
-    every = (*report.findings, *report.muted)
-    configs = {node.name: node.config for node in report.nodes if node.config}
-    bases = _bases(place for found in every for place in _places(found.finding, configs))
-    reasons = {found.id: {"justification": one_line(by.mute.reason)} for found, by, _ in muted_by(report)}
+    config_paths = {node.name: node.config for node in report.nodes if node.config}
+    places = chain.from_iterable(
+        _places(reported.finding, config_paths) for reported in (*report.findings, *report.muted)
+    )
+    base_directories = _base_directories(places)
     run: _Object = {
         "tool": {
             "driver": {
@@ -54,32 +55,48 @@ def to_sarif(report: Report) -> str:
         },
         "automationDetails": {"id": f"symphony-doctor/{one_line(report.cluster_name)}/"},
         "invocations": [_invocation(report)],
-        "originalUriBaseIds": {one_line(source): {"uri": _directory(path)} for source, path in bases.items()},
+        "originalUriBaseIds": {
+            one_line(source): {"uri": _directory_uri(path)} for source, path in base_directories.items()
+        },
         "columnKind": "utf16CodeUnits",
-        "results": [
-            *(
-                _result(found, numbers[found.code], configs, bases, new=report.since is not None)
-                for found in report.findings
-            ),
-            *(
-                _result(found, numbers[found.code], configs, bases, new=False)
-                | {"suppressions": [{"kind": "external", **reasons.get(found.id, {})}]}
-                for found in report.muted
-            ),
-        ],
+        "results": _results(report, rules, config_paths, base_directories),
     }
     document = json.dumps({"$schema": SCHEMA, "version": VERSION, "runs": [run]}, indent=2, allow_nan=False)
     return without_commands(document) + "\n"
 
 
+def _results(
+    report: Report, rule_codes: Iterable[str], config_paths: Mapping[str, str], base_directories: Mapping[str, str]
+) -> list[_Object]:
+    """Return a SARIF result for each finding. Muted findings come last, as suppressed results with their reason."""
+    rule_indexes = {code: index for index, code in enumerate(rule_codes)}
+    results = []
+    for reported in report.findings:
+        result = _result(reported, rule_indexes[reported.code], config_paths, base_directories)
+        if report.since is not None:
+            # a report with a baseline has only new or worse findings
+            result["baselineState"] = "new"
+        results.append(result)
+    mute_reasons = {muted.id: mute_result.mute.reason for muted, mute_result, _ in muted_by(report)}
+    for muted in report.muted:
+        suppression = {"kind": "external"}
+        if muted.id in mute_reasons:
+            suppression["justification"] = one_line(mute_reasons[muted.id])
+        result = _result(muted, rule_indexes[muted.code], config_paths, base_directories)
+        results.append(result | {"suppressions": [suppression]})
+    return results
+
+
 def _rules(report: Report) -> dict[str, _Object]:
+    """Return a SARIF rule for each check, by its code. A finding whose check has no result gets a minimal rule."""
     rules = {result.code: _rule(result) for result in report.results}
-    for found in (*report.findings, *report.muted):
-        rules.setdefault(found.code, {"id": one_line(found.code), "name": one_line(found.name)})
+    for reported in (*report.findings, *report.muted):
+        rules.setdefault(reported.code, {"id": one_line(reported.code), "name": one_line(reported.name)})
     return rules
 
 
 def _rule(result: CheckResult) -> _Object:
+    """Return a check as a SARIF rule, with its explanation and its default severity where these are known."""
     rule: _Object = {"id": one_line(result.code), "name": one_line(result.name)}
     if result.explanation:
         title, _, _rest = result.explanation.strip().partition("\n")
@@ -93,16 +110,17 @@ def _rule(result: CheckResult) -> _Object:
 
 
 def _invocation(report: Report) -> _Object:
-    at = datetime.fromtimestamp(report.generated_at, UTC).isoformat(timespec="seconds").replace("+00:00", "Z")
-    notes = [_notification("error", text) for text in report.problems]
-    notes += [_notification("warning", text) for text in report.unseen]
+    """Describe the run for SARIF, with a notification for each unusable input and each crashed or skipped check."""
+    end_time = datetime.fromtimestamp(report.generated_at, UTC).isoformat(timespec="seconds").replace("+00:00", "Z")
+    notifications = [_notification("error", text) for text in report.problems]
+    notifications += [_notification("warning", text) for text in report.unseen]
     for result in report.results:
         if result.status is Status.CRASHED:
-            notes.append(_notification("error", f"crashed: {result.reason}", result.code))
+            notifications.append(_notification("error", f"crashed: {result.reason}", result.code))
         elif result.status is Status.SKIPPED:
-            notes.append(_notification("warning" if result.unproven else "note", result.reason, result.code))
-    failed = bool(report.problems or report.results_of(Status.CRASHED))
-    return {"executionSuccessful": not failed, "endTimeUtc": at, "toolExecutionNotifications": notes}
+            notifications.append(_notification("warning" if result.unproven else "note", result.reason, result.code))
+    has_failed = bool(report.problems or report.results_of(Status.CRASHED))
+    return {"executionSuccessful": not has_failed, "endTimeUtc": end_time, "toolExecutionNotifications": notifications}
 
 
 def _notification(level: str, text: str, code: str | None = None) -> _Object:
@@ -111,26 +129,32 @@ def _notification(level: str, text: str, code: str | None = None) -> _Object:
 
 
 def _result(
-    found: ReportedFinding, number: int, configs: Mapping[str, str], bases: Mapping[str, str], *, new: bool
+    reported: ReportedFinding, rule_index: int, config_paths: Mapping[str, str], base_directories: Mapping[str, str]
 ) -> _Object:
-    finding = found.finding
-    lines = [finding.title, *([finding.detail] if finding.detail else [])]
-    lines += [
-        f"{each.source}, {each.where}: expected {each.expected}, found {each.actual}" for each in finding.evidence
+    """Return a finding as a SARIF result. Its nodes, cause and remedies are custom properties."""
+    finding = reported.finding
+    message_lines = [finding.title]
+    if finding.detail:
+        message_lines.append(finding.detail)
+    message_lines += [
+        f"{entry.source}, {entry.where}: expected {entry.expected}, found {entry.actual}" for entry in finding.evidence
     ]
-    logical = {"logicalLocations": [_logical(finding.subject)]}
-    locations = [_location(source, place, bases) | logical for source, place in _places(finding, configs)]
-    result: _Object = {
-        "ruleId": one_line(found.code),
-        "ruleIndex": number,
-        "level": _LEVELS[found.severity],
-        "message": {"text": "\n".join(map(one_line, lines))},
+    subject_location = {"logicalLocations": [_logical_location(finding.subject)]}
+    locations = [
+        _location(source, place, base_directories) | subject_location
+        for source, place in _places(finding, config_paths)
+    ]
+    return {
+        "ruleId": one_line(reported.code),
+        "ruleIndex": rule_index,
+        "level": _LEVELS[reported.severity],
+        "message": {"text": "\n".join(map(one_line, message_lines))},
         "locations": locations,
-        "partialFingerprints": {FINGERPRINT: one_line(found.id)},
+        "partialFingerprints": {FINGERPRINT: one_line(reported.id)},
         "properties": {
-            "severity": found.severity.word,
+            "severity": reported.severity.word,
             "nodes": list(map(one_line, finding.nodes)),
-            "cause": one_line(found.cause) if found.cause else None,
+            "cause": one_line(reported.cause) if reported.cause else None,
             "remedies": [
                 {
                     "title": one_line(remedy.text),
@@ -142,48 +166,58 @@ def _result(
             ],
         },
     }
-    return result | ({"baselineState": "new"} if new else {})
 
 
-def _logical(subject: Subject) -> _Object:
+def _logical_location(subject: Subject) -> _Object:
     name = one_line(subject.name)
     account = f"{one_line(subject.account)}/" if subject.account else ""
     return {"name": name, "kind": one_line(subject.kind), "fullyQualifiedName": f"{account}{name}"}
 
 
-def _exact(entry: EvidenceEntry) -> str:
-    """Return where it stands; the words of a parser begin with the line and the column in that file."""
-    found = re.match(rf"{re.escape(entry.where)}:\d+(?::\d+)?(?=: )", entry.actual)
-    return found[0] if found else entry.where
+def _precise_place(entry: EvidenceEntry) -> str:
+    """Return the place of a piece of evidence, with the line and the column if a parser's error begins with them."""
+    match = re.match(rf"{re.escape(entry.where)}:\d+(?::\d+)?(?=: )", entry.actual)
+    return match[0] if match else entry.where
 
 
-def _places(finding: Finding, configs: Mapping[str, str]) -> list[_Place]:
-    """Return the places in files, and at least one: GitHub refuses a document in which a result has no file."""
-    named = dict.fromkeys((each.source, _exact(each)) for each in finding.evidence)
-    files = [(source, where) for source, where in named if _is_file(source, where, configs)]
-    if not files:
-        node = next((each for each in (*finding.nodes, *configs) if each in configs), "")
-        files = [(node, f"{configs.get(node, _CONFIG)}:1")]
-    return [(source, place) for source, where in files if (place := _PLACE.fullmatch(where))]
+def _places(finding: Finding, config_paths: Mapping[str, str]) -> list[_Place]:
+    """Return the places in files that the evidence of a finding names.
+
+    If there is none, return the first line of a node's nats.config: GitHub refuses a result without a file.
+    """
+    evidence_places = dict.fromkeys((entry.source, _precise_place(entry)) for entry in finding.evidence)
+    file_places = [(source, where) for source, where in evidence_places if _is_file(source, where, config_paths)]
+    if not file_places:
+        # prefer a node of the finding, then any node
+        node = next((name for name in (*finding.nodes, *config_paths) if name in config_paths), "")
+        file_places = [(node, f"{config_paths.get(node, _CONFIG)}:1")]
+    places = []
+    for source, where in file_places:
+        if place := _PLACE.fullmatch(where):
+            places.append((source, place))
+    return places
 
 
-def _is_file(source: str, where: str, configs: Mapping[str, str]) -> bool:
-    """Tell a path from an endpoint. A relative path is in the directory of a node, or is of a load balancer."""
+def _is_file(source: str, where: str, config_paths: Mapping[str, str]) -> bool:
+    """Tell whether a place is a file and not an endpoint. A relative path must belong to a node or a load balancer."""
     if where.startswith("/"):
         return True
     if source == "load balancer":
         return re.search(r":\d+$", where) is not None
-    directories = {posixpath.dirname(each) for each in configs.values()}
-    inside = ("nats.config", "symphony.config", "accounts/", "storage/")
-    return any(where.startswith(f"{each}/" if each else inside) for each in directories)
+    directories = set(map(posixpath.dirname, config_paths.values()))
+    node_files = ("nats.config", "symphony.config", "accounts/", "storage/")
+    return any(where.startswith(f"{directory}/" if directory else node_files) for directory in directories)
 
 
 def _location(source: str, place: re.Match[str], bases: Mapping[str, str]) -> _Object:
     """Return a place in a file. A relative path has no base: code hosts look for it in the repository."""
     path = place["path"]
-    artifact = {"uri": _quoted(posixpath.normpath(path))}
+    artifact = {"uri": _uri_path(posixpath.normpath(path))}
     if path.startswith("/"):
-        artifact = {"uri": _quoted(posixpath.relpath(_normal(path), bases[source])), "uriBaseId": one_line(source)}
+        artifact = {
+            "uri": _uri_path(posixpath.relpath(_normal_absolute_path(path), bases[source])),
+            "uriBaseId": one_line(source),
+        }
     physical: _Object = {"artifactLocation": artifact}
     if place["line"]:
         physical["region"] = {"startLine": int(place["line"])}
@@ -192,20 +226,22 @@ def _location(source: str, place: re.Match[str], bases: Mapping[str, str]) -> _O
     return {"physicalLocation": physical}
 
 
-def _bases(places: Iterable[_Place]) -> dict[str, str]:
-    """Return for each source the directory that all its files are in: a viewer may set another in its place."""
+def _base_directories(places: Iterable[_Place]) -> dict[str, str]:
+    """Return for each source the directory that contains all its absolute paths. A viewer can map it to another one."""
     files = ((source, place["path"]) for source, place in places)
-    directories = by_key((source, posixpath.dirname(_normal(path))) for source, path in files if path.startswith("/"))
+    directories = by_key(
+        (source, posixpath.dirname(_normal_absolute_path(path))) for source, path in files if path.startswith("/")
+    )
     return {source: posixpath.commonpath(paths) for source, paths in directories.items()}
 
 
-def _normal(path: str) -> str:
+def _normal_absolute_path(path: str) -> str:
     return posixpath.normpath("/" + path.lstrip("/"))
 
 
-def _directory(path: str) -> str:
-    return f"file://{_quoted(path).rstrip('/')}/"
+def _directory_uri(path: str) -> str:
+    return f"file://{_uri_path(path).rstrip('/')}/"
 
 
-def _quoted(path: str) -> str:
+def _uri_path(path: str) -> str:
     return quote(path, safe="/", errors="backslashreplace")

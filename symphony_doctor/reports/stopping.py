@@ -13,97 +13,112 @@ from symphony_doctor.reports._words import listing, plural
 from symphony_doctor.safety.gate import Ground, objections
 from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT
 from symphony_doctor.safety.scaled_down import scale_line
-from symphony_doctor.safety.stopping import Stopping
+from symphony_doctor.safety.stopping import StoppedStream, Stopping
 
 _MAX_LISTED: Final = 5
 
 
-def stopping_lines(found: Stopping, size: int) -> Iterator[str]:
-    """Yield the answer for a cluster of ``size`` nodes."""
-    names = listing(found.nodes)
-    if found.is_safe and not found.unknown:
-        if set(found.down) == set(found.nodes):
-            yield f"Yes: {names} {'is' if len(found.nodes) == 1 else 'are'} already down."
-        else:
-            yield f"Yes: {names} can be stopped now."
-        counted = f"{size + found.remote_peers} peers" if found.remote_peers else f"{size} nodes"
-        yield f"{found.peers_left} of {counted} remain up, {found.peers_needed} are needed."
-        if found.weakened:
-            yield f"{plural(found.weakened, 'stream')} will have fewer replicas until {names} is back."
-        if found.mirrors:
-            yield f"{plural(found.mirrors, 'mirror')} will pause, and catch up after the start."
-        if found.peers_left == found.peers_needed:
-            yield "Keep all other nodes running until then."
+def stopping_lines(prediction: Stopping, size: int) -> Iterator[str]:
+    """Yield the answer of `ok-to-stop` for a cluster of ``size`` nodes: yes, no or unknown, and then the reasons."""
+    if prediction.is_safe and not prediction.unknown:
+        yield from _approval_lines(prediction, size)
         return
-    yield f"{'Unknown' if found.is_safe else 'No'}: do not stop {names} now."
-    for each in objections(found):
-        if not each.items:
-            yield f"- {one_line(each.sentence)}{'' if each.ground is Ground.UNKNOWN else '.'}"
-            continue
-        yield f"- {each.text}:"
-        yield from (f"    {one_line(item)}" for item in each.items[:_MAX_LISTED])
-        if len(each.items) > _MAX_LISTED:
-            yield f"    and {len(each.items) - _MAX_LISTED} more"
-        yield f"  {each.advice}."
+    answer = "Unknown" if prediction.is_safe else "No"
+    yield f"{answer}: do not stop {listing(prediction.nodes)} now."
+    for refusal in objections(prediction):
+        if refusal.items:
+            yield f"- {refusal.text}:"
+            yield from (f"    {one_line(item)}" for item in refusal.items[:_MAX_LISTED])
+            if len(refusal.items) > _MAX_LISTED:
+                yield f"    and {len(refusal.items) - _MAX_LISTED} more"
+            yield f"  {refusal.advice}."
+        else:
+            full_stop = "" if refusal.ground is Ground.UNKNOWN else "."
+            yield f"- {one_line(refusal.sentence)}{full_stop}"
+
+
+def _approval_lines(prediction: Stopping, size: int) -> Iterator[str]:
+    """Yield the answer "Yes", the quorum that remains, and what is weakened while the nodes are down."""
+    names = listing(prediction.nodes)
+    if set(prediction.down) == set(prediction.nodes):
+        verb = "is" if len(prediction.nodes) == 1 else "are"
+        yield f"Yes: {names} {verb} already down."
+    else:
+        yield f"Yes: {names} can be stopped now."
+    total = f"{size + prediction.remote_peers} peers" if prediction.remote_peers else f"{size} nodes"
+    yield f"{prediction.peers_left} of {total} remain up, {prediction.peers_needed} are needed."
+    if prediction.weakened:
+        yield f"{plural(prediction.weakened, 'stream')} will have fewer replicas until {names} is back."
+    if prediction.mirrors:
+        yield f"{plural(prediction.mirrors, 'mirror')} will pause, and catch up after the start."
+    if prediction.peers_left == prediction.peers_needed:
+        yield "Keep all other nodes running until then."
 
 
 def scaling_lines(cluster: Cluster, names: Collection[str]) -> Iterator[str]:
-    """Yield how to scale down, if the nodes are pods of a StatefulSet: the answer holds only for pods that return."""
+    """Yield a warning and how to scale down, if one of the named nodes is a pod that a StatefulSet keeps running.
+
+    The answer of `ok-to-stop` holds only for pods that return. A pod that is scaled away would stay a peer.
+    """
     stateful_set = stateful_set_of(cluster)
     if stateful_set is None:
         return
-    wanted = stateful_set.wanted_pods
+    wanted_pods = stateful_set.wanted_pods
     pods = [pod_name_of(cluster, node) for node in cluster.nodes if node.name in names]
-    if set(pods).isdisjoint(wanted):
+    if set(pods).isdisjoint(wanted_pods):
         return
     yield "This answer is for a restart. Do not just lower spec.replicas: the pod would stay a peer."
     if stateful_set.replicas <= MIN_FAULT_TOLERANT:
         yield f"With fewer than {MIN_FAULT_TOLERANT} pods, writes stop whenever one fails."
         return
-    yield f"To scale down, run {doctor_command('remove-node', wanted[-1])}. Only the last pod can leave."
-    scaling = scale_line(stateful_set, stateful_set.replicas - 1)
-    yield f"It moves the data, asks you for `{scaling}`, and then removes the peer."
+    yield f"To scale down, run {doctor_command('remove-node', wanted_pods[-1])}. Only the last pod can leave."
+    scale_command = scale_line(stateful_set, stateful_set.replicas - 1)
+    yield f"It moves the data, asks you for `{scale_command}`, and then removes the peer."
     yield "Delete the claim of that pod before you scale up again."
 
 
-def stopping_document(found: Stopping) -> dict[str, Any]:
-    """Return the same for programs."""
+def stopping_document(prediction: Stopping) -> dict[str, Any]:
+    """Return the answer of `ok-to-stop --json`. ``ok`` is ``None`` if no danger was found, but evidence is missing."""
+    is_unknown = prediction.is_safe and prediction.unknown
     return {
-        "nodes": list(found.nodes),
-        "ok": None if found.is_safe and found.unknown else found.is_safe,
-        "quorum": {"left": found.peers_left, "needed": found.peers_needed},
-        "unavailable_streams": [
-            {
-                "account": each.stream.account,
-                "name": each.stream.name,
-                "replicas_left": each.left,
-                "behind": [{"server": copy.server, "messages": copy.messages} for copy in each.behind],
-            }
-            for each in found.unavailable
-        ],
-        "weakened_streams": found.weakened,
-        "paused_mirrors": found.mirrors,
-        "weak_consumers": list(found.consumers),
+        "nodes": list(prediction.nodes),
+        "ok": None if is_unknown else prediction.is_safe,
+        "quorum": {"left": prediction.peers_left, "needed": prediction.peers_needed},
+        "unavailable_streams": [_stopped_stream_document(stopped) for stopped in prediction.unavailable],
+        "weakened_streams": prediction.weakened,
+        "paused_mirrors": prediction.mirrors,
+        "weak_consumers": list(prediction.consumers),
         "stopped_consumers": [
-            {"account": each.stream.account, "stream": each.stream.name, "name": each.name}
-            for each in found.stopped_consumers
+            {"account": consumer.stream.account, "stream": consumer.stream.name, "name": consumer.name}
+            for consumer in prediction.stopped_consumers
         ],
         "lost": [
             {
-                "kind": each.content.value,
-                "account": each.account,
-                "stream": each.stream,
-                "consumer": each.consumer or None,
+                "kind": loss.content.value,
+                "account": loss.account,
+                "stream": loss.stream,
+                "consumer": loss.consumer or None,
             }
-            for each in found.lost
+            for loss in prediction.lost
         ],
-        "data_at_risk": [
-            {"node": loss.node, "reason": loss.danger.value, "streams": [key.name for key in loss.streams]}
-            for loss in found.dangers
-        ],
-        "unstartable": list(found.unstartable),
-        "refused_certificates": [node for node, _ in found.refused],
-        "volatile": list(found.volatile),
-        "loading": list(found.loading),
-        "unknown": [{"node": node or None, "reason": why} for node, why in found.unknown],
+        "data_at_risk": list(_danger_documents(prediction)),
+        "unstartable": list(prediction.unstartable),
+        "refused_certificates": [node for node, _ in prediction.refused],
+        "volatile": list(prediction.volatile),
+        "loading": list(prediction.loading),
+        "unknown": [{"node": node or None, "reason": reason} for node, reason in prediction.unknown],
     }
+
+
+def _stopped_stream_document(stopped: StoppedStream) -> dict[str, Any]:
+    return {
+        "account": stopped.stream.account,
+        "name": stopped.stream.name,
+        "replicas_left": stopped.left,
+        "behind": [{"server": replica.server, "messages": replica.messages} for replica in stopped.behind],
+    }
+
+
+def _danger_documents(prediction: Stopping) -> Iterator[dict[str, Any]]:
+    for loss in prediction.dangers:
+        yield {"node": loss.node, "reason": loss.danger.value, "streams": [key.name for key in loss.streams]}

@@ -24,7 +24,7 @@ SCHEMA: Final = "symphony-doctor/streams/v1"
 
 
 class Filter(Struct, frozen=True):
-    """Which streams are shown: of accounts and of names by patterns such as ``KV_*``, or those with a fault alone."""
+    """The streams to show: patterns such as ``KV_*`` for accounts and names, and whether to show only faulty ones."""
 
     accounts: tuple[str, ...] = ()
     names: tuple[str, ...] = ()
@@ -32,9 +32,9 @@ class Filter(Struct, frozen=True):
 
 
 class StreamRow(Struct, frozen=True):
-    """A stream with where it is. ``wanted`` is the number of replicas that the size of the cluster asks for.
+    """A stream with its placement. ``wanted`` is the number of replicas that the size of the cluster calls for.
 
-    It is ``None`` for a stream in memory, which is filled again from its source.
+    ``wanted`` is ``None`` for a stream in memory, which is filled again from its source.
     """
 
     stream: Stream
@@ -50,45 +50,52 @@ class StreamRow(Struct, frozen=True):
 
 
 def stream_rows(cluster: Cluster, placements: Iterable[Placement], chosen: Filter) -> tuple[StreamRow, ...]:
-    """Return the streams chosen, by account and name."""
-    placed = {(each.account, each.stream): each for each in placements}
-    wanted = replicas_wanted(cluster.size)
-    rows = (
-        StreamRow(
-            stream,
-            placed[stream.account, stream.name],
-            wanted if stream.config.is_file else None,
-            consumer_count_words(cluster, stream) if stream.state and stream.state.consumers else "",
+    """Return a row for each stream that passes the filter, sorted by account and name."""
+    placement_by_stream = {(placement.account, placement.stream): placement for placement in placements}
+    wanted_replicas = replicas_wanted(cluster.size)
+    rows = []
+    for stream in cluster.streams:
+        has_consumers = stream.state and stream.state.consumers
+        row = StreamRow(
+            stream=stream,
+            placement=placement_by_stream[stream.account, stream.name],
+            wanted=wanted_replicas if stream.config.is_file else None,
+            consumers=consumer_count_words(cluster, stream) if has_consumers else "",
         )
-        for stream in cluster.streams
-    )
-    kept = (row for row in rows if _is_chosen(row, chosen))
-    return tuple(sorted(kept, key=lambda row: (row.stream.account_name, row.stream.account, row.stream.name)))
+        if _is_chosen(row, chosen):
+            rows.append(row)
+    return tuple(sorted(rows, key=lambda row: (row.stream.account_name, row.stream.account, row.stream.name)))
 
 
 def _is_chosen(row: StreamRow, chosen: Filter) -> bool:
     stream = row.stream
-    account = (stream.account, stream.account_name)
     return (
-        (not chosen.accounts or any(fnmatchcase(name, each) for each in chosen.accounts for name in account))
-        and (not chosen.names or any(fnmatchcase(stream.name, each) for each in chosen.names))
+        (_matches(stream.account, chosen.accounts) or _matches(stream.account_name, chosen.accounts))
+        and _matches(stream.name, chosen.names)
         and (row.is_faulty or not chosen.faulty)
     )
+
+
+def _matches(name: str, patterns: tuple[str, ...]) -> bool:
+    """Tell whether a name matches one of the patterns. Without patterns, every name matches."""
+    return not patterns or any(fnmatchcase(name, pattern) for pattern in patterns)
 
 
 def list_streams(
     cluster: Cluster, rows: tuple[StreamRow, ...], *, problems: Iterable[str] = (), width: int = 80
 ) -> str:
-    """Return the streams as a table for each account; ``problems`` are said below: what could not be looked at."""
+    """Return a table of streams for each account. Their count follows, and then the ``problems`` of reading them."""
     nodes = [node.name for node in cluster.nodes]
+    rows_by_account = by_key((row.stream.account, row) for row in rows)
     lines: list[str] = []
-    for account, streams in by_key((row.stream.account, row) for row in rows).items():
-        name = streams[0].stream.account_name
-        lines.append(one_line(f"{name} ({shorten(account)})" if name else account))
-        lines += [*_table(streams, nodes, width), ""]
-    faulty = sum(row.is_faulty for row in rows)
-    lines.append(f"{plural(len(rows), 'stream')}, {faulty} with a problem (!)" if rows else "no streams")
-    lines += (line for each in problems for line in wrap(one_line(each), width))
+    for account, account_rows in rows_by_account.items():
+        name = account_rows[0].stream.account_name
+        heading = f"{name} ({shorten(account)})" if name else account
+        lines += [one_line(heading), *_table(account_rows, nodes, width), ""]
+    faulty_count = sum(row.is_faulty for row in rows)
+    lines.append(f"{plural(len(rows), 'stream')}, {faulty_count} with a problem (!)" if rows else "no streams")
+    for problem in problems:
+        lines += wrap(one_line(problem), width)
     return ascii_only("\n".join(lines)) + "\n"
 
 
@@ -102,44 +109,61 @@ _DISPENSABLE: Final = ("on disk", "others", "consumers", "size", "messages")
 
 
 def _table(rows: list[StreamRow], nodes: list[str], width: int) -> list[str]:
-    """Return a table with as many columns as fit."""
+    """Return the lines of a table of streams, with as many columns as fit into ``width``."""
     from tabulate import tabulate  # noqa: PLC0415 - it is imported only where a table is drawn
 
-    cells = [dict(zip(_COLUMNS, map(ascii_only, _cells(row, nodes)), strict=True)) for row in rows]
-    # tabulate adds two columns to each header, and two between columns
-    widths = {name: max(len(name) + 2, *(len(each[name]) for each in cells)) + 2 for name in _COLUMNS}
-    hidden = {"faulty"}
-    for name in _DISPENSABLE:
-        if sum(size for each, size in widths.items() if each not in hidden) - 2 > width:
-            hidden.add(name)
-            hidden -= {"faulty"} if name == "others" and any(each["faulty"] for each in cells) else set()
-    names = [name for name in _COLUMNS if name not in hidden]
-    shown = [[each[name] for name in names] for each in cells]
-    table = tabulate(
-        shown, names, tablefmt="simple", disable_numparse=True, colalign=[_COLUMNS[name] for name in names]
-    )
+    records = [dict(zip(_COLUMNS, map(ascii_only, _cells(row, nodes)), strict=True)) for row in rows]
+    columns = _fitting_columns(records, width)
+    shown_cells = [list(map(record.get, columns)) for record in records]
+    alignments = [_COLUMNS[column] for column in columns]
+    table = tabulate(shown_cells, columns, tablefmt="simple", disable_numparse=True, colalign=alignments)
     return [line.rstrip() for line in table.split("\n")]
 
 
+def _fitting_columns(records: list[dict[str, str]], width: int) -> list[str]:
+    """Return the columns to show, after hiding the least important ones until the table fits into ``width``.
+
+    If the column of the other replicas is hidden, a narrower one with only the faulty replicas takes its place.
+    """
+    # tabulate pads each header with two spaces, and puts two between columns
+    padding = 2
+    widths = {}
+    for column in _COLUMNS:
+        widest_cell = max(len(record[column]) for record in records)
+        widths[column] = max(len(column) + padding, widest_cell) + padding
+    hidden = {"faulty"}
+    for dispensable in _DISPENSABLE:
+        table_width = sum(widths[column] for column in _COLUMNS if column not in hidden) - padding
+        if table_width > width:
+            hidden.add(dispensable)
+            if dispensable == "others" and any(record["faulty"] for record in records):
+                hidden.remove("faulty")
+    return [column for column in _COLUMNS if column not in hidden]
+
+
 def _cells(row: StreamRow, nodes: list[str]) -> list[str]:
+    """Return the cells of one stream, in the order of ``_COLUMNS``. ``nodes`` are the names of all nodes."""
     state = row.stream.state
     placement = row.placement
-    lost = sum(copy.state in {CopyState.OFFLINE, CopyState.ABSENT} for copy in placement.copies) + len(
-        placement.elsewhere
-    )
-    replicas = max(0, placement.num_replicas - placement.unplaced - lost)
-    had = f"{replicas} of {row.wanted}" if row.wanted is not None else f"{replicas}, memory"
-    copies = dict(zip(nodes, placement.copies, strict=True))
     leader = ", ".join(row.stream.leaders) or ("NONE" if placement.has_leader is False else "unknown")
-    others = [_other(name, copy) for name, copy in copies.items() if copy.state not in _SILENT]
-    strangers = [f"{name} (not a node)" for name in placement.elsewhere]
-    faulty = [_other(name, copy) for name, copy in copies.items() if copy.state in FAULTY]
-    directories = sorted(row.stream.directories)
-    on_disk = "all" if directories and len(directories) == len(nodes) else ", ".join(directories)
+
+    replica_by_node = dict(zip(nodes, placement.copies, strict=True))
+    followers = [
+        _replica_text(node, copy) for node, copy in replica_by_node.items() if copy.state not in _UNLISTED_STATES
+    ]
+    faulty = [_replica_text(node, copy) for node, copy in replica_by_node.items() if copy.state in FAULTY]
+    outside_cluster = [f"{name} (not a node)" for name in placement.elsewhere]
+
+    nodes_with_directory = sorted(row.stream.directories)
+    is_on_all_disks = nodes_with_directory and len(nodes_with_directory) == len(nodes)
+    on_disk = "all" if is_on_all_disks else ", ".join(nodes_with_directory)
     return [
         "!" if row.is_faulty else "",
-        *map(one_line, (row.stream.name, had, leader)),
-        *(one_line(", ".join((*each, *strangers))) for each in (others, faulty)),
+        one_line(row.stream.name),
+        _replica_count_text(row),
+        one_line(leader),
+        one_line(", ".join((*followers, *outside_cluster))),
+        one_line(", ".join((*faulty, *outside_cluster))),
         f"{state.messages:,}" if state is not None else "",
         size_words(state.stored_bytes, is_short=True) if state is not None else "",
         row.consumers,
@@ -147,27 +171,38 @@ def _cells(row: StreamRow, nodes: list[str]) -> list[str]:
     ]
 
 
-_SILENT: Final = frozenset({CopyState.LEADER, CopyState.NONE, CopyState.UNKNOWN})
+def _replica_count_text(row: StreamRow) -> str:
+    """Return how many replicas of a stream are available: ``2 of 3``, or ``2, memory`` if no number is expected."""
+    placement = row.placement
+    lost_count = sum(copy.state in {CopyState.OFFLINE, CopyState.ABSENT} for copy in placement.copies)
+    available = max(0, placement.num_replicas - placement.unplaced - lost_count - len(placement.elsewhere))
+    return f"{available} of {row.wanted}" if row.wanted is not None else f"{available}, memory"
 
 
-def _other(name: str, copy: Copy) -> str:
+_UNLISTED_STATES: Final = frozenset({CopyState.LEADER, CopyState.NONE, CopyState.UNKNOWN})
+
+
+def _replica_text(name: str, copy: Copy) -> str:
     if copy.state is CopyState.LAGGING:
         return f"{name} ({copy.lag:,} behind)"
     return f"{name} ({copy.state.value.upper()})" if copy.state in FAULTY else name
 
 
 def streams_json(cluster: Cluster, rows: tuple[StreamRow, ...]) -> Iterator[str]:
-    """Yield the streams as JSON, in parts: sizes in bytes, lag in operations, ``None`` for what is not known.
+    """Yield the streams as JSON, in parts. Sizes are in bytes, lag is in operations, and unknown values are null.
 
-    ``consumers`` are those that were read: of a server with more than ten thousand there are none.
+    Only the consumers that were read are listed. A server with more than ten thousand contributes none.
     """
     nodes = [node.name for node in cluster.nodes]
-    consumers = by_key(((each.account, each.stream), _consumer(each)) for each in reported_consumers(*cluster.nodes))
+    consumers_by_stream = by_key(
+        ((consumer.account, consumer.stream), _consumer(consumer)) for consumer in reported_consumers(*cluster.nodes)
+    )
 
-    def stream(row: StreamRow) -> dict[str, Any]:
-        return _document(row, nodes) | {"consumers": consumers.get((row.stream.account, row.stream.name), [])}
+    def with_consumers(row: StreamRow) -> dict[str, Any]:
+        consumers = consumers_by_stream.get((row.stream.account, row.stream.name), [])
+        return _stream_document(row, nodes) | {"consumers": consumers}
 
-    return json_parts({"schema": SCHEMA, "nodes": nodes, "streams": []}, "streams", rows, stream)
+    return json_parts({"schema": SCHEMA, "nodes": nodes, "streams": []}, "streams", rows, with_consumers)
 
 
 def _consumer(consumer: Consumer) -> dict[str, Any]:
@@ -180,7 +215,8 @@ def _consumer(consumer: Consumer) -> dict[str, Any]:
     }
 
 
-def _document(row: StreamRow, nodes: list[str]) -> dict[str, Any]:
+def _stream_document(row: StreamRow, nodes: list[str]) -> dict[str, Any]:
+    """Return one stream for `streams --json`, with the state of its replica on each of the ``nodes``."""
     stream = row.stream
     state = row.stream.state
     return {
@@ -204,11 +240,14 @@ def _document(row: StreamRow, nodes: list[str]) -> dict[str, Any]:
 
 
 def unknown_stream_lines(cluster: Cluster, *, asked: bool = False) -> Iterator[str]:
-    """Say of each node whose streams are not known why; with ``asked`` only where somebody asked for them."""
+    """Yield a reason for each node whose streams are unknown or encrypted, and for each source that failed.
+
+    With ``asked``, omit the nodes whose streams the user did not ask to read.
+    """
     for node in cluster.nodes:
-        found = node.streams
-        if isinstance(found, Missing) and not (asked and found.state is State.NOT_ASKED):
-            yield f"{node.name}: {found.why}"
-        elif isinstance(found, Seen) and found.lacking is not None and found.lacking.reason is Reason.ENCRYPTED:
-            yield f"{node.name}: {found.lacking.why}"
+        streams = node.streams
+        if isinstance(streams, Missing) and not (asked and streams.state is State.NOT_ASKED):
+            yield f"{node.name}: {streams.why}"
+        elif isinstance(streams, Seen) and streams.lacking is not None and streams.lacking.reason is Reason.ENCRYPTED:
+            yield f"{node.name}: {streams.lacking.why}"
     yield from cluster.unseen

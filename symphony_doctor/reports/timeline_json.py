@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from symphony_doctor.model.timeline import Episode, Event, Timeline
+from symphony_doctor.model.timeline import Episode, Event, Lane, Timeline
 from symphony_doctor.reports._words import clock
 from symphony_doctor.reports.episode_words import episode_words, event_words
 
@@ -18,30 +18,32 @@ def timeline_document(timeline: Timeline, name: str) -> dict[str, Any]:
         "cluster": name,
         "since": _time(timeline.since),
         "until": _time(timeline.until),
-        "nodes": [
-            {
-                "name": lane.node,
-                "is_absent": lane.node in timeline.absent,
-                "no_log": [_period(*gap) for gap in timeline.gaps(lane)],
-                "reason": lane.why,
-                "corrected_seconds": round(lane.shift, 1),
-            }
-            for lane in timeline.lanes
-        ],
-        "episodes": [_episode(each) for each in timeline.episodes],
+        "nodes": [_node(timeline, lane) for lane in timeline.lanes],
+        "episodes": [_episode(episode) for episode in timeline.episodes],
+    }
+
+
+def _node(timeline: Timeline, lane: Lane) -> dict[str, Any]:
+    return {
+        "name": lane.node,
+        "is_absent": lane.node in timeline.absent,
+        "no_log": [_period(*gap) for gap in timeline.gaps(lane)],
+        "reason": lane.why,
+        "corrected_seconds": round(lane.shift, 1),
     }
 
 
 def _episode(episode: Episode) -> dict[str, Any]:
+    """Return an episode for `timeline --json`, with its events and its outages."""
     return {
         **_period(episode.at, episode.until),
         "is_open": episode.is_open,
         "summary": episode_words(episode),
         "first": _event(episode.first),
-        "events": [_event(each) for each in episode.events],
+        "events": [_event(event) for event in episode.events],
         "outages": [
-            {**_period(each.at, each.until), "scope": each.scope.value, "node": each.node or None}
-            for each in episode.outages
+            {**_period(outage.at, outage.until), "scope": outage.scope.value, "node": outage.node or None}
+            for outage in episode.outages
         ],
     }
 
@@ -60,5 +62,5 @@ def _period(begin: float, end: float) -> dict[str, Any]:
     return {"begin": _time(begin), "end": _time(end), "seconds": round(end - begin, 1)}
 
 
-def _time(at: float) -> str:
-    return f"{clock(round(at)).replace(' ', 'T')}Z"
+def _time(unix_time: float) -> str:
+    return f"{clock(round(unix_time)).replace(' ', 'T')}Z"

@@ -12,68 +12,71 @@ from symphony_doctor.reports._words import listing, plural
 from symphony_doctor.reports.changes import finding_line
 
 _MAX_LISTED = 8
-"""Lines of one kind: who waits reads the first ones, the report at the end has all."""
+"""The lines of one kind that are shown during the wait. The report at the end has all."""
 
 _PASSES = "normal while a cluster starts"
-_STAYS = "needs a repair"
-_UNKNOWN = "may pass by itself"
+_NEEDS_REPAIR = "needs a repair"
+_MAY_RESOLVE = "may pass by itself"
 
 
 def waiting_lines(
-    before: Report | None, now: Report, transient: AbstractSet[str], lasting: AbstractSet[str], left: float
+    before: Report | None,
+    now: Report,
+    transient_codes: AbstractSet[str],
+    persistent_codes: AbstractSet[str],
+    seconds_left: float,
 ) -> Iterator[str]:
-    """Yield what keeps a report from healthy, with ``left`` seconds to go; nothing where that is as it was before.
+    """Yield why a cluster is not healthy yet: a summary, then the problems. Yield nothing if that has not changed.
 
-    ``transient`` are the codes of the checks that see what passes by itself while a cluster starts: the
-    specification's section on starting says that nodes retry for several minutes until there is a quorum.
-    ``lasting`` are those whose findings only an operator can remove.
+    The findings of ``transient_codes`` are normal while a cluster starts, because Symphony's nodes retry for several
+    minutes until they have a quorum. Only an operator can remove the findings of ``persistent_codes``.
     """
     if before is not None and is_unchanged(before, now):
         return
-    found = _found(now)
-    lacking = _lacking(now)
-    passing = [each for each in found if each.code in transient]
-    staying = [each for each in found if each.code in lasting]
-    others = [each for each in found if each.code not in transient | lasting]
-    parts = []
-    if passing:
-        parts.append(f"{plural(len(passing), 'problem')} expected while a cluster starts")
+    problems = _problems(now)
+    missing_evidence = _missing_evidence(now)
+    transient = [problem for problem in problems if problem.code in transient_codes]
+    persistent = [problem for problem in problems if problem.code in persistent_codes]
+    others = [problem for problem in problems if problem.code not in transient_codes | persistent_codes]
+    summary = []
+    if transient:
+        summary.append(f"{plural(len(transient), 'problem')} expected while a cluster starts")
     if others:
-        parts.append(f"{plural(len(others), 'problem')} that may pass")
-    if staying:
-        parts.append(f"{plural(len(staying), 'problem')} to repair")
-    if lacking:
-        parts.append("missing data")
-    yield f"still waiting, at most {left:.0f} s: {', '.join(parts)}"
-    for kind, words in ((staying, _STAYS), (others, _UNKNOWN), (passing, _PASSES)):
-        yield from (f"  {finding_line(each)}: {words}" for each in kind[:_MAX_LISTED])
-        if len(kind) > _MAX_LISTED:
-            yield f"  and {len(kind) - _MAX_LISTED} more: {words}"
-    yield from (f"  missing: {each}" for each in lacking[:_MAX_LISTED])
+        summary.append(f"{plural(len(others), 'problem')} that may pass")
+    if persistent:
+        summary.append(f"{plural(len(persistent), 'problem')} to repair")
+    if missing_evidence:
+        summary.append("missing data")
+    yield f"still waiting, at most {seconds_left:.0f} s: {', '.join(summary)}"
+    for group, outlook in ((persistent, _NEEDS_REPAIR), (others, _MAY_RESOLVE), (transient, _PASSES)):
+        yield from (f"  {finding_line(problem)}: {outlook}" for problem in group[:_MAX_LISTED])
+        if len(group) > _MAX_LISTED:
+            yield f"  and {len(group) - _MAX_LISTED} more: {outlook}"
+    yield from (f"  missing: {reason}" for reason in missing_evidence[:_MAX_LISTED])
 
 
 def futile_line(report: Report) -> str:
     """Return why a wait has ended before its time."""
-    codes = list(dict.fromkeys(each.code for each in _found(report)))
+    codes = list(dict.fromkeys(problem.code for problem in _problems(report)))
     if not codes:
         return "stopped waiting: the permissions of files do not change by themselves"
     return f"stopped waiting: {listing(codes, 3)} {'needs' if len(codes) == 1 else 'need'} a repair"
 
 
 def is_unchanged(before: Report, now: Report) -> bool:
-    """Tell whether the same things keep two reports from healthy."""
+    """Tell whether two reports have the same problems and lack the same evidence."""
     return _state(before) == _state(now)
 
 
 def _state(report: Report) -> object:
-    return {(each.id, each.severity) for each in _found(report)}, _lacking(report)
+    return {(problem.id, problem.severity) for problem in _problems(report)}, _missing_evidence(report)
 
 
-def _found(report: Report) -> list[ReportedFinding]:
-    """Return the roots that keep a cluster from healthy."""
-    return [each for each in report.roots if each.severity > Severity.INFO]
+def _problems(report: Report) -> list[ReportedFinding]:
+    """Return the root causes that are more than notes."""
+    return [root for root in report.roots if root.severity > Severity.INFO]
 
 
-def _lacking(report: Report) -> list[str]:
+def _missing_evidence(report: Report) -> list[str]:
     reasons = (*report.unseen, *(result.reason for result in report.results if result.unproven))
-    return list(dict.fromkeys(one_line(each) for each in reasons))
+    return list(dict.fromkeys(one_line(reason) for reason in reasons))

@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from symphony_doctor.model.finding import Severity, Subject
 from symphony_doctor.model.overview import RouteState, RouteView
-from symphony_doctor.reports._problems import Problem
+from symphony_doctor.reports._problems import Problem, distinct_nodes
 
 
 class Cause(Struct, frozen=True):
@@ -35,6 +35,7 @@ def causes_of(problems: Mapping[int, Problem]) -> tuple[Cause, ...]:
 
 
 def _cause(card_number: int, problem: Problem) -> Cause:
+    """Return a problem as a cause, with the nodes and subjects that the drawing marks for it."""
     findings = (*problem.roots, *problem.explained)
     faults = [reported for reported in findings if reported.severity > Severity.INFO]
     # a note marks no node, but the faults that it explains do
@@ -44,7 +45,7 @@ def _cause(card_number: int, problem: Problem) -> Cause:
         severity=max(reported.severity for reported in origins),
         code=problem.code,
         title=problem.headline,
-        nodes=frozenset(node for reported in origins for node in reported.finding.nodes),
+        nodes=frozenset(distinct_nodes(origins)),
         subjects=frozenset(reported.finding.subject for reported in faults),
     )
 

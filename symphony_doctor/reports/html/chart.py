@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from symphony_doctor.model.timeline import Timeline
+from symphony_doctor.model.timeline import Episode, Timeline
 from symphony_doctor.reports._words import clock
 from symphony_doctor.reports.episode_words import (
     absent_words,
@@ -18,12 +18,14 @@ from symphony_doctor.reports.episode_words import (
 )
 from symphony_doctor.reports.timeline_bars import Stretch, bars_of
 
-_NARROWEST: Final = 0.006
-"""The share of the width that the shortest trouble gets."""
+_MIN_BLOCK_WIDTH: Final = 0.006
+"""The share of the width that even the shortest fault gets, so that it is visible."""
 
 _TICKS: Final = 4
 _MAX_EVENTS: Final = 40
 _MAX_EPISODES: Final = 100
+
+_HOUR_AND_MINUTE: Final = slice(11, 16)
 
 
 class Block(Struct, frozen=True):
@@ -56,28 +58,38 @@ class Chart(Struct, frozen=True):
 
 
 def chart_of(timeline: Timeline) -> Chart:
-    """Return what the page shows of a timeline."""
-    step = (timeline.until - timeline.since) / _TICKS
-    episodes = timeline.episodes[-_MAX_EPISODES:]
+    """Return the lanes, the time axis and the latest episodes of a timeline, as the HTML page shows them."""
+    seconds_per_tick = (timeline.until - timeline.since) / _TICKS
+    tick_times = [timeline.since + seconds_per_tick * index for index in range(_TICKS + 1)]
+    latest_episodes = timeline.episodes[-_MAX_EPISODES:]
     return Chart(
         summary=". ".join(filter(None, (summary_words(timeline), absent_words(timeline)))),
         lanes=tuple((bar.name, tuple(map(_block, bar.stretches))) for bar in bars_of(timeline)),
-        ticks=tuple(clock(timeline.since + step * at)[11:16] for at in range(_TICKS + 1)),
-        items=tuple(
-            Item(
-                time=clock(each.at),
-                words=episode_words(each),
-                length=length_words(each),
-                weight="outage" if each.outages else "incident" if each.is_incident else "calm",
-                events=tuple(event_lines(each))[:_MAX_EVENTS] if len(each.events) > 1 else (),
-            )
-            for each in episodes
-        ),
-        left_out=len(timeline.episodes) - len(episodes),
+        ticks=tuple(clock(time)[_HOUR_AND_MINUTE] for time in tick_times),
+        items=tuple(map(_item, latest_episodes)),
+        left_out=len(timeline.episodes) - len(latest_episodes),
         gaps=tuple(gap_lines(timeline)),
     )
 
 
+def _item(episode: Episode) -> Item:
+    """Return an episode as an entry of the list. Its events are listed only if it has several."""
+    if episode.outages:
+        weight = "outage"
+    elif episode.is_incident:
+        weight = "incident"
+    else:
+        weight = "calm"
+    events = tuple(event_lines(episode)) if len(episode.events) > 1 else ()
+    return Item(
+        time=clock(episode.at),
+        words=episode_words(episode),
+        length=length_words(episode),
+        weight=weight,
+        events=events[:_MAX_EVENTS],
+    )
+
+
 def _block(stretch: Stretch) -> Block:
-    width = max(_NARROWEST, stretch.end - stretch.begin)
+    width = max(_MIN_BLOCK_WIDTH, stretch.end - stretch.begin)
     return Block(stretch.state.value, round(100 * min(stretch.begin, 1 - width), 2), round(100 * width, 2))

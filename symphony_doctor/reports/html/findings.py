@@ -13,19 +13,27 @@ from symphony_doctor.model.finding import EvidenceEntry, Severity
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.overview import NodeState, Overview
 from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.reports._problems import Problem, Repair, clean_entry, place_of, problems_of
+from symphony_doctor.reports._problems import (
+    Problem,
+    Repair,
+    clean_entry,
+    distinct_evidence,
+    distinct_nodes,
+    place_of,
+    problems_of,
+)
 from symphony_doctor.reports._words import ago, listing, paragraphs
 
 _MAX_ROWS: Final = 6
-"""Lines of evidence that are seen before more of them are asked for."""
+"""The rows of evidence that a card shows before the reader expands it."""
 
 
 _MAX_ITEMS: Final = 5_000
-"""Findings of one check that a problem lists: a page with a hundred thousand would not open."""
+"""The findings of one check that a problem lists. A page with a hundred thousand would not open."""
 
 
 class Item(Struct, frozen=True):
-    """One finding; ``nodes`` are places in the list of all nodes, by which the page filters."""
+    """One finding. ``nodes`` are the numbers of its nodes, by which the page filters."""
 
     severity: Severity
     code: str
@@ -51,10 +59,10 @@ class Group(Struct, frozen=True):
 
 
 class Card(Struct, frozen=True):
-    """A problem: its head, its cases where it has several, what repairs it, what it explains.
+    """A problem on the page: its head, its cases if it has several, its repairs, and the findings that it explains.
 
-    Of very many cases, ``case_count`` in all, not all are there.
-    ``concerned`` are the sources of evidence that the problem is on, to be told from those that are right.
+    ``case_count`` counts all cases, even if not all are listed. ``concerned`` are the nodes that have the problem,
+    whose rows of evidence are highlighted.
     """
 
     number: int
@@ -96,92 +104,109 @@ def numbered_problems(report: Report) -> dict[int, Problem]:
 
 def findings_of(report: Report, problems: Mapping[int, Problem]) -> Findings:
     """Return a card for each numbered problem, and the choices of the filters."""
-    nodes = _Nodes(report)
-    cards = tuple(nodes.card(number, problem) for number, problem in problems.items())
-    concerned = dict.fromkeys(name for found in report.findings for name in found.finding.nodes)
+    builder = _CardBuilder(report)
+    cards = tuple(builder.card(number, problem) for number, problem in problems.items())
+    affected_nodes = set(distinct_nodes(report.findings))
     return Findings(
         cards=cards,
-        severities=tuple(sorted({found.severity for found in report.findings}, reverse=True)),
-        nodes=tuple((at, one_line(name)) for name, at in nodes.places.items() if name in concerned),
-        checks=tuple(sorted({(one_line(found.code), one_line(found.name)) for found in report.findings})),
+        severities=tuple(sorted({reported.severity for reported in report.findings}, reverse=True)),
+        nodes=tuple(
+            (number, one_line(name)) for name, number in builder.node_numbers.items() if name in affected_nodes
+        ),
+        checks=tuple(sorted({(one_line(reported.code), one_line(reported.name)) for reported in report.findings})),
         count=len(report.findings),
     )
 
 
-class _Nodes:
-    """The nodes of a report, and those that findings alone name, by their place."""
+class _CardBuilder:
+    """Builds the cards of one report. It numbers all nodes for the filter, also those that only findings name."""
 
     def __init__(self, report: Report) -> None:
-        names = [node.name for node in report.nodes]
-        named = [name for found in report.findings for name in found.finding.nodes]
-        self.places = {name: at for at, name in enumerate(dict.fromkeys([*names, *named]))}
-        self._everywhere = tuple(names)
+        self._all_nodes = tuple(node.name for node in report.nodes)
+        names = dict.fromkeys([*self._all_nodes, *distinct_nodes(report.findings)])
+        self.node_numbers = {name: number for number, name in enumerate(names)}
         self._now = report.generated_at
         self._overview = report.overview
 
     def card(self, number: int, problem: Problem) -> Card:
-        single = len(problem.roots) == 1
-        evidence = tuple(dict.fromkeys(clean_entry(entry) for root in problem.roots for entry in root.finding.evidence))
-        rows = evidence if single else ()
-        worst_first = sorted(problem.explained, key=lambda item: -item.severity)
-        alike = by_key(((item.severity, item.code), item) for item in worst_first)
+        """Return the card of a problem.
+
+        A single root finding shows its evidence as rows of a table. Several are listed as cases, each with its own.
+        """
+        is_single = len(problem.roots) == 1
+        evidence_rows = distinct_evidence(problem.roots) if is_single else ()
+        cases = () if is_single else problem.roots
+        nodes = distinct_nodes(problem.roots)
+        head = Item(
+            severity=problem.severity,
+            code=problem.code,
+            name=one_line(problem.roots[0].name),
+            title=problem.title,
+            place=problem.place,
+            details=problem.details,
+            evidence=(),
+            nodes=self._numbers(nodes),
+        )
         return Card(
             number=number,
-            head=Item(
-                severity=problem.severity,
-                code=problem.code,
-                name=one_line(problem.roots[0].name),
-                title=problem.title,
-                place=problem.place,
-                details=problem.details,
-                evidence=(),
-                nodes=self._numbers(name for root in problem.roots for name in root.finding.nodes),
-            ),
-            cases=() if single else tuple(map(self._item, problem.roots[:_MAX_ITEMS])),
-            case_count=0 if single else len(problem.roots),
-            since=_since(problem, self._overview, self._now),
+            head=head,
+            cases=tuple(map(self._item, cases[:_MAX_ITEMS])),
+            case_count=len(cases),
+            since=_since_text(problem, self._overview, self._now),
             repairs=problem.repairs,
-            rows=rows[:_MAX_ROWS],
-            more_rows=rows[_MAX_ROWS:],
-            concerned=frozenset(one_line(name) for root in problem.roots for name in root.finding.nodes),
-            groups=tuple(Group(tuple(map(self._item, items[:_MAX_ITEMS])), len(items)) for items in alike.values()),
-            separate=sum(item.only_waits for item in problem.explained),
+            rows=evidence_rows[:_MAX_ROWS],
+            more_rows=evidence_rows[_MAX_ROWS:],
+            concerned=frozenset(map(one_line, nodes)),
+            groups=self._related_groups(problem),
+            separate=sum(related.only_waits for related in problem.explained),
             is_note=problem.is_note,
         )
 
-    def _item(self, found: ReportedFinding) -> Item:
-        finding = found.finding
+    def _related_groups(self, problem: Problem) -> tuple[Group, ...]:
+        """Group the findings that a problem explains by severity and check, the worst first."""
+        worst_first = sorted(problem.explained, key=lambda related: -related.severity)
+        groups = by_key(((related.severity, related.code), related) for related in worst_first)
+        return tuple(Group(tuple(map(self._item, group[:_MAX_ITEMS])), len(group)) for group in groups.values())
+
+    def _item(self, reported: ReportedFinding) -> Item:
+        """Return a finding as an entry of a list, with texts that are safe to print."""
+        finding = reported.finding
         return Item(
-            severity=found.severity,
-            code=one_line(found.code),
-            name=one_line(found.name),
+            severity=reported.severity,
+            code=one_line(reported.code),
+            name=one_line(reported.name),
             title=one_line(finding.title),
-            place=place_of(finding.nodes, (finding.subject,), self._everywhere),
+            place=place_of(finding.nodes, (finding.subject,), self._all_nodes),
             details=paragraphs(finding.detail),
             evidence=tuple(dict.fromkeys(map(clean_entry, finding.evidence))),
             nodes=self._numbers(finding.nodes),
         )
 
     def _numbers(self, names: Iterable[str]) -> tuple[int, ...]:
-        return tuple(sorted({self.places[name] for name in names}))
+        return tuple(sorted({self.node_numbers[name] for name in names}))
 
 
-def _since(problem: Problem, overview: Overview, now: float) -> str:
-    """Say since when, where a log or a leader tells: by the evidence's own line, or when a lost node was heard."""
-    places = {(entry.source, entry.where) for root in problem.roots for entry in root.finding.evidence}
-    begun = [
+def _since_text(problem: Problem, overview: Overview, now: float) -> str:
+    """Say since when a problem exists; empty if that is unknown.
+
+    The time is that of the earliest log line in its evidence, or else the last contact with a node that is down.
+    """
+    entries = chain.from_iterable(root.finding.evidence for root in problem.roots)
+    evidence_places = {(entry.source, entry.where) for entry in entries}
+    logged_moments = [moment for moment in overview.moments if moment.count]
+    start_times = [
         moment.at
-        for moment in overview.moments
-        if moment.count and moment.at is not None and (moment.node, moment.where) in places
+        for moment in logged_moments
+        if moment.at is not None and (moment.node, moment.where) in evidence_places
     ]
-    if begun:
-        return f"Since {ago(min(begun), now)}"
-    concerned = {name for root in problem.roots for name in root.finding.nodes}
-    lost = [
-        node
-        for node in overview.nodes
-        # that a node is down is part of this problem where the evidence for both is from one place
-        if node.name in concerned and node.state is NodeState.DOWN and (node.name, node.where) in places
-    ]
-    heard = [node.heard_at for node in lost if node.heard_at is not None]
-    return f"{listing(node.name for node in lost)} last contact {ago(max(heard), now)}" if heard else ""
+    if start_times:
+        return f"Since {ago(min(start_times), now)}"
+
+    affected_nodes = set(distinct_nodes(problem.roots))
+    down_nodes = [node for node in overview.nodes if node.name in affected_nodes and node.state is NodeState.DOWN]
+    # that a node is down belongs to this problem only if the evidence for both comes from the same place
+    lost_nodes = [node for node in down_nodes if (node.name, node.where) in evidence_places]
+    contact_times = [node.heard_at for node in lost_nodes if node.heard_at is not None]
+    if not contact_times:
+        return ""
+    return f"{listing(node.name for node in lost_nodes)} last contact {ago(max(contact_times), now)}"

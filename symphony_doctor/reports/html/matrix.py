@@ -23,7 +23,7 @@ _MARKS: Final = {
     CopyState.NONE: "-",
     CopyState.UNKNOWN: "?",
 }
-_WORDS: Final = {
+_LEGEND_TEXTS: Final = {
     CopyState.LEADER: "leader, which accepts writes",
     CopyState.REPLICA: "replica, in sync",
     CopyState.LAGGING: "replica, behind the leader by this number of operations",
@@ -34,15 +34,15 @@ _WORDS: Final = {
     CopyState.UNKNOWN: "unknown",
 }
 
-_MAX_APART: Final = 5_000
-"""Streams that have a row each: of more, the healthy ones of an account that are on the same nodes share one."""
+_MAX_SEPARATE_ROWS: Final = 5_000
+"""Up to this many streams have a row each. Beyond that, the healthy ones of an account on the same nodes share one."""
 
-_MAX_DRAWN: Final = 200
-"""Rows that are all drawn at once: those of more would be felt."""
+_MAX_EAGER_ROWS: Final = 200
+"""Up to this many rows are drawn at once. More would delay the page noticeably."""
 
 
 class Cell(Struct, frozen=True):
-    """What one node has of one stream: a mark and a word, and where there is more to say, that."""
+    """The replica of one stream on one node: its state, with the symbol and the text that show it."""
 
     state: CopyState
     mark: str
@@ -50,9 +50,9 @@ class Cell(Struct, frozen=True):
 
 
 class Row(Struct, frozen=True):
-    """A stream, or several of an account that lie alike: their copies in the order of the nodes.
+    """One stream, or several streams of an account on the same nodes. ``cells`` are in the order of the nodes.
 
-    ``name`` has the names of all ``count`` of them; ``account`` is the account's name, ``account_key`` its key.
+    ``name`` has the names of all ``count`` streams. ``account`` is the account's name, and ``account_key`` its key.
     """
 
     name: str
@@ -77,54 +77,62 @@ class Matrix(Struct, frozen=True):
     @property
     def is_long(self) -> bool:
         """Tell whether rows that are out of sight are to be drawn only when they come into it."""
-        return len(self.rows) > _MAX_DRAWN
+        return len(self.rows) > _MAX_EAGER_ROWS
 
 
 _PLAIN: Final = {state: Cell(state, _MARKS[state], str(state)) for state in CopyState}
 
 
 def matrix_of(overview: Overview) -> Matrix:
-    """Return a row for each stream, those that lack something first."""
-    states = {copy.state for copies in {each.copies for each in overview.streams} for copy in copies}
-    streams = len(overview.streams)
-    faulty = sum(placement.is_faulty for placement in overview.streams)
-    rows = map(_row, overview.streams) if streams <= _MAX_APART else _shared(overview.streams, faulty)
+    """Return the matrix of streams and nodes. In a very large cluster, similar streams share a row."""
+    used_states: set[CopyState] = set()
+    for copies in {placement.copies for placement in overview.streams}:
+        used_states.update(copy.state for copy in copies)
+    stream_count = len(overview.streams)
+    faulty_count = sum(placement.is_faulty for placement in overview.streams)
+    has_row_for_each = stream_count <= _MAX_SEPARATE_ROWS
+    rows = map(_row, overview.streams) if has_row_for_each else _shared_rows(overview.streams, faulty_count)
     return Matrix(
         nodes=tuple(one_line(node.name) for node in overview.nodes),
         rows=tuple(rows),
-        streams=streams,
-        faulty=faulty,
-        legend=tuple((_PLAIN[state], _WORDS[state]) for state in CopyState if state in states),
+        streams=stream_count,
+        faulty=faulty_count,
+        legend=tuple((_PLAIN[state], _LEGEND_TEXTS[state]) for state in CopyState if state in used_states),
     )
 
 
-def _shared(streams: Iterable[Placement], faulty: int) -> Iterator[Row]:
-    is_each_named = 0 < faulty <= _MAX_APART
-    alike: dict[object, list[Placement]] = {}
+def _shared_rows(streams: Iterable[Placement], faulty_count: int) -> Iterator[Row]:
+    """Yield one row for each group of streams with the same account, configuration, nodes and faults.
+
+    A faulty stream keeps a row of its own, unless there are too many faulty streams for that.
+    """
+    separates_faulty = 0 < faulty_count <= _MAX_SEPARATE_ROWS
     # thousands of streams have the same few placements
-    places = cache(_places)
-    cells = cache(_shared_cells)
-    for each in streams:
-        own = each.stream if is_each_named and each.is_faulty else None
-        copies = places(each.copies)
-        trouble = (each.has_leader, each.elsewhere, each.unplaced)
-        place = (own, each.account, each.account_name, each.storage, each.num_replicas, copies, trouble)
-        alike.setdefault(place, []).append(each)
-    for of in alike.values():
-        names = ", ".join([one_line(each.stream) for each in of])
-        yield replace(_row(of[0]), name=names, cells=cells(*(each.copies for each in of)), count=len(of))
+    cached_layout = cache(_layout)
+    cached_cells = cache(_shared_cells)
+    groups: dict[object, list[Placement]] = {}
+    for stream in streams:
+        separate_name = stream.stream if separates_faulty and stream.is_faulty else None
+        settings = (stream.account, stream.account_name, stream.storage, stream.num_replicas)
+        faults = (stream.has_leader, stream.elsewhere, stream.unplaced)
+        key = (separate_name, settings, cached_layout(stream.copies), faults)
+        groups.setdefault(key, []).append(stream)
+    for group in groups.values():
+        names = ", ".join([one_line(stream.stream) for stream in group])
+        cells = cached_cells(*(stream.copies for stream in group))
+        yield replace(_row(group[0]), name=names, cells=cells, count=len(group))
 
 
-def _places(copies: tuple[Copy, ...]) -> tuple[tuple[CopyState, int], ...]:
-    return tuple(map(_place, copies))
+def _layout(copies: tuple[Copy, ...]) -> tuple[tuple[CopyState, int], ...]:
+    return tuple(map(_role, copies))
 
 
 def _shared_cells(*streams: tuple[Copy, ...]) -> tuple[Cell, ...]:
     return tuple(map(_shared_cell, zip(*streams, strict=True)))
 
 
-def _place(copy: Copy) -> tuple[CopyState, int]:
-    """Return what copies in one row have in common: each of the streams may have another leader."""
+def _role(copy: Copy) -> tuple[CopyState, int]:
+    """Return the state and the lag of a replica. A leader counts as a replica: streams in one row can differ in it."""
     state = CopyState.REPLICA if copy.state is CopyState.LEADER else copy.state
     return state, copy.lag if state is CopyState.LAGGING else 0
 
@@ -137,18 +145,19 @@ def _shared_cell(copies: Sequence[Copy]) -> Cell:
 
 
 def _row(placement: Placement) -> Row:
-    troubles = ["no leader"] if placement.has_leader is False else []
+    """Return the row of one stream: its names, its faults in words, and a cell for each node."""
+    faults = ["no leader"] if placement.has_leader is False else []
     if placement.elsewhere:
-        troubles.append(elsewhere_words(placement.elsewhere))
+        faults.append(elsewhere_words(placement.elsewhere))
     if placement.unplaced:
-        troubles.append(unplaced_words(placement.num_replicas, placement.unplaced))
+        faults.append(unplaced_words(placement.num_replicas, placement.unplaced))
     account = one_line(placement.account)
     return Row(
         name=one_line(placement.stream),
         account=one_line(placement.account_name) or shorten(account),
         account_key=account,
         kind=f"R{placement.num_replicas} {one_line(placement.storage)}",
-        trouble="; ".join(troubles),
+        trouble="; ".join(faults),
         cells=tuple(map(_cell, placement.copies)),
         is_faulty=placement.is_faulty,
     )

@@ -1,4 +1,4 @@
-"""The report as one HTML file that needs nothing else: no network, no other file, no script to be read."""
+"""The report as one self-contained HTML file. It needs no network, and can be read without scripts."""
 
 from __future__ import annotations
 
@@ -45,54 +45,61 @@ class Headline(Struct, frozen=True):
 
 
 def to_html(report: Report) -> str:
-    """Render a report as a page. The same report gives the same bytes: its times are the report's own."""
-    judged = verdict(report)
+    """Render a report as an HTML page. The same report gives the same bytes, because all times come from the report."""
+    conclusion = verdict(report)
     problems = numbered_problems(report)
     causes = causes_of(problems)
-    headline = _headline(judged, causes)
-    lines = footer(report, verbose=False)
+    notices = footer(report, verbose=False)
+    loud_notices = [notice for notice in notices if notice.loud]
+    overview = report.overview
     style = _asset("page.css")
     script = _asset("page.js")
-    page = _environment().get_template("page.html.j2")
-    return page.render(
+    content_security_policy = (
+        f"default-src 'none'; style-src {_digest(style)}; script-src {_digest(script)}; "
+        "base-uri 'none'; form-action 'none'"
+    )
+    template = _environment().get_template("page.html.j2")
+    return template.render(
         report=report,
         heading=heading(report),
         made_by=made_by(report),
-        verdict=judged,
-        headline=headline,
+        verdict=conclusion,
+        headline=_headline(conclusion, causes),
         causes=causes,
-        doubts=[line for line in lines if line.loud and line.label not in _FOLDED],
-        skipped=[line for line in lines if line.loud and line.label in _FOLDED],
+        doubts=[notice for notice in loud_notices if notice.label not in _FOLDED],
+        skipped=[notice for notice in loud_notices if notice.label in _FOLDED],
         skipped_words=skipped_words(report),
         earlier=earlier_words(report),
-        chart=chart_of(report.overview.timeline) if report.overview.timeline is not None else None,
-        lines=lines,
+        chart=chart_of(overview.timeline) if overview.timeline is not None else None,
+        lines=notices,
         areas=areas_of(report),
         findings=findings_of(report, problems),
-        explanations={each.code: each.explanation.split("\n\n")[1:] for each in report.results if each.explanation},
-        topology=topology_of(report.overview, causes),
-        matrix=matrix_of(report.overview),
-        probe=matrix(report.overview.probe) if report.overview.probe is not None else [],
+        explanations=_explanations(report),
+        topology=topology_of(overview, causes),
+        matrix=matrix_of(overview),
+        probe=matrix(overview.probe) if overview.probe is not None else [],
         probe_legend=LEGEND,
         timeline=timeline_of(report),
-        policy=(
-            f"default-src 'none'; style-src {_digest(style)}; script-src {_digest(script)}; "
-            "base-uri 'none'; form-action 'none'"
-        ),
+        policy=content_security_policy,
         style=style,
         script=script,
     )
 
 
+def _explanations(report: Report) -> dict[str, list[str]]:
+    """Return the paragraphs that explain each check, by its code. The first paragraph is the title, and is omitted."""
+    return {result.code: result.explanation.split("\n\n")[1:] for result in report.results if result.explanation}
+
+
 @cache
 def _environment() -> Environment:
-    """Return the templates: every value in them is made harmless and escaped, wherever it stands."""
+    """Return the Jinja environment. It removes control characters from every value, and escapes it."""
     environment = Environment(
         loader=PackageLoader("symphony_doctor", "reports/html"),
         autoescape=True,
         undefined=StrictUndefined,
         optimized=False,  # each template is used once
-        finalize=_harmless,
+        finalize=_printable_value,
         trim_blocks=True,
         lstrip_blocks=True,
         keep_trailing_newline=True,
@@ -101,7 +108,7 @@ def _environment() -> Environment:
     return environment
 
 
-def _harmless(value: object) -> object:
+def _printable_value(value: object) -> object:
     return printable(value) if isinstance(value, str) and not isinstance(value, Markup) else value
 
 
@@ -116,14 +123,14 @@ def _digest(text: str) -> str:
     return f"'sha256-{base64.b64encode(hashlib.sha256(text.encode()).digest()).decode()}'"
 
 
-def _headline(judged: Verdict, causes: tuple[Cause, ...]) -> Headline:
+def _headline(conclusion: Verdict, causes: tuple[Cause, ...]) -> Headline:
     """Return the first root cause, or the verdict if there is none."""
     if causes:
         first = causes[0]
         return Headline(first.title, first.severity.word, MARKS[first.severity])
-    if judged.proven:
-        return Headline(judged.text, "healthy", "✔")
-    worst = judged.severity or Severity.INFO
+    if conclusion.proven:
+        return Headline(conclusion.text, "healthy", "✔")
+    worst = conclusion.severity or Severity.INFO
     if worst is Severity.INFO:
-        return Headline(judged.text, "unproven", "?")
-    return Headline(judged.text, worst.word, MARKS[worst])
+        return Headline(conclusion.text, "unproven", "?")
+    return Headline(conclusion.text, worst.word, MARKS[worst])

@@ -1,4 +1,4 @@
-"""The timeline of the page: what the logs and the servers tell of when."""
+"""The table of events on the HTML page, from the logs and the servers."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ _CALM: Final = frozenset({MomentKind.STARTED, MomentKind.RELOADED, MomentKind.QU
 
 
 class Event(Struct, frozen=True):
-    """A moment: the place of its node in the list of all, what happened, how long and how often."""
+    """A row of the table. ``lane`` is the index of its node, and ``extent`` says how often and how long it occurred."""
 
     time: str
     before: str
@@ -55,7 +55,7 @@ class Event(Struct, frozen=True):
 
 
 class Timeline(Struct, frozen=True):
-    """What the logs tell of when, oldest first; a lane for each node."""
+    """The table of events, oldest first, with a lane for each node."""
 
     nodes: tuple[str, ...]
     events: tuple[Event, ...]
@@ -65,7 +65,7 @@ class Timeline(Struct, frozen=True):
 def timeline_of(report: Report) -> Timeline:
     """Return the moments in their order, with how long before the report each was."""
     names = [node.name for node in report.overview.nodes]
-    lanes = {name: at for at, name in enumerate(names)}
+    lanes = {name: index for index, name in enumerate(names)}
     now = report.generated_at
     return Timeline(
         nodes=tuple(map(one_line, names)),
@@ -75,14 +75,19 @@ def timeline_of(report: Report) -> Timeline:
 
 
 def _event(moment: Moment, lane: int, now: float) -> Event:
-    extent = f"{plural(moment.count, 'line')}" if moment.count else ""
-    if moment.at is not None and moment.until is not None and moment.until > moment.at:
-        extent += f" until {clock(moment.until)}"
+    """Return a moment from a log as a row of the table, with its age at ``now`` and how often it was repeated."""
+    extent = plural(moment.count, "line") if moment.count else ""
+    age = ""
+    if moment.at is not None:
+        if moment.until is not None and moment.until > moment.at:
+            extent += f" until {clock(moment.until)}"
+        is_in_future = now < moment.at
+        age = "" if is_in_future else duration(now - moment.at)
     if moment.is_over:
         extent += ", resolved"
     return Event(
         time=clock(moment.at) or "unknown time",
-        before="" if moment.at is None or now < moment.at else duration(now - moment.at),
+        before=age,
         lane=lane,
         node=one_line(moment.node),
         what=MOMENT_WORDS[moment.kind],

@@ -22,7 +22,7 @@ _RADIUS: Final = 22
 _LINE_HEIGHT: Final = 16
 _MARGIN: Final = _RADIUS + 2 * _LINE_HEIGHT + 8
 """Room between the centre of a node and the edge, for its name and its caption."""
-_LONGEST: Final = 18
+_MAX_NAME_LENGTH: Final = 18
 """Characters of a name that fit beside its node."""
 
 _MARKS: Final = {NodeState.UP: "✔", NodeState.DOWN: "✖", NodeState.UNKNOWN: "?"}
@@ -88,7 +88,7 @@ class Line(Struct, frozen=True):
 
 
 class Topology(Struct, frozen=True):
-    """The drawing, and in words what of it is not as it should be."""
+    """The drawing of nodes and routes, with a ``summary`` of their states in words."""
 
     width: int
     height: int
@@ -106,15 +106,16 @@ class Topology(Struct, frozen=True):
 def topology_of(overview: Overview, causes: tuple[Cause, ...]) -> Topology:
     """Lay the nodes out on a circle, the first on top, and mark the nodes and routes that the causes name."""
     worst_first = sorted(causes, key=lambda cause: -cause.severity)
-    spots = tuple(_spot(at, node, len(overview.nodes), worst_first) for at, node in enumerate(overview.nodes))
+    spots = tuple(_spot(index, node, len(overview.nodes), worst_first) for index, node in enumerate(overview.nodes))
     by_name = {spot.node.name: spot for spot in spots}
     lines = tuple(_line(route, by_name[route.one], by_name[route.other], worst_first) for route in overview.routes)
-    lowest = max((spot.y for spot in spots), default=0)
+    bottom_y = max((spot.y for spot in spots), default=0)
     summary = _cause_words(spots) + _topology_words(overview)
-    return Topology(_WIDTH, round(lowest + _MARGIN), _RADIUS, spots, lines, summary)
+    return Topology(_WIDTH, round(bottom_y + _MARGIN), _RADIUS, spots, lines, summary)
 
 
 def _line(route: RouteView, start: Spot, end: Spot, causes: list[Cause]) -> Line:
+    """Return the line of a route between two drawn nodes, with the causes that name this route."""
     return Line(
         route=route,
         words=f"{start.name} and {end.name}: {one_line(route.why)}",
@@ -126,22 +127,29 @@ def _line(route: RouteView, start: Spot, end: Spot, causes: list[Cause]) -> Line
     )
 
 
-def _spot(at: int, node: NodeView, count: int, causes: list[Cause]) -> Spot:
-    angle = 2 * pi * at / count - pi / 2
-    # two stand side by side, and one in the middle
-    if count == 2:  # noqa: PLR2004
+def _spot(index: int, node: NodeView, node_count: int, causes: list[Cause]) -> Spot:
+    """Place a node on the circle, clockwise from the top, with its name and caption on the side away from its routes.
+
+    Two nodes stand side by side, and a single node stands in the centre.
+    """
+    is_single = node_count == 1
+    is_pair = node_count == 2  # noqa: PLR2004
+    angle = 2 * pi * index / node_count - pi / 2
+    if is_pair:
         angle += pi / 2
-    across, down = (0, 0) if count == 1 else (_WIDTH / 2 - 60, _HEIGHT / 2 - _MARGIN)
-    y = round(_HEIGHT / 2 + down * sin(angle), 1)
-    # a name stands on the side of its node where no route ends
-    above = y < _HEIGHT / 2 and count > 2  # noqa: PLR2004
-    label_y = y - _RADIUS - 8 if above else y + _RADIUS + 17
-    caption_y = label_y - _LINE_HEIGHT if above else label_y + _LINE_HEIGHT
+    radius_x = 0 if is_single else _WIDTH / 2 - 60
+    radius_y = 0 if is_single else _HEIGHT / 2 - _MARGIN
+    x = round(_WIDTH / 2 + radius_x * cos(angle), 1)
+    y = round(_HEIGHT / 2 + radius_y * sin(angle), 1)
+
+    is_label_above = y < _HEIGHT / 2 and not (is_single or is_pair)
+    label_y = y - _RADIUS - 8 if is_label_above else y + _RADIUS + 17
+    caption_y = label_y - _LINE_HEIGHT if is_label_above else label_y + _LINE_HEIGHT
     return Spot(
         node=node,
         name=one_line(node.name),
-        short=shorten(node.name, _LONGEST),
-        x=round(_WIDTH / 2 + across * cos(angle), 1),
+        short=shorten(node.name, _MAX_NAME_LENGTH),
+        x=x,
         y=y,
         label_y=round(label_y, 1),
         caption_y=round(caption_y, 1),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
+from math import ceil
 from typing import Final, TypeAlias
 
 from rich.cells import cell_len
@@ -21,8 +22,8 @@ SEVERITY_STYLES: Final = {
     Severity.WARNING: "bold yellow",
     Severity.INFO: "bold blue",
 }
-_NARROWEST: Final = 40
-_LONGEST_WORD: Final = 15
+_MIN_WIDTH: Final = 40
+_MAX_WORD_LENGTH: Final = 15
 _WORD: Final = re.compile("[^ ]* |[^ ]+")
 """A word with the space after it."""
 
@@ -31,19 +32,20 @@ class Page:
     """Lines of styled text."""
 
     def __init__(self, width: int) -> None:
-        self.width = max(width, _NARROWEST)
+        self.width = max(width, _MIN_WIDTH)
         self._lines: list[tuple[Span, ...]] = []
 
     def text(self, *, color: bool) -> str:
-        """Return the lines; only colours need a renderer."""
+        """Return the page as one text, with the escape codes of its styles if ``color`` is set."""
         if not color:
-            return "".join("".join(text for text, _ in line).rstrip(" ") + "\n" for line in self._lines)
+            return "".join(_plain_text(line) + "\n" for line in self._lines)
         from rich.style import Style  # noqa: PLC0415 - a pipe has no use for it
 
-        return "".join(
-            "".join(Style.parse(style).render(text) if style else text for text, style in line) + "\n"
-            for line in self._lines
-        )
+        pieces = []
+        for line in self._lines:
+            pieces += [Style.parse(style).render(text) if style else text for text, style in line]
+            pieces.append("\n")
+        return "".join(pieces)
 
     @property
     def height(self) -> int:
@@ -52,8 +54,8 @@ class Page:
 
     def rows(self, start: int = 0) -> int:
         """Return the rows that the lines from ``start`` on take in a terminal, which breaks long ones."""
-        lengths = (cell_len("".join(text for text, _ in line).rstrip(" ")) for line in self._lines[start:])
-        return sum(max(1, -(-each // self.width)) for each in lengths)
+        lengths = (cell_len(_plain_text(line)) for line in self._lines[start:])
+        return sum(max(1, ceil(length / self.width)) for length in lengths)
 
     def extend(self, other: Page) -> None:
         """Add the lines of another page."""
@@ -77,23 +79,27 @@ class Page:
             self.add(right)
 
     def wrap(self, spans: Sequence[Span], *, indent: int = 0, hanging: int = 0, end: str = "") -> None:
-        """Add spans as lines broken between words; ``end`` stands at the right end of the first line."""
+        """Add spans as lines that are broken between words.
+
+        All lines are indented by ``indent``, and those after the first by ``hanging`` more.
+        ``end``, such as the code of a check, stands at the right end of the first line.
+        """
         line: list[Span] = [(" " * indent, "")] if indent else []
-        used = indent
-        room = self.width - (cell_len(end) + 2 if end else 0)
-        is_start = True
+        used_columns = indent
+        max_columns = self.width - cell_len(end) - 2 if end else self.width
+        is_first_word = True
         for word, style in _words(spans):
-            length = cell_len(word)
-            if not is_start and used + cell_len(word.rstrip()) > room:
-                self._end(line, used, end)
+            overflows = used_columns + cell_len(word.rstrip()) > max_columns
+            if overflows and not is_first_word:
+                self._finish_line(line, used_columns, end)
                 line = [(" " * (indent + hanging), "")]
-                used = indent + hanging
-                room = self.width
+                used_columns = indent + hanging
+                max_columns = self.width
                 end = ""
             line.append((word, style))
-            used += length
-            is_start = False
-        self._end(line, used, end)
+            used_columns += cell_len(word)
+            is_first_word = False
+        self._finish_line(line, used_columns, end)
 
     def remedy(self, label: str, repair: Repair, *, indent: int = 0) -> None:
         """Add the action of a remedy after a ``label``, and each of its parts on a line of its own."""
@@ -104,16 +110,21 @@ class Page:
         for name, words in repair.parts:
             self.wrap([(f"{name}:".ljust(column), "bold"), (words, "")], indent=indent, hanging=column)
 
-    def _end(self, line: list[Span], used: int, end: str) -> None:
+    def _finish_line(self, line: list[Span], used_columns: int, end: str) -> None:
+        """Add a wrapped line, with ``end`` at its right edge, or else without its last space."""
         if end:
-            gap = 1 if line and line[-1][0].endswith(" ") else 2
-            line.append((" " * max(gap, self.width - used - cell_len(end)), ""))
+            min_gap = 1 if line and line[-1][0].endswith(" ") else 2
+            line.append((" " * max(min_gap, self.width - used_columns - cell_len(end)), ""))
             line.append((end, "dim"))
         elif line:
             # after a full row, a space would take another row of the terminal
             last_word, style = line.pop()
             line.append((last_word.rstrip(" "), style))
         self._lines.append(tuple(line))
+
+
+def _plain_text(line: Sequence[Span]) -> str:
+    return "".join(text for text, _ in line).rstrip(" ")
 
 
 def _words(spans: Sequence[Span]) -> Iterator[Span]:
@@ -123,17 +134,21 @@ def _words(spans: Sequence[Span]) -> Iterator[Span]:
 
 
 def cut(text: str, width: int) -> str:
-    """Return a text that fits into so many columns. It ends with a whole word, unless that word is a long name."""
+    """Shorten a text to ``width`` columns.
+
+    If it is enough to drop a final remark in parentheses, do that. Otherwise end with an ellipsis after a whole word.
+    Only a long name is cut in the middle.
+    """
     if cell_len(text) <= width:
         return text
-    without_options = text.rpartition(" (")[0]
-    if text.endswith(")") and 0 < cell_len(without_options) <= width:
-        return without_options
-    kept = text
-    while cell_len(kept) >= width:
-        kept = kept[:-1]
-    whole_words, _, fragment = kept.rpartition(" ")
-    ends_inside_word = text[len(kept)] != " "
-    if ends_inside_word and whole_words and len(fragment) <= _LONGEST_WORD:
-        kept = whole_words
-    return f"{kept.rstrip()}…"
+    without_remark = text.rpartition(" (")[0]
+    if text.endswith(")") and 0 < cell_len(without_remark) <= width:
+        return without_remark
+    beginning = text
+    while cell_len(beginning) >= width:
+        beginning = beginning[:-1]
+    whole_words, _, fragment = beginning.rpartition(" ")
+    ends_inside_word = text[len(beginning)] != " "
+    if ends_inside_word and whole_words and len(fragment) <= _MAX_WORD_LENGTH:
+        beginning = whole_words
+    return f"{beginning.rstrip()}…"

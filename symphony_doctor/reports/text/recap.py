@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report
 from symphony_doctor.reports._next_steps import NextStep
-from symphony_doctor.reports._problems import Problem, foremost, problems_of
+from symphony_doctor.reports._problems import Problem, Repair, limit_commands, problems_of
 from symphony_doctor.reports._summary import access_problems
 from symphony_doctor.reports._words import plural
 from symphony_doctor.reports.text.page import SEVERITY_STYLES, Page, cut
@@ -18,34 +18,56 @@ ROWS: Final = 23
 """Rows of a terminal of 24 that stay visible above the prompt."""
 
 _MAX_REMEDY_ROWS: Final = 9
-_LABEL: Final = len("CRITICAL  ")
+_LABEL_WIDTH: Final = len("CRITICAL  ")
+
+
+class _RootCause(NamedTuple):
+    """An entry of the recap. ``code`` is empty for a problem of the doctor's access."""
+
+    severity: Severity
+    label: str
+    title: str
+    code: str
 
 
 def add_recap(page: Page, report: Report, next_steps: Sequence[NextStep], rows: int) -> None:
-    """Add at most so many rows. The root causes that do not fit are counted."""
-    problems = [each for each in problems_of(report, verbose=False) if not each.is_note]
-    problems.sort(key=lambda each: not each.is_data_at_risk)
-    lines = [(each.severity, each.severity.word.upper(), each.headline, each.code) for each in problems]
-    lines += [(Severity.ERROR, "ACCESS", text, "") for text in access_problems(report)]
+    """Add the titles of the root causes and the most urgent remedy, in about ``rows`` rows of the terminal.
+
+    Problems that put data at risk come first. The root causes that do not fit are only counted.
+    """
+    problems = [problem for problem in problems_of(report, verbose=False) if not problem.is_note]
+    problems.sort(key=lambda problem: not problem.is_data_at_risk)
+    causes = [
+        _RootCause(problem.severity, problem.severity.word.upper(), problem.headline, problem.code)
+        for problem in problems
+    ]
+    causes += [_RootCause(Severity.ERROR, "ACCESS", text, "") for text in access_problems(report)]
     remedy = _first_remedy(_first_to_repair(problems), next_steps, page.width) if problems else Page(page.width)
-    room = max(2, rows - remedy.rows() - 2)
-    shown = lines if len(lines) <= room else lines[: room - 1]
+
     page.blank()
     page.add(("Root causes, the most urgent first (details above):", "bold"))
-    spare_rows = max(0, room - len(lines))
+    heading_rows = 2
+    _add_root_causes(page, causes, max(2, rows - remedy.rows() - heading_rows))
+    page.extend(remedy)
+
+
+def _add_root_causes(page: Page, causes: list[_RootCause], max_rows: int) -> None:
+    """Add a row for each root cause that fits. A long title gets a second row if one is spare, and is cut otherwise."""
+    shown = causes if len(causes) <= max_rows else causes[: max_rows - 1]
+    spare_rows = max(0, max_rows - len(causes))
     for severity, label, title, code in shown:
-        lead = [(label, SEVERITY_STYLES[severity]), (" " * (_LABEL - len(label)), "")]
+        label_spans = [(label, SEVERITY_STYLES[severity]), (" " * (_LABEL_WIDTH - len(label)), "")]
         uncut = Page(page.width)
-        uncut.wrap([*lead, (title, "")], hanging=_LABEL, end=code)
+        uncut.wrap([*label_spans, (title, "")], hanging=_LABEL_WIDTH, end=code)
         extra_rows = uncut.rows() - 1
         if extra_rows <= min(spare_rows, 1):
             page.extend(uncut)
             spare_rows -= extra_rows
         else:
-            page.wrap([*lead, (cut(title, page.width - _LABEL - len(code) - 4), "")], end=code)
-    if len(shown) < len(lines):
-        page.add((" " * _LABEL + f"and {plural(len(lines) - len(shown), 'more root cause')}", ""))
-    page.extend(remedy)
+            short_title = cut(title, page.width - _LABEL_WIDTH - len(code) - 4)
+            page.wrap([*label_spans, (short_title, "")], end=code)
+    if omitted_count := len(causes) - len(shown):
+        page.add((" " * _LABEL_WIDTH + f"and {plural(omitted_count, 'more root cause')}", ""))
 
 
 def _first_to_repair(problems: Sequence[Problem]) -> Problem:
@@ -58,36 +80,50 @@ def _first_to_repair(problems: Sequence[Problem]) -> Problem:
 
 
 def _first_remedy(problem: Problem, next_steps: Sequence[NextStep], width: int) -> Page:
-    """Return the first remedy of a problem, unless the ``next_steps`` cover it.
+    """Return the first remedy of a problem as a page. It is empty if there is none, or if ``next_steps`` offer it.
 
-    Its commands are whole or not there: a part could do harm.
+    The commands are shown completely or not at all, because a part of them could do harm.
     """
-    repairs, _ = foremost(problem.repairs) if problem.has_many else (problem.repairs, 0)
-    repair = next((each for each in repairs if each.is_first), None)
-    head = Page(width)
-    commands = Page(width)
-    if repair is None:
-        return head
-    is_offered = any(is_covered(each, next_steps) for each in repairs)
-    # a remedy for data at risk can forbid a restart, so its words stay in view
+    repairs = problem.repairs
+    if problem.has_many:
+        repairs, _ = limit_commands(repairs)
+    first_repair = next((repair for repair in repairs if repair.is_first), None)
+    page = Page(width)
+    if first_repair is None:
+        return page
+    is_offered = any(is_covered(repair, next_steps) for repair in repairs)
+    # a remedy for data at risk can forbid a restart, so its text stays in view even if it is offered
     if is_offered and not problem.is_data_at_risk:
-        return head
-    head.blank()
-    head.remedy("Next", repair)
+        return page
+    page.blank()
+    page.remedy("Next", first_repair)
     if is_offered:
-        return head
-    if repair.fix_lead and repair.fix_commands:
-        commands.wrap([(repair.fix_lead, "")])
-    for line in repair.fix_commands:
-        commands.add(("  ", ""), (line, "cyan"))
-    for block in () if repair.fix_commands else repair.blocks:
-        if block.text:
-            commands.wrap([(block.text, "")], indent=2)
-        for line in block.lines:
-            commands.add(("    " if block.text else "  ", ""), (line, "cyan"))
-    if head.rows() + commands.rows() <= _MAX_REMEDY_ROWS and (repair.fix_commands or not repair.is_long):
-        head.extend(commands)
+        return page
+
+    commands = _command_page(first_repair, width)
+    fits = page.rows() + commands.rows() <= _MAX_REMEDY_ROWS
+    is_short = first_repair.fix_commands or not first_repair.is_long
+    if fits and is_short:
+        page.extend(commands)
     else:
-        option = ", with -v" if repair.is_long or repair.calls_doctor else ""
-        head.add((f"  The steps are under {problem.code} above{option}.", ""))
-    return head
+        option = ", with -v" if first_repair.is_long or first_repair.calls_doctor else ""
+        page.add((f"  The steps are under {problem.code} above{option}.", ""))
+    return page
+
+
+def _command_page(repair: Repair, width: int) -> Page:
+    """Return the `fix` commands of a repair as a page, or its manual steps if it has no such commands."""
+    page = Page(width)
+    if repair.fix_commands:
+        if repair.fix_lead:
+            page.wrap([(repair.fix_lead, "")])
+        for command in repair.fix_commands:
+            page.add(("  ", ""), (command, "cyan"))
+        return page
+    for block in repair.blocks:
+        if block.text:
+            page.wrap([(block.text, "")], indent=2)
+        indent = "    " if block.text else "  "
+        for line in block.lines:
+            page.add((indent, ""), (line, "cyan"))
+    return page

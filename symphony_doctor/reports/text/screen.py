@@ -19,7 +19,14 @@ from symphony_doctor.model.report import Report, ReportedFinding, Status
 from symphony_doctor.model.words import wrap
 from symphony_doctor.reports._coverage import access_words
 from symphony_doctor.reports._next_steps import NextStep
-from symphony_doctor.reports._problems import Problem, Repair, explained_groups, foremost, problems_of, related_words
+from symphony_doctor.reports._problems import (
+    Problem,
+    Repair,
+    explained_groups,
+    limit_commands,
+    problems_of,
+    related_words,
+)
 from symphony_doctor.reports._summary import (
     Notice,
     Verdict,
@@ -32,7 +39,7 @@ from symphony_doctor.reports._summary import (
 )
 from symphony_doctor.reports._verdict import one_line_verdict, verdict
 from symphony_doctor.reports._words import clock, plural
-from symphony_doctor.reports.areas import Area, State, areas_of, check_counts, merge_skipped
+from symphony_doctor.reports.areas import Area, AreaState, areas_of, check_counts, merge_skipped
 from symphony_doctor.reports.probed import FAILED, LEGEND, NOT_MADE, UNKNOWN, matrix, probe_lines
 from symphony_doctor.reports.text.page import SEVERITY_STYLES, Page, cut
 from symphony_doctor.reports.text.rebuilds import with_one_cause_per_rebuild
@@ -41,10 +48,10 @@ from symphony_doctor.reports.text.shortening import Omitted, shortened
 from symphony_doctor.reports.timeouts import timeout_lines
 
 _MARKS: Final = {
-    State.PASSED: ("✓", "green"),
-    State.WARNING: ("!", "bold yellow"),
-    State.FAILED: ("✗", "bold red"),
-    State.SKIPPED: ("\N{EN DASH}", "dim"),
+    AreaState.PASSED: ("✓", "green"),
+    AreaState.WARNING: ("!", "bold yellow"),
+    AreaState.FAILED: ("✗", "bold red"),
+    AreaState.SKIPPED: ("\N{EN DASH}", "dim"),
 }
 _STATUS_STYLES: Final = {
     Status.PASSED: "green",
@@ -55,63 +62,82 @@ _STATUS_STYLES: Final = {
 _CELL_STYLES: Final = {FAILED: "bold red", UNKNOWN: "bold yellow", NOT_MADE: "dim"}
 _AREA_NAME_WIDTH = 15
 _AREA_TEXT_COLUMN = 20
-_CELL = 6
+_CELL_WIDTH = 6
 _FEW_FAULTS = 2
-_SHORTEST_NAME = 12
+_MIN_NAME_WIDTH = 12
 
 
 def to_screen(
     report: Report, *, width: int = 80, color: bool = False, verbosity: int = 0, changes: Sequence[str] = ()
 ) -> str:
-    """Return the report in lines of at most ``width`` columns; commands are never wrapped.
+    """Return the report for a terminal, in lines of at most ``width`` columns. Commands are never wrapped.
 
-    ``verbosity`` -1 is one line; 1 adds the nodes, the evidence and what was read; 2 adds every check with its time.
-    ``changes`` are the latest lines of `--watch`.
+    ``verbosity`` -1 is one line, and 0 is shortened to fit the screen. 1 adds the nodes, the evidence and what was
+    read; 2 adds every check with its time. ``changes`` are the latest lines of `--watch`.
+    If the first problem would scroll out of view, a recap of the root causes precedes the verdict.
     """
-    report = report if verbosity else with_one_cause_per_rebuild(report)
+    if verbosity == 0:
+        report = with_one_cause_per_rebuild(report)
     judged = verdict(report)
     if verbosity < 0:
         page = ReportPage(width)
-        page.add((one_line_verdict(report), _verdict_style(judged) if color else ""))
+        style = _verdict_style(judged) if color else ""
+        page.add((one_line_verdict(report), style))
         return page.text(color=color)
-    problems = problems_of(report, verbose=verbosity > 0)
-    end = _end(report, judged, width, changes, verbose=verbosity > 0)
-    if verbosity > 0:
+
+    verbose = verbosity > 0
+    problems = problems_of(report, verbose=verbose)
+    conclusion = _conclusion(report, judged, width, changes, verbose=verbose)
+    free_rows = ROWS - conclusion.rows()
+    if verbose:
         page = _body(report, problems, _relevant_areas(report), width, verbosity)
     else:
-        page = _fitting_body(report, problems, judged.next_steps, width, ROWS - end.rows())
-    if page.first_problem is not None and page.rows(page.first_problem) + end.rows() > ROWS:
-        add_recap(page, report, judged.next_steps, ROWS - end.rows())
-    page.extend(end)
+        page = _fitting_body(report, problems, judged.next_steps, width, free_rows)
+    scrolls_away = page.first_problem is not None and page.rows(page.first_problem) > free_rows
+    if scrolls_away:
+        add_recap(page, report, judged.next_steps, free_rows)
+    page.extend(conclusion)
     return page.text(color=color)
 
 
 def _fitting_body(
-    report: Report, problems: Sequence[Problem], next_steps: Sequence[NextStep], width: int, rows: int
+    report: Report, problems: Sequence[Problem], next_steps: Sequence[NextStep], width: int, max_rows: int
 ) -> ReportPage:
-    """Return the most detailed body with at most so many rows. Only a few faults give up their context for that."""
+    """Return the most detailed body that has at most ``max_rows`` rows.
+
+    Parts are omitted in the order of ``Omitted``, the least important first. If the body does not fit even then,
+    it scrolls in any case, and only the usual parts are omitted.
+    """
     fault_count = sum(not problem.is_note for problem in problems)
-    usual = Omitted.FALLBACKS if fault_count == 1 else Omitted.MANUAL_STEPS
-    # a pipe has no height, and its reader cannot add -v
-    most = max(Omitted) if report.is_interactive and 0 < fault_count <= _FEW_FAULTS else usual
+    last_usual_part = Omitted.FALLBACKS if fault_count == 1 else Omitted.MANUAL_STEPS
+    # Only a few faults at a terminal give up more than that. A pipe has no height, and its reader cannot add -v
+    may_omit_more = report.is_interactive and 0 < fault_count <= _FEW_FAULTS
+    last_part = max(Omitted) if may_omit_more else last_usual_part
     if fault_count:
         # the remedy of a note would distract from the repair
         problems = [replace(problem, repairs=()) if problem.is_note else problem for problem in problems]
     areas = _relevant_areas(report)
 
-    def without(omitted: Collection[Omitted]) -> ReportPage:
-        shown = shortened(problems, next_steps, omitted)
-        return _body(report, shown, _remaining_areas(areas, omitted), width, 0, is_dense=Omitted.SPACING in omitted)
+    def body_without(parts: Collection[Omitted]) -> ReportPage:
+        shown = shortened(problems, next_steps, parts)
+        return _body(report, shown, _remaining_areas(areas, parts), width, 0, is_dense=Omitted.SPACING in parts)
 
-    omitted: set[Omitted] = set()
-    while (page := without(omitted)).rows() > rows:
-        if most in omitted:  # it scrolls in any case
-            return page if most is usual else without({part for part in omitted if part <= usual})
-        omitted.add(Omitted(len(omitted) + 1))
-    # the last part can have made room for some that were given up before it
-    for part in sorted((part for part in omitted if part > Omitted.FALLBACKS), reverse=True)[1:]:
-        if (longer := without(omitted - {part})).rows() <= rows:
-            page = longer
+    omitted: list[Omitted] = []
+    page = body_without(omitted)
+    while page.rows() > max_rows and last_part not in omitted:
+        next_part = Omitted(len(omitted) + 1)
+        omitted.append(next_part)
+        page = body_without(omitted)
+    if page.rows() > max_rows:
+        usual_parts = [part for part in omitted if part <= last_usual_part]
+        return body_without(usual_parts) if may_omit_more else page
+
+    # omitting the last part can have made room for some that were omitted before it
+    restorable = [part for part in omitted[:-1] if part > Omitted.FALLBACKS]
+    for part in reversed(restorable):
+        longer_page = body_without(set(omitted) - {part})
+        if longer_page.rows() <= max_rows:
+            page = longer_page
             omitted.remove(part)
     return page
 
@@ -125,14 +151,19 @@ def _body(
     *,
     is_dense: bool = False,
 ) -> ReportPage:
-    """Return all that stands above the verdict."""
+    """Return all that stands above the verdict: the heading, urgent warnings, the areas, the problems and notices.
+
+    Timeouts, problems of access and data at risk come before the areas. ``is_dense`` omits the line above remedies.
+    """
     page = ReportPage(width)
     page.is_dense = is_dense
     verbose = verbosity > 0
     page.pair((heading(report), "bold"), (f"{clock(report.generated_at)[:16]} UTC", "dim"))
-    if words := access_words(report):
-        page.wrap([(f"Access: {words}", "dim")], hanging=8)
-    start = page.height if words else 0
+    access = access_words(report)
+    if access:
+        page.wrap([(f"Access: {access}", "dim")], hanging=8)
+    header_height = page.height
+
     for text in timeout_lines(report):
         page.wrap([("TIMEOUT ", SEVERITY_STYLES[Severity.WARNING]), (text, "bold")], hanging=8)
     for text in access_problems(report):
@@ -140,11 +171,14 @@ def _body(
         page.wrap([("ACCESS  ", SEVERITY_STYLES[Severity.ERROR]), (text, "bold")], hanging=8)
     at_risk = [problem for problem in problems if problem.is_data_at_risk and not problem.is_note]
     page.problems(at_risk, verbose=verbose)
-    _add_outline(page, report, areas, is_first=page.height == start, verbose=verbose)
+
+    follows_access_line = bool(access) and page.height == header_height
+    _add_outline(page, report, areas, follows_access_line=follows_access_line, verbose=verbose)
     if verbose and report.overview.nodes:
         page.blank()
         page.nodes(report)
     page.problems([problem for problem in problems if problem not in at_risk], verbose=verbose)
+
     if verbosity > 1:
         page.blank()
         page.checks(report)
@@ -152,14 +186,16 @@ def _body(
         page.blank()
         page.wrap([(made_by(report), "dim")])
         page.notices(footer(report, verbose=True))
-    elif lines := notices(report):
+    elif important_notices := notices(report):
         page.blank()
-        page.notices(lines)
+        page.notices(important_notices)
     return page
 
 
-def _add_outline(page: ReportPage, report: Report, areas: Sequence[Area], *, is_first: bool, verbose: bool) -> None:
-    """Add the matrix of a probe, or the areas that no finding speaks for."""
+def _add_outline(
+    page: ReportPage, report: Report, areas: Sequence[Area], *, follows_access_line: bool, verbose: bool
+) -> None:
+    """Add the matrix of a probe, or else the rows of the ``areas``. A verbose report also counts their checks."""
     probe = report.overview.probe
     if probe is not None:
         if rows := matrix(probe):
@@ -168,7 +204,7 @@ def _add_outline(page: ReportPage, report: Report, areas: Sequence[Area], *, is_
             page.wrap([(LEGEND, "dim")], indent=2)
         page.notices(Notice(label, text) for label, text in probe_lines(probe))
     elif areas:
-        if not is_first:
+        if not follows_access_line:
             page.blank()
         if verbose:
             page.areas(areas, check_counts(report))
@@ -177,6 +213,7 @@ def _add_outline(page: ReportPage, report: Report, areas: Sequence[Area], *, is_
 
 
 def _relevant_areas(report: Report) -> list[Area]:
+    """Return the areas that are worth a row. An area that only repeats a finding is not."""
     areas = [area for area in areas_of(report) if not area.is_repetition]
     if report.next_command or report.findings:
         # a hint at a further option would compete with the next step
@@ -188,29 +225,30 @@ def _remaining_areas(areas: list[Area], omitted: Collection[Omitted]) -> list[Ar
     if Omitted.ALL_AREAS in omitted:
         return []
     if Omitted.PASSED_AREAS in omitted:
-        areas = [area for area in areas if area.state is not State.PASSED]
+        areas = [area for area in areas if area.state is not AreaState.PASSED]
     return areas
 
 
-def _end(report: Report, judged: Verdict, width: int, changes: Sequence[str], *, verbose: bool) -> ReportPage:
-    """Return the verdict with the next steps, below the ``changes`` of `--watch` and an earlier outage."""
-    end = ReportPage(width)
+def _conclusion(report: Report, judged: Verdict, width: int, changes: Sequence[str], *, verbose: bool) -> ReportPage:
+    """Return the end of the screen: the ``changes`` of `--watch`, an earlier outage, the verdict and the next steps."""
+    page = ReportPage(width)
     if changes:
-        end.blank()
+        page.blank()
         for line in changes:
-            end.add((cut(line, end.width), "dim"))
-    # a healthy report has 12 lines, also with two next steps or a verdict of two lines
-    is_long = len(judged.next_steps) > 1 or cell_len(judged.text) >= end.width
-    if not (judged.proven and is_long) or report.findings or changes or verbose:
-        end.blank()
-    if words := earlier_words(report):
-        longest_first = (f". See {doctor_command('timeline')}.", ". See `timeline`.")
-        hints = (hint for hint in longest_first if cell_len(words + hint) <= end.width)
-        end.add((cut(words, end.width) + next(hints, ""), "yellow"))
-    end.wrap([(f"{judged.text}.", _verdict_style(judged))])
+            page.add((cut(line, page.width), "dim"))
+    # a healthy report keeps to 12 lines: with two next steps or a verdict of two lines, it gives up the empty line
+    is_short_healthy_report = judged.proven and not (report.findings or changes or verbose)
+    has_long_verdict = len(judged.next_steps) > 1 or cell_len(judged.text) >= page.width
+    if not (is_short_healthy_report and has_long_verdict):
+        page.blank()
+    if incident := earlier_words(report):
+        hints = (f". See {doctor_command('timeline')}.", ". See `timeline`.")
+        fitting_hint = next((hint for hint in hints if cell_len(incident + hint) <= page.width), "")
+        page.add((cut(incident, page.width) + fitting_hint, "yellow"))
+    page.wrap([(f"{judged.text}.", _verdict_style(judged))])
     for step in judged.next_steps:
-        end.next_step(step)
-    return end
+        page.next_step(step)
+    return page
 
 
 class ReportPage(Page):
@@ -248,32 +286,38 @@ class ReportPage(Page):
             self.wrap([(f"{line.label}: ", "bold yellow" if line.loud else "dim"), (line.text, "")], hanging=2)
 
     def areas(self, areas: Iterable[Area], counts: Mapping[str, str]) -> None:
-        """Add a row for each area. A long text takes a second line, and a list of names stands above its text."""
-        room = self.width - _AREA_TEXT_COLUMN
+        """Add a row for each area, with its entry of ``counts`` below it.
+
+        A long text takes a second line. A long name, as that of merged areas, stands in a line above its text.
+        """
+        text_width = self.width - _AREA_TEXT_COLUMN
         for area in areas:
-            mark, style = _MARKS[area.state]
-            text_style = "dim" if area.state is State.SKIPPED else ""
-            label = [("  ", ""), (mark, style), (f" {area.name:<{_AREA_NAME_WIDTH}} ", "")]
+            symbol, style = _MARKS[area.state]
+            text_style = "dim" if area.state is AreaState.SKIPPED else ""
+            label = [("  ", ""), (symbol, style), (f" {area.name:<{_AREA_NAME_WIDTH}} ", "")]
             indent = [(" " * _AREA_TEXT_COLUMN, "")]
             if len(area.name) > _AREA_NAME_WIDTH:
-                self.wrap([(mark, style), (f" {area.name}", "")], indent=2, hanging=2)
+                self.wrap([(symbol, style), (f" {area.name}", "")], indent=2, hanging=2)
                 label = indent
-            first_line, *rest = wrap(area.text, room) or [""]
-            self.add(*label, (cut(first_line, room), text_style))
+            first_line, *rest = wrap(area.text, text_width) or [""]
+            self.add(*label, (cut(first_line, text_width), text_style))
             if rest:
-                self.add(*indent, (cut(" ".join(rest), room), text_style))
+                self.add(*indent, (cut(" ".join(rest), text_width), text_style))
             if counts.get(area.name):
                 self.wrap([(counts[area.name], "dim")], indent=_AREA_TEXT_COLUMN)
 
     def matrix(self, rows: Sequence[Sequence[str]]) -> None:
         """Add the matrix of a probe. Names are cut where the times would not fit."""
-        room = max(_SHORTEST_NAME, self.width - 2 - _CELL * (len(rows[0]) - 1))
-        width = min(room, max(cell_len(row[0]) for row in rows))
-        for at, (name, *cells) in enumerate(rows):
-            label = cut(name, width)
-            usual = "" if at else "dim"
-            spans = ((f" {cell:>{_CELL - 1}}", _CELL_STYLES.get(cell, usual)) for cell in cells)
-            self.add(("  ", ""), (label + " " * (width - cell_len(label)), usual), *spans)
+        time_column_count = len(rows[0]) - 1
+        max_name_width = max(_MIN_NAME_WIDTH, self.width - 2 - _CELL_WIDTH * time_column_count)
+        name_width = min(max_name_width, max(cell_len(row[0]) for row in rows))
+        for index, (name, *cells) in enumerate(rows):
+            is_header = index == 0
+            row_style = "dim" if is_header else ""
+            label = cut(name, name_width)
+            padding = " " * (name_width - cell_len(label))
+            spans = [(f" {cell:>{_CELL_WIDTH - 1}}", _CELL_STYLES.get(cell, row_style)) for cell in cells]
+            self.add(("  ", ""), (label + padding, row_style), *spans)
 
     def nodes(self, report: Report) -> None:
         """Add the table of nodes, and what is wrong with nodes, routes and streams."""
@@ -294,7 +338,10 @@ class ReportPage(Page):
             self._problem(problem, verbose=verbose)
 
     def _problem(self, problem: Problem, *, verbose: bool) -> None:
-        """Add a problem with its consequence, its related findings and its first remedy; all of them if verbose."""
+        """Add a problem: its title, its details, its related findings and its repairs.
+
+        A verbose report adds the place and the evidence. Any other limits the commands, and repeats no long repair.
+        """
         label = f"{problem.severity.word.upper()}  "
         self.wrap(
             [(label, SEVERITY_STYLES[problem.severity]), (problem.title, "bold")], hanging=len(label), end=problem.code
@@ -310,38 +357,47 @@ class ReportPage(Page):
                 self.wrap([(problem.place, "dim")], indent=2)
             self._evidence(problem.evidence)
         self._explained(problem, verbose=verbose)
-        repairs, left = foremost(problem.repairs) if problem.has_many and not verbose else (problem.repairs, 0)
-        if not verbose:
-            repairs = tuple(self._once(repair, problem.code) for repair in repairs)
-        self._repairs(repairs, verbose=verbose)
-        if left:
-            self.wrap([(f"and the same for {plural(left, 'more finding')} (-v lists them)", "")], indent=2)
 
-    def _once(self, repair: Repair, code: str) -> Repair:
-        """Return the remedy of the problem with a ``code``, or a reference to it if it is long and stands above."""
+        repairs = problem.repairs
+        omitted_count = 0
+        if not verbose:
+            if problem.has_many:
+                repairs, omitted_count = limit_commands(repairs)
+            repairs = tuple(self._without_repetition(repair, problem.code) for repair in repairs)
+        self._repairs(repairs, verbose=verbose)
+        if omitted_count:
+            self.wrap([(f"and the same for {plural(omitted_count, 'more finding')} (-v lists them)", "")], indent=2)
+
+    def _without_repetition(self, repair: Repair, code: str) -> Repair:
+        """Return a repair, or a reference to an earlier problem if that has the same long repair.
+
+        If only the texts are the same, the commands stay. A new repair is remembered under the ``code`` of its
+        problem.
+        """
         is_long = bool(repair.by_hand or repair.parts) or len(repair.title) > self.width
         if is_long and repair in self._code_by_repair:
             title = f"The same as for {self._code_by_repair[repair]} above"
             return replace(repair, title=title, parts=(), fix_commands=(), by_hand=())
-        words = replace(repair, fix_commands=(), by_hand=(), is_folded=False)
-        if len(repair.parts) > 1 and words in self._code_by_repair:
-            return replace(repair, title=f"The same as for {self._code_by_repair[words]} above", parts=())
-        self._code_by_repair[repair] = self._code_by_repair[words] = code
+        text_only = replace(repair, fix_commands=(), by_hand=(), is_folded=False)
+        if len(repair.parts) > 1 and text_only in self._code_by_repair:
+            return replace(repair, title=f"The same as for {self._code_by_repair[text_only]} above", parts=())
+        self._code_by_repair[repair] = self._code_by_repair[text_only] = code
         return repair
 
     def _evidence(self, evidence: Iterable[EvidenceEntry]) -> None:
-        # "up: its server responds" is what was expected, too
+        """Add the evidence that differs from what was expected: as a table if that fits, and as sentences otherwise."""
+        # a value with an explanation, such as "up: its server responds", equals an expected "up"
         differing = [entry for entry in evidence if entry.expected != entry.actual.partition(": ")[0]]
         headers = ["source", "expected", "found", "where"]
         rows = [[entry.source, entry.expected, entry.actual, entry.where] for entry in differing]
-        # tabulate adds two columns to each header
-        widths = (max(len(header) + 2, *map(cell_len, cells)) for header, *cells in zip(headers, *rows, strict=True))
-        if rows and sum(widths) + 2 * len(headers) <= self.width:
+        if rows and _table_width(headers, rows) <= self.width:
             self._table(headers, rows)
             return
-        for source, expected, actual, where in rows:
-            spans = [(f"{source}: ", "bold"), (actual, ""), (f"; expected {expected}" if expected else "", "")]
-            self.wrap([*spans, (f" ({where})" if where else "", "dim")], indent=2, hanging=2)
+        for entry in differing:
+            expected = f"; expected {entry.expected}" if entry.expected else ""
+            place = f" ({entry.where})" if entry.where else ""
+            spans = [(f"{entry.source}: ", "bold"), (entry.actual, ""), (expected, ""), (place, "dim")]
+            self.wrap(spans, indent=2, hanging=2)
 
     def _explained(self, problem: Problem, *, verbose: bool) -> None:
         for label, findings in explained_groups(problem):
@@ -357,24 +413,29 @@ class ReportPage(Page):
             self.wrap([*spans, (one_line(item.finding.title), "")], indent=4, hanging=2)
 
     def _repairs(self, repairs: Sequence[Repair], *, verbose: bool) -> None:
+        """Add repairs, each with its `fix` commands and its manual steps.
+
+        Fallbacks, for the case that the first repairs do not help, come last. Only -v shows their manual steps.
+        """
         if repairs and not self.is_dense:
             self.blank()
-        # those for the case that the first ones do not help come last, without their commands
-        ordered = sorted(repairs, key=lambda repair: not repair.is_first)
-        for repair, following in zip_longest(ordered, ordered[1:]):
+        fallbacks_last = sorted(repairs, key=lambda repair: not repair.is_first)
+        for repair, following in zip_longest(fallbacks_last, fallbacks_last[1:]):
             later_label = "Or" if repair.is_alternative else "Else"
             self.remedy("Fix" if repair.is_first else later_label, repair, indent=2)
             shares_command = following and following.is_first and following.fix_commands == repair.fix_commands
             if shares_command and not repair.by_hand:
-                continue
+                continue  # the command is shown once, below the following repair
             if repair.fix_lead and repair.fix_commands:
                 self.wrap([(repair.fix_lead, "")], indent=2)
             for command in repair.fix_commands:
                 self.add(("    ", ""), (command, "cyan"))
-            if repair.by_hand and (repair.is_first or repair.is_alternative or verbose):
+            shows_manual_steps = repair.is_first or repair.is_alternative or verbose
+            if repair.by_hand and shows_manual_steps:
                 self._by_hand(repair, verbose=verbose)
 
     def _by_hand(self, repair: Repair, *, verbose: bool) -> None:
+        """Add the manual steps of a repair. If they are long or folded, only -v shows more than their number."""
         label = ("Or by hand:" if repair.fix_commands else "By hand:", "bold")
         if (repair.is_long or repair.is_folded) and not verbose:
             self.wrap([label, (f" {plural(repair.length, 'step')}; -v shows them", "")], indent=2)
@@ -390,10 +451,10 @@ class ReportPage(Page):
     def checks(self, report: Report) -> None:
         """Add every check with its outcome and time."""
         rows = [
-            [one_line(each.code), one_line(each.name), str(each.status), f"{each.duration_ms:.1f}"]
-            for each in report.results
+            [one_line(result.code), one_line(result.name), str(result.status), f"{result.duration_ms:.1f}"]
+            for result in report.results
         ]
-        styles = [_STATUS_STYLES[each.status] for each in report.results]
+        styles = [_STATUS_STYLES[result.status] for result in report.results]
         self._table(["check", "name", "outcome", "ms"], rows, styles)
 
     def _table(self, headers: Sequence[str], rows: Sequence[Sequence[str]], styles: Sequence[str] = ()) -> None:
@@ -403,6 +464,12 @@ class ReportPage(Page):
         lines = tabulate(rows, headers, tablefmt="plain", disable_numparse=True).split("\n")
         for line, style in zip(lines, ("dim", *(styles or [""] * len(rows))), strict=True):
             self.add(("  ", ""), (line.rstrip(" "), style))
+
+
+def _table_width(headers: Sequence[str], rows: Sequence[Sequence[str]]) -> int:
+    """Return the columns that an indented table takes. tabulate pads each header, and each column, with two spaces."""
+    widths = (max(len(header) + 2, *map(cell_len, cells)) for header, *cells in zip(headers, *rows, strict=True))
+    return sum(widths) + 2 * len(headers)
 
 
 def _verdict_style(judged: Verdict) -> str:

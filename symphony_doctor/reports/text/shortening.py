@@ -44,57 +44,76 @@ def is_covered(repair: Repair, next_steps: Sequence[NextStep]) -> bool:
 def shortened(
     problems: Sequence[Problem], next_steps: Sequence[NextStep], omitted: Collection[Omitted]
 ) -> list[Problem]:
-    """Return problems without the ``omitted`` parts, and without last resorts."""
-    first = next((problem for problem in problems if not problem.is_note), None)
+    """Return the problems without the ``omitted`` parts, and without last resorts.
+
+    The first fault keeps its manual steps and details longer than the others. A warning of a loss is never omitted.
+    """
+    first_fault = next((problem for problem in problems if not problem.is_note), None)
     shown = []
     for problem in problems:
         short = replace(problem, repairs=usual_repairs(problem.repairs))
         if problem.is_note:
             shown.append(replace(short, details=()) if Omitted.NOTE_DETAILS in omitted else short)
             continue
-        short = _beside(short, next_steps, omitted)
+        is_first = problem is first_fault
+        steps_part = Omitted.FIRST_STEPS if is_first else Omitted.LATER_STEPS
+        details_part = Omitted.FIRST_DETAILS if is_first else Omitted.LATER_DETAILS
+        short = replace(short, repairs=_shortened_repairs(short.repairs, next_steps, omitted))
+        if Omitted.RELATED_FINDINGS in omitted:
+            short = replace(short, explained=())
         if Omitted.CASES in omitted:
             short = replace(short, title=problem.headline, cases=(), more_cases=0)
-        if (Omitted.FIRST_STEPS if problem is first else Omitted.LATER_STEPS) in omitted:
-            folded = (_folded(repair, is_first_problem=problem is first) for repair in short.repairs)
+        if steps_part in omitted:
+            folded = (_fold_manual_steps(repair, is_first_problem=is_first) for repair in short.repairs)
             short = replace(short, repairs=tuple(folded))
-        if (Omitted.FIRST_DETAILS if problem is first else Omitted.LATER_DETAILS) in omitted and not _warns(problem):
+        if details_part in omitted and not _warns_of_loss(problem):
             short = replace(short, details=())
         shown.append(short)
     return shown
 
 
-def _warns(problem: Problem) -> bool:
+def _warns_of_loss(problem: Problem) -> bool:
     """Tell whether the details of a problem can keep an operator from losing data."""
     forbids = any("Do not " in detail for detail in problem.details)
     return forbids or problem.is_data_at_risk or problem.severity is Severity.CRITICAL
 
 
-def _folded(repair: Repair, *, is_first_problem: bool) -> Repair:
+def _fold_manual_steps(repair: Repair, *, is_first_problem: bool) -> Repair:
     """Leave the steps by hand to ``-v``, unless they are one command of the doctor or the operator's next step."""
     is_one_command = repair.calls_doctor and repair.length == 1
     is_next_step = is_first_problem and repair.is_first and repair.changes_object
     return repair if is_one_command or is_next_step else replace(repair, is_folded=True)
 
 
-def _beside(problem: Problem, next_steps: Sequence[NextStep], omitted: Collection[Omitted]) -> Problem:
-    """Return a problem without the commands of the doctor that would compete with those of the ``next_steps``."""
-    repairs = []
-    for repair in problem.repairs:
+def _shortened_repairs(
+    repairs: Sequence[Repair], next_steps: Sequence[NextStep], omitted: Collection[Omitted]
+) -> tuple[Repair, ...]:
+    """Return the repairs of a problem without the ``omitted`` parts.
+
+    Commands of the doctor that would compete with the ``next_steps`` at the end of the report are removed or folded.
+    """
+    short_repairs = []
+    for repair in repairs:
         if is_covered(repair, next_steps):
-            repairs.append(_without_commands(repair, next_steps, omitted))
+            short = _without_commands(repair, next_steps, omitted)
         else:
-            is_replaceable = bool(repair.fix_commands) and Omitted.MANUAL_STEPS in omitted
-            repairs.append(replace(repair, is_folded=is_replaceable or _competes(repair, next_steps)))
-    omits_fallbacks = Omitted.FALLBACKS in omitted or any(step.reads_and_repairs for step in next_steps)
-    if Omitted.STEP_COUNTS in omitted:
-        pairs = zip(problem.repairs, repairs, strict=True)
-        repairs = [replace(short, by_hand=()) if whole.fix_commands else short for whole, short in pairs]
-    is_offered = any(is_covered(repair, next_steps) for repair in problem.repairs)
-    if (omits_fallbacks and is_offered) or Omitted.ALL_FALLBACKS in omitted:
-        repairs = [repair for repair in repairs if repair.is_first or (repair.is_alternative and repair.by_hand)]
-    explained = () if Omitted.RELATED_FINDINGS in omitted else problem.explained
-    return replace(problem, repairs=tuple(repairs), explained=explained)
+            is_replaced_by_fix = bool(repair.fix_commands) and Omitted.MANUAL_STEPS in omitted
+            short = replace(repair, is_folded=is_replaced_by_fix or _competes(repair, next_steps))
+        if repair.fix_commands and Omitted.STEP_COUNTS in omitted:
+            short = replace(short, by_hand=())
+        short_repairs.append(short)
+
+    is_offered = any(is_covered(repair, next_steps) for repair in repairs)
+    omits_fallbacks_of_offer = Omitted.FALLBACKS in omitted or any(step.reads_and_repairs for step in next_steps)
+    if (is_offered and omits_fallbacks_of_offer) or Omitted.ALL_FALLBACKS in omitted:
+        return tuple(repair for repair in short_repairs if not _is_fallback(repair))
+    return tuple(short_repairs)
+
+
+def _is_fallback(repair: Repair) -> bool:
+    """Tell whether a repair is only for the case that the first one does not help."""
+    is_manual_alternative = repair.is_alternative and repair.by_hand
+    return not (repair.is_first or is_manual_alternative)
 
 
 def _competes(repair: Repair, next_steps: Sequence[NextStep]) -> bool:
@@ -107,6 +126,10 @@ def _competes(repair: Repair, next_steps: Sequence[NextStep]) -> bool:
 
 
 def _without_commands(repair: Repair, next_steps: Sequence[NextStep], omitted: Collection[Omitted]) -> Repair:
+    """Remove from a repair the commands that the ``next_steps`` at the end of the report repeat or must precede.
+
+    Its manual steps are removed if the final command both reads all nodes and repairs. Otherwise they can be folded.
+    """
     if repair.only_diagnoses:
         return replace(repair, title=f"{repair.title}, with the command at the end", by_hand=())
     if any(step.reads_and_repairs for step in next_steps):

@@ -35,79 +35,123 @@ _CELLS: Final = {
 _LEGEND: Final = "= working   X down   ! no quorum, or some writes failed   . no log"
 _NO_BREAK: Final = "\N{NO-BREAK SPACE}"
 _MAX_EVENTS: Final = 10
-_LONGEST_NAME: Final = 16
-_TIME: Final = len("02:14:07  ")
+_MAX_NAME_WIDTH: Final = 16
+_TIME_WIDTH: Final = len("02:14:07  ")
 
 
 def timeline_screen(timeline: Timeline, name: str, *, width: int, color: bool, verbose: bool) -> str:
-    """Return the timeline of a cluster in lines of at most ``width`` columns."""
+    """Return the text of `timeline`: the episodes by day, a bar for each node, gaps in the logs, and a summary."""
     page = Page(width)
     period = f"{clock(timeline.since)[:16]} to {clock(timeline.until)[:16]} UTC"
     page.pair((one_line(name) or "Unnamed cluster", "bold"), (period, "dim"))
-    for day, episodes in groupby(timeline.episodes, key=lambda each: clock(each.at)[:10]):
+    for day, episodes in groupby(timeline.episodes, key=_day_of):
         page.blank()
         page.add((day, "dim"))
-        for each in episodes:
-            _episode(page, each, verbose=verbose)
+        for episode in episodes:
+            _add_episode(page, episode, verbose=verbose)
     page.blank()
-    _bars(page, timeline)
+    _add_bars(page, timeline)
     page.blank()
     for line in gap_lines(timeline):
         page.wrap([(f"{line}.", "")], hanging=2)
-    if (worst := worst_incident(timeline.episodes)) is not None:
-        page.wrap([(f"{summary_words(timeline)}. The worst began on {clock(worst.at)[:10]}:", "bold")])
-        page.wrap([(f"{time_of_day(worst.at)}  {_unbroken(headline_of(worst))}", "bold red")], hanging=_TIME)
-    elif words := summary_words(timeline):
-        page.wrap([(f"{words}.", "bold" if any(map(timeline.gaps, timeline.lanes)) else "bold green")])
-    if timeline.absent:
-        page.wrap([(f"{absent_words(timeline)}.", "bold red")])
+    _add_summary(page, timeline)
+    # spaces that must not break are needed only while the lines are wrapped
     return page.text(color=color).replace(_NO_BREAK, " ")
 
 
-def _unbroken(words: str) -> str:
+def _day_of(episode: Episode) -> str:
+    return clock(episode.at)[:10]
+
+
+def _add_summary(page: Page, timeline: Timeline) -> None:
+    """Add the counts of outages, the worst incident, and the nodes that are still absent."""
+    summary = summary_words(timeline)
+    worst = worst_incident(timeline.episodes)
+    if worst is not None:
+        page.wrap([(f"{summary}. The worst began on {_day_of(worst)}:", "bold")])
+        headline = _with_unbroken_durations(headline_of(worst))
+        page.wrap([(f"{time_of_day(worst.at)}  {headline}", "bold red")], hanging=_TIME_WIDTH)
+    elif summary:
+        has_gaps = any(map(timeline.gaps, timeline.lanes))
+        page.wrap([(f"{summary}.", "bold" if has_gaps else "bold green")])
+    if timeline.absent:
+        page.wrap([(f"{absent_words(timeline)}.", "bold red")])
+
+
+def _with_unbroken_durations(words: str) -> str:
     """Keep each duration in one line."""
     return re.sub(r"(?<=\d) (?=(?:s|min|h|d)\b)", _NO_BREAK, words)
 
 
-def _episode(page: Page, episode: Episode, *, verbose: bool) -> None:
-    style = "bold red" if episode.outages else "bold yellow" if episode.is_incident else ""
-    spans = [(f"{time_of_day(episode.at)}  ", ""), (_unbroken(episode_words(episode)), style)]
-    page.wrap(spans, hanging=_TIME, end=length_words(episode))
-    if episode.absences and not episode.is_incident and not verbose:
+def _add_episode(page: Page, episode: Episode, *, verbose: bool) -> None:
+    """Add the headline of an episode and its first events. Only -v lists all, and those of a harmless absence."""
+    if episode.outages:
+        style = "bold red"
+    elif episode.is_incident:
+        style = "bold yellow"
+    else:
+        style = ""
+    spans = [(f"{time_of_day(episode.at)}  ", ""), (_with_unbroken_durations(episode_words(episode)), style)]
+    page.wrap(spans, hanging=_TIME_WIDTH, end=length_words(episode))
+    is_harmless_absence = episode.absences and not episode.is_incident
+    if is_harmless_absence and not verbose:
         return
-    lines = [each for at, each in enumerate(event_lines(episode)) if at or each[1] != cause_words(episode)]
-    shown = lines if verbose or len(lines) <= _MAX_EVENTS + 1 else lines[:_MAX_EVENTS]
-    for time, words in shown:
-        page.wrap([(f"{time}  ", "dim"), (words, "")], indent=2, hanging=_TIME)
-    if len(shown) < len(lines):
-        page.wrap([(f"and {len(lines) - len(shown)} more events (-v lists them)", "dim")], indent=2)
+
+    events = []
+    for index, (time, text) in enumerate(event_lines(episode)):
+        repeats_headline = index == 0 and text == cause_words(episode)
+        if not repeats_headline:
+            events.append((time, text))
+    # a single further event takes no more room than the line that would count it
+    shows_all = verbose or len(events) <= _MAX_EVENTS + 1
+    shown = events if shows_all else events[:_MAX_EVENTS]
+    for time, text in shown:
+        page.wrap([(f"{time}  ", "dim"), (text, "")], indent=2, hanging=_TIME_WIDTH)
+    if not shows_all:
+        page.wrap([(f"and {len(events) - len(shown)} more events (-v lists them)", "dim")], indent=2)
 
 
-def _bars(page: Page, timeline: Timeline) -> None:
+def _add_bars(page: Page, timeline: Timeline) -> None:
+    """Add a bar for each node and for the writes, then the time axis and the legend."""
     bars = bars_of(timeline)
-    column = min(_LONGEST_NAME, max(cell_len(each.name) for each in bars)) + 2
-    room = page.width - column - 1
+    name_width = min(_MAX_NAME_WIDTH, max(cell_len(bar.name) for bar in bars)) + 2
+    bar_width = page.width - name_width - 1
     for bar in bars:
-        name = cut(bar.name, _LONGEST_NAME)
-        cells = (("".join(mark for mark, _ in alike), style) for (_, style), alike in groupby(_cells(bar, room)))
-        page.add((name + " " * (column - cell_len(name)), ""), *cells)
-    page.add((" " * column + _axis(timeline, room), "dim"))
-    page.wrap([(_LEGEND, "dim")], indent=column)
+        name = cut(bar.name, _MAX_NAME_WIDTH)
+        spans = [(name + " " * (name_width - cell_len(name)), "")]
+        for (symbol, style), equal_cells in groupby(_cells(bar, bar_width)):
+            spans.append((symbol * len(list(equal_cells)), style))
+        page.add(*spans)
+    page.add((" " * name_width + _axis(timeline, bar_width), "dim"))
+    page.wrap([(_LEGEND, "dim")], indent=name_width)
 
 
-def _cells(bar: Bar, room: int) -> list[tuple[str, str]]:
-    """Return the marks of a bar. However short trouble was, it takes a column."""
-    cells = [_GOOD] * room
-    for each in bar.stretches:
-        first = min(room - 1, int(each.begin * room))
-        last = round(each.end * room) if each.state is BarState.UNKNOWN else min(room, int(each.end * room) + 1)
-        cells[first:last] = [_CELLS[each.state]] * (last - first)
+def _cells(bar: Bar, width: int) -> list[tuple[str, str]]:
+    """Return the symbol and the style for each column of a bar. Even the shortest fault takes one column."""
+    cells = [_GOOD] * width
+    for stretch in bar.stretches:
+        first = min(width - 1, int(stretch.begin * width))
+        end = (
+            round(stretch.end * width)
+            if stretch.state is BarState.UNKNOWN
+            else min(width, int(stretch.end * width) + 1)
+        )
+        cells[first:end] = [_CELLS[stretch.state]] * (end - first)
     return cells
 
 
-def _axis(timeline: Timeline, room: int) -> str:
+def _axis(timeline: Timeline, width: int) -> str:
+    """Return the line of time labels below the bars. The shorter the period is, the more precise they are."""
     seconds = timeline.until - timeline.since
-    part = slice(5, 10) if seconds > 4 * DAY else slice(11, 16) if seconds > DAY / 48 else slice(11, 19)
-    step = max(10, room // 4)
-    labels = (f"|{clock(timeline.since + seconds * at / room)[part]}" for at in range(0, room - 9, step))
-    return "".join(each.ljust(step) for each in labels).rstrip()
+    if seconds > 4 * DAY:
+        label_part = slice(5, 10)  # month and day
+    elif seconds > DAY / 48:
+        label_part = slice(11, 16)  # hour and minute
+    else:
+        label_part = slice(11, 19)  # hour, minute and second
+    label_width = max(10, width // 4)
+    axis = ""
+    for column in range(0, width - 9, label_width):
+        time = clock(timeline.since + seconds * column / width)
+        axis += f"|{time[label_part]}".ljust(label_width)
+    return axis.rstrip()
