@@ -1,6 +1,6 @@
-"""How a bundle was collected, so that a diagnosis elsewhere can name the commands for that machine.
+"""The record of how a bundle was collected, so that a diagnosis elsewhere can print commands for that machine.
 
-It is a file of its own, which a doctor that does not know it passes over.
+It is a separate file in the bundle, which an older doctor ignores.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ COLLECTION: Final = "collection.json"
 MAX_BYTES: Final = 256 * 1024
 
 _PROGRAM_PATH: Final = re.compile(r"(?:/[^\0]*/)?symphony-doctor[\w.-]*")
-_OF_SUDO: Final = re.compile(r"-[EH]{1,2}|--preserve-env(?:=[\w,]+)?")
+_SUDO_OPTION: Final = re.compile(r"-[EH]{1,2}|--preserve-env(?:=[\w,]+)?")
 _PSEUDONYM: Final = re.compile(r"(?<![a-z\d])(?:[a-z]\d){4}[a-z]\d{0,3}(?![a-z\d])", re.IGNORECASE)
 _ADDRESS: Final = re.compile(r"\d+\.\d+\.\d+\.\d+|\[[\da-f:]+\]")
 _ACCESS_OPTION: Final = re.compile(
@@ -43,16 +43,16 @@ class Collection(Struct, frozen=True):
     """the public keys of the accounts for which credentials were given"""
     has_pseudonyms: bool = False
 
-    def renamed(self, name: Callable[[str], str]) -> Collection:
-        """Return it with a pseudonym for each name. The program gets its plain name: a path cannot be translated."""
+    def renamed(self, pseudonym: Callable[[str], str]) -> Collection:
+        """Return a copy with a pseudonym for each name. The program gets its plain name instead of its path."""
         sudo = ("sudo",) if self.program[0] == "sudo" else ()
         return Collection(
             program=(*sudo, PROGRAM),
-            options=tuple(word if _ACCESS_OPTION.fullmatch(word) else name(word) for word in self.options),
-            working_directory=name(self.working_directory),
-            places=tuple(map(name, self.places)),
-            controlled=tuple(map(name, self.controlled)),
-            accounts=tuple(map(name, self.accounts)),
+            options=tuple(word if _ACCESS_OPTION.fullmatch(word) else pseudonym(word) for word in self.options),
+            working_directory=pseudonym(self.working_directory),
+            places=tuple(map(pseudonym, self.places)),
+            controlled=tuple(map(pseudonym, self.controlled)),
+            accounts=tuple(map(pseudonym, self.accounts)),
             has_pseudonyms=True,
         )
 
@@ -65,25 +65,30 @@ def may_have_pseudonym(word: str) -> bool:
 def read_collection(content: bytes | None, manifest: Manifest) -> Collection:
     """Return how a bundle was collected. Without a valid file, conclude it from the directories in the manifest."""
     try:
-        found = msgspec.json.decode(content or b"", type=Collection)
+        collection = msgspec.json.decode(content or b"", type=Collection)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        return _concluded(manifest)
-    if not all(_ACCESS_OPTION.fullmatch(word) for word in found.options if word.startswith("-")):
-        return _concluded(manifest)
-    return msgspec.structs.replace(found, program=trusted_program(found.program))
+        return _guess_collection(manifest)
+    if not all(_ACCESS_OPTION.fullmatch(word) for word in collection.options if word.startswith("-")):
+        return _guess_collection(manifest)
+    return msgspec.structs.replace(collection, program=trusted_program(collection.program))
 
 
 def trusted_program(program: tuple[str, ...]) -> tuple[str, ...]:
-    """Return words that start the doctor and no other program."""
+    """Return the command line from a bundle if it starts only the doctor, and otherwise the doctor's plain name.
+
+    A bundle is not trusted, and must not make a report print a command that starts another program.
+    """
     has_sudo = program[:1] == ("sudo",)
     after_sudo = program[1:] if has_sudo else program
     *options, path = after_sudo or ("",)
-    if _PROGRAM_PATH.fullmatch(path) and all(has_sudo and _OF_SUDO.fullmatch(option) for option in options):
+    are_sudo_options = all(has_sudo and _SUDO_OPTION.fullmatch(option) for option in options)
+    if _PROGRAM_PATH.fullmatch(path) and are_sudo_options:
         return program
     return ("sudo", PROGRAM) if has_sudo else (PROGRAM,)
 
 
-def _concluded(manifest: Manifest) -> Collection:
+def _guess_collection(manifest: Manifest) -> Collection:
+    """Infer how a bundle was collected from the directories in its manifest."""
     places = tuple(place for place in manifest.directories if not place.startswith("-"))
     has_local_node = any("://" not in place for place in places)
     program = ("sudo", PROGRAM) if has_local_node or not places else (PROGRAM,)

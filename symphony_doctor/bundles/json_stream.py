@@ -1,4 +1,4 @@
-"""Reads JSON piece by piece: what is large is never there as a whole, and what is not expected is never made."""
+"""Reads JSON piece by piece, so that a large document is never in memory as a whole, and a hostile one fails early."""
 
 from __future__ import annotations
 
@@ -10,149 +10,165 @@ from collections.abc import Callable, Iterator, Mapping
 from json import JSONDecoder
 from typing import Any, Final
 
-_BLOCK: Final = 64 * 1024
+_BLOCK_BYTES: Final = 64 * 1024
 PIECE_LIMIT: Final = 1024 * 1024
-"""Characters of one value that is read at once; lists of many are read one by one."""
+"""The characters of one value that is read at once. Long lists are read item by item."""
 _MAX_AHEAD: Final = 2 * PIECE_LIMIT
 _SPACE: Final = re.compile(r"[ \t\n\r]*")
 _MAX_REMEMBERED: Final = 256
 
 
 class PieceError(ValueError):
-    """A value is larger than what is read at once, or there are more of a kind than any cluster has."""
+    """A value is too large to be read at once, or a document has more items of a class than its limit allows."""
 
 
 class JsonStream:
-    """A JSON document that is read from its beginning to its end. Raises ``ValueError`` where it is none.
+    """A JSON document that is read once from beginning to end. Its methods raise ``ValueError`` for invalid JSON.
 
-    ``read`` gives the next bytes; ``change`` is applied to each value that is read at once. ``limits`` tell how many
-    items of a class there may be, by its name; lists that are equal count once.
+    ``read`` returns the next bytes. ``transform`` is applied to each value that is read at once. ``limits`` has the
+    maximum number of items of a class, by the name of the class. Equal lists count only once.
     """
 
     def __init__(
         self,
         read: Callable[[int], bytes],
-        change: Callable[[Any], Any] | None = None,
+        transform: Callable[[Any], Any] | None = None,
         limits: Mapping[str, int] | None = None,
     ) -> None:
+        """Begin with an empty buffer. Nothing is read until the first value is requested."""
         self._read = read
-        self._change = change
+        self._transform = transform
         self._decoder = codecs.getincrementaldecoder("utf-8")("surrogatepass")
         self._scan: Callable[[str, int], tuple[Any, int]] = JSONDecoder().scan_once  # type: ignore[attr-defined]
+        """the scanner of ``json``, which returns the value at a position of a text, and its end"""
         self._text = ""
-        self._at = 0
-        self._is_over = False
-        self._remembered: dict[str, Any] = {}
+        """the buffer, which is consumed up to ``_position``"""
+        self._position = 0
+        self._is_at_end = False
+        self._decoded_by_text: dict[str, Any] = {}
         self._limits = limits or {}
         self._counts = Counter[str]()
+        """the number of items in all distinct lists so far, by the name of their class"""
         self._earlier_lists: dict[str, list[tuple[object, ...]]] = {}
-        self.same: dict[Any, Any] = {}
-        """values that come again and again: each is kept once"""
+        self.interned: dict[Any, Any] = {}
+        """the one shared instance of each value that occurs repeatedly"""
 
     def peek(self) -> str:
-        """Return the next character that is no space, "" at the end."""
+        """Skip white space, and return the next character without consuming it. Return an empty string at the end."""
         while True:
-            match = _SPACE.match(self._text, self._at)
-            self._at = match.end() if match is not None else self._at
-            if self._at < len(self._text):
-                return self._text[self._at]
-            if not self._more(_BLOCK):
+            match = _SPACE.match(self._text, self._position)
+            self._position = match.end() if match is not None else self._position
+            if self._position < len(self._text):
+                return self._text[self._position]
+            if not self._read_more(_BLOCK_BYTES):
                 return ""
 
     def value(self) -> Any:  # noqa: ANN401 - whatever JSON holds
-        """Return the next value, as ``json`` makes it. Raises ``PieceError`` where it is too large for that."""
+        """Read the next value at once, as ``json`` would. Raises ``PieceError`` if it is too large for that.
+
+        The value can extend beyond the buffer. So the scan is repeated with ever more text, until it succeeds.
+        """
         self.peek()
-        size = _BLOCK
+        block_size = _BLOCK_BYTES
         while True:
             try:
-                value, end = self._scan(self._text, self._at)
-            except StopIteration:
-                if not self._more(size):
+                value, end = self._scan(self._text, self._position)
+            except StopIteration:  # the scanner found no start of a value
+                if not self._read_more(block_size):
                     raise ValueError("no value") from None
             except ValueError:
-                # it may only be cut off; what is invalid is so with more behind it, too
-                if not self._more(size):
+                # the value may only be cut off; an invalid one stays invalid with more text
+                if not self._read_more(block_size):
                     raise
             else:
-                # a number may go on behind what is here: of "1." or "1e-", the scanner takes the 1
-                if end + len("e-") < len(self._text) or not self._more(size):
-                    self._at = end
-                    return value if self._change is None else self._change(value)
-            size *= 2
-            if len(self._text) - self._at > _MAX_AHEAD:
+                # a number at the end of the buffer may continue: of "1." or "1e-", the scanner takes only the 1
+                is_surely_complete = end + len("e-") < len(self._text)
+                if is_surely_complete or not self._read_more(block_size):
+                    self._position = end
+                    return value if self._transform is None else self._transform(value)
+            block_size *= 2
+            if len(self._text) - self._position > _MAX_AHEAD:
                 raise PieceError(f"more than {PIECE_LIMIT:,} characters in one value") from None
 
     def decoded(self, decode: Callable[[Any], Any]) -> Any:  # noqa: ANN401 - whatever ``decode`` makes
-        """Return the next value decoded; one that was among the last ones is the same object."""
+        """Read the next value and decode it. If a recent value had the same JSON text, return the same object."""
         self.peek()
-        begin = self._at
-        text = self._text
+        begin = self._position
+        buffer = self._text
         value = self.value()
-        if self._text is not text:
+        was_buffer_replaced = self._text is not buffer
+        if was_buffer_replaced:
+            # the JSON text of the value is not at hand, so it bypasses the cache
             return decode(value)
-        spelt = text[begin : self._at]
-        found = self._remembered.get(spelt)
-        if found is None:
-            found = decode(value)
-            if len(self._remembered) >= _MAX_REMEMBERED:
-                self._remembered.clear()
-            self._remembered[spelt] = found
-        return found
+        json_text = buffer[begin : self._position]
+        decoded = self._decoded_by_text.get(json_text)
+        if decoded is None:
+            decoded = decode(value)
+            if len(self._decoded_by_text) >= _MAX_REMEMBERED:
+                self._decoded_by_text.clear()
+            self._decoded_by_text[json_text] = decoded
+        return decoded
 
     def add(self, items: list[Any], item: object, order: Callable[[Any], Any] | None = None) -> None:
-        """Add an item to a list. Raises ``PieceError`` where there are too many of its class.
+        """Append an item to a list that is being read. Raises ``PieceError`` if there are too many of its class.
 
-        ``order`` is the key by which the caller sorts the list when it is complete.
+        Beyond the limit, the list may only repeat an earlier one, as the lists of several nodes do. It then shares the
+        earlier items, and takes no more memory. ``order`` is the key by which the caller sorts the complete list.
         """
         items.append(item)
-        kind = type(item).__name__
-        most = self._limits.get(kind)
-        if most is None or self._counts[kind] + len(items) <= most:
+        class_name = type(item).__name__
+        limit = self._limits.get(class_name)
+        if limit is None or self._counts[class_name] + len(items) <= limit:
             return
-        # Beyond the limit, the list can only repeat an earlier one. It shares those items, so it takes no more memory
-        for earlier in self._earlier_lists.get(kind, ()):
+        for earlier in self._earlier_lists.get(class_name, ()):
             if len(earlier) < len(items):
-                continue
+                continue  # it is too short to be the repeated list
             position = len(items) - 1 if order is None else bisect_left(earlier, order(item), key=order)
             if position < len(earlier) and earlier[position] == item:
                 items[-1] = earlier[position]
                 return
-        raise _too_many(kind, most)
+        raise _too_many(class_name, limit)
 
     def once(self, items: list[Any]) -> tuple[Any, ...]:
-        """Return a list as a tuple; where nodes have the same, they share it."""
-        made = tuple(items)
-        if not made or type(made[0]).__name__ not in self._limits:
-            return made
-        known = self.same.setdefault(made, made)
-        if known is made:
-            for kind, count in Counter(type(item).__name__ for item in made).items():
-                self._counts[kind] += count
-                self._earlier_lists.setdefault(kind, []).append(made)
-                if self._counts[kind] > self._limits.get(kind, self._counts[kind]):
-                    raise _too_many(kind, self._limits[kind])
-        return known  # type: ignore[no-any-return] # what was put there
+        """Return a complete list as a tuple, and count its items against the limits. Raises ``PieceError`` beyond them.
+
+        If an equal list with limited items was read before, return that one, and count nothing.
+        """
+        completed = tuple(items)
+        has_limit = completed and type(completed[0]).__name__ in self._limits
+        if not has_limit:
+            return completed
+        shared: tuple[Any, ...] = self.interned.setdefault(completed, completed)
+        is_new = shared is completed
+        if is_new:
+            for class_name, count in Counter(type(item).__name__ for item in completed).items():
+                self._counts[class_name] += count
+                self._earlier_lists.setdefault(class_name, []).append(completed)
+                limit = self._limits.get(class_name)
+                if limit is not None and self._counts[class_name] > limit:
+                    raise _too_many(class_name, limit)
+        return shared
 
     def take(self, sign: str) -> None:
-        """Go on behind a sign that must come next."""
+        """Consume a punctuation character. Raises ``ValueError`` if another character comes next."""
         if self.peek() != sign:
             raise ValueError(f"no {sign}")
-        self._at += 1
+        self._position += 1
 
     def items(self) -> Iterator[int]:
-        """Go through a list: yield the index of each item, which must be read before the next."""
-        yield from self._parts("[", "]")
+        """Iterate over a list, and yield the index of each item. The caller must read the item before it continues."""
+        yield from self._elements("[", "]")
 
     def fields(self) -> Iterator[str]:
-        """Go through an object: yield each name, whose value must be read before the next."""
-        for _ in self._parts("{", "}"):
+        """Iterate over an object, and yield each key. The caller must read its value before it continues."""
+        for _ in self._elements("{", "}"):
             name = self.value() if self.peek() == '"' else None
             if not isinstance(name, str):
                 raise ValueError("no name")  # noqa: TRY004 - it is the JSON that is wrong
             self.take(":")
             yield name
 
-    def _parts(self, begin: str, end: str) -> Iterator[int]:
+    def _elements(self, begin: str, end: str) -> Iterator[int]:
         self.take(begin)
         index = 0
         while self.peek() != end:
@@ -163,22 +179,22 @@ class JsonStream:
         self.take(end)
 
     def end(self) -> None:
-        """See that nothing follows."""
+        """Raise ``ValueError`` if anything but white space remains."""
         if self.peek():
             raise ValueError("more data after it")
 
-    def _more(self, size: int) -> bool:
-        """Read more, and forget what was read before; tell whether there was any."""
-        while not self._is_over:
+    def _read_more(self, size: int) -> bool:
+        """Append a block to the buffer, and drop the consumed text. Return ``False`` at the end of the input."""
+        while not self._is_at_end:
             block = self._read(size)
-            self._is_over = not block
-            more = self._decoder.decode(block, final=self._is_over)
-            if more:
-                self._text = self._text[self._at :] + more
-                self._at = 0
+            self._is_at_end = not block
+            new_text = self._decoder.decode(block, final=self._is_at_end)
+            if new_text:
+                self._text = self._text[self._position :] + new_text
+                self._position = 0
                 return True
         return False
 
 
-def _too_many(kind: str, most: int) -> PieceError:
-    return PieceError(f"more than {most:,} of {kind}, which is too many for the size of the file")
+def _too_many(class_name: str, limit: int) -> PieceError:
+    return PieceError(f"more than {limit:,} of {class_name}, which is too many for the size of the file")

@@ -15,21 +15,22 @@ _NAME: Final = b"doctor-keyname-1"
 
 
 def bundle_key(configurations: Iterable[str]) -> bytes:
-    """Derive the key from the operator's seed in the texts of symphony.config, 32 bytes.
+    """Derive the 32-byte key for fingerprints from the operator's seed in the texts of symphony.config.
 
-    All nodes of a cluster share that seed, so fingerprints of bundles made apart can be compared; nobody without
-    it can test a guess. Of several seeds, as after a wizard that ran on each node, it is the one in most files.
-    Without any the key is random, and fingerprints can be compared within that bundle alone.
+    All nodes of a cluster share that seed, so bundles that were made separately have comparable fingerprints, and
+    nobody without the seed can test a guess. If the files have different seeds, as after a wizard that ran on each
+    node, the most frequent one is used. Without any seed the key is random, and fingerprints are comparable only
+    within the bundle.
     """
-    found = Counter(seed for seed in map(_operator_seed, configurations) if seed is not None)
-    if not found:
+    seed_counts = Counter(seed for seed in map(_operator_seed, configurations) if seed is not None)
+    if not seed_counts:
         return secrets.token_bytes(32)
-    chosen = min(found, key=lambda seed: (-found[seed], nkey.public_of_seed(seed)))
-    return hashlib.blake2b(chosen.encode(), digest_size=32, person=_KEY).digest()
+    most_frequent = min(seed_counts, key=lambda seed: (-seed_counts[seed], nkey.public_of_seed(seed)))
+    return hashlib.blake2b(most_frequent.encode(), digest_size=32, person=_KEY).digest()
 
 
 def key_name(key: bytes) -> str:
-    """Name a key so that equal keys have equal names; the key cannot be told from it."""
+    """Return a name that is equal for equal keys, and does not reveal the key."""
     return hashlib.blake2b(key, digest_size=8, person=_NAME).hexdigest()
 
 

@@ -31,14 +31,14 @@ REPORT_TEXT: Final = "report.txt"
 REPORT_HTML: Final = "report.html"
 REDACTION: Final = "redaction.json"
 
-_NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,99}(?:/[A-Za-z0-9_][A-Za-z0-9._-]{0,99}){0,2}")
-_LATEST: Final = 2.0**35
+_SAFE_NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,99}(?:/[A-Za-z0-9_][A-Za-z0-9._-]{0,99}){0,2}")
+_MAX_UNIX_TIME: Final = 2.0**35
 _MAX_VALUES: Final = 100_000
-"""In a manifest, which is read at once: ten thousand files need half of them."""
+"""The limit for the JSON values in a manifest, which is read at once. Ten thousand files need half of them."""
 
 
 class BundleError(ValueError):
-    """What was read is no bundle, or not one that can be trusted; the message says what is wrong with it."""
+    """The input is not a bundle, or cannot be trusted. The message says what is wrong with it."""
 
 
 class FileEntry(Struct, frozen=True):
@@ -59,10 +59,10 @@ class Omitted(Struct, frozen=True):
 
 
 class Manifest(Struct, frozen=True):
-    """What a bundle says of itself. ``made_at`` in Unix seconds; ``host`` is the machine it was made on.
+    """The description of a bundle. ``made_at`` is in Unix seconds, and ``host`` is the machine that made it.
 
-    ``fingerprints`` names the key under which secrets were fingerprinted: only fingerprints of one key can
-    be compared. The key cannot be told from it. ``directories`` are those that were read, as they are on ``host``.
+    ``fingerprints`` names the key under which secrets were fingerprinted, without revealing it. Only fingerprints of
+    one key can be compared. ``directories`` are those that were read, as they are on ``host``.
     """
 
     kind: str
@@ -78,8 +78,8 @@ class Manifest(Struct, frozen=True):
 
 
 def is_safe_name(name: str) -> bool:
-    """Tell whether a file may be called so: relative, without ``..``, hidden parts or odd characters."""
-    return _NAME.fullmatch(name) is not None
+    """Tell whether a bundle may contain a file name: it is relative, without hidden parts or unusual characters."""
+    return _SAFE_NAME.fullmatch(name) is not None
 
 
 def entry_of(file: BundleFile) -> FileEntry:
@@ -88,14 +88,14 @@ def entry_of(file: BundleFile) -> FileEntry:
 
 
 def to_json(kind: object, value: object) -> bytes:
-    """Write a value of a type as JSON."""
+    """Encode a value of the type ``kind`` as the JSON of a bundle."""
     import msgspec  # noqa: PLC0415 - only where one is written: start-up time
 
     encoded = codec(kind).encode(value)
     try:
         return msgspec.json.encode(encoded)
     except UnicodeEncodeError:
-        # names that are no UTF-8 come from the file system with lone surrogates, which JSON can escape
+        # file names that are not UTF-8 contain lone surrogates, which only the standard library escapes
         return json.dumps(encoded, separators=(",", ":")).encode()
 
 
@@ -106,18 +106,20 @@ def read_json(
     schema: int = SCHEMA,
     limits: Mapping[str, int] | None = None,
 ) -> Any:  # noqa: ANN401 - a value of ``kind``
-    """Read a value of a type from the file ``name`` of a bundle of that schema. Raises ``BundleError``.
+    """Read the file ``name`` of a bundle as a value of the type ``kind``. Raises ``BundleError`` if it is invalid.
 
-    ``read`` gives the file block by block; for ``limits`` see ``JsonStream``.
+    ``read`` returns the file block by block. A file of an older ``schema`` is upgraded while it is read.
+    ``limits`` has the maximum number of items of a class, by the name of the class.
     """
 
-    def whole() -> object:
-        stream = JsonStream(read, _upgrade_from(schema) if schema < SCHEMA else None, limits)
+    def read_document() -> object:
+        upgrade = _upgrade_from(schema) if schema < SCHEMA else None
+        stream = JsonStream(read, upgrade, limits)
         value = codec(kind).read(stream)
         stream.end()
         return value
 
-    return _checked(name, whole)
+    return _with_bundle_errors(name, read_document)
 
 
 def _upgrade_from(schema: int) -> Callable[[Any], Any]:
@@ -127,19 +129,21 @@ def _upgrade_from(schema: int) -> Callable[[Any], Any]:
 
 
 def read_manifest(data: bytes) -> Manifest:
-    """Read a manifest; raise ``BundleError``, also where a newer doctor wrote it."""
-    if sum(map(data.count, (b",", b"[", b"{"))) > _MAX_VALUES:
+    """Parse and validate the manifest of a bundle. Raises ``BundleError`` if it is invalid or from a newer doctor."""
+    # each JSON value follows one of these characters, so their count limits the memory before anything is parsed
+    estimated_values = sum(map(data.count, (b",", b"[", b"{")))
+    if estimated_values > _MAX_VALUES:
         raise BundleError(f"its {MANIFEST} contains more than {_MAX_VALUES:,} values")
-    found = _checked(MANIFEST, lambda: json.loads(data))
-    if not isinstance(found, dict) or found.get("kind") != KIND:
+    document = _with_bundle_errors(MANIFEST, lambda: json.loads(data))
+    if not isinstance(document, dict) or document.get("kind") != KIND:
         raise BundleError(f"its {MANIFEST} is not from a support bundle")
-    schema = found.get("schema")
+    schema = document.get("schema")
     if isinstance(schema, int) and schema > SCHEMA:
         raise BundleError(
             f"it has schema {schema}, but this symphony-doctor supports only up to {SCHEMA}. Use a newer version"
         )
-    manifest: Manifest = _checked(MANIFEST, lambda: codec(Manifest).decode(found))
-    names = [each.name for each in manifest.files]
+    manifest: Manifest = _with_bundle_errors(MANIFEST, lambda: codec(Manifest).decode(document))
+    names = [file.name for file in manifest.files]
     if len(set(names)) < len(names) or MANIFEST in names:
         raise BundleError(f"its {MANIFEST} lists a file twice")
     if not all(map(is_safe_name, names)):
@@ -148,13 +152,14 @@ def read_manifest(data: bytes) -> Manifest:
     return manifest
 
 
-def check_time(at: float) -> None:
-    """Refuse a time that is none, such as infinity; raise ``BundleError``."""
-    if not 0 <= at <= _LATEST:
+def check_time(unix_time: float) -> None:
+    """Raise ``BundleError`` for an impossible time, such as infinity."""
+    if not 0 <= unix_time <= _MAX_UNIX_TIME:
         raise BundleError("its time is not valid")
 
 
-def _checked(name: str, read: Callable[[], Any]) -> Any:  # noqa: ANN401 - whatever ``read`` returns
+def _with_bundle_errors(name: str, read: Callable[[], Any]) -> Any:  # noqa: ANN401 - whatever ``read`` returns
+    """Call ``read``, and turn its errors on invalid JSON into a ``BundleError`` that names the file ``name``."""
     try:
         return read()
     except CodecError as error:
@@ -164,5 +169,5 @@ def _checked(name: str, read: Callable[[], Any]) -> Any:  # noqa: ANN401 - whate
     except RecursionError:
         raise BundleError(f"its {name} has too many nested levels") from None
     except ValueError:
-        # of json: its message would quote what is there
+        # the message of the JSON parser is dropped, because it would quote the content
         raise BundleError(f"its {name} is not valid JSON") from None

@@ -1,4 +1,4 @@
-"""The report of what was masked in a bundle: of each secret its kind, its fingerprint and where it stood."""
+"""The report of the masked secrets in a bundle, with the kind, the fingerprint and the places of each."""
 
 from __future__ import annotations
 
@@ -16,30 +16,35 @@ _MAX_PLACES: Final = 50
 
 
 def mask_report(files: Iterable[BundleFile], kind_of: Callable[[str], str]) -> BundleFile:
-    """Return the file that lists what was masked in the others, by kind and place.
+    """Return the file that lists the masked secrets in the other files, by kind and place.
 
-    ``kind_of`` tells the kind of the secret that a fingerprint stands for.
+    ``kind_of`` returns the kind of the secret that a fingerprint stands for.
     """
+    secrets = [
+        {
+            "fingerprint": fingerprint,
+            "kind": kind_of(fingerprint),
+            "places": places[:_MAX_PLACES],
+            "further_places": max(0, len(places) - _MAX_PLACES),
+        }
+        for fingerprint, places in sorted(_places_by_fingerprint(files).items())
+        if fingerprint != "secret:empty"
+    ]
+    kind_counts = Counter(str(secret["kind"]) for secret in secrets)
+    # the kinds are not keys, because `"password": 1` would itself look like a password
+    by_kind = [{"kind": kind, "count": count} for kind, count in sorted(kind_counts.items())]
+    document = {"secrets_by_kind": by_kind, "secrets": secrets}
+    return BundleFile(REDACTION, json.dumps(document, indent=1).encode())
+
+
+def _places_by_fingerprint(files: Iterable[BundleFile]) -> dict[str, list[str]]:
+    """Return the lines in which each fingerprint occurs, as ``FILE:LINE``."""
     places: dict[str, list[str]] = {}
     for file in files:
         text = file.content.decode("utf-8", "replace")
         if "secret:" not in text:
             continue
         for number, line in enumerate(text.split("\n"), 1):
-            for mark in dict.fromkeys(FINGERPRINT.findall(line)):
-                places.setdefault(mark, []).append(f"{file.name}:{number}")
-    secrets = [
-        {
-            "fingerprint": mark,
-            "kind": kind_of(mark),
-            "places": where[:_MAX_PLACES],
-            "further_places": max(0, len(where) - _MAX_PLACES),
-        }
-        for mark, where in sorted(places.items())
-        if mark != "secret:empty"
-    ]
-    kinds = Counter(str(each["kind"]) for each in secrets)
-    # `"password": 1` would be one of those who have the password 1
-    by_kind = [{"kind": kind, "count": count} for kind, count in sorted(kinds.items())]
-    document = {"secrets_by_kind": by_kind, "secrets": secrets}
-    return BundleFile(REDACTION, json.dumps(document, indent=1).encode())
+            for fingerprint in dict.fromkeys(FINGERPRINT.findall(line)):
+                places.setdefault(fingerprint, []).append(f"{file.name}:{number}")
+    return places

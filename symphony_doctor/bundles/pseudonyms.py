@@ -1,13 +1,12 @@
 """Pseudonyms for people, companies, hosts, domains, addresses and public keys in a bundle.
 
-No list of names is needed: a word stays only where it is known to name nobody. There are two measures. In a *name*,
-such as that of a server, a stream, a subject, a path or the value of a setting, only words of the configuration stay
-(``TERMS``). In a *sentence*, such as a line of a log, the words of ``vocabulary.txt`` stay as well. Keys of settings
-and of JSON stay wherever they are keys.
+No list of names is needed: a word stays only if it is known to name nobody. There are two rules. In a *name*, such as
+that of a server, a stream, a subject, a path or the value of a setting, only the words of ``TERMS`` stay. In a
+*sentence*, such as a line of a log, the words of ``vocabulary.txt`` stay too. Keys of settings and of JSON stay.
 
-A pseudonym follows from the word and the key of the bundle alone, so that bundles of one cluster that were made apart
-name one thing alike. It is made word by word: ``nats-1.prod.acme.com`` and ``ACME_ORDERS`` keep their dots, hyphens,
-capital letters and numbers. Equal names stay equal, and different ones different.
+A pseudonym depends only on the word and the key of the bundle, so bundles of one cluster that were made separately use
+the same ones. Names are replaced word by word: ``nats-1.prod.acme.com`` and ``ACME_ORDERS`` keep their dots, hyphens,
+capital letters and numbers. Equal names stay equal, and different ones stay different.
 """
 
 from __future__ import annotations
@@ -71,7 +70,7 @@ _NUMBERED_TERMS: Final = frozenset(
 _JOINED_TERMS: Final = frozenset({"symphony", "nats", "key", "kv", "obj"})
 """Terms beside which others stay behind a hyphen, as in ``nats-server`` and ``server-key.pem``."""
 
-_SYSTEM_BUCKETS: Final = frozenset(each.removeprefix("KV_") for each in SYSTEM_BUCKETS)
+_SYSTEM_BUCKETS: Final = frozenset(bucket.removeprefix("KV_") for bucket in SYSTEM_BUCKETS)
 
 _SENTENCES: Final = frozenset(
     {
@@ -192,8 +191,8 @@ _CODE: Final = re.compile(
 _MASKED: Final = re.compile(f"({FINGERPRINT.pattern})")
 _IDENTIFIER: Final = re.compile(r"[A-Za-z_$][\w$-]*", re.ASCII)
 _CHUNK: Final = re.compile(r"\S+")
-_LONGEST: Final = 256
-"""Of what stands between two spaces in a sentence; longer ones are read as names."""
+_MAX_CHUNK_LENGTH: Final = 256
+"""A chunk is the text between two spaces of a sentence. A longer one is treated as a name."""
 _QUOTES: Final = "\"'`\u201c\u201d\u2018\u2019"
 _AROUND: Final = f"{_QUOTES}()[]{{}}<>.,:;!?"
 _IN_NAMES: Final = re.compile(r"[\\@$*]|://|^\W*~?/|^\W*\.\.?/|/.*/")
@@ -208,18 +207,18 @@ _WITH_PORT: Final = re.compile(r":\d{2,5}$")
 _INTRODUCED: Final = re.compile(rf"{_NAMING}[:=]\s+$", re.IGNORECASE)
 """What is before a name that the evidence has: ``Remote: worker``."""
 _NAMING_KEY: Final = re.compile(rf"{_NAMING}$", re.IGNORECASE)
-_INSIDE: Final = re.compile(r"[\w)\"',][ \t]+$")
+_MID_SENTENCE: Final = re.compile(r"[\w)\"',][ \t]+$")
 """What is before a word that does not begin a sentence."""
 _COMPANY: Final = re.compile(
     r"\b(?:[^\W\d_a-z][\w&.-]{0,40}\s{1,3}(?:(?:&|and|und|et|de|für|of)\s{1,3})?){1,4}"
     r"(?:GmbH|AG|KG|SE|Inc|Ltd|LLC|LLP|PLC|plc|Corp|Corporation|Co|SA|SAS|Sarl|SpA|BV|NV|AB|ASA|AS|Oy|Oyj|Pty|Limited"
     r"|Holdings?)\b"
 )
-_NAMED: Final = re.compile(r"[^=,/+]+")
+_NAME_VALUE: Final = re.compile(r"[^=,/+]+")
 """A value of a distinguished name, and the name of an account as a whole."""
 _NAMING_FIELDS: Final = frozenset({"Token.name", "Certificate.subject", "Certificate.issuer"})
 """Fields that name people and companies in several words, such as ``General Data Systems``."""
-_SPOKEN: Final = re.compile(r"[\w&.-]*[\w&]")
+_PHRASE_WORD: Final = re.compile(r"[\w&.-]*[\w&]")
 _MAX_WORDS: Final = 6
 
 _TITLE: Final = re.compile(
@@ -228,12 +227,14 @@ _TITLE: Final = re.compile(
 """Several words with capital letters within a sentence or a quotation, such as ``General Electric``."""
 _SHOWN_DIGITS: Final = 12
 _LETTERS: Final = "abcdefghijklmnopqrstuvwxyz"
+
+_DIGITS: Final = "0123456789"
 _PERSON: Final = b"doctor-names-v2"
 _KINDS: Final = {kind.letter: kind for kind in nkey.Kind}
 
 
 class _Vocabulary(Struct, frozen=True):
-    """The words of ``vocabulary.txt``: of messages in any case, of messages as they are written there, English ones."""
+    """The sections of ``vocabulary.txt``: words of messages in any case, such words as written, and English words."""
 
     messages: frozenset[str]
     exact: frozenset[str]
@@ -248,86 +249,116 @@ def _vocabulary() -> _Vocabulary:
 
 
 class Pseudonyms:
-    """The pseudonyms of one bundle. ``mapping`` is what each name became: it stays where it was made.
+    """The pseudonyms of one bundle. ``mapping`` has the pseudonym of each name, and must stay on this machine.
 
-    Names that the ``evidence`` has as such, and ``hosts``, are known as names also where they are common words.
+    The ``hosts`` and the names in the ``evidence`` are recognised as names even if they are common words.
     """
 
     def __init__(self, key: bytes, evidence: object, *hosts: str) -> None:
+        """Learn the names in the evidence, and assign pseudonyms to the servers and their peer IDs."""
         self._key = key
         self._vocabulary = _vocabulary()
         self.mapping: dict[str, str] = {}
-        self._words: dict[str, str] = {}
-        self._names: dict[str, str] = {}
-        self._atoms: dict[str, str] = {}
-        self._made: set[str] = set()
+        self._word_cache: dict[str, str] = {}
+        self._name_cache: dict[str, str] = {}
+        self._atom_cache: dict[str, str] = {}
+        self._chunk_cache: dict[str, str] = {}
+        self._issued: set[str] = set()
+        """all pseudonyms so far, which must not be replaced a second time"""
         self._addresses: dict[str, str] = {}
-        self._chunks: dict[str, str] = {}
-        self._peers: dict[str, str] = {}
-        self._known: frozenset[str] = frozenset()
+        self._peer_ids: dict[str, str] = {}
+        self._known_names: frozenset[str] = frozenset()
+        """the words that are names in the evidence, in lower case"""
         self._phrases: dict[str, set[tuple[str, ...]]] = {}
+        """the names of several words, by their first word"""
         self._changes: Changes = {"Setting.path": self._path, "StreamConfig.settings": self._stream_settings}
-        servers = set(hosts)
-        learn = partial(self._learn, servers)
-        with_fields(evidence, learn, {"Setting.path": tuple, "StreamConfig.settings": partial(_values, learn)})
-        whole = {name: self.name(name) for name in sorted(servers) if name}
-        # servers know each other by a hash of their names
-        self._peers = {peer_id(name): peer_id(other) for name, other in whole.items() if name != other}
-        self._known = frozenset((*self._atoms, *map(str.lower, self.mapping)))
-        for peer in self._peers:
-            self._words.pop(peer, None)
-        self._names.clear()
-        self.mapping |= {name: other for name, other in whole.items() if name != other} | self._peers
+        self._learn_evidence(evidence, hosts)
+
+    def _learn_evidence(self, evidence: object, hosts: tuple[str, ...]) -> None:
+        """Collect the names in the evidence, and let the peer ID of each server match its pseudonym.
+
+        Raft peers know each other by a hash of their names, so that hash must become the hash of the pseudonym.
+        """
+        server_names = set(hosts)
+        learn = partial(self._learn, server_names)
+        # the keys of settings are skipped, because they are not names
+        special_fields: Changes = {
+            "Setting.path": tuple,
+            "StreamConfig.settings": partial(_learn_setting_values, learn),
+        }
+        with_fields(evidence, learn, special_fields)
+
+        server_pseudonyms = {name: self.name(name) for name in sorted(server_names) if name}
+        renamed_servers = {name: pseudonym for name, pseudonym in server_pseudonyms.items() if name != pseudonym}
+        self._peer_ids = {peer_id(name): peer_id(pseudonym) for name, pseudonym in renamed_servers.items()}
+        self._known_names = frozenset((*self._atom_cache, *map(str.lower, self.mapping)))
+        # until now, peer IDs were replaced like any other word, so those results are forgotten
+        for real_id in self._peer_ids:
+            self._word_cache.pop(real_id, None)
+        self._name_cache.clear()
+        self.mapping |= renamed_servers | self._peer_ids
 
     def of(self, value: T) -> T:
         """Return evidence with every name in it replaced; keys, enumerations and numbers stay."""
-        return with_fields(value, self._field, self._changes)
+        return with_fields(value, self._replace_field, self._changes)
 
     def name(self, text: str) -> str:
         """Return a name, such as that of a host, a path or a subject, with every word replaced that is not a term."""
-        known = self._names.get(text)
-        if known is None:
-            # what is masked must stay whole: half of it would look like a secret
-            parts = _MASKED.split(text) if "secret:" in text else [text]
-            known = "".join(part if at % 2 else _PIECE.sub(self._piece, part) for at, part in enumerate(parts))
-            if known != text and " " in text:
-                known = self._unsuspicious(known)
-            if len(text) < _LONGEST:
-                self._names[text] = known
-        return known
+        replaced = self._name_cache.get(text)
+        if replaced is not None:
+            return replaced
+        # A fingerprint must stay whole, because half of it would look like a secret. The odd parts are fingerprints
+        parts = _MASKED.split(text) if "secret:" in text else [text]
+        replaced = "".join(
+            part if index % 2 else _PIECE.sub(self._replace_piece, part) for index, part in enumerate(parts)
+        )
+        if replaced != text and " " in text:
+            replaced = self._mask_apparent_secrets(replaced)
+        if len(text) < _MAX_CHUNK_LENGTH:
+            self._name_cache[text] = replaced
+        return replaced
 
     def text(self, text: str) -> str:
         """Return sentences, such as the lines of a log, with every name in them replaced."""
-        shown = "\n".join(map(self._line, text.split("\n"))) if "{" in text else self._sentences(text)
-        return shown if shown == text else self._unsuspicious(shown)
+        may_contain_json = "{" in text
+        if may_contain_json:
+            replaced = "\n".join(map(self._replace_in_line, text.split("\n")))
+        else:
+            replaced = self._replace_in_sentences(text)
+        return replaced if replaced == text else self._mask_apparent_secrets(replaced)
 
     def document(self, text: str) -> str:
         """Return a server's answer in JSON with every name replaced; what is not JSON is read as sentences."""
         try:
-            found = self._json(json.loads(text), "", lambda key, _: self._option(key))
-            written = json.dumps(found, ensure_ascii=False, separators=(",", ":"))
-            # texts alone: pseudonyms are no numbers, and it stays JSON
-            return change_texts(written, Form.QUOTED, self._unsuspicious)
+            replaced = self._replace_in_json(json.loads(text), "", lambda key, _: self._replace_server_key(key))
+            compact_json = json.dumps(replaced, ensure_ascii=False, separators=(",", ":"))
+            # only strings can contain pseudonyms, and masking only these keeps the JSON valid
+            return change_texts(compact_json, Form.QUOTED, self._mask_apparent_secrets)
         except (ValueError, RecursionError):
             return self.text(text)
 
-    def _unsuspicious(self, text: str) -> str:
-        """Mask what looks like a secret now: in ``token: Jane`` the pseudonym would."""
+    def _mask_apparent_secrets(self, text: str) -> str:
+        """Mask what looks like a secret after the replacement, such as the pseudonym in ``token: Jane``."""
         return secret_values.mask(text, lambda name: f"secret:{self._digest(name, 4).hex()}")
 
-    def _learn(self, servers: set[str], text: str, field: str) -> str:
+    def _learn(self, server_names: set[str], text: str, field: str) -> str:
+        """Remember the names in one field of the evidence, so that sentences can be searched for them later.
+
+        The name of a server is also added to ``server_names``. Return the text unchanged.
+        """
         if field in _SERVER_FIELDS:
-            servers.add(text)
+            server_names.add(text)
         if field in _NAMING_FIELDS and " " in text:
-            for name in _NAMED.findall(text):
-                words = tuple(_SPOKEN.findall(name.lower()))
+            for name in _NAME_VALUE.findall(text):
+                words = tuple(_PHRASE_WORD.findall(name.lower()))
                 if 1 < len(words) <= _MAX_WORDS:
                     self._phrases.setdefault(words[0], set()).add(words)
-        if field not in _SENTENCES | _EXACT and text.count(" ") < _MAX_WORDS:
-            self.name(text)
+        is_name = field not in _SENTENCES | _EXACT and text.count(" ") < _MAX_WORDS
+        if is_name:
+            self.name(text)  # this records its words in the mapping
         return text
 
-    def _field(self, text: str, field: str) -> str:
+    def _replace_field(self, text: str, field: str) -> str:
         if field in _EXACT or text in _KEYWORDS.get(field, ()):
             return text
         return self.text(text) if field in _SENTENCES else self.name(text)
@@ -335,288 +366,359 @@ class Pseudonyms:
     # --- keys
 
     def _path(self, path: tuple[str, ...]) -> tuple[str, ...]:
-        return tuple(map(self._key_below, path, ("", *path)))
+        return tuple(map(self._replace_user_key, path, ("", *path)))
 
     def _stream_settings(self, settings: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]:
-        return tuple((self._option(path), self.name(value)) for path, value in settings)
+        return tuple((self._replace_server_key(path), self.name(value)) for path, value in settings)
 
-    def _key_below(self, key: str, parent: str) -> str:
-        """Return a key of a file that anybody may extend.
+    def _replace_user_key(self, key: str, parent: str) -> str:
+        """Return a key of a file that users can extend, or its pseudonym if the key is itself a name.
 
-        It stays unless it is itself a name: that of a user in a map of users, an address, or a name that is known.
+        Such a key is an address, a public key, a name from the evidence, or a key below a ``parent`` such as ``users``.
         """
-        is_plain = _IDENTIFIER.fullmatch(key) is not None and _NKEY.fullmatch(key) is None
-        if is_plain and parent.lower() not in _NAMED_BELOW:
-            words = _words_in(key)
-            if all(word.lower() in self._vocabulary.english or self._is_option(word) for word in words):
-                return key
-            return self.name(key) if any(_folded(word) in self._known for word in words) else key
-        return self._option(key)
+        is_identifier = _IDENTIFIER.fullmatch(key) is not None and _NKEY.fullmatch(key) is None
+        if not is_identifier or parent.lower() in _NAMED_BELOW:
+            return self._replace_server_key(key)
+        words = _words_in(key)
+        if all(word.lower() in self._vocabulary.english or self._is_option(word) for word in words):
+            return key
+        contains_name = any(_folded(word) in self._known_names for word in words)
+        return self.name(key) if contains_name else key
 
-    def _option(self, key: str) -> str:
-        """Return a key of a server's own, which stays; any other one is a name, such as one below `metadata`."""
-        words = [word for part in _WORDS.findall(key) for word in (_words_in(part) if _JOINT.search(part) else [part])]
+    def _replace_server_key(self, key: str) -> str:
+        """Return a key unchanged if the server defines it. Any other key, such as one below `metadata`, is a name."""
+        words: list[str] = []
+        for part in _WORDS.findall(key):
+            words += _words_in(part) if _JOINT.search(part) else [part]
         return key if all(map(self._is_option, words)) else self.name(key)
 
     def _is_option(self, word: str) -> bool:
-        known = self._vocabulary
-        lower = word.lower()
+        """Tell whether a word can be part of a key that the server defines."""
         # a version, as in `js_ack_fc_v2`, is one letter with a number
-        return len(word.rstrip("0123456789")) < 2 or any(lower in each for each in (TERMS, known.messages, known.exact))  # noqa: PLR2004
+        if len(word.rstrip("0123456789")) <= 1:
+            return True
+        lower = word.lower()
+        return lower in TERMS or lower in self._vocabulary.messages or lower in self._vocabulary.exact
 
-    def _json(self, value: Any, key: str, keep: Callable[[str, str], str]) -> Any:  # noqa: ANN401 - whatever JSON has
+    def _replace_in_json(self, value: Any, key: str, replace_key: Callable[[str, str], str]) -> Any:  # noqa: ANN401 - any JSON
+        """Replace the names in a JSON value that stands under ``key``. ``replace_key`` gets each key and its parent."""
         if isinstance(value, str):
             return self.text(value) if key.lower() in _SENTENCE_KEYS else self.name(value)
         if isinstance(value, list):
-            return [self._json(each, key, keep) for each in value]
+            return [self._replace_in_json(item, key, replace_key) for item in value]
         if isinstance(value, dict):
-            return {keep(each, key): self._json(content, each, keep) for each, content in value.items()}
+            return {
+                replace_key(child_key, key): self._replace_in_json(child, child_key, replace_key)
+                for child_key, child in value.items()
+            }
         return value
 
     # --- sentences
 
-    def _line(self, line: str) -> str:
-        """Return a line that may be JSON, or end with it."""
-        start = line.find("{")
-        if start >= 0 and line.rstrip().endswith("}"):
-            try:
-                found = json.loads(line[start:])
-            except (ValueError, RecursionError):
-                return self._sentences(line)
-            return self._sentences(line[:start]) + json.dumps(
-                self._json(found, "", self._key_below), ensure_ascii=False
-            )
-        return self._sentences(line)
+    def _replace_in_line(self, line: str) -> str:
+        """Replace the names in a line. If it ends with a JSON object, that part is treated as JSON."""
+        json_start = line.find("{")
+        if json_start < 0 or not line.rstrip().endswith("}"):
+            return self._replace_in_sentences(line)
+        try:
+            document = json.loads(line[json_start:])
+        except (ValueError, RecursionError):
+            return self._replace_in_sentences(line)
+        prefix = self._replace_in_sentences(line[:json_start])
+        replaced = self._replace_in_json(document, "", self._replace_user_key)
+        return prefix + json.dumps(replaced, ensure_ascii=False)
 
-    def _sentences(self, text: str) -> str:
+    def _replace_in_sentences(self, text: str) -> str:
+        """Replace the names in prose: first those of several words, and then each chunk between two spaces."""
         if "\\u" in text:
             text = _UNICODE.sub(lambda match: chr(int(match[1], 16)), text)
         if self._phrases:
             text = "".join(self._without_phrases(text))
-        text = _TITLE.sub(self._title, _COMPANY.sub(lambda match: self.name(match[0]), text))
-        return _CHUNK.sub(self._chunk, text)
+        text = _COMPANY.sub(lambda match: self.name(match[0]), text)
+        text = _TITLE.sub(self._replace_title, text)
+        return _CHUNK.sub(self._replace_chunk, text)
 
-    def _title(self, match: re.Match[str]) -> str:
-        """Return several words with capital letters: a name as a whole, where one of them is no common word."""
+    def _replace_title(self, match: re.Match[str]) -> str:
+        """Replace a run of capitalised words as one name, unless all of them are common words."""
         words = _WORDS.findall(match[0])
-        is_common = all(self._is_said(word) or word.lower() in self._vocabulary.english for word in words)
+        is_common = all(self._is_message_word(word) or word.lower() in self._vocabulary.english for word in words)
         return match[0] if is_common else self.name(match[0])
 
     def _without_phrases(self, text: str) -> Iterator[str]:
-        """Yield the parts of a text, with the names in it that have several words replaced."""
-        words = list(_SPOKEN.finditer(text))
-        end = 0
-        for at, first in enumerate(words):
-            known = self._phrases.get(first[0].lower())
-            if known is None or first.start() < end:
-                continue
-            following = tuple(each[0].lower() for each in words[at : at + _MAX_WORDS])
-            size = next((size for size in range(len(following), 1, -1) if following[:size] in known), 0)
-            if size:
-                last = words[at + size - 1].end()
-                yield text[end : first.start()] + self.name(text[first.start() : last])
-                end = last
-        yield text[end:]
+        """Yield a text in pieces, in which the known names of several words are replaced. The longest match wins."""
+        words = list(_PHRASE_WORD.finditer(text))
+        yielded_until = 0
+        for index, first_word in enumerate(words):
+            phrases = self._phrases.get(first_word[0].lower())
+            if phrases is None or first_word.start() < yielded_until:
+                continue  # no name begins with this word, or it is part of the previous name
+            following = tuple(word[0].lower() for word in words[index : index + _MAX_WORDS])
+            word_count = next((count for count in range(len(following), 1, -1) if following[:count] in phrases), 0)
+            if word_count:
+                begin = first_word.start()
+                end = words[index + word_count - 1].end()
+                yield text[yielded_until:begin] + self.name(text[begin:end])
+                yielded_until = end
+        yield text[yielded_until:]
 
-    def _chunk(self, match: re.Match[str]) -> str:
-        """Return what stands between two spaces: words of sentences stay, and options such as `tls.ca_file`."""
+    def _replace_chunk(self, match: re.Match[str]) -> str:
+        """Replace the text between two spaces of a sentence if it is a name. The text before it helps to decide.
+
+        Times, ordinary words and options such as `tls.ca_file` stay.
+        """
         chunk = match[0]
         if _TIME.fullmatch(chunk):
             return chunk
-        known = self._chunks.get(chunk)
-        if known is not None:
-            return known
-        if len(chunk) > _LONGEST:
+        cached = self._chunk_cache.get(chunk)
+        if cached is not None:
+            return cached
+        if len(chunk) > _MAX_CHUNK_LENGTH:
             return self.name(chunk)
-        plain = chunk.strip(_AROUND)
+
+        word = chunk.strip(_AROUND)
         before = match.string[max(0, match.start() - 24) : match.start()]
         is_quoted = chunk[0] in _QUOTES
-        if ((is_quoted or _WITH_PORT.search(plain)) and _NAMES_NEXT.search(before)) or (
-            plain.lower() in self._known and (is_quoted or _INTRODUCED.search(before))
-        ):
+        is_known_name = word.lower() in self._known_names
+        # such as: user "mark", or leader grace:4222
+        is_announced = (is_quoted or _WITH_PORT.search(word)) and _NAMES_NEXT.search(before)
+        # such as: Remote: worker
+        is_used_as_name = is_known_name and (is_quoted or _INTRODUCED.search(before))
+        if is_announced or is_used_as_name:
             return self.name(chunk)
-        if plain.lower() in self._vocabulary.english and plain.lower() not in self._known and not is_quoted:
-            # a common word with a capital letter within a sentence is a name
-            return chunk if plain.islower() or _INSIDE.search(before) is None else self.name(chunk)
-        if plain in self._vocabulary.exact and plain.istitle() and _INSIDE.search(before):
-            return self.name(chunk)
-        found = self._judged(chunk)
-        if plain.lower() not in self._known and not is_quoted:
-            self._chunks[chunk] = found
-        return found
 
-    def _judged(self, chunk: str) -> str:
+        # a common word with a capital letter in the middle of a sentence is a name
+        is_unsuspected = not is_known_name and not is_quoted
+        if is_unsuspected and word.lower() in self._vocabulary.english:
+            is_capitalised_inside = not word.islower() and _MID_SENTENCE.search(before)
+            return self.name(chunk) if is_capitalised_inside else chunk
+        if word in self._vocabulary.exact and word.istitle() and _MID_SENTENCE.search(before):
+            return self.name(chunk)
+
+        replaced = self._replace_chunk_without_context(chunk)
+        if is_unsuspected:
+            self._chunk_cache[chunk] = replaced
+        return replaced
+
+    def _replace_chunk_without_context(self, chunk: str) -> str:
+        """Replace a chunk as a name, unless it consists of words that messages use.
+
+        Fingerprints stay. In ``key=value`` with a known key, only the value is examined. Paths and addresses are names.
+        """
         if "secret:" in chunk:
+            # the odd parts are fingerprints
             parts = _MASKED.split(chunk)
             if len(parts) > 1:
-                return "".join(part if at % 2 else self._judged(part) for at, part in enumerate(parts))
-        key = _KEY.match(chunk)
-        if (
-            key is not None
-            and not _ADDRESS.match(chunk, key.start(1))
-            and all(map(self._is_said, _WORDS.findall(key[1])))
-        ):
-            rest = chunk[key.end() :]
-            return key[0] + (self.name(rest) if _NAMING_KEY.search(key[1]) else self._judged(rest))
-        is_name = _IN_NAMES.search(chunk) or _ADDRESS.search(chunk)
-        return chunk if not is_name and all(map(self._is_said, _WORDS.findall(chunk))) else self.name(chunk)
+                return "".join(
+                    part if index % 2 else self._replace_chunk_without_context(part) for index, part in enumerate(parts)
+                )
+        prefix = _KEY.match(chunk)
+        if prefix is not None:
+            key = prefix[1]
+            is_address = _ADDRESS.match(chunk, prefix.start(1))
+            if not is_address and self._has_only_message_words(key):
+                value = chunk[prefix.end() :]
+                announces_name = _NAMING_KEY.search(key)
+                replaced = self.name(value) if announces_name else self._replace_chunk_without_context(value)
+                return prefix[0] + replaced
+        looks_like_name = _IN_NAMES.search(chunk) or _ADDRESS.search(chunk)
+        return chunk if not looks_like_name and self._has_only_message_words(chunk) else self.name(chunk)
 
-    def _is_said(self, word: str) -> bool:
-        """Tell whether messages have a word; several that are joined are a name where the evidence says so."""
+    def _has_only_message_words(self, text: str) -> bool:
+        return all(map(self._is_message_word, _WORDS.findall(text)))
+
+    def _is_message_word(self, word: str) -> bool:
+        """Tell whether messages use a word, or all parts of a word that hyphens or underscores join.
+
+        A joined word is a name if the evidence has it as one. A number may follow only a few terms, as in ``utf-8``.
+        """
+        # the words and their separators alternate in this list
         parts = _JOINT.split(word)
-        if len(parts) > 1 and word.lower() in self._known:
+        if len(parts) > 1 and word.lower() in self._known_names:
             return False
-        return all(
-            parts[at - 2].lower() in _NUMBERED_TERMS if at and part.isdigit() else self._is_said_alone(part)
-            for at, part in enumerate(parts)
-        )
+        for index, part in enumerate(parts):
+            if index > 0 and part.isdigit():
+                previous_word = parts[index - 2]
+                if previous_word.lower() not in _NUMBERED_TERMS:
+                    return False
+            elif not self._is_message_part(part):
+                return False
+        return True
 
-    def _is_said_alone(self, part: str) -> bool:
-        known = self._vocabulary
+    def _is_message_part(self, part: str) -> bool:
+        """Tell whether a part of a word names nobody: a letter, a separator, a number, a known word or a class name."""
+        vocabulary = self._vocabulary
         return (
             (len(part) < 2 and part.isascii())  # noqa: PLR2004 - a letter is nobody's name
             or part[0] in "-_"
-            or part in known.exact
-            or part.lower() in known.messages
+            or part in vocabulary.exact
+            or part.lower() in vocabulary.messages
             or _NUMBER.fullmatch(part) is not None
-            or (_CODE.search(part) is not None and all(hump.lower() in known.messages for hump in _HUMP.split(part)))
+            or (
+                _CODE.search(part) is not None
+                and all(hump.lower() in vocabulary.messages for hump in _HUMP.split(part))
+            )
         )
 
     # --- names
 
-    def _piece(self, match: re.Match[str]) -> str:
+    def _replace_piece(self, match: re.Match[str]) -> str:
+        """Replace one match of ``_PIECE``, such as a word, a public key or an address, and record it in the mapping."""
         text = match[0]
         kind = match.lastgroup
         if kind == "word":
-            return self._renamed(text)
-        if kind == "kept" or text in self._made:
+            return self._replace_word(text)
+        if kind == "kept" or text in self._issued:
             return text
-        known = self.mapping.get(text)
-        if known is None:
-            known = self._other(text, kind)
-            if known != text:
-                self.mapping[text] = known
-        return known
+        pseudonym = self.mapping.get(text)
+        if pseudonym is None:
+            pseudonym = self._new_pseudonym(text, kind)
+            if pseudonym != text:
+                self.mapping[text] = pseudonym
+        return pseudonym
 
-    def _other(self, text: str, kind: str | None) -> str:
+    def _new_pseudonym(self, text: str, kind: str | None) -> str:
+        """Return the pseudonym of a piece that is not a word. ``kind`` is the name of its group in ``_PIECE``."""
         if kind == "nkey":
             return self._remember(nkey.encode_public(_KINDS[text[0]], self._digest(text, 32)))
         if kind == "digest":
-            return self._remember(self._other_digest(text))
+            return self._remember(self._digest_pseudonym(text))
         if kind == "escaped":
             return quote(self.name(unquote(text)), safe="")
         if kind == "opaque":
             return self._remember(self._atom(text))
-        return self._other_address(text)
+        return self._address_pseudonym(text)
 
-    def _remember(self, made: str) -> str:
-        self._made.add(made)
-        return made
+    def _remember(self, pseudonym: str) -> str:
+        self._issued.add(pseudonym)
+        return pseudonym
 
-    def _renamed(self, word: str) -> str:
-        known = self._words.get(word)
-        if known is None:
-            is_symphonys = word.removeprefix("KV_") in _SYSTEM_BUCKETS
-            known = word if is_symphonys else self._peers.get(word) or "".join(self._parts(word))
-            self._words[word] = known
-            if known != word:
-                self.mapping[word] = known
-        return known
+    def _replace_word(self, word: str) -> str:
+        """Return the pseudonym of a word, and record it in the mapping. The names of Symphony's buckets stay."""
+        replaced = self._word_cache.get(word)
+        if replaced is None:
+            is_system_bucket = word.removeprefix("KV_") in _SYSTEM_BUCKETS
+            replaced = word if is_system_bucket else self._peer_ids.get(word) or "".join(self._replace_parts(word))
+            self._word_cache[word] = replaced
+            if replaced != word:
+                self.mapping[word] = replaced
+        return replaced
 
-    def _parts(self, word: str) -> Iterator[str]:
+    def _replace_parts(self, word: str) -> Iterator[str]:
+        """Yield the replaced parts of a joined word. In a host name or before a number, even a term is a name."""
         parts = _words_in(word, joints=True)
         # `secret-host` is a host, though each of its words is a term; `symphony-cluster` and `server-key` are none
         is_host = "-" in parts and not any(part.lower() in _JOINED_TERMS for part in parts)
-        for at, part in enumerate(parts):
-            is_numbered = at + 2 < len(parts) and parts[at + 1][0] in "-_" and parts[at + 2].isdigit()
-            yield self._part(part, is_name=is_host or is_numbered)
+        for index, part in enumerate(parts):
+            is_numbered = index + 2 < len(parts) and parts[index + 1][0] in "-_" and parts[index + 2].isdigit()
+            yield self._replace_part(part, is_name=is_host or is_numbered)
 
-    def _part(self, part: str, *, is_name: bool) -> str:
-        lower = part.lower()
-        if part[0] in "-_" or part in self._made or (len(part) == 1 and part.isascii()) or _NUMBER.fullmatch(part):
+    def _replace_part(self, part: str, *, is_name: bool) -> str:
+        """Return the pseudonym of one part of a word. A number at its end stays, so that nodes keep their numbers.
+
+        Separators, single letters, numbers and pseudonyms stay. A term stays too, unless the part ``is_name``.
+        """
+        is_separator = part[0] in "-_"
+        is_letter = len(part) == 1 and part.isascii()
+        if is_separator or is_letter or part in self._issued or _NUMBER.fullmatch(part):
             return part
+        lower = part.lower()
         if lower in TERMS and (not is_name or lower in _NUMBERED_TERMS):
             return part
         numbered = _NUMBERED.fullmatch(part)
         if numbered is None:
             return self._atom(part)
         stem, number = numbered.groups()
-        if stem in self._made or len(stem) == 1 or stem.lower() in _NUMBERED_TERMS:
-            return part
-        return self._atom(stem) + number
+        is_stem_harmless = stem in self._issued or len(stem) == 1 or stem.lower() in _NUMBERED_TERMS
+        return part if is_stem_harmless else self._atom(stem) + number
 
     def _atom(self, name: str) -> str:
-        """Return the pseudonym of one word: letters and digits by turns, so that no word comes about by chance."""
+        """Return the pseudonym of one word. Letters and digits alternate, so that no real word arises by chance."""
         folded = _folded(name)
-        other = self._atoms.get(folded)
-        if other is None:
+        pseudonym = self._atom_cache.get(folded)
+        if pseudonym is None:
             number = int.from_bytes(self._digest(folded, 8), "big")
-            other = ""
-            for at in range(9):
-                number, rest = divmod(number, 10 if at % 2 else len(_LETTERS))
-                other += str(rest) if at % 2 else _LETTERS[rest]
-            self._atoms[folded] = other
-        return self._remember(self._in_case_of(name, other))
+            pseudonym = ""
+            for position in range(9):
+                alphabet = _DIGITS if position % 2 else _LETTERS
+                number, index = divmod(number, len(alphabet))
+                pseudonym += alphabet[index]
+            self._atom_cache[folded] = pseudonym
+        return self._remember(self._in_case_of(name, pseudonym))
 
-    def _in_case_of(self, name: str, other: str) -> str:
+    def _in_case_of(self, name: str, pseudonym: str) -> str:
+        """Return a pseudonym in the letter case of its name, so that names which differ only in case stay different."""
         if name == name.lower():
-            return other
+            return pseudonym
         if name == name.upper():
-            return other.upper()
+            return pseudonym.upper()
         if name == name.capitalize():
-            return other.capitalize()
-        # one of the other ways to write it with capital letters, by how the name is written
-        mark = 2 + self._digest(f"={name}", 1)[0] % 29
-        return "".join(each.upper() if mark >> at // 2 & 1 else each for at, each in enumerate(other))
+            return pseudonym.capitalize()
+        # Each bit capitalises one of the five letters. The values 0, 1 and 31 would repeat the three cases above
+        capital_bits = 2 + self._digest(f"={name}", 1)[0] % 29
+        characters = []
+        for position, character in enumerate(pseudonym):
+            is_capital = (capital_bits >> (position // 2)) & 1
+            characters.append(character.upper() if is_capital else character)
+        return "".join(characters)
 
     def _digest(self, name: str, size: int) -> bytes:
         raw = name.encode("utf-8", "surrogatepass")
         return hashlib.blake2b(raw, key=self._key, digest_size=size, person=_PERSON).digest()
 
-    def _other_digest(self, text: str) -> str:
-        """Return other hexadecimal digits: by the digest of a certificate its names could be looked up.
+    def _digest_pseudonym(self, text: str) -> str:
+        """Replace a hexadecimal digest, because the names in a certificate could be looked up by its digest.
 
-        The first two stay, by which checks choose between two that are equal in all else. The first twelve follow from
-        the first twelve, which reports show alone.
+        The first two digits stay, because checks break ties by them. The first twelve depend only on the first twelve
+        of the original, because reports show only these. The length, the letter case and the colons stay too.
         """
         digits = text.replace(":", "").lower()
-        short = self._digest(digits[:_SHOWN_DIGITS], 16).hex()
-        rest = self._digest(digits, 64).hex()
-        other = (digits[:2] + short[2:_SHOWN_DIGITS] + rest)[: len(digits)]
-        other = other.upper() if text.isupper() else other
-        return ":".join(re.findall("..", other)) if ":" in text else other
+        head = self._digest(digits[:_SHOWN_DIGITS], 16).hex()
+        tail = self._digest(digits, 64).hex()
+        pseudonym = (digits[:2] + head[2:_SHOWN_DIGITS] + tail)[: len(digits)]
+        if text.isupper():
+            pseudonym = pseudonym.upper()
+        return ":".join(re.findall("..", pseudonym)) if ":" in text else pseudonym
 
-    def _other_address(self, text: str) -> str:
+    def _address_pseudonym(self, text: str) -> str:
+        """Return a private address of the same family for an IP address. Addresses that identify no host stay."""
         try:
             address = ipaddress.ip_address(text)
         except ValueError:
-            # numbers, a time, or names of which each looks like a part of an address
-            return _WORDS.sub(lambda match: self._renamed(match[0]), text)
-        if address.is_loopback or address.is_unspecified or address.is_multicast or text.startswith("255."):
+            # it only resembles an address: numbers, a time, or several short names
+            return _WORDS.sub(lambda match: self._replace_word(match[0]), text)
+        identifies_no_host = (
+            address.is_loopback or address.is_unspecified or address.is_multicast or text.startswith("255.")
+        )
+        if identifies_no_host:
             return text
-        written = tried = str(address)
-        while written not in self._addresses:
-            raw = self._digest(tried, 16)
-            is_ipv6 = isinstance(address, ipaddress.IPv6Address)
-            other = str(ipaddress.ip_address(b"\xfd" + raw[:15] if is_ipv6 else b"\x0a" + raw[:3]))
-            if other not in self._made:
-                self._addresses[written] = self._remember(other)
-            tried += "+"  # 24 bits: two of a few thousand addresses may meet
-        return self._addresses[written]
+        canonical = str(address)
+        is_ipv6 = isinstance(address, ipaddress.IPv6Address)
+        hashed_text = canonical
+        # 10.0.0.0/8 has only 24 bits, so two of a few thousand addresses can collide. Then another hash is tried
+        while canonical not in self._addresses:
+            digest = self._digest(hashed_text, 16)
+            packed = b"\xfd" + digest[:15] if is_ipv6 else b"\x0a" + digest[:3]
+            candidate = str(ipaddress.ip_address(packed))
+            if candidate not in self._issued:
+                self._addresses[canonical] = self._remember(candidate)
+            hashed_text += "+"
+        return self._addresses[canonical]
 
 
-def _values(learn: Callable[[str, str], str], settings: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]:
+def _learn_setting_values(
+    learn: Callable[[str, str], str], settings: tuple[tuple[str, str], ...]
+) -> tuple[tuple[str, str], ...]:
     for _, value in settings:
         learn(value, "StreamConfig.settings")
     return settings
 
 
 def _words_in(word: str, *, joints: bool = False) -> list[str]:
-    """Return the words that are joined in one: by hyphens, underscores or capital letters."""
-    found = []
+    """Split a word at hyphens, underscores and capital letters. With ``joints``, the separators are in the list too."""
+    parts = []
     for part in _JOINT.split(word):
-        found += _HUMP.split(part) if _CAMEL.fullmatch(part) else [part]
-    return [part for part in found if part and (joints or part[0] not in "-_")]
+        parts += _HUMP.split(part) if _CAMEL.fullmatch(part) else [part]
+    return [part for part in parts if part and (joints or part[0] not in "-_")]
 
 
 def _folded(name: str) -> str:

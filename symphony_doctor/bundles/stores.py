@@ -15,121 +15,161 @@ from symphony_doctor.model.identity import Token
 from symphony_doctor.model.jetstream import StreamConfig, StreamDirectory
 
 Directories = tuple[StreamDirectory, ...]
-_ORDER = attrgetter("account", "name")
+_STREAM_ORDER = attrgetter("account", "name")
 _NAME = attrgetter("name")
 
 
 def encode_streams(
-    directories: Directories, plainly: Callable[[Any], object], config: Callable[[Any], object]
+    directories: Directories, encode_plainly: Callable[[Any], object], encode_config: Callable[[Any], object]
 ) -> object:
-    """Return ``{"alike": [{"config": ..., "streams": {ACCOUNT: [NAME]}}], "others": [...]}``.
+    """Encode the streams of a node in groups, so that a configuration which many share is written once.
 
-    What is in another order than that of accounts and names is written ``plainly``, one after the other.
+    The result is ``{"alike": [{"config": ..., "streams": {ACCOUNT: [NAME]}}], "others": [...]}``. The reader sorts the
+    streams by account and name, so a list in any other order is encoded plainly instead.
     """
-    if any(_ORDER(one) >= _ORDER(other) for one, other in pairwise(directories)):
-        return plainly(directories)
-    alike: dict[tuple[object, ...], tuple[StreamConfig, dict[str, list[str]]]] = {}
+    if any(_STREAM_ORDER(first) >= _STREAM_ORDER(second) for first, second in pairwise(directories)):
+        return encode_plainly(directories)
+    groups: dict[tuple[object, ...], tuple[StreamConfig, dict[str, list[str]]]] = {}
     others = []
-    for each in directories:
-        found = each.config
-        if found is None or found.name != each.name or each != StreamDirectory(each.account, each.name, found, None):
-            others.append(each)
+    for directory in directories:
+        config = directory.config
+        if config is None or not _has_only_config(directory, config):
+            others.append(directory)
             continue
-        # settings that are alike are one value: see StreamConfig
-        key = (found.storage, found.num_replicas, found.mirror, found.sources, id(found.settings))
-        if key not in alike:
-            alike[key] = (replace(found, name=""), {})
-        alike[key][1].setdefault(each.account, []).append(each.name)
+        # equal settings are one shared tuple, so its identity is enough: see StreamConfig
+        key = (config.storage, config.num_replicas, config.mirror, config.sources, id(config.settings))
+        if key not in groups:
+            groups[key] = (replace(config, name=""), {})
+        _, names_by_account = groups[key]
+        names_by_account.setdefault(directory.account, []).append(directory.name)
     return {
-        "alike": [{"config": config(found), "streams": streams} for found, streams in alike.values()],
-        "others": plainly(tuple(others)),
+        "alike": [{"config": encode_config(config), "streams": streams} for config, streams in groups.values()],
+        "others": encode_plainly(tuple(others)),
     }
 
 
-def read_streams(stream: JsonStream, plainly: Callable[[JsonStream], Any], config: Callable[[Any], Any]) -> Directories:
-    """Return what was written. Raises ``LookupError`` or ``TypeError`` where it is of another form."""
-    found: list[StreamDirectory] = []
-    for part in stream.fields():
-        if part == "others":
-            found.extend(plainly(stream))
+def _has_only_config(directory: StreamDirectory, config: StreamConfig) -> bool:
+    """Tell whether the account, the name and the configuration of a stream are enough to restore its entry."""
+    return config.name == directory.name and directory == StreamDirectory(
+        directory.account, directory.name, config, None
+    )
+
+
+def read_streams(
+    stream: JsonStream, read_plainly: Callable[[JsonStream], Any], decode_config: Callable[[Any], Any]
+) -> Directories:
+    """Read the groups of ``encode_streams``, and return the streams sorted by account and name.
+
+    Raises ``LookupError`` or ``TypeError`` if the JSON has another form.
+    """
+    directories: list[StreamDirectory] = []
+    for section in stream.fields():
+        if section == "others":
+            directories.extend(read_plainly(stream))
             continue
-        for shared in _groups(stream, part, "config", "streams", config):
+        for config in _groups(stream, section, "config", "streams", decode_config):
             for account in stream.fields():
-                last = None
-                for _ in stream.items():
-                    name = stream.value()
-                    # a name that comes twice is of no store: a few bytes would become a million streams
-                    if not isinstance(name, str) or (last is not None and name <= last):
-                        raise TypeError("no name, or not in order")
-                    last = name
-                    stream.add(found, StreamDirectory(account, name, replace(shared, name=name), None), _ORDER)
+                for name in _ascending_names(stream):
+                    directory = StreamDirectory(account, name, replace(config, name=name), None)
+                    stream.add(directories, directory, _STREAM_ORDER)
     # two stable sorts need no tuple for each stream
-    found.sort(key=_NAME)
-    found.sort(key=attrgetter("account"))
-    return stream.once(found)
+    directories.sort(key=_NAME)
+    directories.sort(key=attrgetter("account"))
+    return stream.once(directories)
 
 
-def _groups(stream: JsonStream, part: str, shared: str, own: str, decode: Callable[[Any], Any]) -> Iterator[Any]:
-    """Yield what the streams or accounts of each group have in common; then come those, which are read next."""
-    if part != "alike":
-        raise LookupError(part)
+def _ascending_names(stream: JsonStream) -> Iterator[str]:
+    """Yield the names in a JSON list. Raises ``TypeError`` unless they are strings in strictly ascending order.
+
+    No store has a name twice. With repeated names, a few compressed bytes could become a million streams.
+    """
+    previous = None
+    for _ in stream.items():
+        name = stream.value()
+        if not isinstance(name, str) or (previous is not None and name <= previous):
+            raise TypeError("no name, or not in order")
+        previous = name
+        yield name
+
+
+def _groups(
+    stream: JsonStream, section: str, common_key: str, members_key: str, decode: Callable[[Any], Any]
+) -> Iterator[Any]:
+    """Yield the decoded common part of each group in the section "alike". Raises ``LookupError`` for any other key.
+
+    At each yield, the stream stands before the members of the group, and the caller must read them.
+    """
+    if section != "alike":
+        raise LookupError(section)
     for _ in stream.items():
         common = None
-        for name in stream.fields():
-            if name == shared and common is None:
+        for key in stream.fields():
+            if key == common_key and common is None:
                 common = decode(stream.value())
-            elif name == own and common is not None:
+            elif key == members_key and common is not None:
                 yield common
             else:
-                raise LookupError(name)
+                raise LookupError(key)
 
 
 Accounts = tuple[AccountFile, ...]
-_OWN: Mapping[str, tuple[type, ...]] = {
+_ACCOUNT_FIELD_TYPES: Mapping[str, tuple[type, ...]] = {
     "size": (int,), "name": (str,), "issued_at": (int, type(None)), "token_id": (str,), "digest": (str,),
 }  # fmt: skip
 
 
-def encode_accounts(files: Accounts, plainly: Callable[[Any], object], token: Callable[[Any], object]) -> object:
-    """Return ``{"alike": [{"token": ..., "files": {ACCOUNT: [SIZE, NAME, ISSUED_AT, ID, DIGEST]}}], "others": [...]}``.
+def encode_accounts(
+    files: Accounts, encode_plainly: Callable[[Any], object], encode_token: Callable[[Any], object]
+) -> object:
+    """Encode the account files of a node in groups, so that claims which many JWTs share are written once.
 
-    What is in another order than that of the names is written ``plainly``, one after the other.
+    The result is ``{"alike": [{"token": ..., "files": {ACCOUNT: [SIZE, NAME, ISSUED_AT, ID, DIGEST]}}], "others":
+    [...]}``. The reader sorts the files by name, so a list in any other order is encoded plainly instead.
     """
-    if any(one.name >= other.name for one, other in pairwise(files)):
-        return plainly(files)
-    alike: dict[Token, dict[str, list[object]]] = {}
+    if any(first.name >= second.name for first, second in pairwise(files)):
+        return encode_plainly(files)
+    groups: dict[Token, dict[str, list[object]]] = {}
     others = []
-    for each in files:
-        found = each.token
-        if not isinstance(found, Token) or each.name != f"{found.subject}.jwt":
-            others.append(each)
+    for file in files:
+        token = file.token
+        # the reader derives the name of a file from the subject of its JWT
+        if not isinstance(token, Token) or file.name != f"{token.subject}.jwt":
+            others.append(file)
             continue
-        shared = replace(found, subject="", name="", issued_at=None, token_id="", digest="")
-        own = [each.size, found.name, found.issued_at, found.token_id, found.digest]
-        alike.setdefault(shared, {})[found.subject] = own
+        common_claims = replace(token, subject="", name="", issued_at=None, token_id="", digest="")
+        individual_values = [file.size, token.name, token.issued_at, token.token_id, token.digest]
+        groups.setdefault(common_claims, {})[token.subject] = individual_values
     return {
-        "alike": [{"token": token(shared), "files": accounts} for shared, accounts in alike.items()],
-        "others": plainly(tuple(others)),
+        "alike": [{"token": encode_token(claims), "files": accounts} for claims, accounts in groups.items()],
+        "others": encode_plainly(tuple(others)),
     }
 
 
-def read_accounts(stream: JsonStream, plainly: Callable[[JsonStream], Any], token: Callable[[Any], Any]) -> Accounts:
-    """Return what was written. Raises ``LookupError`` or ``TypeError`` where it is of another form."""
-    found: list[AccountFile] = []
-    for part in stream.fields():
-        if part == "others":
-            found.extend(plainly(stream))
+def read_accounts(
+    stream: JsonStream, read_plainly: Callable[[JsonStream], Any], decode_token: Callable[[Any], Any]
+) -> Accounts:
+    """Read the groups of ``encode_accounts``, and return the account files sorted by name.
+
+    Raises ``LookupError`` or ``TypeError`` if the JSON has another form.
+    """
+    files: list[AccountFile] = []
+    for section in stream.fields():
+        if section == "others":
+            files.extend(read_plainly(stream))
             continue
-        for shared in _groups(stream, part, "token", "files", token):
+        for common_claims in _groups(stream, section, "token", "files", decode_token):
             for account in stream.fields():
-                values = stream.value()
-                if not isinstance(values, list) or len(values) != len(_OWN):
-                    raise TypeError("not what an account has of its own")
-                if any(type(value) not in kinds for value, kinds in zip(values, _OWN.values(), strict=True)):
-                    raise TypeError("not of the types of a token")
-                size, *claims = values
-                own = dict(zip(tuple(_OWN)[1:], claims, strict=True))
-                file = AccountFile(f"{account}.jwt", size, replace(shared, subject=account, **own))
-                stream.add(found, file, _NAME)
-    found.sort(key=_NAME)
-    return stream.once(found)
+                stream.add(files, _account_file(account, common_claims, stream.value()), _NAME)
+    files.sort(key=_NAME)
+    return stream.once(files)
+
+
+def _account_file(account: str, common_claims: Token, values: object) -> AccountFile:
+    """Build an account file from the claims of its group and its own values. Raises ``TypeError`` for invalid ones."""
+    if not isinstance(values, list) or len(values) != len(_ACCOUNT_FIELD_TYPES):
+        raise TypeError("not what an account has of its own")
+    if any(type(value) not in kinds for value, kinds in zip(values, _ACCOUNT_FIELD_TYPES.values(), strict=True)):
+        raise TypeError("not of the types of a token")
+    size, name, issued_at, token_id, digest = values
+    token = replace(common_claims, subject=account, name=name, issued_at=issued_at, token_id=token_id, digest=digest)
+    return AccountFile(f"{account}.jwt", size, token)

@@ -1,4 +1,4 @@
-"""Puts the files of a bundle together: those that fit, searched for secrets, packed."""
+"""Assembles a bundle: selects the files that fit, masks the secrets in them, and packs them."""
 
 from __future__ import annotations
 
@@ -28,41 +28,44 @@ from symphony_doctor.formats.secrets.document_texts import Form
 from symphony_doctor.formats.secrets.find import SecretKind
 from symphony_doctor.secrets.redaction import Secrets
 
-_HEADER: Final = 256
+_MAX_HEADER_BYTES: Final = 256
 """Packed bytes of a file's header and its line in the manifest, at most."""
 
-_END: Final = 4096
+_RESERVED_BYTES: Final = 4096
 
 LEVEL: Final = 6
-"""Of the compressor: 9 takes twice as long for a twentieth less."""
+"""The level of compression. Level 9 takes twice as long, and saves only a twentieth."""
 
 
 def fit(
     needed: Iterable[BundleFile], wanted: Iterable[BundleFile], limit: int
 ) -> tuple[list[BundleFile], tuple[Omitted, ...]]:
-    """Select the files that fit into ``limit`` bytes. Raises ``InputError`` if the ``needed`` ones do not fit."""
+    """Return the files that fit into ``limit`` compressed bytes, and those that were omitted.
+
+    The ``wanted`` files are taken in order, each if it still fits. Raises ``InputError`` if the ``needed`` do not fit.
+    """
     files = list(needed)
-    rest = list(wanted)
+    optional_files = list(wanted)
+    uncompressed_size = sum(len(file.content) + _MAX_HEADER_BYTES for file in (*files, *optional_files))
+    if _RESERVED_BYTES + uncompressed_size <= limit:
+        # everything fits even without compression, so nothing needs to be compressed to measure it
+        return [*files, *optional_files], ()
+    free_bytes = limit - _RESERVED_BYTES - sum(_packed_size(file.content) for file in files)
+    if free_bytes < 0:
+        raise InputError(f"--max-size is too small: the bundle needs at least {limit - free_bytes:,} bytes")
     omitted = []
-    if _END + sum(len(each.content) + _HEADER for each in (*files, *rest)) <= limit:
-        # it fits as it is, so nothing need be packed to see that it does
-        return [*files, *rest], ()
-    left = limit - _END
-    left -= sum(_packed(each.content) for each in files)
-    if left < 0:
-        raise InputError(f"--max-size is too small: the bundle needs at least {limit - left:,} bytes")
-    for each in rest:
-        size = _packed(each.content)
-        if size <= left:
-            left -= size
-            files.append(each)
+    for file in optional_files:
+        size = _packed_size(file.content)
+        if size <= free_bytes:
+            free_bytes -= size
+            files.append(file)
         else:
-            omitted.append(Omitted(each.name, len(each.content), "--max-size"))
+            omitted.append(Omitted(file.name, len(file.content), "--max-size"))
     return files, tuple(omitted)
 
 
-def _packed(content: bytes) -> int:
-    return len(zlib.compress(content, LEVEL)) + _HEADER
+def _packed_size(content: bytes) -> int:
+    return len(zlib.compress(content, LEVEL)) + _MAX_HEADER_BYTES
 
 
 HELD: Final = "it contained a secret that could not be masked"
@@ -72,80 +75,90 @@ _FORMS: Final = {"json": Form.QUOTED, "html": Form.MARKUP}
 
 
 def clean(files: Iterable[BundleFile], secrets: Secrets) -> tuple[list[BundleFile], tuple[Omitted, ...]]:
-    """Search each file for the secrets of this run, and mask them there; leave out the one that still holds one."""
-    kept: list[BundleFile] = []
-    left_out: list[Omitted] = []
-    for each in files:
-        name = _clean_name(each.name, secrets, {other.name for other in kept})
-        masked = _clean(each, name, secrets)
+    """Mask the secrets of this run in each file. Return the masked files, and those omitted because masking failed."""
+    masked_files: list[BundleFile] = []
+    omitted: list[Omitted] = []
+    for file in files:
+        name = _masked_name(file.name, secrets, {other.name for other in masked_files})
+        masked = _masked_file(file, name, secrets)
         if masked is None:
-            left_out.append(Omitted(name, len(each.content), HELD))
+            omitted.append(Omitted(name, len(file.content), HELD))
         else:
-            kept.append(masked)
-    return kept, tuple(left_out)
+            masked_files.append(masked)
+    return masked_files, tuple(omitted)
 
 
-def _clean(file: BundleFile, name: str, secrets: Secrets) -> BundleFile | None:
+def _masked_file(file: BundleFile, name: str, secrets: Secrets) -> BundleFile | None:
+    """Return a file under the new ``name``, with all secrets masked; ``None`` if it must be left out of the bundle."""
     origin, _ = secrets.clean(file.origin)
     is_profile = name.endswith(pprof.SUFFIX)
-    _register_seen(pprof.texts_of(file.content) if is_profile else file.content, secrets)
+    texts = pprof.texts_of(file.content) if is_profile else file.content
+    _register_evident_secrets(texts, secrets)
     if not secrets.leaks(file.content, words=False):
-        same = name == file.name and origin == file.origin
-        return file if same else BundleFile(name, file.content, origin)
+        is_unchanged = name == file.name and origin == file.origin
+        return file if is_unchanged else BundleFile(name, file.content, origin)
     if is_profile:
-        return None  # masking would break its lengths
-    form = _FORMS.get(name.rpartition(".")[2], Form.PLAIN)
+        return None  # masking would break the lengths in this binary format
+
+    extension = name.rpartition(".")[2]
+    form = _FORMS.get(extension, Form.PLAIN)
     text, _ = secrets.clean(file.content.decode("utf-8", "replace"), form)
-    # a second time, it finds nothing, or masking brings forth what it looks for
-    if secrets.clean(text, form)[1] and name != SNAPSHOT:
+    # a second pass finds something only if the masking itself has produced the text of a secret
+    _, remaining_count = secrets.clean(text, form)
+    if remaining_count and name != SNAPSHOT:
         return None
     return BundleFile(name, text.encode("utf-8", "backslashreplace"), origin)
 
 
-def _register_seen(content: bytes, secrets: Secrets) -> None:
-    """Make known what is a secret by itself, whoever wrote it, so that it is masked wherever it stands."""
+def _register_evident_secrets(content: bytes, secrets: Secrets) -> None:
+    """Register the seeds, private keys, password hashes and JWTs in a file, so that they are masked everywhere.
+
+    Their form shows that they are secrets, even if this run has not read them from a configuration.
+    """
     text = content.decode("utf-8", "replace")
     if not secret_values.may_stand_alone(text):
         return  # as nearly always
     for span in secret_values.find(text):
         secret = text[span.start : span.end]
-        if span.kind in _BY_THEMSELVES or secret.startswith("eyJ"):
+        is_jwt = secret.startswith("eyJ")
+        if span.kind in _EVIDENT_SECRETS or is_jwt:
             secrets.fingerprint(secret)
             # in JSON its lines end with an escape
             secrets.fingerprint(secret.replace("\\n", "\n"))
 
 
-_BY_THEMSELVES: Final = frozenset({SecretKind.SEED, SecretKind.PRIVATE_KEY, SecretKind.PASSWORD_HASH})
+_EVIDENT_SECRETS: Final = frozenset({SecretKind.SEED, SecretKind.PRIVATE_KEY, SecretKind.PASSWORD_HASH})
 
 
-def _clean_name(name: str, secrets: Secrets, taken: set[str]) -> str:
-    """Return the name of a file without secrets, which is one that a bundle may have and no other file has."""
-    masked, count = secrets.clean(name)
-    if not count:
+def _masked_name(name: str, secrets: Secrets, used_names: set[str]) -> str:
+    """Return a file name with its secrets masked. A changed name gets a number if it is not safe or already in use."""
+    masked, secret_count = secrets.clean(name)
+    if not secret_count:
         return name
-    parts = masked.replace(":", "-").rpartition(".")
-    chosen = "".join(parts)
+    # a fingerprint contains a colon, which a name in a bundle must not have
+    candidate = masked.replace(":", "-")
+    stem, dot, extension = candidate.rpartition(".")
     number = 2
-    while chosen in taken or not is_safe_name(chosen):
-        if number > _MAX_NAMESAKES:
-            return f"file-{len(taken)}.{parts[2]}"
-        chosen = f"{parts[0]}-{number}{parts[1]}{parts[2]}"
+    while candidate in used_names or not is_safe_name(candidate):
+        if number > _MAX_NAME_NUMBER:
+            return f"file-{len(used_names)}.{extension}"
+        candidate = f"{stem}-{number}{dot}{extension}"
         number += 1
-    return chosen
+    return candidate
 
 
-_MAX_NAMESAKES: Final = 1000
+_MAX_NAME_NUMBER: Final = 1000
 
 
 def complete(manifest: Manifest, files: Iterable[BundleFile], secrets: Secrets) -> tuple[Manifest, list[BundleFile]]:
-    """Return the manifest with every file in it, and all files with the manifest before them.
+    """Return the manifest with an entry for each file, and all files with the manifest as the first.
 
-    What the manifest says is searched for the secrets of this run as well; the files were: see ``clean``.
+    The secrets of this run are masked in the manifest. The files must have passed ``clean`` already.
     """
-    every = list(files)
-    said, _ = secrets.clean_value(manifest)
-    manifest = replace(said, files=tuple(map(entry_of, every)))
-    return manifest, [BundleFile(MANIFEST, to_json(Manifest, manifest)), *every]
+    all_files = list(files)
+    masked_manifest, _ = secrets.clean_value(manifest)
+    manifest = replace(masked_manifest, files=tuple(map(entry_of, all_files)))
+    return manifest, [BundleFile(MANIFEST, to_json(Manifest, manifest)), *all_files]
 
 
 def pack(file: IO[bytes], files: Iterable[BundleFile], made_at: float) -> None:
@@ -155,9 +168,9 @@ def pack(file: IO[bytes], files: Iterable[BundleFile], made_at: float) -> None:
         gzip.GzipFile(filename="", mode="wb", compresslevel=LEVEL, fileobj=file, mtime=int(made_at)) as packed,
         tarfile.open(fileobj=packed, mode="w", format=tarfile.PAX_FORMAT) as archive,
     ):
-        for each in files:
-            member = tarfile.TarInfo(each.name)
-            member.size = len(each.content)
+        for bundle_file in files:
+            member = tarfile.TarInfo(bundle_file.name)
+            member.size = len(bundle_file.content)
             member.mode = 0o600
             member.mtime = int(made_at)
-            archive.addfile(member, io.BytesIO(each.content))
+            archive.addfile(member, io.BytesIO(bundle_file.content))
