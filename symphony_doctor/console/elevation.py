@@ -53,41 +53,47 @@ class _Handover(Struct, frozen=True):
 
 
 def become_root(arguments: Sequence[str]) -> None:
-    """Run the command again under sudo. Return only if the doctor is root already, or if sudo does not let it be.
+    """Replace this process by the same command under sudo.
 
-    Raises ``UsageError`` if sudo rejects the password.
+    Return only if the doctor is root already, or if sudo refuses to run it. Raises ``UsageError`` for a wrong password.
     """
     if os.geteuid() == 0:
         return
     sudo = shutil.which("sudo")
-    command = launcher().as_root[1:]
+    command_without_sudo = launcher().as_root[1:]
     if sudo is None:
-        obstacle = "sudo is not installed"
-        password = ""
+        refusal = "sudo is not installed"
     else:
-        obstacle, password = _authenticate(sudo, command)
-        if not obstacle:
-            _replace_process(sudo, command, arguments, password)
+        refusal, password = _authenticate(sudo, command_without_sudo)
+        if not refusal:
+            _replace_process(sudo, command_without_sudo, arguments, password)
     # the user may be able to read the local node, and need sudo only on the other hosts
-    print_notice(f"--sudo: continuing as {own_user_name()} on this machine: {obstacle}")
+    print_notice(f"--sudo: continuing as {own_user_name()} on this machine: {refusal}")
 
 
-def take_over(argument: str, found: Launcher) -> Launcher:
-    """Adopt the settings of the process that wrote ``argument``, and return the words for the user's shell."""
+def take_over(argument: str, own_launcher: Launcher) -> Launcher:
+    """Adopt the variables and the password from the process that started this one under sudo.
+
+    ``argument`` names the pipe with them. Return the launcher with the user's own command line, or unchanged if the
+    pipe cannot be read.
+    """
     handover = _read_handover(argument.removeprefix(HANDOVER_OPTION))
     if handover is None:
-        return found
+        return own_launcher
     # the journal stays that of root, where a command with sudo in front looks for it too
     os.environ.setdefault("XDG_STATE_HOME", os.path.expanduser("~/.local/state"))  # noqa: PTH111 - it does not raise
     os.environ.update({name: os.fsdecode(value) for name, value in handover.variables.items()})
     os.environ[TRUSTED_OWNER] = os.environ["SUDO_UID"]
     if handover.password:
         accepted_passwords[own_user_name()] = os.fsdecode(handover.password)
-    return replace(found, with_sudo_option=tuple(map(os.fsdecode, handover.program)))
+    return replace(own_launcher, with_sudo_option=tuple(map(os.fsdecode, handover.program)))
 
 
 def _authenticate(sudo: str, command: Sequence[str]) -> tuple[str, str]:
-    """Return why sudo does not run the doctor, or else the password that it needed. One of them is empty."""
+    """Try whether sudo runs the doctor, and ask for the password if needed. Raises ``UsageError`` for a wrong one.
+
+    Return the reason of a refusal, and the accepted password. Each is empty if there is none.
+    """
     errors = _try_sudo((sudo, "-n", "--", *command), "")
     if not requires_password(errors):
         return errors, ""
@@ -103,20 +109,26 @@ def _authenticate(sudo: str, command: Sequence[str]) -> tuple[str, str]:
     return errors, "" if errors else password
 
 
-def _try_sudo(words: Sequence[str], typed: str) -> str:
-    """Let sudo run the doctor for its version. Return the last lines of the error output if that fails."""
-    command = (*words, "--version")
+def _try_sudo(sudo_arguments: Sequence[str], standard_input: str) -> str:
+    """Run ``--version`` of the doctor through sudo. Return the end of the error output, or "" on success."""
+    command = (*sudo_arguments, "--version")
     in_english = {**os.environ, "LC_ALL": "C"}
-    done = subprocess.run(command, input=os.fsencode(typed), capture_output=True, env=in_english, check=False)
-    if done.returncode == 0:
+    process = subprocess.run(
+        command, input=os.fsencode(standard_input), capture_output=True, env=in_english, check=False
+    )
+    if process.returncode == 0:
         return ""
-    last_lines = done.stderr.decode("utf-8", "replace").splitlines()[-2:]
-    return one_line("; ".join(last_lines)) or f"sudo failed with status {done.returncode}"
+    last_lines = process.stderr.decode("utf-8", "replace").splitlines()[-2:]
+    return one_line("; ".join(last_lines)) or f"sudo failed with status {process.returncode}"
 
 
 def _replace_process(sudo: str, command: Sequence[str], arguments: Sequence[str], password: str) -> NoReturn:
-    kept = {name: os.fsencode(value) for name, value in os.environ.items() if re.fullmatch(_KEPT_VARIABLES, name)}
-    handover = _Handover(list(map(os.fsencode, launcher().as_now)), kept, os.fsencode(password))
+    """Replace this process by the doctor under sudo, and leave the user's variables and password in a pipe for it.
+
+    The pipe is not blocking, because nobody reads it yet. The first argument of the new process names it.
+    """
+    variables = {name: os.fsencode(value) for name, value in os.environ.items() if re.fullmatch(_KEPT_VARIABLES, name)}
+    handover = _Handover(list(map(os.fsencode, launcher().as_now)), variables, os.fsencode(password))
     reader, writer = os.pipe()
     os.set_blocking(writer, False)
     os.write(writer, msgspec.json.encode(handover))
@@ -131,7 +143,7 @@ def _replace_process(sudo: str, command: Sequence[str], arguments: Sequence[str]
 
 
 def _read_handover(place: str) -> _Handover | None:
-    """Return the content of the pipe ``PID:DESCRIPTOR``, if it belongs to the caller of sudo."""
+    """Read the pipe ``PID:DESCRIPTOR``. Return ``None`` if it is invalid, or does not belong to the caller of sudo."""
     if not re.fullmatch("[0-9]+:[0-9]+", place):
         return None
     path = f"/proc/{place.replace(':', '/fd/')}"

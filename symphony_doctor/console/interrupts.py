@@ -14,13 +14,13 @@ from symphony_doctor.console.hangup import discard_terminal_output
 
 T = TypeVar("T")
 
-_TICK: Final = 0.5
+_INTERRUPT_SECONDS: Final = 0.5
 """Seconds after Ctrl-C in which connections and child processes are ended in order."""
 
-_TERMINATION: Final = 5.0
+_TERMINATION_SECONDS: Final = 5.0
 """The same after SIGTERM and SIGHUP, for which no person waits."""
 
-_CLEANUP: Final = 30.0
+_CLEANUP_SECONDS: Final = 30.0
 """Seconds for which a pending cleanup of the cluster can delay the exit."""
 
 SIGNAL_STATUS: Final = 128
@@ -28,10 +28,10 @@ SIGNAL_STATUS: Final = 128
 
 
 def run_interruptible(work: Coroutine[Any, Any, T]) -> T:
-    """Return what the work returns. Raises ``KeyboardInterrupt`` after Ctrl-C, and ``SystemExit`` after a termination.
+    """Run a coroutine. Raises ``KeyboardInterrupt`` after Ctrl-C, and ``SystemExit`` after SIGTERM or SIGHUP.
 
-    asyncio alone only asks the work to end where it waits: at a prompt, or while checks look at a large cluster, the
-    interrupt would be lost.
+    asyncio alone cancels the work only where it awaits. At a prompt, or while the checks examine a large cluster, the
+    interrupt would be lost. Only the main thread receives signals, so any other thread uses plain ``asyncio.run``.
     """
     if threading.current_thread() is not threading.main_thread():
         return asyncio.run(work)
@@ -44,7 +44,7 @@ def run_interruptible(work: Coroutine[Any, Any, T]) -> T:
     try:
         result = asyncio.run(main())
     except BaseException:
-        # whatever became of the work then, this is why
+        # after a signal, any exception of the work is only its consequence
         if interruption.number:
             raise interruption.exception() from None
         raise
@@ -75,7 +75,7 @@ class _Interruption:
 
     def close(self) -> None:
         """Give the signals their former handlers back."""
-        # otherwise an alarm is that of a signal from before ``listen``, which must not get lost
+        # without a signal of our own, a running alarm belongs to a signal from before ``listen``, and must stay
         if self.number:
             signal.setitimer(signal.ITIMER_REAL, 0)
             signal.signal(signal.SIGALRM, self._alarm_handler)
@@ -87,6 +87,10 @@ class _Interruption:
         return KeyboardInterrupt() if self.number == signal.SIGINT else SystemExit(SIGNAL_STATUS + self.number)
 
     def _receive(self, number: int, _frame: object) -> None:
+        """Handle a signal: cancel the work, and start the alarm that ends it by force if it does not react.
+
+        A second Ctrl-C ends the work at once. Any other repeated signal is ignored.
+        """
         if number == signal.SIGHUP:
             discard_terminal_output()
         if self.number:
@@ -96,32 +100,42 @@ class _Interruption:
             return
         self.number = number
         self._received_at = time.monotonic()
-        signal.signal(signal.SIGALRM, self._check)
-        signal.setitimer(signal.ITIMER_REAL, _TICK)
+        signal.signal(signal.SIGALRM, self._enforce_deadline)
+        signal.setitimer(signal.ITIMER_REAL, _INTERRUPT_SECONDS)
         if self._task is not None and not self._task.get_loop().is_closed():
             # tasks that are cancelled together can fail on a connection that another has closed
             self._task.get_loop().set_exception_handler(lambda *_: None)
             self._task.get_loop().call_soon_threadsafe(self._cancel)
 
     def _cancel(self) -> None:
-        # the exception of ``_check`` already unwinds the work, and a cancellation would break into its cleanup
+        # the exception of ``_enforce_deadline`` already unwinds the work; a cancellation would disturb its cleanup
         if self._task is not None and not self._has_given_up:
             self._has_cancelled = True
             self._task.cancel()
 
-    def _check(self, _number: int, _frame: object) -> None:
-        """Raise the exception in a loop that is blocked, as at a prompt, and in work that takes too long to end."""
-        allowed = _CLEANUP if is_cleanup_pending() else _TICK if self.number == signal.SIGINT else _TERMINATION
-        # raised in any other task, it would end all at once, the connections among them
-        is_elsewhere = self._task is not None and asyncio.current_task(self._task.get_loop()) is not self._task
-        can_end_in_order = self._has_cancelled or (is_cleanup_pending() and is_elsewhere)
-        if can_end_in_order and time.monotonic() - self._received_at < allowed:
-            signal.setitimer(signal.ITIMER_REAL, _TICK)
+    def _enforce_deadline(self, _number: int, _frame: object) -> None:
+        """Handle the alarm after a signal: let the work end in order if it still can, or else raise the exception.
+
+        It cannot if the event loop is blocked, as at a prompt, or if its time is over.
+        """
+        allowed_seconds = self._allowed_seconds()
+        # an exception in any other task would end all tasks at once, also the connections that a cleanup needs
+        is_in_other_task = self._task is not None and asyncio.current_task(self._task.get_loop()) is not self._task
+        can_end_in_order = self._has_cancelled or (is_cleanup_pending() and is_in_other_task)
+        if can_end_in_order and time.monotonic() - self._received_at < allowed_seconds:
+            signal.setitimer(signal.ITIMER_REAL, _INTERRUPT_SECONDS)
             return
         self._has_given_up = True
         if signal.SIGTERM in self._handlers:
+            # from now on, another SIGTERM ends the process at once
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
         raise self.exception()
+
+    def _allowed_seconds(self) -> float:
+        """Return how long the work may take to end after the signal."""
+        if is_cleanup_pending():
+            return _CLEANUP_SECONDS
+        return _INTERRUPT_SECONDS if self.number == signal.SIGINT else _TERMINATION_SECONDS
 
 
 def _handled_signals() -> list[signal.Signals]:

@@ -1,4 +1,4 @@
-"""Finds the words that start the doctor again in the shell that started it."""
+"""Finds the command line that starts the doctor again in the shell that started it."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ _ON_EVERY_SECURE_PATH: Final = "/usr/bin:/bin"
 
 
 def find_launcher(environment: Mapping[str, str]) -> Launcher:
-    """Return how to start the running program. Code that only imports the doctor gets its plain name."""
+    """Return the command lines that start the running doctor again, as the current user and as root.
+
+    Reports print their commands with these. If other code only imports the doctor, its plain name is used.
+    """
     program = _own_program()
     if not program:
         return Launcher()
@@ -34,12 +37,14 @@ def find_launcher(environment: Mapping[str, str]) -> Launcher:
     if is_started_by_sudo(environment):
         # behind `sudo env` or `sudo -i`, PATH is not the one that sudo searches
         is_direct = environment["SUDO_COMMAND"].startswith(f"{program[0]} ")
-        words = ("sudo", *_sudo_options(), *_words(program, path if is_direct else "", environment, by_sudo=True))
-        return Launcher(words, words, words, is_under_sudo, needs_sudo=is_under_sudo)
-    words = _words(program, path, environment, by_sudo=False)
+        sudo_path = path if is_direct else ""
+        command = ("sudo", *_sudo_options(), *_shortest_command(program, sudo_path, environment, by_sudo=True))
+        return Launcher(command, command, command, is_under_sudo, needs_sudo=is_under_sudo)
+    command = _shortest_command(program, path, environment, by_sudo=False)
     if is_root:
-        return Launcher(words, words, words, is_under_sudo, lacks_sudo=shutil.which("sudo", path=path) is None)
-    return Launcher(words, ("sudo", *_words(program, _ON_EVERY_SECURE_PATH, environment, by_sudo=True)), words)
+        return Launcher(command, command, command, is_under_sudo, lacks_sudo=shutil.which("sudo", path=path) is None)
+    root_command = ("sudo", *_shortest_command(program, _ON_EVERY_SECURE_PATH, environment, by_sudo=True))
+    return Launcher(command, root_command, command)
 
 
 def _own_program() -> tuple[str, ...]:
@@ -54,16 +59,26 @@ def _own_program() -> tuple[str, ...]:
     return (str(script.absolute()),) if is_program else ()
 
 
-def _words(program: tuple[str, ...], path: str, environment: Mapping[str, str], *, by_sudo: bool) -> tuple[str, ...]:
-    """Return the shortest words that start ``program`` where ``path`` is searched, from any directory."""
+def _shortest_command(
+    program: tuple[str, ...], path: str, environment: Mapping[str, str], *, by_sudo: bool
+) -> tuple[str, ...]:
+    """Return the shortest command line that starts ``program`` from any directory.
+
+    That is its bare name if a search of ``path`` finds the same program, and otherwise its absolute path.
+    """
     if variables := _python_variables(environment, by_sudo=by_sudo):
         return ("env", *variables, *program)
     file, *arguments = program
-    directories = os.pathsep.join(directory for directory in path.split(os.pathsep) if directory.startswith("/"))
-    for name in (Path(file).name,) if arguments else (PROGRAM, Path(file).name):
-        found = shutil.which(name, path=directories)
+    is_python_module = bool(arguments)
+    absolute_path = os.pathsep.join(directory for directory in path.split(os.pathsep) if directory.startswith("/"))
+    candidate_names = (Path(file).name,) if is_python_module else (PROGRAM, Path(file).name)
+    for name in candidate_names:
+        match = shutil.which(name, path=absolute_path)
+        if match is None:
+            continue
         # the Python of a virtual environment is a link to another one, which lacks its packages
-        if found is not None and (found == file if arguments else Path(found).resolve() == Path(file).resolve()):
+        is_same_program = match == file if is_python_module else Path(match).resolve() == Path(file).resolve()
+        if is_same_program:
             return (name, *arguments)
     return program
 
@@ -82,12 +97,14 @@ def _python_variables(environment: Mapping[str, str], *, by_sudo: bool) -> tuple
 
 
 def _sudo_options() -> list[str]:
-    """Return the options of the running sudo that decide the user, and the home directory with the journal."""
+    """Return the options of the running sudo that choose the user, and the home directory with the journal."""
     options = [] if os.geteuid() == 0 else ["-u", pwd.getpwuid(os.geteuid()).pw_name]
     process = sudo_process()
-    for word in process.arguments if process is not None else ():
-        if not word.startswith("-") or word == "--":
-            break
-        if word in {"-E", "-H", "-EH", "-HE"} or word.startswith("--preserve-env"):
-            options.append(word)
+    if process is None:
+        return options
+    for argument in process.arguments:
+        if not argument.startswith("-") or argument == "--":
+            break  # the command begins here
+        if argument in {"-E", "-H", "-EH", "-HE"} or argument.startswith("--preserve-env"):
+            options.append(argument)
     return options

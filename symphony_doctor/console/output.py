@@ -64,43 +64,46 @@ def write_clean(
     form: Form = Form.PLAIN,
     masked: int = 0,
 ) -> None:
-    """Write to standard output or to a file; a secret that this run has read is masked, and that is said.
+    """Write a document to ``output`` or to standard output, with the secrets of this run masked.
 
-    A large document can come in parts, each with whole texts. ``masked`` is in how many places of the document
-    secrets were masked before.
+    A large document can come in parts, but no secret may be split between two. A warning states how many places were
+    masked, including the ``masked`` places that the caller has masked already.
     """
-
-    def clean(parts: Iterable[str]) -> Iterator[str]:
-        places = masked
-        last = ""
-        for part in parts:
-            if last:
-                yield last
-            last, count = secrets.clean(part, form)
-            places += count
-        # before the last part: a terminal ends with the verdict
-        warn_of_masked("report", places)
-        yield last
-
-    parts = clean((document,) if isinstance(document, str) else document)
+    parts = (document,) if isinstance(document, str) else document
+    masked_parts = _mask_parts(parts, secrets, form, masked)
     if output is not None:
-        _write_file(output, parts)
+        _write_file(output, masked_parts)
         return
-    for part in parts:
+    for part in masked_parts:
         print_document(part)
 
 
+def _mask_parts(parts: Iterable[str], secrets: Secrets, form: Form, masked_count: int) -> Iterator[str]:
+    """Yield the parts of a document with their secrets masked, and print the warning about that.
+
+    Each part is held back by one step. The warning thus precedes the last part, and a terminal ends with the verdict.
+    """
+    pending_part = ""
+    for part in parts:
+        if pending_part:
+            yield pending_part
+        pending_part, count = secrets.clean(part, form)
+        masked_count += count
+    warn_of_masked("report", masked_count)
+    yield pending_part
+
+
 def warn_of_masked(what: str, places: int) -> None:
-    """Say on standard error that secrets were masked in something that would have shown them."""
+    """Print to standard error in how many ``places`` of an output secrets were masked; nothing if in none."""
     if places:
         where = "1 place" if places == 1 else f"{places} places"
         click.echo(f"symphony-doctor: masked secrets in {where} of the {what}", err=True)
 
 
 def print_document(document: str) -> None:
-    """Write to standard output. That its reader has gone, as ``| head`` does, is no failure.
+    """Write a document to standard output. It is not an error if the reader has gone, as with ``| head``.
 
-    A pipe gets the bytes that a file would get: a page says of itself that it is UTF-8.
+    A pipe gets UTF-8 in any locale, like a file, because an HTML page declares that encoding.
     """
     try:
         click.echo(document if sys.stdout.isatty() else document.encode(), nl=False)
@@ -128,7 +131,7 @@ def _write_file(path: Path, parts: Iterable[str]) -> None:
 
 
 def _is_written_in_place(path: Path) -> bool:
-    """Tell whether it is a pipe, a terminal or a device, which nothing can take the place of."""
+    """Tell whether a path is a pipe, a terminal or a device, which cannot be replaced by a new file."""
     try:
         return not stat.S_ISREG(path.stat().st_mode)
     except OSError:
@@ -142,7 +145,7 @@ def _replace(path: Path, parts: Iterable[str]) -> None:
 
 
 def _umask() -> int:
-    """Return what new files of this process lack; it can only be read by setting it."""
+    """Return the umask of this process. It can be read only by setting it."""
     mask = os.umask(0o077)
     os.umask(mask)
     return mask
@@ -150,9 +153,9 @@ def _umask() -> int:
 
 @contextmanager
 def replace_file(path: Path) -> Iterator[IO[bytes]]:
-    """Give a new file that takes the place of ``path`` at the end, or is gone where anything was raised.
+    """Yield a temporary file that atomically replaces ``path`` after the block. An exception removes it instead.
 
-    Nobody but its owner reads it, until it is given another mode. Under sudo, the owner can be its caller.
+    Only its owner can read it, unless the block changes its mode. Under sudo, the owner can be the caller of sudo.
     """
     temporary = path.with_name(f".{path.name}.{os.getpid()}.new")
     handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
@@ -167,5 +170,5 @@ def replace_file(path: Path) -> Iterator[IO[bytes]]:
 
 
 def os_error_message(error: OSError) -> str:
-    """Say why something could not be written, as the system does."""
+    """Return the system's message for a failed write, in lower case."""
     return (error.strerror or "cannot be written").lower()

@@ -1,4 +1,4 @@
-"""Shows on standard error what a gathering waits for, where that is a terminal and it takes long; erased at its end."""
+"""The progress display on standard error while evidence is collected. Only a terminal gets it, after a short delay."""
 
 from __future__ import annotations
 
@@ -25,20 +25,21 @@ from symphony_doctor.terminal.prose import is_screen, write_progress
 from symphony_doctor.terminal.wait_line import is_wait_shown
 
 PATIENCE: Final = 0.5
-"""Seconds after which somebody wonders what is going on."""
+"""The seconds before the display appears."""
 
-_PAUSE: Final = 0.1
+_REDRAW_SECONDS: Final = 0.1
 
 _MANY_STREAMS: Final = 10_000
-"""Streams from which on the checks take longer than ``PATIENCE``."""
+"""With this many streams, the checks take longer than ``PATIENCE``."""
 
 
 class ProgressBoard(Progress):
-    """What is waited for right now. Threads tell it too: each of its changes is a single one of a dictionary."""
+    """The current activities of a collection. Threads can update it, because an update is one dictionary operation."""
 
     def __init__(
         self, nodes: Mapping[str, str], clock: Callable[[], float] = time.monotonic, redact: Callable[[str], str] = str
     ) -> None:
+        """Begin an empty board. ``nodes`` has the names to show, and ``redact`` masks the secrets in results."""
         self._redact = cache(redact)
         self._results: dict[str, str] = {}
         self._nodes = nodes
@@ -53,8 +54,8 @@ class ProgressBoard(Progress):
 
     def counts(self, who: str, files: int, share: float) -> None:
         """Note how many files were read."""
-        known = self._files.get(who)
-        self._files[who] = Read(files, share, known.since if known is not None else self._clock())
+        earlier = self._files.get(who)
+        self._files[who] = Read(files, share, earlier.since if earlier is not None else self._clock())
 
     def ends(self, who: str, what: str) -> None:
         """Note that it is waited for no more."""
@@ -79,21 +80,23 @@ class ProgressBoard(Progress):
 
 @asynccontextmanager
 async def with_progress_display(request: Request, redact: Callable[[str], str]) -> AsyncIterator[Request]:
-    """Give the request that tells of its progress, where somebody looks at standard error."""
+    """Show the progress of a collection while the block runs, and yield the request that reports to the display.
+
+    The request stays unchanged if standard error is not a terminal, or if the line of a wait already uses it.
+    """
     if not is_screen(sys.stderr) or is_wait_shown():
         yield request
         return
-    board = ProgressBoard(
-        _names(request.directories) or {each.text: each.text for each in request.servers}, redact=redact
-    )
+    names = _preliminary_names(request.directories) or {server.text: server.text for server in request.servers}
+    board = ProgressBoard(names, redact=redact)
     control = replace(request.control, progress=board)
-    drawing = asyncio.create_task(_draw(board, lambda: control.is_over))
+    drawing_task = asyncio.create_task(_draw(board, lambda: control.is_over))
     try:
         yield replace(request, control=control)
     finally:
-        drawing.cancel()
+        drawing_task.cancel()
         with suppress(asyncio.CancelledError):
-            await drawing
+            await drawing_task
 
 
 @contextmanager
@@ -101,37 +104,38 @@ def checking_notice(cluster: Cluster) -> Iterator[None]:
     """Show a line while a large cluster is evaluated, which takes seconds."""
     is_shown = len(cluster.streams) >= _MANY_STREAMS and is_screen(sys.stderr) and not is_wait_shown()
     if is_shown:
-        _write(0, (f"Checking {len(cluster.streams):,} streams",))
+        _replace_lines(0, (f"Checking {len(cluster.streams):,} streams",))
     try:
         yield
     finally:
         if is_shown:
-            _write(1, ())
+            _replace_lines(1, ())
 
 
-async def _draw(board: ProgressBoard, stopped: Callable[[], bool]) -> None:
-    drawn = 0
+async def _draw(board: ProgressBoard, is_stopped: Callable[[], bool]) -> None:
+    """Redraw the board regularly after a short delay, until the task is cancelled. Then erase it."""
+    drawn_count = 0
     try:
         await asyncio.sleep(PATIENCE)
         while True:
-            columns, lines = shutil.get_terminal_size()
-            shown = board.lines((columns, lines), stopped=stopped())
-            _write(drawn, shown)
-            drawn = len(shown)
-            await asyncio.sleep(_PAUSE)
+            columns, rows = shutil.get_terminal_size()
+            lines = board.lines((columns, rows), stopped=is_stopped())
+            _replace_lines(drawn_count, lines)
+            drawn_count = len(lines)
+            await asyncio.sleep(_REDRAW_SECONDS)
     finally:
-        if drawn:
-            _write(drawn, ())
+        if drawn_count:
+            _replace_lines(drawn_count, ())
 
 
-def _write(drawn: int, lines: tuple[str, ...]) -> None:
+def _replace_lines(drawn_count: int, lines: tuple[str, ...]) -> None:
     """Write lines in the place of those drawn before (ECMA-48: cursor up, erase below)."""
-    erase = f"\r\x1b[{drawn}A\x1b[J" if drawn else ""
+    erase = f"\r\x1b[{drawn_count}A\x1b[J" if drawn_count else ""
     write_progress(erase + "".join(f"{line}\n" for line in lines))
 
 
-def _names(directories: tuple[NodeDirectory, ...]) -> dict[str, str]:
-    """Return what nodes are called before anything was read: the name given, else that of the directory."""
-    names = {each.place: each.name or each.directory.name or each.place for each in directories}
-    count = Counter(names.values())
-    return {place: name if count[name] == 1 else place for place, name in names.items()}
+def _preliminary_names(directories: tuple[NodeDirectory, ...]) -> dict[str, str]:
+    """Name the nodes before anything is read: by given name or directory, or by place if that is ambiguous."""
+    names = {node.place: node.name or node.directory.name or node.place for node in directories}
+    name_counts = Counter(names.values())
+    return {place: name if name_counts[name] == 1 else place for place, name in names.items()}

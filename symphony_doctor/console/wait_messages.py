@@ -13,11 +13,13 @@ from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.terminal.prose import print_notice, wrapped_prose
 
 
-def tell_waiting(before: Report | None, now: Report, checks: Collection[Check], left: float, secrets: Secrets) -> None:
-    """Say what is still waited for, with ``left`` seconds to go, where that has changed since ``before``."""
-    transient = frozenset(check.code for check in checks if check.transient)
-    lasting = frozenset(check.code for check in checks if needs_operator(check))
-    for line in waiting_lines(before, now, transient, lasting, max(0.0, left)):
+def tell_waiting(
+    before: Report | None, now: Report, checks: Collection[Check], seconds_left: float, secrets: Secrets
+) -> None:
+    """Print what the run still waits for, if that has changed since the report ``before``."""
+    transient_codes = frozenset(check.code for check in checks if check.transient)
+    persistent_codes = frozenset(check.code for check in checks if needs_operator(check))
+    for line in waiting_lines(before, now, transient_codes, persistent_codes, max(0.0, seconds_left)):
         print_notice(wrapped_prose(sys.stderr, [secrets.redact(line)]))
 
 

@@ -49,7 +49,7 @@ class Wait:
 
 @asynccontextmanager
 async def wait_line(goal: str, clean: Callable[[str], str], log: Callable[[str], None]) -> AsyncIterator[Wait]:
-    """Show a wait during the block. ``clean`` makes its line safe to print.
+    """Show a wait while the block runs. ``clean`` makes its line safe to print.
 
     A terminal gets one line that is updated, and erased at the end. Otherwise ``log`` gets a line for a long wait.
     """
@@ -57,6 +57,7 @@ async def wait_line(goal: str, clean: Callable[[str], str], log: Callable[[str],
     outer = _SHOWN.get()
     token = _SHOWN.set(wait)
     if outer is not None:
+        # the outer wait already has a display, and shows this more specific wait for now
         outer.inner = wait
         try:
             yield wait
@@ -64,11 +65,12 @@ async def wait_line(goal: str, clean: Callable[[str], str], log: Callable[[str],
             outer.inner = None
             _SHOWN.reset(token)
         return
-    showing = asyncio.create_task(_redraw(wait, clean) if is_screen(sys.stderr) else _log_changes(wait, log))
+    display = _redraw(wait, clean) if is_screen(sys.stderr) else _log_changes(wait, log)
+    display_task = asyncio.create_task(display)
     try:
         yield wait
     finally:
-        showing.cancel()
+        display_task.cancel()
         erase_wait_line()
         _SHOWN.reset(token)
 
