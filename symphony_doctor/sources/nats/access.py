@@ -7,14 +7,15 @@ ports and the users of ordinary accounts each see a part.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
+from typing import NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.model.access import Means, UsedAccess
-from symphony_doctor.model.evidence import Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
 from symphony_doctor.sources.discovery.container import AddressMap
 from symphony_doctor.sources.nats.account import query_account
 from symphony_doctor.sources.nats.cluster import Inquiry
@@ -27,7 +28,7 @@ from symphony_doctor.sources.observation import ExtensionAnswers, NodeFiles, Obs
 from symphony_doctor.sources.reading import Reading
 from symphony_doctor.sources.task_group import TaskGroup
 
-_REJECTED = frozenset({Reason.CREDENTIALS_REFUSED, Reason.CREDENTIALS_EXPIRED})
+_REJECTIONS = frozenset({Reason.CREDENTIALS_REFUSED, Reason.CREDENTIALS_EXPIRED})
 
 
 class Users(Struct, frozen=True):
@@ -40,8 +41,17 @@ class Users(Struct, frozen=True):
     """credentials for repairs: they see the streams of their accounts"""
 
 
+class _SystemAttempt(NamedTuple):
+    """The result of trying the users as users of the system account."""
+
+    observations: list[Observation]
+    has_succeeded: bool
+    ordinary_users: list[Credentials]
+    """the given users that belong to other accounts, or that were not tried"""
+
+
 class ServerQuery(Struct, frozen=True):
-    """One query of all servers. ``tell`` receives the VARZ and ROUTEZ of each server as soon as they arrive."""
+    """One query of all servers. ``on_answers`` receives the VARZ and ROUTEZ of each server as soon as they arrive."""
 
     finder: ServerFinder
     files: Sequence[NodeFiles]
@@ -49,92 +59,140 @@ class ServerQuery(Struct, frozen=True):
     tls: Tls
     reading: Reading
     seconds: float
-    tell: Callable[[ServerAnswers], None]
+    on_answers: Callable[[ServerAnswers], None]
     extensions: tuple[str, ...] = ()
     """the names of the services that the inventory expects"""
 
     async def run(self, users: Users) -> list[Observation]:
-        """Return the greetings, what the servers answered, and the means that were used."""
+        """Return the greetings, the responses of the servers, and the means of access that were used.
+
+        A user of the system account is tried first. Only if none works, the monitoring ports and the users of ordinary
+        accounts are asked for the parts that they can see. Services are asked in both cases.
+        """
         async with TaskGroup() as tasks:
-            own = [users.symphony] if users.symphony is not None else []
-            service = tasks.begin("service", self._service(own))
-            found, used, ordinary = await self._as_system(users)
-            # with a system user, further credentials can only be meant for this service, so a failure is reported
-            rest = [self._service(ordinary, is_asked=used and len(ordinary) < len(users.given))]
-            rest.append(self._extensions([*ordinary, *users.owners]))
-            if used:
-                found += (UsedAccess(Means.ACCOUNT_CREDENTIALS, each.label, each.account or "") for each in ordinary)
+            symphony_users = [users.symphony] if users.symphony is not None else []
+            early_service_query = tasks.begin("service", self._query_cluster_info(symphony_users))
+            observations, has_system_access, ordinary_users = await self._query_as_system(users)
+            # credentials beside a given system user can only be meant for the service, so a failure is reported
+            is_service_required = has_system_access and len(ordinary_users) < len(users.given)
+            queries = [
+                self._query_cluster_info(ordinary_users, is_required=is_service_required),
+                self._ping_extensions([*ordinary_users, *users.owners]),
+            ]
+            if has_system_access:
+                for user in ordinary_users:
+                    observations.append(UsedAccess(Means.ACCOUNT_CREDENTIALS, user.label, user.account or ""))
             else:
-                rest += () if any(isinstance(each, ServerAnswers) for each in found) else (self._greetings(),)
-                rest += (self._monitoring(), *map(self._as_account, (*own, *ordinary, *users.owners)))
-            more = await asyncio.gather(service, *(tasks.begin(at, each) for at, each in enumerate(rest)))
-        return [*found, *(each for part in more for each in part)]
+                has_greetings = any(isinstance(observation, ServerAnswers) for observation in observations)
+                if not has_greetings:
+                    queries.append(self._read_greetings())
+                queries.append(self._query_monitoring_ports())
+                queries += [self._query_as_account(user) for user in (*symphony_users, *ordinary_users, *users.owners)]
+            query_tasks = [tasks.begin(number, query) for number, query in enumerate(queries)]
+            for further_observations in await asyncio.gather(early_service_query, *query_tasks):
+                observations += further_observations
+        return observations
 
-    async def _as_system(self, users: Users) -> tuple[list[Observation], bool, list[Credentials]]:
-        """Try each user as a system user. Return the responses, whether one succeeded, and the ordinary users."""
-        notes: list[Observation] = []
-        ordinary: list[Credentials] = []
-        failed: list[Observation] = []
-        systems = {each.system_account for each in self.files}
-        given = (replace(each, is_system=each.account in systems) for each in users.given)
-        left = sorted(given, key=lambda each: not each.is_system)
-        left += [users.system] if users.system is not None else []
-        while left:
-            user = left.pop(0)
-            found = await Inquiry(self.finder, user, self.reading, self.seconds, self.tell).run()
-            answers = [each for each in found if isinstance(each, ServerAnswers)]
-            servers = [each.server for each in answers]
-            notes += refused_logins(user, answers)
-            used = UsedAccess(Means.SYSTEM_SEED if user.made else Means.SYSTEM_CREDENTIALS, user.label)
-            if any(isinstance(each, Seen) for each in servers):
-                return [*found, *notes, used], True, [*ordinary, *(each for each in left if each.made is None)]
-            reasons = {each.reason: each for each in servers if isinstance(each, Missing)}
-            if Reason.NOT_SYSTEM_ACCOUNT in reasons:
-                ordinary += [user] if user.made is None else []
-                continue
-            failed = failed or found
-            notes += (replace(used, failure=why) for reason, why in reasons.items() if reason in _REJECTED)
-        return [*failed, *notes], False, ordinary
+    async def _query_as_system(self, users: Users) -> _SystemAttempt:
+        """Query the servers with one user after another, until a server accepts one as a user of the system account.
 
-    async def _greetings(self) -> list[Observation]:
-        return [each async for each in self.finder.results()]
+        If none is accepted, the observations are those of the first user that failed for another reason than being of
+        an ordinary account. The refused logins of all users that were tried are always included.
+        """
+        refusals: list[Observation] = []
+        ordinary_users: list[Credentials] = []
+        first_failure: list[Observation] = []
+        untried_users = self._system_candidates(users)
+        while untried_users:
+            user = untried_users.pop(0)
+            observations = await Inquiry(self.finder, user, self.reading, self.seconds, self.on_answers).run()
+            answers = [observation for observation in observations if isinstance(observation, ServerAnswers)]
+            varz_results: list[Evidence[object]] = [answer.server for answer in answers]
+            refusals += refused_logins(user, answers)
+            means = Means.SYSTEM_SEED if user.made else Means.SYSTEM_CREDENTIALS
+            access = UsedAccess(means, user.label)
+            if any(isinstance(varz, Seen) for varz in varz_results):
+                ordinary_users += [untried for untried in untried_users if untried.made is None]
+                return _SystemAttempt(
+                    [*observations, *refusals, access], has_succeeded=True, ordinary_users=ordinary_users
+                )
+            failures = {varz.reason: varz for varz in varz_results if isinstance(varz, Missing)}
+            if Reason.NOT_SYSTEM_ACCOUNT not in failures:
+                first_failure = first_failure or observations
+                refusals += [replace(access, failure=why) for why in failures.values() if why.reason in _REJECTIONS]
+            elif user.made is None:
+                ordinary_users.append(user)
+        return _SystemAttempt([*first_failure, *refusals], has_succeeded=False, ordinary_users=ordinary_users)
 
-    async def _as_account(self, user: Credentials) -> list[Observation]:
-        asking = partial(query_account, self.finder, user, self.reading, self.seconds)
-        view = await self.reading.control.do("accounts", "reading streams", self.seconds, asking, lambda _: None)
-        if view is None:
+    def _system_candidates(self, users: Users) -> list[Credentials]:
+        """Return the users in the order to try: given system users, other given users, then the one from a seed."""
+        system_accounts = {node.system_account for node in self.files}
+        given_users = [replace(user, is_system=user.account in system_accounts) for user in users.given]
+        candidates = sorted(given_users, key=lambda user: not user.is_system)
+        if users.system is not None:
+            candidates.append(users.system)
+        return candidates
+
+    async def _read_greetings(self) -> list[Observation]:
+        return [greeted async for greeted in self.finder.results()]
+
+    async def _query_as_account(self, user: Credentials) -> list[Observation]:
+        """Return what a user of an ordinary account sees of the servers and the streams; nothing after an interrupt."""
+        query = partial(query_account, self.finder, user, self.reading, self.seconds)
+        result = await self.reading.control.do("accounts", "reading streams", self.seconds, query, lambda _: None)
+        if result is None:
             return []
-        means = Means.SYMPHONY_SEED if user.made else Means.ACCOUNT_CREDENTIALS
-        used = [UsedAccess(means, user.label, view.account)] if view.account or user.made is None else []
-        return [*view.servers, *used, *refused_logins(user, view.servers), *filter(None, (view.listing,))]
+        observations: list[Observation] = [*result.servers]
+        # a user that the doctor has made is reported only if a server has accepted it
+        if result.account or user.made is None:
+            means = Means.SYMPHONY_SEED if user.made else Means.ACCOUNT_CREDENTIALS
+            observations.append(UsedAccess(means, user.label, result.account))
+        observations += refused_logins(user, result.servers)
+        if result.listing is not None:
+            observations.append(result.listing)
+        return observations
 
-    async def _monitoring(self) -> list[Observation]:
-        if not any(each.has_monitoring_port for each in self.files):
+    async def _query_monitoring_ports(self) -> list[Observation]:
+        """Return the responses of the HTTP monitoring ports; nothing if no node's configuration has such a port."""
+        if not any(node.has_monitoring_port for node in self.files):
             return []
         from symphony_doctor.sources.nats.monitoring_port import query_monitoring_ports  # noqa: PLC0415 - rare
 
-        asking = partial(
+        query = partial(
             query_monitoring_ports, self.finder, self.files, self.outside, self.tls, self.reading, self.seconds
         )
-        found = await self.reading.control.do("servers", "reading monitoring ports", self.seconds, asking, lambda _: [])
-        for each in found:
-            self.tell(each)
-        return [*found, *([UsedAccess(Means.MONITORING_PORT)] if found else [])]
+        answers = await self.reading.control.do(
+            "servers", "reading monitoring ports", self.seconds, query, lambda _: []
+        )
+        if not answers:
+            return []
+        for answer in answers:
+            self.on_answers(answer)
+        return [*answers, UsedAccess(Means.MONITORING_PORT)]
 
-    async def _extensions(self, users: Sequence[Credentials]) -> list[Observation]:
+    async def _ping_extensions(self, users: Sequence[Credentials]) -> list[Observation]:
+        """Ping the services that the inventory expects; return nothing if there is no such service, or no user."""
         if not (self.extensions and users):
             return []
-        asking = partial(ping_extensions, self.finder, self.extensions, users, self.seconds)
-        found = await self.reading.control.do("extensions", "pinging services", self.seconds, asking, lambda why: why)
-        return [ExtensionAnswers(found)]
-
-    async def _service(self, users: Iterable[Credentials], *, is_asked: bool = False) -> list[Observation]:
-        if not (every := tuple(users)):
-            return []
-        asking = partial(cluster_info, self.finder, every, self.seconds)
-        info = await self.reading.control.do(
-            "services", "reading the replica count", self.seconds, asking, lambda why: why
+        ping = partial(ping_extensions, self.finder, self.extensions, users, self.seconds)
+        extensions = await self.reading.control.do(
+            "extensions", "pinging services", self.seconds, ping, lambda why: why
         )
-        # not every account imports this service
-        is_optional = not is_asked and isinstance(info, Missing) and info.state is not State.INTERRUPTED
-        return [ServiceAnswer(replace(info, state=State.NOT_ASKED) if is_optional else info)]
+        return [ExtensionAnswers(extensions)]
+
+    async def _query_cluster_info(
+        self, users: Sequence[Credentials], *, is_required: bool = False
+    ) -> list[Observation]:
+        """Ask Symphony's service for the replica count that it reports to extensions; return nothing without a user.
+
+        Not every account imports this service. So a failure counts as "not asked", unless the response ``is_required``.
+        """
+        if not users:
+            return []
+        query = partial(cluster_info, self.finder, tuple(users), self.seconds)
+        info = await self.reading.control.do(
+            "services", "reading the replica count", self.seconds, query, lambda why: why
+        )
+        if not is_required and isinstance(info, Missing) and info.state is not State.INTERRUPTED:
+            info = replace(info, state=State.NOT_ASKED)
+        return [ServiceAnswer(info)]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Iterable
+from itertools import chain
 from typing import Final
 
 import msgspec
@@ -28,10 +29,10 @@ from symphony_doctor.sources.reading import Reading
 from symphony_doctor.sources.task_group import TaskGroup
 
 _NO_META_LEADER: Final = 10008
-_ROUTED_WITHIN: Final = 2.0
+_ROUTE_RESPONSE_SECONDS: Final = 2.0
 """Seconds within which a server responds through a route."""
 
-_STRAGGLERS: Final = 0.05
+_LINGER_SECONDS: Final = 0.05
 """Seconds for which servers without a known address can still respond, after all others have."""
 
 
@@ -58,14 +59,19 @@ class AccountView(Struct, frozen=True):
 async def query_account(
     finder: ServerFinder, credentials: Credentials, reading: Reading, seconds: float
 ) -> AccountView:
-    """Log in to every reachable server, and ping all servers through each. One connection lists the streams."""
-    async with Session() as own, TaskGroup() as tasks:
-        session = reading.session or own
+    """Return what a user of an ordinary account can see: the servers that respond to a ping, and the streams.
+
+    The user logs in to every reachable server, and pings all servers through each connection. A refused login is
+    returned as that server's answer. Usually only the first connection lists the streams.
+    """
+    async with Session() as temporary_session, TaskGroup() as tasks:
+        session = reading.session or temporary_session
         connections: dict[str, Connection] = {}
         refusals: list[ServerAnswers] = []
-        listings: list[asyncio.Task[StreamListing | None]] = []
+        listing_tasks: list[asyncio.Task[StreamListing | None]] = []
 
         async def log_in(greeted: ServerAnswers, greeting: Greeting) -> None:
+            """Connect to a server, and start to list the streams through it. Record a refusal."""
             try:
                 connection = await session.connection(
                     greeted.address, credentials, greeting, reading.pacer.deadline(seconds), is_given=greeted.is_given
@@ -73,52 +79,66 @@ async def query_account(
             except RefusedError as refused:
                 refusals.append(replace(greeted, certificates=(), ping=refused.missing))
                 return
-            if connections.setdefault(connection.server_id, connection) is connection:
-                listings.append(tasks.begin(greeted.address, _list_streams(connection, reading, seconds, listings[:])))
+            # several addresses can lead to the same server
+            first_connection = connections.setdefault(connection.server_id, connection)
+            if connection is first_connection:
+                listing = _list_streams(connection, reading, seconds, earlier_tasks=listing_tasks.copy())
+                listing_tasks.append(tasks.begin(greeted.address, listing))
 
-        logins = [
-            tasks.begin(("login", each.address), log_in(each, greeting)) async for each, greeting in finder.servers()
-        ]
+        logins = []
+        async for greeted, greeting in finder.servers():
+            logins.append(tasks.begin(("login", greeted.address), log_in(greeted, greeting)))
         await asyncio.gather(*logins)
-        servers = await _ping(connections.values(), seconds)
-        found = [each for each in await asyncio.gather(*listings) if each is not None]
-    return AccountView(
-        next((each.account for each in connections.values()), ""),
-        (*servers, *refusals),
-        min(found, key=lambda each: isinstance(each.streams, Missing), default=None),
-    )
+        servers = await _ping_servers(connections.values(), seconds)
+        listings = [listing for listing in await asyncio.gather(*listing_tasks) if listing is not None]
+    account = next((connection.account for connection in connections.values()), "")
+    # prefer a list of streams to a failure
+    best_listing = min(listings, key=lambda listing: isinstance(listing.streams, Missing), default=None)
+    return AccountView(account, (*servers, *refusals), best_listing)
 
 
 async def _list_streams(
-    connection: Connection, reading: Reading, seconds: float, earlier: list[asyncio.Task[StreamListing | None]]
+    connection: Connection, reading: Reading, seconds: float, earlier_tasks: list[asyncio.Task[StreamListing | None]]
 ) -> StreamListing | None:
-    """List the streams, unless an ``earlier`` connection does: a server that is cut off from the others cannot."""
+    """List the streams of the account, unless one of the ``earlier_tasks`` on other connections soon has them.
+
+    Several connections try, because a server that is cut off from the others cannot list streams. Return ``None`` if
+    an earlier task has succeeded, the user may not list streams, or the account has no JetStream.
+    """
     deadline = reading.pacer.deadline(seconds)
-    if earlier:
-        done, _ = await asyncio.wait(earlier, timeout=seconds / 10)
-        if any((found := each.result()) is not None and isinstance(found.streams, Seen) for each in done):
+    if earlier_tasks:
+        finished_tasks, _ = await asyncio.wait(earlier_tasks, timeout=seconds / 10)
+        earlier_listings = (task.result() for task in finished_tasks)
+        if any(listing is not None and isinstance(listing.streams, Seen) for listing in earlier_listings):
             return None
     if not connection.account or not connection.permits(STREAM_LIST):
         return None
-    pages = jsz.JszPages(reading.stream_config)
+    return await _read_all_pages(connection, reading, deadline)
+
+
+async def _read_all_pages(connection: Connection, reading: Reading, deadline: Deadline) -> StreamListing | None:
+    """Read STREAM.LIST to its end. One failed page fails the listing. Return ``None`` without JetStream."""
+    decoder = jsz.JszPages(reading.stream_config)
     offset = 0
     streams: list[StreamState] = []
-    unanswered: list[str] = []
+    unanswered_streams: list[str] = []
     while True:
-        page = await _page(connection, offset, deadline)
-        if not isinstance(page, jsz.StreamList):
-            return None if page is None else StreamListing(connection.account, page)
+        page = await _read_page(connection, offset, deadline)
+        if page is None:
+            return None
+        if isinstance(page, Missing):
+            return StreamListing(connection.account, page)
         deadline.note_progress()
-        streams += pages.listed(connection.account, page)
-        unanswered += page.missing or ()
+        streams += decoder.listed(connection.account, page)
+        unanswered_streams += page.missing or ()
         offset += page.limit
-        if page.limit <= 0 or offset >= page.total:
-            return StreamListing(
-                connection.account, Seen(tuple(streams), "STREAM.LIST", read_at=time.time()), tuple(unanswered)
-            )
+        is_last_page = page.limit <= 0 or offset >= page.total
+        if is_last_page:
+            all_streams = Seen(tuple(streams), "STREAM.LIST", read_at=time.time())
+            return StreamListing(connection.account, all_streams, tuple(unanswered_streams))
 
 
-async def _page(connection: Connection, offset: int, deadline: Deadline) -> jsz.StreamList | Missing | None:
+async def _read_page(connection: Connection, offset: int, deadline: Deadline) -> jsz.StreamList | Missing | None:
     """Return one page of streams; ``None`` if the account has no JetStream."""
     reply = await connection.call(STREAM_LIST, deadline, msgspec.json.encode({"offset": offset}))
     if isinstance(reply, Missing):
@@ -132,44 +152,70 @@ async def _page(connection: Connection, offset: int, deadline: Deadline) -> jsz.
     return Missing.of(Reason.NO_META_LEADER, connection.address) if page.error.err_code == _NO_META_LEADER else None
 
 
-async def _ping(connections: Iterable[Connection], seconds: float) -> list[ServerAnswers]:
-    """Return each server that responds. A request travels one hop, so the responses show the routes, too."""
-    every = [each for each in connections if each.permits(STATZ)]
-    seen: dict[str, dict[str, Ping]] = {each.server_id: {} for each in every}
-    expected: set[str] = set()
-    # a server that only some connections found is asked for once more through the others
+async def _ping_servers(connections: Iterable[Connection], seconds: float) -> list[ServerAnswers]:
+    """Ping all servers through each connection, and return an answer for each server that responds to any.
+
+    A request travels only one hop. So the servers that respond through a connection are those to which the connected
+    server has a route, and its answer lists these routes.
+    """
+    permitted = [connection for connection in connections if connection.permits(STATZ)]
+    # by the id of a connected server: the responses through it, by the id of their sender
+    pings_through: dict[str, dict[str, Ping]] = {connection.server_id: {} for connection in permitted}
+    known_ids: set[str] = set()
+    # the second round asks for the servers that only some connections have found in the first
     for _ in range(2):
-        before = expected
-        expected = {*seen, *(key for found in seen.values() for key in found)}
-        wanted = expected - before
-        await asyncio.gather(*(_gather(each, wanted, seen[each.server_id], seconds) for each in every))
-    pings = {key: ping for found in seen.values() for key, ping in found.items()}
-    answers = []
-    for key, ping in pings.items():
-        found = seen.get(key, {})
-        answer = ServerAnswers("", ping=Seen(found.get(key, ping), "STATZ", read_at=time.time()))
-        routes = (
-            Route(each.server_name, other, 1, (), configured=False) for other, each in found.items() if other != key
+        new_ids = {*pings_through, *chain.from_iterable(pings_through.values())} - known_ids
+        known_ids |= new_ids
+        await asyncio.gather(
+            *(
+                _collect_pings(connection, new_ids, pings_through[connection.server_id], seconds)
+                for connection in permitted
+            )
         )
-        answers.append(replace(answer, routes=Seen(tuple(routes), "STATZ")) if key in found else answer)
-    return answers
+    all_pings: dict[str, Ping] = {}
+    for pings in pings_through.values():
+        all_pings |= pings
+    return [_answer_of(ping, pings_through.get(server_id, {})) for server_id, ping in all_pings.items()]
 
 
-async def _gather(connection: Connection, wanted: set[str], found: dict[str, Ping], seconds: float) -> None:
-    if wanted <= found.keys():
+def _answer_of(ping: Ping, pings_through_server: dict[str, Ping]) -> ServerAnswers:
+    """Return the answer of the server that sent ``ping``. Its routes are known only if it has responded directly."""
+    direct_ping = pings_through_server.get(ping.server_id)
+    answer = ServerAnswers("", ping=Seen(direct_ping or ping, "STATZ", read_at=time.time()))
+    if direct_ping is None:
+        return answer
+    routes = tuple(
+        Route(remote.server_name, remote_id, connections=1, accounts=(), configured=False)
+        for remote_id, remote in pings_through_server.items()
+        if remote_id != ping.server_id
+    )
+    return replace(answer, routes=Seen(routes, "STATZ"))
+
+
+async def _collect_pings(connection: Connection, wanted_ids: set[str], pings: dict[str, Ping], seconds: float) -> None:
+    """Broadcast a ping, and add each response to ``pings`` by server id, until it has all ``wanted_ids``.
+
+    Nothing is sent if it has them already.
+    """
+    if wanted_ids <= pings.keys():
         return
     asked_at = time.time()
 
-    def is_complete(replies: list[bytes]) -> bool:
+    def add_newest_reply(replies: list[bytes]) -> bool:
+        """Record the reply that has just arrived. Return true if no wanted server is missing."""
         now = time.time()
-        try:
-            for sender in (msgspec.json.decode(each, type=_Reply).server for each in replies[-1:]):
-                offset = sender.time.timestamp() - (asked_at + now) / 2
-                found[sender.id] = Ping(sender.id, sender.name, sender.ver, sender.cluster, offset, now - asked_at)
-        except NOT_JSON:
-            return False
-        return wanted <= found.keys()
+        if replies:
+            try:
+                sender = msgspec.json.decode(replies[-1], type=_Reply).server
+                # the server has read its clock between the request and the reply
+                clock_offset = sender.time.timestamp() - (asked_at + now) / 2
+            except NOT_JSON:
+                return False
+            round_trip = now - asked_at
+            pings[sender.id] = Ping(sender.id, sender.name, sender.ver, sender.cluster, clock_offset, round_trip)
+        return wanted_ids <= pings.keys()
 
     # without the option, a server on which the account has no client does not respond
     body = b'{"include_unused":true}'
-    await connection.gather(STATZ, is_complete, Deadline.after(min(seconds, _ROUTED_WITHIN)), body, linger=_STRAGGLERS)
+    deadline = Deadline.after(min(seconds, _ROUTE_RESPONSE_SECONDS))
+    await connection.gather(STATZ, add_newest_reply, deadline, body, linger=_LINGER_SECONDS)

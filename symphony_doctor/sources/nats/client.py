@@ -72,6 +72,7 @@ class DoctorClient(Client):
     """
 
     def __init__(self, *, is_for_diagnosis: bool = False, max_received_bytes: float = math.inf) -> None:
+        """Make a client without a connection. It aborts the connection after ``max_received_bytes``."""
         # the constructor of nats-py already assigns ``_transport``, which needs these
         self._max_received_bytes = max_received_bytes
         self._transports: list[DoctorTransport] = []

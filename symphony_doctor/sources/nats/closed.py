@@ -5,12 +5,14 @@ from __future__ import annotations
 import zlib
 from collections.abc import Awaitable, Callable
 
+from msgspec.structs import replace
+
 from symphony_doctor.model.closed_connections import ClientConnection, Ending
 from symphony_doctor.model.evidence import Evidence, Missing, Seen
 from symphony_doctor.model.identity import Flaw, Token
 from symphony_doctor.model.server import ClientLoad
 from symphony_doctor.sources.nats.connection import OWN_NAME
-from symphony_doctor.sources.nats.monitoring import Connz
+from symphony_doctor.sources.nats.monitoring import Connz, ConnzEntry
 
 FIRST_PAGE = 100
 """Connections that were closed last, of the 10,000 that a server remembers: each comes with the JWT of its client."""
@@ -19,9 +21,9 @@ _MAX_CONNECTIONS = 1000
 _HISTORY_SECONDS = 600
 """A second page is read if the first one covers less time. Health checks alone can fill it within a minute."""
 _LONG_SECONDS = 2
-_CLOSED = 1
+_STATE_CLOSED = 1
 _MANY_SUBSCRIPTIONS = 1000
-_BACKLOG = 2**20
+_MIN_BACKLOG_BYTES = 2**20
 _ENDINGS = {
     "": Ending.OPEN,
     "Client Closed": Ending.LEFT,
@@ -33,7 +35,7 @@ _ENDINGS = {
 }
 
 FIRST_REQUESTS: dict[str, dict[str, int | str]] = {
-    "closed": {"state": _CLOSED, "sort": "stop", "limit": FIRST_PAGE},
+    "closed": {"state": _STATE_CLOSED, "sort": "stop", "limit": FIRST_PAGE},
     **{order: {"sort": order, "limit": 20, "auth": True} for order in ("subs", "pending")},
 }
 
@@ -42,79 +44,125 @@ Ask = Callable[[str, dict[str, int | str]], Awaitable[Evidence[Connz]]]
 
 
 async def history(ask: Ask, first: Connz) -> tuple[ClientConnection, ...] | None:
-    """Return the recent connections of clients; ``None`` if a request fails.
+    """Return the closed and open connections of each host whose closed ones may show a fault of the network path.
 
-    Open connections are requested only for addresses whose closed ones may have a common cause.
+    Such a host has a connection that ended before its login, or one that is not the doctor's and has lasted a while.
+    ``first`` is the first page of closed connections. Return ``None`` if a further request fails.
     """
     entries = [*(first.connections or ())]
-    stops = [each.stop.timestamp() for each in entries if each.stop is not None]
-    if len(stops) >= FIRST_PAGE and max(stops) - min(stops) < _HISTORY_SECONDS:
-        more = await ask(
-            "earlier", {"state": _CLOSED, "sort": "stop", "offset": FIRST_PAGE, "limit": _MAX_CONNECTIONS - FIRST_PAGE}
+    stop_times = [entry.stop.timestamp() for entry in entries if entry.stop is not None]
+    covers_too_little_time = len(stop_times) >= FIRST_PAGE and max(stop_times) - min(stop_times) < _HISTORY_SECONDS
+    if covers_too_little_time:
+        second_page = await ask(
+            "earlier",
+            {"state": _STATE_CLOSED, "sort": "stop", "offset": FIRST_PAGE, "limit": _MAX_CONNECTIONS - FIRST_PAGE},
         )
-        if isinstance(more, Missing):
+        if isinstance(second_page, Missing):
             return None
-        entries += more.value.connections or ()
-    # a connection that ends between two requests moves others to the next page
-    found = connections(Connz(tuple({each.cid: each for each in entries}.values())))
-    suspects = {
-        each.host for each in found if not each.program or (each.lifetime >= _LONG_SECONDS and not each.is_doctor)
-    }
-    if not suspects:
+        entries += second_page.value.connections or ()
+    # a connection that ends between the two requests moves others to the second page, so they can appear twice
+    entries_by_id = {entry.cid: entry for entry in entries}
+    closed_connections = connections(Connz(tuple(entries_by_id.values())))
+    suspect_hosts = {connection.host for connection in closed_connections if _may_show_fault(connection)}
+    if not suspect_hosts:
         return ()
-    current = await ask("open", {"sort": "cid", "limit": _MAX_CONNECTIONS})
-    if isinstance(current, Missing):
+    open_page = await ask("open", {"sort": "cid", "limit": _MAX_CONNECTIONS})
+    if isinstance(open_page, Missing):
         return None
-    return tuple(each for each in (*found, *connections(current.value)) if each.host in suspects)
+    all_connections = (*closed_connections, *connections(open_page.value))
+    return tuple(connection for connection in all_connections if connection.host in suspect_hosts)
+
+
+def _may_show_fault(connection: ClientConnection) -> bool:
+    has_logged_in = bool(connection.program)
+    return not has_logged_in or (connection.lifetime >= _LONG_SECONDS and not connection.is_doctor)
 
 
 def connections(connz: Connz) -> list[ClientConnection]:
-    """Return the connections of NATS and WebSocket clients, except those that did nothing."""
-    found = []
-    for each in connz.connections or ():
-        end = each.stop or connz.now
-        is_client = each.kind in {"", "Client"} and each.type != "mqtt"
-        if not is_client or not each.ip or each.start is None or end is None:
+    """Convert the entries of CONNZ that are NATS or WebSocket clients, and have an address and times.
+
+    A client that never sent a CONNECT is omitted, unless it failed at TLS, used another protocol, or timed out.
+    """
+    clients = []
+    for entry in connz.connections or ():
+        end = entry.stop or connz.now
+        is_nats_client = _is_client(entry) and entry.type != "mqtt"
+        if not is_nats_client or not entry.ip or entry.start is None or end is None:
             continue
-        ending = Ending.NOT_NATS if each.is_not_nats else _ENDINGS.get(each.reason, Ending.OTHER)
-        if each.has_connect or ending in {Ending.TLS, Ending.NOT_NATS, Ending.LOGIN_TIMEOUT}:
-            found.append(
-                ClientConnection(
-                    each.ip,
-                    ending,
-                    each.start.timestamp(),
-                    (end - each.start).total_seconds(),
-                    (end - max(each.last_activity or each.start, each.start)).total_seconds(),
-                    is_websocket=each.type == "websocket",
-                    program=_hash(f"{each.lang} {each.name}") if each.has_connect else 0,
-                    user=_hash(each.jwt) if each.jwt else 0,
-                    # also "symphony-doctor repair": a backup ends many connections after the same time
-                    is_doctor=each.name.partition(" ")[0] == OWN_NAME,
-                )
+        ending = Ending.NOT_NATS if entry.is_not_nats else _ENDINGS.get(entry.reason, Ending.OTHER)
+        has_failed_before_login = ending in {Ending.TLS, Ending.NOT_NATS, Ending.LOGIN_TIMEOUT}
+        if not (entry.has_connect or has_failed_before_login):
+            continue
+        last_activity = max(entry.last_activity or entry.start, entry.start)
+        clients.append(
+            ClientConnection(
+                host=entry.ip,
+                ending=ending,
+                started_at=entry.start.timestamp(),
+                lifetime=(end - entry.start).total_seconds(),
+                idle=(end - last_activity).total_seconds(),
+                is_websocket=entry.type == "websocket",
+                program=_short_hash(f"{entry.lang} {entry.name}") if entry.has_connect else 0,
+                user=_short_hash(entry.jwt) if entry.jwt else 0,
+                is_doctor=_is_doctor(entry),
             )
-    return found
+        )
+    return clients
+
+
+def _is_client(entry: ConnzEntry) -> bool:
+    return entry.kind in {"", "Client"}
+
+
+def _is_doctor(entry: ConnzEntry) -> bool:
+    """Tell whether a connection is a doctor's. That includes "symphony-doctor repair": a backup opens many of them."""
+    first_word, _, _ = entry.name.partition(" ")
+    return first_word == OWN_NAME
 
 
 def loads(
     pages: dict[str, Evidence[Connz]], read_token: Callable[[str], Token | Flaw], mask: Callable[[str], str]
 ) -> tuple[ClientLoad, ...] | None:
-    """Return the slow and the heavy clients in ``pages``; ``None`` if one of ``FIRST_REQUESTS`` failed."""
+    """Return the clients that were dropped as slow consumers, and the open ones with a backlog or many subscriptions.
+
+    ``pages`` are the responses to CONNZ by the name of their request. Return ``None`` if one of ``FIRST_REQUESTS``
+    has failed. The doctor's own connections are omitted.
+    """
     if any(isinstance(pages[name], Missing) for name in FIRST_REQUESTS):
         return None
-    read = [page.value for name in ("earlier", *FIRST_REQUESTS) if isinstance(page := pages.get(name), Seen)]
-    found = []
-    for each in {each.cid: each for page in read for each in page.connections or ()}.values():
-        backlog = each.pending_bytes if each.pending_bytes >= _BACKLOG else 0
-        is_notable = "Slow" in each.reason if each.stop else backlog or each.subscriptions >= _MANY_SUBSCRIPTIONS
-        if is_notable and each.kind in {"", "Client"} and each.name.partition(" ")[0] != OWN_NAME:
-            # the account comes from the JWT: with the option "auth", the server would look up deleted accounts
-            user = read_token(each.jwt)
-            account = each.account or ((user.account or user.issuer) if isinstance(user, Token) else "")
-            load = (0, 0, 0, each.stop.timestamp()) if each.stop else (each.subscriptions, backlog, each.out_bytes, 0)
-            found.append(ClientLoad(mask(each.name), account, each.ip, each.cid, *load))
-    return tuple(found)
+    entries_by_id: dict[int, ConnzEntry] = {}
+    for name in ("earlier", *FIRST_REQUESTS):
+        page = pages.get(name)
+        if isinstance(page, Seen):
+            entries_by_id |= {entry.cid: entry for entry in page.value.connections or ()}
+    return tuple(
+        _load_of(entry, read_token(entry.jwt), mask(entry.name))
+        for entry in entries_by_id.values()
+        if _is_slow_or_heavy(entry) and _is_client(entry) and not _is_doctor(entry)
+    )
 
 
-def _hash(text: str) -> int:
+def _is_slow_or_heavy(entry: ConnzEntry) -> bool:
+    if entry.stop:
+        return "Slow" in entry.reason
+    return entry.pending_bytes >= _MIN_BACKLOG_BYTES or entry.subscriptions >= _MANY_SUBSCRIPTIONS
+
+
+def _load_of(entry: ConnzEntry, user: Token | Flaw, masked_name: str) -> ClientLoad:
+    """Convert a connection. A closed one has only the time of its end, and an open one only its counters."""
+    account = entry.account
+    if not account and isinstance(user, Token):
+        # closed connections are requested without the option "auth": the server would look up deleted accounts
+        account = user.account or user.issuer
+    client = ClientLoad(
+        masked_name, account, entry.ip, entry.cid, subscriptions=0, pending_bytes=0, sent_bytes=0, dropped_at=0
+    )
+    if entry.stop:
+        return replace(client, dropped_at=entry.stop.timestamp())
+    backlog = entry.pending_bytes if entry.pending_bytes >= _MIN_BACKLOG_BYTES else 0
+    return replace(client, subscriptions=entry.subscriptions, pending_bytes=backlog, sent_bytes=entry.out_bytes)
+
+
+def _short_hash(text: str) -> int:
     """Return a number that distinguishes a few clients, and is too small to identify one."""
     return 1 + zlib.crc32(text.encode(errors="replace")) % 0xFFFF

@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Collection, Iterable
 from contextlib import nullcontext
 from functools import partial
+from typing import NamedTuple, TypeAlias
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -20,6 +21,8 @@ from msgspec.structs import replace
 from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.identity import Token
+from symphony_doctor.model.jetstream import JetStream, StreamState
+from symphony_doctor.model.server import Server
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats.connection import Connection, RefusedError, connect
 from symphony_doctor.sources.nats.credentials import Credentials
@@ -49,51 +52,70 @@ from symphony_doctor.sources.task_group import TaskGroup
 
 _LIST = "$SYS.REQ.CLAIMS.LIST"
 _LOOKUPS = "CLAIMS.LOOKUP"
-_SILENT = Missing.of(Reason.REQUEST_TIMED_OUT, "CLAIMS.LIST")
-_NOT_ALLOWED = Missing.of(Reason.NOT_ALLOWED, "CLAIMS.LIST")
+_LIST_TIMED_OUT = Missing.of(Reason.REQUEST_TIMED_OUT, "CLAIMS.LIST")
+_LIST_NOT_ALLOWED = Missing.of(Reason.NOT_ALLOWED, "CLAIMS.LIST")
 
-SETTLED = 0.5
+_DIRECT_ANSWER_SECONDS = 0.5
 """Seconds to wait for the other servers after the first response, before they are queried through routes."""
 
-REFUSING = 2.0
+_REFUSAL_SEARCH_SECONDS = 2.0
 """Seconds to search the advertised client addresses for a server that does not respond through a route."""
+
+_ResolverAccounts: TypeAlias = dict[str, Evidence[frozenset[str]]]
+"""The keys of the accounts in the resolver of each server, by server id."""
 
 AnswersCallback = Callable[[ServerAnswers], None]
 
 
-class _Reached(Struct, frozen=True):
+class _Login(Struct, frozen=True):
     """The greeting of an address, with the connection or the reason why it failed."""
 
     greeted: ServerAnswers
     connection: Connection | Missing
 
 
+class _Relay(NamedTuple):
+    """A connection to a server that has a route to the server ``remote_name``."""
+
+    connection: Connection
+    remote_name: str
+
+
 class Inquiry:
     """A query of every known server and of the servers that their routes lead to, each within ``seconds``.
 
     Each server is queried as soon as it is discovered. An unresponsive server does not delay the others.
-    ``tell`` receives the responses of each server as they arrive.
+    ``on_answers`` receives the VARZ and ROUTEZ of each server as they arrive.
     """
 
     def __init__(
-        self, finder: ServerFinder, credentials: Credentials, reading: Reading, seconds: float, tell: AnswersCallback
+        self,
+        finder: ServerFinder,
+        credentials: Credentials,
+        reading: Reading,
+        seconds: float,
+        on_answers: AnswersCallback,
     ) -> None:
+        """Prepare a query as the user of ``credentials``. Nothing is sent before ``run``."""
         self._tasks = TaskGroup()
         self._session = reading.session or Session()
         self._credentials = credentials
         self._reading = reading
         self._finder = finder
         self._seconds = seconds
-        self._tell = tell
+        self._on_answers = on_answers
         self._connections: list[Connection] = []
-        self._asked: dict[str, ServerAnswers] = {}
-        self._heard: dict[str, ServerAnswers] = {}
-        self._any_heard = asyncio.Event()
-        self._pack: asyncio.Task[ResolverPack] | None = None
+        self._answers: dict[str, ServerAnswers] = {}
+        """by server id: all responses of each server whose query has ended"""
+        self._early_answers: dict[str, ServerAnswers] = {}
+        """by server id: VARZ and ROUTEZ, which arrive before the rest"""
+        self._has_early_answer = asyncio.Event()
+        self._pack_task: asyncio.Task[ResolverPack] | None = None
+        """the request for all account JWTs"""
         self._has_many_accounts: bool | None = None
         """``None`` until a server has responded"""
-        self._greeted: set[str] = set()
-        self._advertised: set[str] = set()
+        self._greeted_ids: set[str] = set()
+        self._advertised_urls: set[str] = set()
 
     async def run(self) -> list[Observation]:
         """Return the answers. Only the connections of the reading's session stay open."""
@@ -101,295 +123,422 @@ class Inquiry:
             return await self._ask_all()
 
     async def _ask_all(self) -> list[Observation]:
+        """Query the servers and their resolvers. Return the account JWTs, followed by the answers of each server.
+
+        The broadcasts begin while slow servers are still being queried, and are repeated for those afterwards.
+        """
         do = self._reading.control.do
-        seconds = self._seconds
-        # with pauses, the time that is left is unknown
-        seconds = 0.0 if self._reading.pacer.is_gentle else seconds
-        reaching = self._tasks.begin("connect", self._connect_all(seconds))
-        await self._settled(reaching)
-        further = [
-            self._tasks.begin(("further", each), self._further(*relay, each)) for each, relay in self._relays().items()
+        seconds = self._displayed_seconds
+        direct_queries = self._tasks.begin("connect", self._connect_all())
+        await self._wait_for_direct_answers(direct_queries)
+        relayed_queries = [
+            self._tasks.begin(("further", server_id), self._query_through_route(server_id, relay))
+            for server_id, relay in self._relays().items()
         ]
-        early = answering(self._heard)
+        early_ids = answering(self._early_answers)
         # with many accounts, the resolvers are asked last: the streams show which accounts to look up
-        unlisted = early if self._has_many_accounts else frozenset[str]()
-        holders, clients = await asyncio.gather(self._holders(unlisted), self._clients())
-        reached = await reaching
-        if further:
-            waiting = partial(asyncio.gather, *further)
-            await do("other servers", "connecting through known servers", seconds, waiting, lambda _: [])
-        common = await do("resolvers", "looking up accounts", seconds, self._common_jwts, lambda _: None)
-        if common is not None:
-            holders = dict.fromkeys(answering(self._heard), Seen(frozenset(common), _LOOKUPS, read_at=time.time()))
+        postponed_ids = early_ids if self._has_many_accounts else frozenset[str]()
+        accounts, clients = await asyncio.gather(self._list_resolver_accounts(postponed_ids), self._count_clients())
+
+        logins = await direct_queries
+        if relayed_queries:
+            wait_for_relayed = partial(asyncio.gather, *relayed_queries)
+            await do("other servers", "connecting through known servers", seconds, wait_for_relayed, lambda _: [])
+
+        common_jwts = await do("resolvers", "looking up accounts", seconds, self._common_jwts, lambda _: None)
+        if common_jwts is not None:
+            common_accounts = Seen(frozenset(common_jwts), _LOOKUPS, read_at=time.time())
+            accounts = dict.fromkeys(answering(self._early_answers), common_accounts)
         elif self._has_many_accounts:
-            self._begin_pack(self._connections[0], Deadline.when_stalled(self._extended))
-        # repeat both requests for the servers that responded late
-        listed = {*(early - unlisted), *holders}
-        more_holders, more_clients = await asyncio.gather(self._holders(listed), self._clients(early))
-        holders = holders | more_holders
-        clients = clients | more_clients
-        self._asked = {key: each.with_clients(clients.get(key)) for key, each in self._asked.items()}
-        await do("resolvers", "checking expired accounts", 1.0, partial(self._add_unresolved, holders), lambda _: None)
-        await do("resolvers", "checking deleted accounts", 1.0, partial(self._add_deleted, holders), lambda _: None)
-        if common is not None:
-            tokens = tuple(jwt.token for jwt in common.values() if isinstance(jwt.token, Token))
-            pack = ResolverPack(Seen(tokens, _LOOKUPS, read_at=time.time()))
-        elif (packing := self._pack) is None:
-            why = next((each.connection for each in reached if isinstance(each.connection, Missing)), None)
-            pack = ResolverPack(why or Missing.of(Reason.NOT_GIVEN, detail="server that responds"))
-        else:
-            pack = await do("resolvers", "reading account JWTs", seconds, lambda: packing, ResolverPack)
-            held = {key for each in holders.values() if isinstance(each, Seen) for key in each.value}
-            pack = await complete_pack(pack, held, self._connections[0], self._reading)
-        await do("servers", "checking temporary keys", 1.0, partial(self._add_key_owners, pack), lambda _: None)
-        await do("servers", "checking imports and subjects", seconds, partial(self._add_effects, pack), lambda _: None)
+            self._begin_pack(self._connections[0], Deadline.when_stalled(self._extended_seconds))
+
+        # repeat both broadcasts for the servers that responded late, or were postponed
+        listed_ids = {*(early_ids - postponed_ids), *accounts}
+        late_accounts, late_clients = await asyncio.gather(
+            self._list_resolver_accounts(listed_ids), self._count_clients(early_ids)
+        )
+        accounts = accounts | late_accounts
+        clients = clients | late_clients
+        for server_id, answers in self._answers.items():
+            self._answers[server_id] = answers.with_clients(clients.get(server_id))
+
+        await do("resolvers", "checking expired accounts", 1.0, partial(self._add_unresolved, accounts), lambda _: None)
+        await do("resolvers", "checking deleted accounts", 1.0, partial(self._add_deleted, accounts), lambda _: None)
+        pack = await self._account_jwts(common_jwts, accounts, logins)
+        await self._add_details(pack)
+        return [pack, *_combine_with_greetings(logins, self._answers, accounts, self._why_unlisted())]
+
+    async def _account_jwts(
+        self, common_jwts: StoredJwts | None, accounts: _ResolverAccounts, logins: list[_Login]
+    ) -> ResolverPack:
+        """Return the JWTs of all accounts, or the reason why they are unknown.
+
+        They are the ``common_jwts`` if those were looked up. Otherwise they come from the pack of one resolver,
+        completed with the ``accounts`` that only other resolvers list.
+        """
+        if common_jwts is not None:
+            tokens = tuple(jwt.token for jwt in common_jwts.values() if isinstance(jwt.token, Token))
+            return ResolverPack(Seen(tokens, _LOOKUPS, read_at=time.time()))
+        pack_task = self._pack_task
+        if pack_task is None:
+            # the request begins with the first response, so no server has responded
+            first_failure = next((login.connection for login in logins if isinstance(login.connection, Missing)), None)
+            return ResolverPack(first_failure or Missing.of(Reason.NOT_GIVEN, detail="server that responds"))
+        pack = await self._reading.control.do(
+            "resolvers", "reading account JWTs", self._displayed_seconds, lambda: pack_task, ResolverPack
+        )
+        return await complete_pack(pack, _in_any_resolver(accounts), self._connections[0], self._reading)
+
+    async def _add_details(self, pack: ResolverPack) -> None:
+        """Add to the answers what can be requested only when the streams and the account JWTs are known."""
+        do = self._reading.control.do
+        add_key_owners = partial(self._add_key_owners, pack)
+        add_effects = partial(self._add_effects, pack)
+        await do("servers", "checking temporary keys", 1.0, add_key_owners, lambda _: None)
+        await do("servers", "checking imports and subjects", self._displayed_seconds, add_effects, lambda _: None)
         await do("servers", "comparing busy replicas", 1.0, self._add_shortfalls, lambda _: None)
-        if (profiles := self._reading.profiles) is not None:
-            fetching = partial(profiles.fetch, self._connections, self._asked, self._seconds)
-            await do("servers", "taking profiles", 0.0, fetching, lambda _: None)
-        is_restricted = bool(self._connections) and not any(each.permits(_LIST) for each in self._connections)
-        silent = INTERRUPTED if self._reading.control.is_over else _NOT_ALLOWED if is_restricted else _SILENT
-        return [pack, *_attributed(reached, self._asked, holders, silent)]
+        profiles = self._reading.profiles
+        if profiles is not None:
+            fetch_profiles = partial(profiles.fetch, self._connections, self._answers, self._seconds)
+            await do("servers", "taking profiles", 0.0, fetch_profiles, lambda _: None)
+
+    def _why_unlisted(self) -> Missing:
+        """Return the reason for each server that has not listed the accounts of its resolver."""
+        if self._reading.control.is_over:
+            return INTERRUPTED
+        is_forbidden = bool(self._connections) and not any(
+            connection.permits(_LIST) for connection in self._connections
+        )
+        return _LIST_NOT_ALLOWED if is_forbidden else _LIST_TIMED_OUT
 
     @property
-    def _extended(self) -> float:
+    def _displayed_seconds(self) -> float:
+        """Return the timeout for the progress display; 0 if requests are paced, because their duration is unknown."""
+        return 0.0 if self._reading.pacer.is_gentle else self._seconds
+
+    @property
+    def _extended_seconds(self) -> float:
         return self._seconds + self._reading.pacer.extension
 
     def _begin_pack(self, connection: Connection, deadline: Deadline) -> None:
-        self._pack = self._tasks.begin("pack", fetch_pack(connection, self._reading, deadline))
+        self._pack_task = self._tasks.begin("pack", fetch_pack(connection, self._reading, deadline))
 
     async def _common_jwts(self) -> StoredJwts | None:
-        """Return the JWTs of a cluster with many accounts, if all its resolvers have the same accounts."""
-        servers = answering(self._heard)
-        connection = next((each for each in self._connections if servers <= reached_by(each, self._heard)), None)
-        if not self._has_many_accounts or not servers or connection is None:
+        """Look up the JWTs of a cluster with many accounts, and return them if all resolvers have the same accounts.
+
+        Return ``None`` for a cluster with few accounts, if no connection reaches all servers, or if the resolvers
+        differ.
+        """
+        server_ids = answering(self._early_answers)
+        connections_to_all = [
+            connection for connection in self._connections if server_ids <= reached_by(connection, self._early_answers)
+        ]
+        if not self._has_many_accounts or not server_ids or not connections_to_all:
             return None
-        accounts = set[str]()
-        for answers in self._asked.values():
+        reported_accounts = set[str]()
+        for answers in self._answers.values():
             if isinstance(answers.server, Seen) and answers.server.value.system_account:
-                accounts.add(answers.server.value.system_account)
+                reported_accounts.add(answers.server.value.system_account)
             if isinstance(answers.jetstream, Seen):
-                accounts.update(answers.jetstream.value.accounts)
-        on_disk, *differing = {self._reading.account_files.get(self._heard[key].directory or "") for key in servers}
-        survey = ResolverSurvey(connection, len(servers), self._reading, reply_seconds(self._extended))
-        return await survey.common_jwts(accounts, () if differing or on_disk is None else on_disk)
+                reported_accounts.update(answers.jetstream.value.accounts)
+        seconds = reply_seconds(self._extended_seconds)
+        survey = ResolverSurvey(connections_to_all[0], len(server_ids), self._reading, seconds)
+        return await survey.common_jwts(reported_accounts, self._accounts_on_every_disk(server_ids))
 
-    async def _holders(self, known: Collection[str] = ()) -> dict[str, Evidence[frozenset[str]]]:
-        asking = partial(resolver_accounts, tuple(self._connections), self._heard, self._extended, known)
-        return await self._reading.control.do("resolvers", "reading accounts", 1.0, asking, lambda _: {})
+    def _accounts_on_every_disk(self, server_ids: Collection[str]) -> Collection[str]:
+        """Return the accounts in the resolver directories of these servers; none unless all are known and equal."""
+        directories = [self._early_answers[server_id].directory or "" for server_id in server_ids]
+        accounts, *other_variants = {self._reading.account_files.get(directory) for directory in directories}
+        return () if other_variants or accounts is None else accounts
 
-    async def _clients(self, known: Collection[str] = ()) -> dict[str, tuple[tuple[str, int], ...]]:
-        asking = partial(account_connections, tuple(self._connections), self._heard, self._extended, known)
-        return await self._reading.control.do("servers", "counting clients", 1.0, asking, lambda _: {})
+    async def _list_resolver_accounts(self, skipped_ids: Collection[str]) -> _ResolverAccounts:
+        """Ask all resolvers for their accounts, without waiting for the servers in ``skipped_ids``."""
+        request = partial(
+            resolver_accounts, tuple(self._connections), self._early_answers, self._extended_seconds, skipped_ids
+        )
+        return await self._reading.control.do("resolvers", "reading accounts", 1.0, request, lambda _: {})
 
-    async def _add_unresolved(self, holders: dict[str, Evidence[frozenset[str]]]) -> None:
-        """Add the JWTs in use of accounts that have streams, and that no resolver has."""
-        if not holders or not all(isinstance(holders.get(each), Seen) for each in answering(self._asked)):
+    async def _count_clients(self, skipped_ids: Collection[str] = ()) -> dict[str, tuple[tuple[str, int], ...]]:
+        """Ask all servers for the number of clients of each account, without waiting for those in ``skipped_ids``."""
+        request = partial(
+            account_connections, tuple(self._connections), self._early_answers, self._extended_seconds, skipped_ids
+        )
+        return await self._reading.control.do("servers", "counting clients", 1.0, request, lambda _: {})
+
+    async def _add_unresolved(self, accounts: _ResolverAccounts) -> None:
+        """Add to the answers the JWTs that servers still use for accounts which have streams, but are in no resolver.
+
+        Nothing is added unless every responding server has listed its resolver. Each JWT is taken from one server only.
+        """
+        have_all_listed = all(isinstance(accounts.get(server_id), Seen) for server_id in answering(self._answers))
+        if not accounts or not have_all_listed:
             return
-        resolved = frozenset[str]().union(*(each.value for each in holders.values() if isinstance(each, Seen)))
+        resolved_accounts = _in_any_resolver(accounts)
         deadline = Deadline.after(1.0)
-        requested = set[str]()
-        for server_id, answered in self._asked.items():
-            if isinstance(answered.jetstream, Missing):
+        fetched_accounts = set[str]()
+        for server_id, answers in self._answers.items():
+            if isinstance(answers.jetstream, Missing):
                 continue
-            jetstream = answered.jetstream.value
-            unresolved = {each.account for each in jetstream.streams} - resolved - requested
+            jetstream = answers.jetstream.value
+            unresolved = {stream.account for stream in jetstream.streams} - resolved_accounts - fetched_accounts
             if not unresolved:
                 continue
             tokens = await claims_in_use(self._connections[0], server_id, unresolved, self._reading, deadline)
-            requested |= {each.subject for each in tokens}
-            changed = replace(answered.jetstream, value=replace(jetstream, unresolved=tokens))
-            self._asked[server_id] = replace(answered, jetstream=changed)
+            fetched_accounts |= {token.subject for token in tokens}
+            with_tokens = replace(answers.jetstream, value=replace(jetstream, unresolved=tokens))
+            self._answers[server_id] = replace(answers, jetstream=with_tokens)
 
-    async def _add_deleted(self, holders: dict[str, Evidence[frozenset[str]]]) -> None:
-        """Add the accounts that each server has deleted. Check only those whose JWT or replicas the server lacks."""
-        held = {key: each.value for key, each in holders.items() if isinstance(each, Seen)}
-        resolved = frozenset[str]().union(*held.values())
-        streams = {
-            key: each.jetstream.value.streams
-            for key, each in self._asked.items()
-            if isinstance(each.jetstream, Seen) and each.jetstream.lacking is None
+    async def _add_deleted(self, accounts: _ResolverAccounts) -> None:
+        """Add to the answers of each server the accounts that it has deleted, although a resolver still has them.
+
+        Each account costs a request, so a server is asked only about suspects: accounts that its own resolver lacks,
+        and accounts of which it has no stream although one should have a replica on every server.
+        """
+        resolved_accounts = _in_any_resolver(accounts)
+        streams_by_server = {
+            server_id: answers.jetstream.value.streams
+            for server_id, answers in self._answers.items()
+            if isinstance(answers.jetstream, Seen) and answers.jetstream.lacking is None
         }
-        everywhere = {
-            each.account for found in streams.values() for each in found if each.config.num_replicas >= len(streams)
-        }
+        expected_everywhere = set[str]()
+        for streams in streams_by_server.values():
+            expected_everywhere.update(
+                stream.account for stream in streams if stream.config.num_replicas >= len(streams_by_server)
+            )
         deadline = Deadline.after(1.0)
-        for server_id, answered in self._asked.items():
-            if server_id not in held or isinstance(answered.server, Missing):
+        for server_id, answers in self._answers.items():
+            listing = accounts.get(server_id)
+            if not isinstance(listing, Seen) or isinstance(answers.server, Missing):
                 continue
-            lacking = resolved - held[server_id]
-            if server_id in streams:
-                lacking |= (resolved & everywhere) - {each.account for each in streams[server_id]}
-            server = answered.server.value
-            tokens = await deleted_claims(self._connection_to(server_id), server, lacking, self._reading, deadline)
-            changed = replace(answered.server, value=replace(server, deleted_accounts=tokens))
-            self._asked[server_id] = replace(answered, server=changed)
+            suspects = resolved_accounts - listing.value
+            if server_id in streams_by_server:
+                accounts_with_streams = {stream.account for stream in streams_by_server[server_id]}
+                suspects |= (resolved_accounts & expected_everywhere) - accounts_with_streams
+            server = answers.server.value
+            tokens = await deleted_claims(self._connection_to(server_id), server, suspects, self._reading, deadline)
+            with_tokens = replace(answers.server, value=replace(server, deleted_accounts=tokens))
+            self._answers[server_id] = replace(answers, server=with_tokens)
 
     def _connection_to(self, server_id: str) -> Connection:
-        return next((each for each in self._connections if each.server_id == server_id), self._connections[0])
+        """Return the direct connection to a server, or else the first connection, which reaches it through a route."""
+        direct_connections = (connection for connection in self._connections if connection.server_id == server_id)
+        return next(direct_connections, self._connections[0])
 
     async def _add_key_owners(self, pack: ResolverPack) -> None:
-        """Add whether the doctors that have temporary keys in accounts are connected."""
-        tokens = [each for each in pack.tokens.value if each.temporary_keys] if isinstance(pack.tokens, Seen) else []
+        """Add to the answers of each server whether the doctors that own temporary signing keys are connected to it.
+
+        Such a doctor is a client of the system account. Nothing is requested if no account has a temporary key.
+        """
+        all_tokens = pack.tokens.value if isinstance(pack.tokens, Seen) else ()
+        tokens_with_keys = [token for token in all_tokens if token.temporary_keys]
+        if not tokens_with_keys:
+            return
         deadline = self._reading.pacer.deadline(self._seconds)
 
-        async def add(server_id: str) -> None:
-            varz = self._asked[server_id].server
-            if isinstance(varz, Seen):
-                ask_server = partial(self._connection_to(server_id).ask, server_id, is_recorded=False)
-                connz = await ask_server("CONNZ", Connz, lambda it: it, deadline, acc=varz.value.system_account or "")
-                varz = replace(varz, value=replace(varz.value, key_owners=connected_owners(tokens, connz)))
-                self._asked[server_id] = replace(self._asked[server_id], server=varz)
+        async def add_to_server(server_id: str) -> None:
+            """Look for the owners among one server's clients, if that server has responded."""
+            varz = self._answers[server_id].server
+            if not isinstance(varz, Seen):
+                return
+            system_account = varz.value.system_account or ""
+            system_clients = await self._connection_to(server_id).ask(
+                server_id, "CONNZ", Connz, lambda connz: connz, deadline, is_recorded=False, acc=system_account
+            )
+            server = replace(varz.value, key_owners=connected_owners(tokens_with_keys, system_clients))
+            self._answers[server_id] = replace(self._answers[server_id], server=replace(varz, value=server))
 
-        if tokens:
-            await asyncio.gather(*map(add, self._asked))
+        await asyncio.gather(*map(add_to_server, self._answers))
 
     async def _add_effects(self, pack: ResolverPack) -> None:
-        """Add the imports and the subjects of streams that each server has in effect."""
+        """Add to the answers of each server the imports that it has in effect, and the stream subjects that it has not.
+
+        Only a few accounts are sampled, preferably those with clients. If the command names an account, only that one
+        is.
+        """
         tokens = pack.tokens.value if isinstance(pack.tokens, Seen) else ()
         deadline = self._reading.pacer.deadline(self._seconds)
-        seen = {
-            key: (each.server, each.jetstream)
-            for key, each in self._asked.items()
-            if isinstance(each.server, Seen) and isinstance(each.jetstream, Seen)
-        }
-        led = {
-            key: [it for it in jsz.value.streams if not it.config.mirror and it.leader == varz.value.server_name]
-            for key, (varz, jsz) in seen.items()
-        }
-        busy = {key for varz, _ in seen.values() for key, _ in varz.value.account_connections or ()}
-        if named := tuple(each for each in tokens if self._reading.account in {each.subject, each.name or None}):
-            tokens = named
-            busy = {each.subject for each in named}
-            led = {key: [it for it in streams if it.account in busy] for key, streams in led.items()}
+        reports: dict[str, tuple[Seen[Server], Seen[JetStream]]] = {}
+        led_streams: dict[str, list[StreamState]] = {}
+        busy_accounts = set[str]()
+        for server_id, answers in self._answers.items():
+            if isinstance(answers.server, Seen) and isinstance(answers.jetstream, Seen):
+                reports[server_id] = (answers.server, answers.jetstream)
+                led_streams[server_id] = _led_streams(answers.server.value, answers.jetstream.value)
+                busy_accounts.update(account for account, _ in answers.server.value.account_connections or ())
 
-        async def add(key: str) -> None:
-            (varz, jsz) = seen[key]
-            connection = self._connection_to(key)
-            get = partial(
-                connection.ask, key, answer=Response, understand=lambda it: it, deadline=deadline, is_recorded=False
+        selected_tokens = tuple(
+            token for token in tokens if self._reading.account in {token.subject, token.name or None}
+        )
+        if selected_tokens:
+            tokens = selected_tokens
+            busy_accounts = {token.subject for token in selected_tokens}
+            for server_id, streams in led_streams.items():
+                led_streams[server_id] = [stream for stream in streams if stream.account in busy_accounts]
+
+        async def add_to_server(server_id: str) -> None:
+            """Request one server's imports and subscriptions, and store the results in its answers."""
+            varz, jsz = reports[server_id]
+            ask_server = partial(
+                self._connection_to(server_id).ask,
+                server_id,
+                answer=Response,
+                understand=lambda response: response,
+                deadline=deadline,
+                is_recorded=False,
             )
             async with self._reading.pacer.round("SUBSZ"):
-                valid, lacking = await asyncio.gather(imports(get, tokens, busy), unsubscribed(get, key, led, busy))
-            varz = replace(varz, value=replace(varz.value, imports=tuple(valid.items())))
-            jsz = replace(jsz, value=replace(jsz.value, unsubscribed=lacking))
-            self._asked[key] = replace(self._asked[key], server=varz, jetstream=jsz)
+                valid_imports, unsubscribed_subjects = await asyncio.gather(
+                    imports(ask_server, tokens, busy_accounts),
+                    unsubscribed(ask_server, server_id, led_streams, busy_accounts),
+                )
+            varz = replace(varz, value=replace(varz.value, imports=tuple(valid_imports.items())))
+            jsz = replace(jsz, value=replace(jsz.value, unsubscribed=unsubscribed_subjects))
+            self._answers[server_id] = replace(self._answers[server_id], server=varz, jetstream=jsz)
 
-        await asyncio.gather(*map(add, seen))
+        await asyncio.gather(*map(add_to_server, reports))
 
     async def _add_shortfalls(self) -> None:
-        transports = {server_id: self._connection_to(server_id) for server_id in self._asked}
-        self._asked = await with_shortfalls(self._asked, transports, self._reading.pacer)
+        transports = {server_id: self._connection_to(server_id) for server_id in self._answers}
+        self._answers = await with_shortfalls(self._answers, transports, self._reading.pacer)
 
-    async def _connect_all(self, seconds: float) -> list[_Reached]:
-        do = self._reading.control.do
-        reaching = [
-            self._tasks.begin(
-                ("connect", each.address),
-                do(each.who, "logging in", seconds, partial(self._connect_and_query, each), partial(_Reached, each)),
+    async def _connect_all(self) -> list[_Login]:
+        """Log in at each address as soon as it is found, and query its server. Return all logins at the end."""
+        logins = []
+        async for greeted in self._finder.results():
+            query = partial(self._connect_and_query, greeted)
+            interrupted_login = partial(_Login, greeted)
+            login = self._reading.control.do(
+                greeted.who, "logging in", self._displayed_seconds, query, interrupted_login
             )
-            async for each in self._finder.results()
-        ]
-        return await asyncio.gather(*reaching)
+            logins.append(self._tasks.begin(("connect", greeted.address), login))
+        return await asyncio.gather(*logins)
 
-    async def _connect_and_query(self, greeted: ServerAnswers) -> _Reached:
+    async def _connect_and_query(self, greeted: ServerAnswers) -> _Login:
+        """Log in at an address, query its server, and store the answers. Return the connection or the failure."""
         deadline = self._reading.pacer.deadline(self._seconds)
         if isinstance(greeted.greeting, Missing):
-            return self._failed(greeted, greeted.greeting)
-        self._greeted.add(greeted.greeting.value.server_id)
-        self._advertised.update(greeted.greeting.value.connect_urls)
+            return self._failed_login(greeted, greeted.greeting)
+        greeting = greeted.greeting.value
+        self._greeted_ids.add(greeting.server_id)
+        self._advertised_urls.update(greeting.connect_urls)
         try:
             connection = await self._session.connection(
-                greeted.address, self._credentials, greeted.greeting.value, deadline, is_given=greeted.is_given
+                greeted.address, self._credentials, greeting, deadline, is_given=greeted.is_given
             )
         except RefusedError as refused:
-            return self._failed(greeted, refused.missing)
+            return self._failed_login(greeted, refused.missing)
         if connection.greeting.server_name != greeted.server_name:
             # a load balancer: this connection has reached another server than the greeting
-            greeted = replace(
-                greeted, greeting=Seen(connection.greeting, greeted.address, read_at=time.time()), certificates=()
-            )
-            self._greeted.add(connection.server_id)
+            actual_greeting = Seen(connection.greeting, greeted.address, read_at=time.time())
+            greeted = replace(greeted, greeting=actual_greeting, certificates=())
+            self._greeted_ids.add(connection.server_id)
         connection.record = self._reading.record
         self._connections.append(connection)
+        await self._query_directly(connection, greeted, deadline)
+        return _Login(greeted, connection)
+
+    async def _query_directly(self, connection: Connection, greeted: ServerAnswers, deadline: Deadline) -> None:
+        """Query the connected server, and store its answers. If its query has already begun, await that one."""
         server_id = connection.server_id
 
-        def on_answers(heard: ServerAnswers) -> None:
-            # after VARZ, which has the size of the cluster: the pack blocks all later requests of this connection
-            if self._has_many_accounts is None:
-                accounts = max([self._reading.pacer.accounts, *map(len, self._reading.account_files.values())])
-                self._has_many_accounts = accounts >= MANY_ACCOUNTS
-                if not self._has_many_accounts:
-                    self._begin_pack(connection, Deadline.when_stalled(deadline.remaining, deadline.bound))
-            self._hear(server_id, replace(heard, address=greeted.address, directory=greeted.directory))
+        def on_early_answers(answers: ServerAnswers) -> None:
+            self._begin_pack_if_few_accounts(connection, deadline)
+            self._record_early_answers(
+                server_id, replace(answers, address=greeted.address, directory=greeted.directory)
+            )
 
-        was_asked = self._tasks.has(("server", server_id))
-        answers = await self._asking(connection, server_id, deadline, on_answers, greeted.who)
-        if was_asked and isinstance(answers.server, Missing):
+        had_begun = self._tasks.has(("server", server_id))
+        answers = await self._query_once(connection, server_id, deadline, on_early_answers, greeted.who)
+        if had_begun and isinstance(answers.server, Missing):
             # the request went through another server, which has lost its route to this one
-            answers = await ask(connection, server_id, self._reading, deadline, on_answers, greeted.who)
-        self._asked[server_id] = answers
-        return _Reached(greeted, connection)
+            answers = await ask(connection, server_id, self._reading, deadline, on_early_answers, greeted.who)
+        self._answers[server_id] = answers
 
-    def _failed(self, greeted: ServerAnswers, why: Missing) -> _Reached:
+    def _begin_pack_if_few_accounts(self, connection: Connection, deadline: Deadline) -> None:
+        """At the first response of any server, decide whether the cluster has many accounts. If not, request all JWTs.
+
+        The decision waits for VARZ, which has the number of accounts. The pack blocks all later requests of the
+        connection.
+        """
+        if self._has_many_accounts is not None:
+            return
+        account_count = max([self._reading.pacer.accounts, *map(len, self._reading.account_files.values())])
+        self._has_many_accounts = account_count >= MANY_ACCOUNTS
+        if not self._has_many_accounts:
+            self._begin_pack(connection, Deadline.when_stalled(deadline.remaining, deadline.bound))
+
+    def _failed_login(self, greeted: ServerAnswers, why: Missing) -> _Login:
         self._reading.control.progress.finds(why, why)
-        return _Reached(greeted, why)
+        return _Login(greeted, why)
 
-    def _asking(
-        self, connection: Connection, server_id: str, deadline: Deadline, tell: AnswersCallback, who: str = ""
+    def _query_once(
+        self, connection: Connection, server_id: str, deadline: Deadline, on_answers: AnswersCallback, label: str = ""
     ) -> asyncio.Task[ServerAnswers]:
         """Start the query of a server, unless another connection has started it already."""
-        return self._tasks.begin(("server", server_id), ask(connection, server_id, self._reading, deadline, tell, who))
+        return self._tasks.begin(
+            ("server", server_id), ask(connection, server_id, self._reading, deadline, on_answers, label)
+        )
 
-    def _hear(self, server_id: str, heard: ServerAnswers) -> None:
-        if isinstance(heard.server, Seen):
-            self._heard[server_id] = heard
-            self._any_heard.set()
-            self._reading.control.progress.finds(heard.server, heard.routes)
-        self._tell(heard)
+    def _record_early_answers(self, server_id: str, answers: ServerAnswers) -> None:
+        if isinstance(answers.server, Seen):
+            self._early_answers[server_id] = answers
+            self._has_early_answer.set()
+            self._reading.control.progress.finds(answers.server, answers.routes)
+        self._on_answers(answers)
 
-    async def _settled(self, every: asyncio.Task[list[_Reached]]) -> None:
-        """Wait for all servers, but for at most ``SETTLED`` seconds after the first response."""
-        heard = self._tasks.begin("heard", self._any_heard.wait())
-        await asyncio.wait({every, heard}, return_when=asyncio.FIRST_COMPLETED)
-        await asyncio.wait({every}, timeout=SETTLED)
+    async def _wait_for_direct_answers(self, direct_queries: asyncio.Task[list[_Login]]) -> None:
+        """Wait until all direct queries have ended, but only briefly after the first response of any server."""
+        first_answer = self._tasks.begin("heard", self._has_early_answer.wait())
+        await asyncio.wait({direct_queries, first_answer}, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait({direct_queries}, timeout=_DIRECT_ANSWER_SECONDS)
 
-    def _relays(self) -> dict[str, tuple[Connection, str]]:
-        """Return the servers without a direct connection: by id, a connection that has a route there, and the name."""
-        reached = {connection.server_id for connection in self._connections}
-        relays: dict[str, tuple[Connection, str]] = {}
+    def _relays(self) -> dict[str, _Relay]:
+        """Return a relay for each server that has no direct connection, but a route from a connected one, by its id."""
+        connected_ids = {connection.server_id for connection in self._connections}
+        relays: dict[str, _Relay] = {}
         for connection in self._connections:
-            heard = self._heard.get(connection.server_id)
-            for route in heard.routes.value if heard and isinstance(heard.routes, Seen) else ():
-                if route.remote_id not in reached:
-                    relays.setdefault(route.remote_id, (connection, route.remote_name))
+            answers = self._early_answers.get(connection.server_id)
+            routes = answers.routes.value if answers and isinstance(answers.routes, Seen) else ()
+            for route in routes:
+                if route.remote_id not in connected_ids:
+                    relays.setdefault(route.remote_id, _Relay(connection, route.remote_name))
         return relays
 
-    async def _further(self, connection: Connection, name: str, server_id: str) -> None:
+    async def _query_through_route(self, server_id: str, relay: _Relay) -> None:
+        """Query a server through another one, and store its answers unless a direct query has stored some.
+
+        If the server does not respond and has greeted at no address, find out whether it refuses the login.
+        """
         deadline = self._reading.pacer.deadline(self._seconds)
+        connection = relay.connection
         if connection.names is not None:
-            connection.names[server_id] = name
-        answers = await self._asking(connection, server_id, deadline, lambda heard: self._hear(server_id, heard))
-        if answers.is_unanswered and server_id not in self._greeted:
-            answers = await self._refusal(server_id, deadline) or answers
-        self._asked.setdefault(server_id, replace(answers, routed_as=name))
+            # this user can address a server only by its name
+            connection.names[server_id] = relay.remote_name
+        answers = await self._query_once(
+            connection, server_id, deadline, partial(self._record_early_answers, server_id)
+        )
+        if answers.is_unanswered and server_id not in self._greeted_ids:
+            answers = await self._find_refusal(server_id, deadline) or answers
+        self._answers.setdefault(server_id, replace(answers, routed_as=relay.remote_name))
 
-    async def _refusal(self, server_id: str, deadline: Deadline) -> ServerAnswers | None:
-        """Return a server's greeting and refusal if the login fails at its client address, else ``None``.
+    async def _find_refusal(self, server_id: str, deadline: Deadline) -> ServerAnswers | None:
+        """Search the advertised client addresses for a server, and return its greeting and refusal if the login fails.
 
-        Only credentials that sign a nonce are tried. A password would be disclosed to an unknown server.
+        Return ``None`` if it accepts the login, or is not found in time. Only credentials that sign a nonce are tried,
+        because a password would be disclosed to an unknown server.
         """
         if not self._credentials.signs:
             return None
-        addresses = [Address(*parsed) for url in sorted(self._advertised) if (parsed := route_address(url)) is not None]
-        within = Deadline.after(min(REFUSING, deadline.remaining))
+        hosts_and_ports = map(route_address, sorted(self._advertised_urls))
+        addresses = [Address(*host_and_port) for host_and_port in hosts_and_ports if host_and_port is not None]
+        search_deadline = Deadline.after(min(_REFUSAL_SEARCH_SECONDS, deadline.remaining))
         try:
-            async with asyncio.timeout(within.remaining):
+            async with asyncio.timeout(search_deadline.remaining):
                 async for address, greeting in self._finder.greetings.as_they_come(addresses):
                     if greeting.server_id != server_id:
                         continue
                     try:
-                        async with connect(address, self._credentials, greeting, within):
+                        async with connect(address, self._credentials, greeting, search_deadline):
                             return None
                     except RefusedError as refused:
                         return ServerAnswers(
@@ -400,33 +549,49 @@ class Inquiry:
         return None
 
 
-def _attributed(
-    reached: Iterable[_Reached],
-    asked: dict[str, ServerAnswers],
-    holders: dict[str, Evidence[frozenset[str]]],
-    silent: Missing,
+def _in_any_resolver(accounts: _ResolverAccounts) -> frozenset[str]:
+    """Return the accounts that at least one resolver has listed."""
+    listings = [listing.value for listing in accounts.values() if isinstance(listing, Seen)]
+    return frozenset[str]().union(*listings)
+
+
+def _led_streams(server: Server, jetstream: JetStream) -> list[StreamState]:
+    """Return the streams that a server leads, except mirrors, which have no subjects."""
+    return [stream for stream in jetstream.streams if not stream.config.mirror and stream.leader == server.server_name]
+
+
+def _combine_with_greetings(
+    logins: Iterable[_Login],
+    answers_by_id: dict[str, ServerAnswers],
+    accounts: _ResolverAccounts,
+    why_unlisted: Missing,
 ) -> list[ServerAnswers]:
-    """Combine the responses of each server with the greeting of the address that led to it."""
-    complete: list[ServerAnswers] = []
-    left = dict(asked)
-    for each in reached:
-        why = each.connection
-        if isinstance(why, Missing):
-            complete.append(replace(each.greeted, **dict.fromkeys(SYSTEM_ANSWERS, why)))
+    """Return one answer for each address, followed by one for each server that was reached only through a route.
+
+    That of an address has its greeting and the responses of its server, or else the failure of the login in place of
+    each response. ``why_unlisted`` stands for the accounts of a server that has not listed its resolver.
+    """
+    combined: list[ServerAnswers] = []
+    without_address = dict(answers_by_id)
+    for login in logins:
+        greeted = login.greeted
+        if isinstance(login.connection, Missing):
+            failed_responses = dict.fromkeys(SYSTEM_ANSWERS, login.connection)
+            combined.append(replace(greeted, **failed_responses))
         else:
-            left.pop(why.server_id, None)
-            complete.append(
+            server_id = login.connection.server_id
+            without_address.pop(server_id, None)
+            combined.append(
                 replace(
-                    asked[why.server_id],
-                    certificates=each.greeted.certificates,
-                    address=each.greeted.address,
-                    directory=each.greeted.directory,
-                    is_found=each.greeted.is_found,
-                    greeting=each.greeted.greeting,
-                    resolver_accounts=holders.get(why.server_id, silent),
+                    answers_by_id[server_id],
+                    certificates=greeted.certificates,
+                    address=greeted.address,
+                    directory=greeted.directory,
+                    is_found=greeted.is_found,
+                    greeting=greeted.greeting,
+                    resolver_accounts=accounts.get(server_id, why_unlisted),
                 )
             )
-    complete.extend(
-        replace(answered, resolver_accounts=holders.get(server_id, silent)) for server_id, answered in left.items()
-    )
-    return complete
+    for server_id, answers in without_address.items():
+        combined.append(replace(answers, resolver_accounts=accounts.get(server_id, why_unlisted)))
+    return combined

@@ -44,7 +44,7 @@ MAX_RECEIVED_BYTES = 256 * 1024 * 1024
 
 _PING_VARZ = "$SYS.REQ.SERVER.PING.VARZ"
 
-_SLOWER = 4
+_MAX_SLOWDOWN = 4
 """How many times longer than the others a server may need for the same request."""
 
 _NO_TIMEOUT = 86_400
@@ -70,8 +70,13 @@ async def wait_for_turn(user: Credentials) -> None:
 
     Simultaneous logins can exceed the account's limit. Each server then closes its newest clients, also the tenant's.
     """
-    while user.creds_file and not user.is_system and (left := _next_login.get(user.account, 0) - time.monotonic()) > 0:  # noqa: ASYNC110
-        await asyncio.sleep(left)
+    is_tenant = user.creds_file is not None and not user.is_system
+    while is_tenant:
+        # another login can take the turn during the sleep
+        seconds_to_wait = _next_login.get(user.account, 0) - time.monotonic()
+        if seconds_to_wait <= 0:
+            break
+        await asyncio.sleep(seconds_to_wait)
     _next_login[user.account] = time.monotonic() + _BETWEEN_LOGINS
 
 
@@ -85,7 +90,7 @@ async def connect(
     """
     client = DoctorClient(is_for_diagnosis=True, max_received_bytes=MAX_RECEIVED_BYTES)
     try:
-        yield await _open(client, address, credentials, greeting, deadline)
+        yield await _log_in(client, address, credentials, greeting, deadline)
     finally:
         # a clean close waits for a flush that a hung server never answers
         try:
@@ -97,17 +102,14 @@ async def connect(
             client.abort()
 
 
-async def _open(
+async def _log_in(
     client: DoctorClient, address: str, credentials: Credentials, greeting: Greeting, deadline: Deadline
 ) -> Connection:
-    options: dict[str, Any] = {"servers": [f"{'tls' if greeting.tls_required else 'nats'}://{address}"]}
-    if credentials.inbox_prefix:
-        options["inbox_prefix"] = credentials.inbox_prefix.encode()
-    if greeting.tls_required:
-        options["tls"] = credentials.tls.context(address)
-        options["tls_handshake_first"] = greeting.tls_first
-    options |= sign_in(credentials)
-    options |= {"user": credentials.user, "password": credentials.password, "token": credentials.token}
+    """Connect a client to the server at an address, and return the connection with the user's account and permissions.
+
+    ``greeting`` was read earlier, and shows whether the port needs TLS. Raises ``RefusedError`` for any failure.
+    """
+    options = _connect_options(address, credentials, greeting)
     try:
         if credentials.nkey_file is not None:
             # nats-py reads only a bare seed, but a file may have BEGIN and END lines around it
@@ -124,31 +126,55 @@ async def _open(
             )
             client.forget_seed()
             deadline.note_progress()
+            # behind a load balancer, this can be another server than the one that greeted earlier
             actual_greeting = greeting_of(msgspec.convert(client.first_info, Info), tls_first=greeting.tls_first)
-            return await _introduce(client, address, credentials, actual_greeting)
+            return await _identify_user(client, address, credentials, actual_greeting)
     except TimeoutError:
         raise RefusedError(Missing.of(Reason.TIMED_OUT, address, "during the login")) from None
     except Exception as error:  # noqa: BLE001 - the client trusts INFO: any type of value in it can end in any error
-        refusal = _refusal(error, address, credentials)
-        if refusal.state is not State.DENIED and not isinstance(error, ssl.SSLCertVerificationError):
+        refusal = _login_failure(error, address, credentials)
+        is_cause_certain = refusal.state is State.DENIED or isinstance(error, ssl.SSLCertVerificationError)
+        if not is_cause_certain:
+            # a full server closes the connection so early that the client may have seen only a reset
             refusal = await early_refusal(address, deadline) or refusal
         raise RefusedError(refusal) from None
 
 
-async def _introduce(client: DoctorClient, address: str, credentials: Credentials, greeting: Greeting) -> Connection:
-    known = Connection(client, address, greeting, credentials.account, credentials)
-    if not known.permits(USER_INFO):
-        return known
-    asking = asyncio.ensure_future(client.request(USER_INFO, b"", timeout=_NO_TIMEOUT))
-    denied = asyncio.ensure_future(client.was_denied.wait())
+def _connect_options(address: str, credentials: Credentials, greeting: Greeting) -> dict[str, Any]:
+    """Return the options of nats-py for the address, for TLS, and for all kinds of credentials except an nkey file."""
+    scheme = "tls" if greeting.tls_required else "nats"
+    options: dict[str, Any] = {"servers": [f"{scheme}://{address}"]}
+    if credentials.inbox_prefix:
+        options["inbox_prefix"] = credentials.inbox_prefix.encode()
+    if greeting.tls_required:
+        options["tls"] = credentials.tls.context(address)
+        options["tls_handshake_first"] = greeting.tls_first
+    options |= sign_in(credentials)
+    options |= {"user": credentials.user, "password": credentials.password, "token": credentials.token}
+    return options
+
+
+async def _identify_user(
+    client: DoctorClient, address: str, credentials: Credentials, greeting: Greeting
+) -> Connection:
+    """Ask the server for the user's account and permissions (USER.INFO), and return a connection that knows them.
+
+    If the user's JWT forbids that request, the JWT's own claims are used. Raises ``RefusedError`` if the request has
+    no responder, or the response is not valid.
+    """
+    as_claimed = Connection(client, address, greeting, credentials.account, credentials)
+    if not as_claimed.permits(USER_INFO):
+        return as_claimed
+    # a forbidden request gets no reply, only an error on the connection
+    request = asyncio.ensure_future(client.request(USER_INFO, b"", timeout=_NO_TIMEOUT))
+    denial = asyncio.ensure_future(client.was_denied.wait())
     try:
-        await asyncio.wait({asking, denied}, return_when=asyncio.FIRST_COMPLETED)
-        if not asking.done():
+        await asyncio.wait({request, denial}, return_when=asyncio.FIRST_COMPLETED)
+        if not request.done():
             # many operators allow monitoring tools $SYS.REQ.SERVER.PING.> alone
             only_ping = Permissions(Subjects(("$SYS.REQ.SERVER.PING.>",)))
             return Connection(client, address, greeting, "", replace(credentials, permissions=only_ping))
-        reply = asking.result()
-        envelope = msgspec.json.decode(reply.data, type=Envelope[UserInfo])
+        envelope = msgspec.json.decode(request.result().data, type=Envelope[UserInfo])
     except nats.errors.NoRespondersError:
         raise RefusedError(Missing.of(Reason.NOT_SYSTEM_ACCOUNT, address, "an account", credentials.label)) from None
     except NOT_JSON:
@@ -156,26 +182,33 @@ async def _introduce(client: DoctorClient, address: str, credentials: Credential
             Missing.of(Reason.UNEXPECTED_RESPONSE, address, "an unexpected response to USER.INFO")
         ) from None
     finally:
-        asking.cancel()
-        denied.cancel()
+        request.cancel()
+        denial.cancel()
     user = envelope.data or UserInfo()
+    with_permissions = replace(credentials, permissions=user.permissions or credentials.permissions)
     # identify the server by its INFO: another server of the cluster may respond to USER.INFO (seen on 2.10)
-    permitted = replace(credentials, permissions=user.permissions or credentials.permissions)
-    return Connection(client, address, greeting, user.account, permitted)
+    return Connection(client, address, greeting, user.account, with_permissions)
 
 
-def _refusal(error: BaseException, address: str, credentials: Credentials) -> Missing:
-    if (stated := stated_refusal(str(error), address)) is not None:
-        return stated
-    text = str(error).lower()
-    claims = credentials.claims
-    if "auth" in text and claims is not None and claims.expires_at is not None and claims.expires_at <= time.time():
+def _login_failure(error: BaseException, address: str, credentials: Credentials) -> Missing:
+    """Translate an error of a login into its reason: a refusal by the server, the credentials, TLS or the network."""
+    server_refusal = stated_refusal(str(error), address)
+    if server_refusal is not None:
+        return server_refusal
+    message = str(error).lower()
+    expires_at = credentials.claims.expires_at if credentials.claims is not None else None
+    has_expired = expires_at is not None and expires_at <= time.time()
+    if has_expired and "auth" in message:
         return Missing.of(Reason.CREDENTIALS_EXPIRED, address, name=credentials.label)
-    if isinstance(error, nats.errors.AuthorizationError) or "authorization" in text or "authentication" in text:
+    is_rejected = (
+        isinstance(error, nats.errors.AuthorizationError) or "authorization" in message or "authentication" in message
+    )
+    if is_rejected:
+        # a user that the doctor has made is signed by the cluster's own seed, so its rejection concerns the identity
         reason = Reason.CREDENTIALS_REFUSED if credentials.made is None else Reason.IDENTITY_REFUSED
         return Missing.of(reason, address, name=credentials.label)
     if isinstance(error, ssl.SSLCertVerificationError):
-        return Missing.of(Reason.NO_CONNECTION, address, _unverified(error, credentials))
+        return Missing.of(Reason.NO_CONNECTION, address, _why_untrusted(error, credentials))
     if isinstance(error, ssl.SSLError):
         return Missing.of(Reason.NO_CONNECTION, address, f"TLS failed: {error.reason or 'handshake'}")
     if isinstance(error, OSError):
@@ -183,23 +216,30 @@ def _refusal(error: BaseException, address: str, credentials: Credentials) -> Mi
     return Missing.of(Reason.CONNECTION_FAILED, address, type(error).__name__)
 
 
-def _unverified(error: ssl.SSLCertVerificationError, credentials: Credentials) -> str:
-    text = error.verify_message.lower().rstrip(".")
-    why = f"the certificate is not trusted: {text}"
-    if error.verify_code in UNKNOWN_ISSUER:
-        authority = credentials.tls.authority
-        cause = f"{authority} did not sign it, or its intermediate certificate is missing"
-        return f"{why}; " + (cause if authority else "use --tlsca FILE for its CA certificate")
-    return why
+def _why_untrusted(error: ssl.SSLCertVerificationError, credentials: Credentials) -> str:
+    """Describe why a server's certificate failed verification, with advice if its issuer is unknown."""
+    openssl_message = error.verify_message.lower().rstrip(".")
+    why = f"the certificate is not trusted: {openssl_message}"
+    if error.verify_code not in UNKNOWN_ISSUER:
+        return why
+    ca_file = credentials.tls.authority
+    if ca_file:
+        return f"{why}; {ca_file} did not sign it, or its intermediate certificate is missing"
+    return f"{why}; use --tlsca FILE for its CA certificate"
 
 
-class _Sent(msgspec.Struct):
+class _ReplyWithSender(msgspec.Struct):
     server: Identified
 
 
 def _sender(reply: bytes) -> str:
     """Return the id of the server that a reply is from."""
-    return msgspec.json.decode(reply, type=_Sent).server.id
+    return msgspec.json.decode(reply, type=_ReplyWithSender).server.id
+
+
+def _is_no_responders(message: Msg) -> bool:
+    """Tell whether a message is the server's notice that nobody subscribes to the subject of the request."""
+    return (message.headers or {}).get("Status") == "503"
 
 
 class Connection:
@@ -217,14 +257,15 @@ class Connection:
         account: str | None,
         credentials: Credentials,
     ) -> None:
+        """Wrap a client that has logged in. ``account`` is the user's, or ``None`` if that is unknown."""
         self._client = client
         self._credentials = credentials
         self.address = address
         self.greeting = greeting
         self.server_id = greeting.server_id
         self.account = account or ""
-        is_restricted = not self.permits(f"$SYS.REQ.SERVER.{self.server_id}.VARZ")
-        self.names = {self.server_id: greeting.server_name} if is_restricted else None
+        may_address_by_id = self.permits(f"$SYS.REQ.SERVER.{self.server_id}.VARZ")
+        self.names = None if may_address_by_id else {self.server_id: greeting.server_name}
         self.record: Record | None = None
 
     def permits(self, subject: str) -> bool:
@@ -256,38 +297,48 @@ class Connection:
     ) -> Evidence[V]:
         """Ask one server for one of its monitoring endpoints (``$SYS.REQ.SERVER.<id>.<endpoint>``).
 
-        Pass ``is_recorded=False`` if the response contains client JWTs: a bearer JWT alone is enough to log in.
+        The response is decoded as the type ``answer``, and ``understand`` converts that to the result. Any failure
+        is returned as ``Missing``. Pass ``is_recorded=False`` if the response contains client JWTs: a bearer JWT
+        alone is enough to log in.
         """
-        subject = f"$SYS.REQ.SERVER.{'PING' if self.names is not None else server_id}.{endpoint}"
-        options |= self._filter(server_id)
+        # a user that may not address a server by its id must broadcast, with the server's name as a filter
+        is_broadcast = self.names is not None
+        recipient = "PING" if is_broadcast else server_id
+        subject = f"$SYS.REQ.SERVER.{recipient}.{endpoint}"
+        options |= self._name_filter(server_id)
         body = msgspec.json.encode(options) if options else b""
         if not self.permits(subject):
             # every monitoring user may ask for VARZ
-            return Missing.of(Reason.NOT_ALLOWED, endpoint) if self.permits(_PING_VARZ) else self._not_system()
+            is_monitoring_user = self.permits(_PING_VARZ)
+            return Missing.of(Reason.NOT_ALLOWED, endpoint) if is_monitoring_user else self._not_system_account()
         try:
             reply = await self._request(subject, body, deadline)
-            if self.names is not None and _sender(reply) != server_id:
+            if is_broadcast and _sender(reply) != server_id:
+                # a server with a similar name has responded first
                 reply = await self._reply_of(server_id, subject, body, deadline)
             if self.record is not None and is_recorded:
                 self.record(server_id, endpoint, reply)
-            kind: type[Envelope[A]] = Envelope[answer]  # type: ignore[valid-type]
-            envelope = msgspec.json.decode(reply, type=kind)
+            envelope_type: type[Envelope[A]] = Envelope[answer]  # type: ignore[valid-type]
+            envelope = msgspec.json.decode(reply, type=envelope_type)
         except (TimeoutError, nats.errors.TimeoutError):
             return Missing.of(Reason.REQUEST_TIMED_OUT, endpoint)
         except nats.errors.NoRespondersError:
-            return self._without_responder(server_id, endpoint)
+            return self._why_no_responder(server_id, endpoint)
         except NOT_JSON as error:
             return Missing.of(Reason.UNEXPECTED_RESPONSE, endpoint, f"an unexpected response: {error}")
         except (OSError, nats.errors.Error) as error:
             return Missing.of(Reason.CONNECTION_LOST, endpoint, type(error).__name__)
-        else:
-            if envelope.data is not None:
-                return Seen(understand(envelope.data), endpoint, read_at=time.time())
-            text = f"an error: {envelope.error.description}" if envelope.error else "no data"
-            return Missing.of(Reason.UNEXPECTED_RESPONSE, endpoint, text)
+        if envelope.data is None:
+            detail = f"an error: {envelope.error.description}" if envelope.error else "no data"
+            return Missing.of(Reason.UNEXPECTED_RESPONSE, endpoint, detail)
+        return Seen(understand(envelope.data), endpoint, read_at=time.time())
 
     async def _request(self, subject: str, body: bytes, deadline: Deadline) -> bytes:
-        """Return the reply to a request. It is progress for all requests with that deadline, which queue behind it."""
+        """Send a request, and return the body of its reply. Raises ``TimeoutError`` at the deadline.
+
+        A reply counts as progress for all requests with that deadline, because they queue behind this one on the
+        server.
+        """
         if not deadline.remaining:
             # a fast server could otherwise deliver pages forever
             raise TimeoutError
@@ -296,18 +347,22 @@ class Connection:
         deadline.note_progress()
         return reply.data
 
-    def _without_responder(self, server_id: str, endpoint: str) -> Missing:
+    def _why_no_responder(self, server_id: str, endpoint: str) -> Missing:
+        """Return the reason for a request without responders.
+
+        The connected server itself lacks a responder only if it is old, or if the user is not of the system account.
+        """
         if server_id != self.server_id:
             return Missing.of(Reason.NO_RESPONDER, endpoint)
         if endpoint == "RAFTZ" and self.greeting.version not in SYSTEM_RAFTZ:
             return Missing.of(Reason.NOT_READ, endpoint, "needs nats-server 2.10.26 or later")
-        return self._not_system()
+        return self._not_system_account()
 
-    def _not_system(self) -> Missing:
+    def _not_system_account(self) -> Missing:
         account = f"account {self.account}" if self.account else "an account"
         return Missing.of(Reason.NOT_SYSTEM_ACCOUNT, self.address, account, self._credentials.label)
 
-    def _filter(self, server_id: str) -> dict[str, bool | int | str]:
+    def _name_filter(self, server_id: str) -> dict[str, bool | int | str]:
         """Return the options by which only one of all servers responds to a request."""
         if self.names is None:
             return {}
@@ -319,16 +374,19 @@ class Connection:
         Servers before 2.12 lack ``exact_match``: node10 responds to a request for node1.
         """
 
-        def is_there(replies: list[bytes]) -> bool:
+        def ends_with_wanted_reply(replies: list[bytes]) -> bool:
             return bool(replies) and _sender(replies[-1]) == server_id
 
-        replies = await self.gather(subject, is_there, deadline, body)
-        if not is_there(replies):
+        replies = await self.gather(subject, ends_with_wanted_reply, deadline, body)
+        if not ends_with_wanted_reply(replies):
             raise TimeoutError
         return replies[-1]
 
     async def call(self, subject: str, deadline: Deadline, body: bytes = b"") -> Evidence[bytes]:
-        """Send a request to a service, and return the body of its reply."""
+        """Send a request to a service, and return the body of its reply.
+
+        A failure, or an error that the service reports in a header, is returned as ``Missing``.
+        """
         if not self.permits(subject):
             return Missing.of(Reason.NOT_ALLOWED, subject)
         try:
@@ -353,26 +411,32 @@ class Connection:
         linger: float = 0.0,
         grace: float = math.inf,
     ) -> list[bytes]:
-        """Publish a request. Collect replies until time is over, or ``linger`` seconds after there are ``enough``.
+        """Publish a request that several servers can respond to, and return the replies in the order of their arrival.
 
-        After a reply, the next one gets ``grace`` seconds, or a multiple of the time so far if that is longer.
+        ``enough`` is called with the replies so far: once before the first, and then after each. Collecting ends at
+        the deadline, or ``linger`` seconds after there are enough. After the first reply, it also ends if the next
+        one takes longer than both ``grace`` seconds and a multiple of the time so far.
+
+        Nothing is raised. The result is empty if the user may not send the request, and partial after an error.
         """
         if not self.permits(subject):
             return []
         inbox = self._client.new_inbox()
         began = now()
         replies: list[bytes] = []
-        # after an error, return the replies received so far
         with suppress(OSError, nats.errors.Error):
             subscription = await self._client.subscribe(inbox)
             await self._client.publish(subject, body, reply=inbox)
             with suppress(TimeoutError):
-                while not (is_enough := enough(replies)) or linger:
-                    if is_enough and deadline.remaining > linger:
-                        deadline = Deadline.after(linger)
-                    wait = max(grace, _SLOWER * (now() - began)) if replies else math.inf
-                    message = await subscription.next_msg(timeout=max(0.001, min(wait, deadline.remaining)))
-                    if message.headers and message.headers.get("Status") == "503":
+                while True:
+                    if enough(replies):
+                        if not linger:
+                            break
+                        if deadline.remaining > linger:
+                            deadline = Deadline.after(linger)
+                    patience = max(grace, _MAX_SLOWDOWN * (now() - began)) if replies else math.inf
+                    message = await subscription.next_msg(timeout=max(0.001, min(patience, deadline.remaining)))
+                    if _is_no_responders(message):
                         break
                     replies.append(message.data)
                     deadline.note_progress()
@@ -380,30 +444,36 @@ class Connection:
         return replies
 
     async def gather_each(self, subjects: Sequence[str], count: int, deadline: Deadline) -> list[list[bytes]]:
-        """Publish a request to each subject. Return the replies to each, when all have ``count`` or time is over."""
+        """Publish an empty request to each subject, and return a list of replies for each, in the same order.
+
+        Collecting ends when every request has ``count`` replies, one has no responders, the deadline passes, or the
+        connection fails. Nothing is sent unless the user may use all subjects.
+        """
         inbox = self._client.new_inbox()
-        replies: dict[str, list[bytes]] = {f"{inbox}.{number}": [] for number in range(len(subjects))}
-        incomplete = set(replies)
-        is_over = asyncio.Event()
+        replies_by_inbox: dict[str, list[bytes]] = {f"{inbox}.{number}": [] for number in range(len(subjects))}
+        incomplete_inboxes = set(replies_by_inbox)
+        is_finished = asyncio.Event()
 
         async def receive(message: Msg) -> None:
-            if message.headers and message.headers.get("Status") == "503":
-                is_over.set()
-            elif (received := replies.get(message.subject)) is not None:
+            """Add a reply to those of its request, and signal when no further reply is expected."""
+            if _is_no_responders(message):
+                is_finished.set()
+            elif message.subject in replies_by_inbox:
                 deadline.note_progress()
-                received.append(message.data)
-                if len(received) == count:
-                    incomplete.remove(message.subject)
-                if not incomplete:
-                    is_over.set()
+                replies = replies_by_inbox[message.subject]
+                replies.append(message.data)
+                if len(replies) == count:
+                    incomplete_inboxes.remove(message.subject)
+                if not incomplete_inboxes:
+                    is_finished.set()
 
         if all(map(self.permits, subjects)):
             with suppress(OSError, nats.errors.Error):
                 subscription = await self._client.subscribe(f"{inbox}.*", cb=receive)
-                for subject, reply in zip(subjects, replies, strict=True):
-                    await self._client.publish(subject, reply=reply)
+                for subject, reply_subject in zip(subjects, replies_by_inbox, strict=True):
+                    await self._client.publish(subject, reply=reply_subject)
                 with suppress(TimeoutError):
                     async with deadline.enforced():
-                        await is_over.wait()
+                        await is_finished.wait()
                 await subscription.unsubscribe()
-        return list(replies.values())
+        return list(replies_by_inbox.values())

@@ -24,7 +24,7 @@ from symphony_doctor.sources.child_environment import child_environment
 from symphony_doctor.sources.files.reading import list_directory, read_text
 from symphony_doctor.sources.nats.credentials import Credentials, Tls, checked_tls, creds_file, nkey_file
 
-_LIMIT = 1024 * 1024
+_MAX_FILE_BYTES = 1024 * 1024
 _MAX_CONTEXTS = 1000
 _NSC_SECONDS = 10
 
@@ -39,7 +39,7 @@ _VARIABLES = {
     "cert": "NATS_CERT",
     "key": "NATS_KEY",
 }
-_WHO = frozenset({"user", "password", "token", "creds", "nkey"})
+_CREDENTIAL_FIELDS = frozenset({"user", "password", "token", "creds", "nkey"})
 
 
 class Context(Struct, frozen=True):
@@ -86,63 +86,85 @@ def read_nats_environment(
     Credentials in variables replace those of the context as a whole, because a mix would not be valid. With
     ``who_is_given``, the command line has credentials, and those of both sources are ignored.
     """
-    own = Settings(**{field: environment.get(name, "").strip() for field, name in _VARIABLES.items()})
-    saved = _saved(context, environment, "NATS_CONTEXT") if context else Settings()
-    who = next((field for field in ("user", "creds", "nkey", "token") if getattr(own, field)), "")
-    not_of_context = _WHO if who or who_is_given else frozenset()
-    joined = {field: getattr(saved, field) for field in _VARIABLES if field not in not_of_context}
-    joined["inbox_prefix"] = saved.inbox_prefix
-    not_of_variables = _WHO if who_is_given else frozenset()
-    joined |= {
-        field: getattr(own, field) for field in _VARIABLES if getattr(own, field) and field not in not_of_variables
-    }
-    variable = _VARIABLES.get(who, "")
-    name = f"context {context}"
-    said_tls = "NATS_CA, NATS_CERT or NATS_KEY" if own.ca or own.cert or own.key else name
-    found = _understood(Settings(**joined), variable or name, said_tls, f"the user of {variable}" if variable else name)
-    return NatsEnvironment(found, _VARIABLES["url"] if own.url else name, variable or name)
+    from_variables = Settings(**{field: environment.get(name, "").strip() for field, name in _VARIABLES.items()})
+    from_context = _read_saved_settings(context, environment, "NATS_CONTEXT") if context else Settings()
+    # the first of these that is set decides how to log in, as in the nats command line
+    credential_field = next(
+        (field for field in ("user", "creds", "nkey", "token") if getattr(from_variables, field)), ""
+    )
+
+    merged = Settings(inbox_prefix=from_context.inbox_prefix)
+    for field in _VARIABLES:
+        value = getattr(from_variables, field)
+        if field in _CREDENTIAL_FIELDS and who_is_given:
+            continue
+        may_use_context = field not in _CREDENTIAL_FIELDS or not credential_field
+        if not value and may_use_context:
+            value = getattr(from_context, field)
+        setattr(merged, field, value)
+
+    # messages name the variable or the context that a setting came from
+    context_label = f"context {context}"
+    credential_variable = _VARIABLES.get(credential_field, "")
+    credentials_from = credential_variable or context_label
+    servers_from = _VARIABLES["url"] if from_variables.url else context_label
+    has_tls_variable = from_variables.ca or from_variables.cert or from_variables.key
+    tls_from = "NATS_CA, NATS_CERT or NATS_KEY" if has_tls_variable else context_label
+    user_label = f"the user of {credential_variable}" if credential_variable else context_label
+    return NatsEnvironment(_validate(merged, credentials_from, tls_from, user_label), servers_from, credentials_from)
 
 
 def nats_context(name: str, environment: Mapping[str, str], option: str = "--context") -> Context:
     """Read a saved context, ``nats/context/NAME.json`` below the user's configuration folder; raise ``InputError``."""
-    said_it = f"{option} {name}"
-    context = _understood(_saved(name, environment, option), said_it, said_it, f"context {name}")
+    source = f"{option} {name}"
+    user_label = f"context {name}"
+    context = _validate(_read_saved_settings(name, environment, option), source, source, user_label)
     # a context without credentials means an anonymous login
-    return replace(context, credentials=context.credentials or Credentials(label=f"context {name}", tls=context.tls))
+    return replace(context, credentials=context.credentials or Credentials(label=user_label, tls=context.tls))
 
 
 def selected_context(environment: Mapping[str, str]) -> str:
     """Return the name that ``nats context select`` wrote, or an empty string."""
     if not environment.get("XDG_CONFIG_HOME") and not environment.get("HOME"):
         return ""
-    found = read_text(_folder(environment) / "context.txt", _LIMIT)
-    return found.value.decode("utf-8", "replace").strip() if isinstance(found, Seen) else ""
+    content = read_text(_nats_config_folder(environment) / "context.txt", _MAX_FILE_BYTES)
+    return content.value.decode("utf-8", "replace").strip() if isinstance(content, Seen) else ""
 
 
 def saved_contexts(environment: Mapping[str, str]) -> tuple[tuple[str, tuple[str, ...]], ...]:
     """Return the saved contexts that can be read, by name, each with its servers."""
-    found = []
-    listed = list_directory(_folder(environment) / "context", _MAX_CONTEXTS)
-    for file in listed.value if isinstance(listed, Seen) else ():
-        name = file.removesuffix(".json")
-        try:
-            url = _saved(name, environment, "context", looks_up=False).url if name != file else ""
-        except InputError:
-            continue
-        found.append((name, tuple(each.strip() for each in url.split(",") if each.strip())))
-    return tuple(found)
+    listing = list_directory(_nats_config_folder(environment) / "context", _MAX_CONTEXTS)
+    file_names = listing.value if isinstance(listing, Seen) else ()
+    contexts = []
+    for file_name in file_names:
+        name = file_name.removesuffix(".json")
+        url = ""
+        if file_name.endswith(".json"):
+            try:
+                url = _read_saved_settings(name, environment, "context", may_run_nsc=False).url
+            except InputError:
+                continue  # an invalid context is not offered
+        contexts.append((name, _split_urls(url)))
+    return tuple(contexts)
 
 
-def _understood(settings: Settings, option: str, said_tls: str, label: str) -> Context:
-    """Validate the files in ``settings``. Raises ``InputError``, which names ``option``, ``said_tls`` or the file."""
+def _split_urls(urls: str) -> tuple[str, ...]:
+    return tuple(url.strip() for url in urls.split(",") if url.strip())
+
+
+def _validate(settings: Settings, credentials_from: str, tls_from: str, user_label: str) -> Context:
+    """Check the files that ``settings`` name, and return the settings as a context.
+
+    Raises ``InputError``, which names the file, or its source: ``credentials_from`` or ``tls_from``. ``user_label``
+    names a user in reports if its credentials have no file.
+    """
     # as in the nats command line, a certificate or a key alone is ignored
     certificate, key = (settings.cert, settings.key) if settings.cert and settings.key else ("", "")
-    tls = checked_tls(_path(settings.ca), _path(certificate), _path(key), said_tls)
-    servers = tuple(url.strip() for url in settings.url.split(",") if url.strip())
-    credentials = _credentials(settings, option, label, tls)
+    tls = checked_tls(_path(settings.ca), _path(certificate), _path(key), tls_from)
+    credentials = _credentials(settings, credentials_from, user_label, tls)
     if credentials is not None:
         credentials = replace(credentials, inbox_prefix=settings.inbox_prefix.removesuffix("."))
-    return Context(servers, credentials, tls)
+    return Context(_split_urls(settings.url), credentials, tls)
 
 
 def _path(written: str) -> Path | None:
@@ -150,6 +172,10 @@ def _path(written: str) -> Path | None:
 
 
 def _credentials(settings: Settings, option: str, label: str, tls: Tls) -> Credentials | None:
+    """Return the credentials that the nats command line would choose; ``None`` if the settings have none.
+
+    A user without a password is a token. Raises ``InputError`` for an invalid file, and names ``option`` in it.
+    """
     if settings.user and settings.password:
         return Credentials(user=settings.user, password=settings.password, label=label, tls=tls)
     if settings.user:
@@ -161,25 +187,33 @@ def _credentials(settings: Settings, option: str, label: str, tls: Tls) -> Crede
     return Credentials(token=settings.token, label=label, tls=tls) if settings.token else None
 
 
-def _folder(environment: Mapping[str, str]) -> Path:
+def _nats_config_folder(environment: Mapping[str, str]) -> Path:
     base = Path(environment.get("XDG_CONFIG_HOME") or Path(environment.get("HOME", "/")) / ".config")
     return base / "nats"
 
 
-def _saved(name: str, environment: Mapping[str, str], option: str, *, looks_up: bool = True) -> Settings:
+def _read_saved_settings(
+    name: str, environment: Mapping[str, str], option: str, *, may_run_nsc: bool = True
+) -> Settings:
+    """Read the JSON file of a saved context. If the context refers to a user of nsc, complete it from there.
+
+    Raises ``InputError`` if the name or the file is not valid. The message begins with ``option``.
+    """
     if "/" in name or name in {"", ".", ".."}:
         raise InputError(f"{option}: {name!r} is not a valid context name; `nats context ls` lists all contexts")
-    path = _folder(environment) / "context" / f"{name}.json"
-    found = read_text(path, _LIMIT)
-    if isinstance(found, Missing):
-        raise InputError(f"{option} {name}: {found.why}; `nats context ls` lists all contexts")
+    path = _nats_config_folder(environment) / "context" / f"{name}.json"
+    content = read_text(path, _MAX_FILE_BYTES)
+    if isinstance(content, Missing):
+        raise InputError(f"{option} {name}: {content.why}; `nats context ls` lists all contexts")
     try:
-        settings = msgspec.json.decode(found.value, type=Settings)
+        settings = msgspec.json.decode(content.value, type=Settings)
     except (*NOT_JSON, ValueError):
         raise InputError(
             f"{option} {name}: {path} is not a context of the nats command line. Expected a JSON object"
         ) from None
-    return _looked_up(settings, environment, f"{option} {name}") if looks_up and settings.nsc else settings
+    if may_run_nsc and settings.nsc:
+        return _complete_from_nsc(settings, environment, f"{option} {name}")
+    return settings
 
 
 class _Operator(msgspec.Struct):
@@ -191,14 +225,17 @@ class _Profile(msgspec.Struct):
     operator: _Operator = msgspec.field(default_factory=_Operator)
 
 
-def _looked_up(settings: Settings, environment: Mapping[str, str], option: str) -> Settings:
-    """Take credentials and servers that a context lacks from nsc, as the nats command line does."""
+def _complete_from_nsc(settings: Settings, environment: Mapping[str, str], option: str) -> Settings:
+    """Run nsc to fill in the credentials and the servers that a context lacks, as the nats command line does.
+
+    ``settings`` is changed and returned. Raises ``InputError`` if nsc is not installed, or fails.
+    """
     command = ("nsc", "generate", "profile", settings.nsc)
     program = shutil.which("nsc", path=environment.get("PATH"))
     if program is None:
         raise InputError(f"{option}: cannot resolve {settings.nsc}, because nsc is not installed")
     try:
-        done = subprocess.run(
+        process = subprocess.run(
             (program, *command[1:]),
             capture_output=True,
             timeout=_NSC_SECONDS,
@@ -206,7 +243,7 @@ def _looked_up(settings: Settings, environment: Mapping[str, str], option: str) 
             env=child_environment(environment),
             stdin=subprocess.DEVNULL,
         )
-        profile = msgspec.json.decode(done.stdout, type=_Profile)
+        profile = msgspec.json.decode(process.stdout, type=_Profile)
     except (OSError, subprocess.SubprocessError, *NOT_JSON, ValueError):
         raise InputError(
             f"{option}: cannot resolve {settings.nsc}. Run `{shell_line(*command)}` to see the reason"

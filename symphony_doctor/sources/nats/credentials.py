@@ -29,7 +29,7 @@ from symphony_doctor.sources.files.reading import read_file, read_raw, read_text
 from symphony_doctor.sources.node.tokens import token_of
 from symphony_doctor.sources.tls_context import client_context
 
-_LIMIT = 1024 * 1024
+_MAX_FILE_BYTES = 1024 * 1024
 
 
 class Tls(Struct, frozen=True):
@@ -51,36 +51,43 @@ class Tls(Struct, frozen=True):
 
     def over(self, other: Tls) -> Tls:
         """Return a copy with the unset files taken from ``other``. A certificate and its key stay together."""
-        mine = self if self.certificate is not None else other
-        return Tls(self.authority or other.authority, mine.certificate, mine.key)
+        with_certificate = self if self.certificate is not None else other
+        return Tls(self.authority or other.authority, with_certificate.certificate, with_certificate.key)
 
     def with_nodes(self, configs: Iterable[NatsConfig]) -> Tls:
-        """Return a copy that uses the TLS files of the local nodes as defaults, or the certificates of remote ones."""
-        own = [each.client_tls for each in configs if each.client_tls is not None]
-        paths = tuple(Path(path) for each in own for path in (each.certificate, each.authorities) if path)
-        remote = tuple(sorted(set(remote_certificates().values())))
-        found = replace(self, of_nodes=paths, of_remote_nodes=remote)
-        pair = next((each for each in own if each.key), None)
-        if self.certificate is not None or pair is None:
-            return found
+        """Return a copy that also trusts the certificates of the nodes: the local ones in ``configs``, and remote ones.
+
+        If no client certificate is set, the copy uses the certificate and key of the first local node that has a key,
+        provided that they can be loaded.
+        """
+        tls_blocks = [config.client_tls for config in configs if config.client_tls is not None]
+        local_files: list[Path] = []
+        for block in tls_blocks:
+            local_files += [Path(path) for path in (block.certificate, block.authorities) if path]
+        remote_contents = tuple(sorted(set(remote_certificates().values())))
+        trusting_nodes = replace(self, of_nodes=tuple(local_files), of_remote_nodes=remote_contents)
+        block_with_key = next((block for block in tls_blocks if block.key), None)
+        if self.certificate is not None or block_with_key is None:
+            return trusting_nodes
         # routes use the same certificate as their client certificate
-        both = replace(found, certificate=Path(pair.certificate), key=Path(pair.key))
+        as_node = replace(trusting_nodes, certificate=Path(block_with_key.certificate), key=Path(block_with_key.key))
         try:
-            both.context()
+            as_node.context()
         except InputError:
-            return found
-        return both
+            return trusting_nodes
+        return as_node
 
     def context(self, address: str = "") -> ssl.SSLContext:
         """Return an SSL context that verifies the server. Raises ``InputError``, which names the file."""
-        versions = tuple(map(_written_at, (self.authority, self.certificate, self.key, *self.of_nodes)))
+        modification_times = tuple(map(_modified_at, (self.authority, self.certificate, self.key, *self.of_nodes)))
+        host, _, _ = address.rpartition(":")
         # the local node is reached on loopback, which its certificate does not name
-        is_local = bool(self.of_nodes or self.of_remote_nodes) and address.rpartition(":")[0] in LOOPBACK_HOSTS
-        checks_name = address not in self.forwarded and not is_local
-        return _context(replace(self, forwarded=frozenset()), versions, checks_name=checks_name)
+        is_local_node = bool(self.of_nodes or self.of_remote_nodes) and host in LOOPBACK_HOSTS
+        checks_name = address not in self.forwarded and not is_local_node
+        return _cached_context(replace(self, forwarded=frozenset()), modification_times, checks_name=checks_name)
 
 
-def _written_at(path: Path | None) -> int:
+def _modified_at(path: Path | None) -> int:
     try:
         return path.stat().st_mtime_ns if path is not None else 0
     except OSError:
@@ -88,24 +95,29 @@ def _written_at(path: Path | None) -> int:
 
 
 @lru_cache(maxsize=8)
-def _context(tls: Tls, _versions: tuple[int, ...], *, checks_name: bool) -> ssl.SSLContext:
-    """Return a cached SSL context, because loading the system's CA certificates takes longer than a request."""
+def _cached_context(tls: Tls, _modification_times: tuple[int, ...], *, checks_name: bool) -> ssl.SSLContext:
+    """Return an SSL context with the CA certificates and the client certificate of ``tls``. Raises ``InputError``.
+
+    It is cached, because loading the system's CA certificates takes longer than a request. ``_modification_times``
+    is only a part of the cache key, so that a changed file is loaded again.
+    """
     try:
         context = client_context(tls.authority, trusts_system=tls.authority is None)
     except (OSError, ValueError):
         raise InputError(f"{tls.authority} contains no CA certificate in PEM format") from None
     context.check_hostname = checks_name
+    # a CA file that the user has given is the only one to be trusted
     if tls.authority is None:
-        files = (read_text(path, _LIMIT) for path in tls.of_nodes)
-        of_local_nodes = (found.value for found in files if isinstance(found, Seen))
-        for certificates in (*of_local_nodes, *tls.of_remote_nodes):
+        local_files = [read_text(path, _MAX_FILE_BYTES) for path in tls.of_nodes]
+        local_contents = [file.value for file in local_files if isinstance(file, Seen)]
+        for certificates in (*local_contents, *tls.of_remote_nodes):
             with suppress(OSError, ValueError):  # checks report a file that cannot be used
                 context.load_verify_locations(cadata=certificates.decode("ascii", "ignore"))
     if tls.certificate is not None:
         try:
             context.load_cert_chain(tls.certificate, tls.key, password="")
         except (OSError, ValueError) as error:
-            raise InputError(_unusable(tls.certificate, tls.key, error)) from None
+            raise InputError(_why_unusable(tls.certificate, tls.key, error)) from None
     return context
 
 
@@ -134,12 +146,14 @@ class Credentials(Struct, frozen=True):
     @property
     def account(self) -> str | None:
         """Return the public key of the user's account, if it is known before a login."""
-        return self.made.account if self.made else self.claims.account if self.claims else None
+        if self.made:
+            return self.made.account
+        return self.claims.account if self.claims else None
 
     @property
     def signs(self) -> bool:
         """Tell whether a login proves the user by a signature, which gives no secret to the server."""
-        return any(each is not None for each in (self.creds_file, self.nkey_file, self.made))
+        return self.creds_file is not None or self.nkey_file is not None or self.made is not None
 
     def __repr__(self) -> str:
         """Show only the label, never a secret."""
@@ -148,20 +162,21 @@ class Credentials(Struct, frozen=True):
 
 def checked_tls(authority: Path | None, certificate: Path | None, key: Path | None, option: str) -> Tls:
     """Validate the TLS files. Raises ``InputError``, which names ``option`` or the file."""
-    for path in (authority, certificate, key):
-        found = read_file(path, _LIMIT) if path is not None else None
-        if isinstance(found, Missing):
-            raise InputError(f"{option}: {found.why}")
-        # OpenSSL opens these files itself
-        if found is not None and (encoding := wide_encoding(found.value)):
+    given_paths = [path for path in (authority, certificate, key) if path is not None]
+    for path in given_paths:
+        content = read_file(path, _MAX_FILE_BYTES)
+        if isinstance(content, Missing):
+            raise InputError(f"{option}: {content.why}")
+        # OpenSSL opens these files itself, so the doctor cannot convert their encoding
+        if encoding := wide_encoding(content.value):
             raise InputError(f"{option}: {path} is in {encoding}. Save it as UTF-8")
     tls = Tls(authority, certificate, key)
-    if tls != Tls():
-        tls.context()
+    if given_paths:
+        tls.context()  # raises for a file that OpenSSL cannot load
     return tls
 
 
-def _unusable(certificate: Path, key: Path | None, error: OSError | ValueError) -> str:
+def _why_unusable(certificate: Path, key: Path | None, error: OSError | ValueError) -> str:
     """Return the error message for an unusable client certificate or key. It never quotes the key."""
     reason = (getattr(error, "reason", None) or "").upper()
     if "MISMATCH" in reason:
@@ -173,7 +188,7 @@ def _unusable(certificate: Path, key: Path | None, error: OSError | ValueError) 
 
 def creds_file(path: Path, option: str = "--creds") -> Credentials:
     """Check that a .creds file is there, readable and holds a JWT and a seed; raise ``InputError``."""
-    user = _user(read_raw(path, option).decode("utf-8", "replace"))
+    user = _decode_user(read_raw(path, option).decode("utf-8", "replace"))
     if isinstance(user, str):
         raise InputError(
             f"{option}: {path} is not a valid credentials file: {user}. Expected a NATS USER JWT and a USER NKEY SEED "
@@ -185,14 +200,14 @@ def creds_file(path: Path, option: str = "--creds") -> Credentials:
 
 def by_account(credentials: Iterable[Credentials]) -> dict[str, Credentials]:
     """Return the first credentials with a .creds file for each account, by the public key of the account."""
-    found: dict[str, Credentials] = {}
-    for each in credentials:
-        if each.creds_file is not None and each.claims is not None and each.claims.account is not None:
-            found.setdefault(each.claims.account, each)
-    return found
+    first_users: dict[str, Credentials] = {}
+    for user in credentials:
+        if user.creds_file is not None and user.claims is not None and user.claims.account is not None:
+            first_users.setdefault(user.claims.account, user)
+    return first_users
 
 
-def _user(text: str) -> jwt.Jwt | str:
+def _decode_user(text: str) -> jwt.Jwt | str:
     """Return the user claims of a .creds file, or an error message that does not quote the file."""
     try:
         user = jwt.decode(jwt.undecorated(text), "user")
@@ -207,27 +222,27 @@ def _user(text: str) -> jwt.Jwt | str:
 
 
 def sign_in(credentials: Credentials) -> dict[str, Callable[..., bytes | bytearray]]:
-    """Return the options of the client for a user with a JWT; none for other credentials."""
+    """Return the callbacks with which nats-py sends a user's JWT and signs the nonce; none without a JWT."""
     made = credentials.made
     if made is None:
-        return {} if credentials.creds_file is None else _from_file(credentials.creds_file, credentials.claims)
+        return {} if credentials.creds_file is None else _callbacks_for_file(credentials.creds_file, credentials.claims)
     return {
         "user_jwt_cb": lambda: bytearray(made.jwt.encode()),
         "signature_cb": lambda nonce: base64.b64encode(nkey.sign(made.seed, nonce.encode())),
     }
 
 
-def _from_file(path: Path, user: Token | None) -> dict[str, Callable[..., bytes | bytearray]]:
+def _callbacks_for_file(path: Path, user: Token | None) -> dict[str, Callable[..., bytes | bytearray]]:
     """Return the login callbacks for nats-py. Each call reads the file again, so that the seed is not kept.
 
     The reader of nats-py loops forever on a file with unexpected text in its BEGIN lines.
     """
 
     def token() -> bytearray:
-        return bytearray(jwt.undecorated(_again(path)).strip().encode())
+        return bytearray(jwt.undecorated(_read_again(path)).strip().encode())
 
     def signature(nonce: str) -> bytes:
-        for seed in nkey.seeds_of(_again(path), nkey.Kind.USER):
+        for seed in nkey.seeds_of(_read_again(path), nkey.Kind.USER):
             if user is None or nkey.public_of_seed(seed) == user.subject:
                 return base64.b64encode(nkey.sign(seed, nonce.encode()))
         raise OSError("the credentials file no longer contains the user's seed")
@@ -235,12 +250,12 @@ def _from_file(path: Path, user: Token | None) -> dict[str, Callable[..., bytes 
     return {"user_jwt_cb": token, "signature_cb": signature}
 
 
-def _again(path: Path) -> str:
+def _read_again(path: Path) -> str:
     """Read a validated file again. Raises ``OSError`` if it is no longer readable."""
-    found = read_text(path, _LIMIT)
-    if isinstance(found, Missing):
-        raise OSError(found.why)
-    return found.value.decode("utf-8", "replace")
+    content = read_text(path, _MAX_FILE_BYTES)
+    if isinstance(content, Missing):
+        raise OSError(content.why)
+    return content.value.decode("utf-8", "replace")
 
 
 def nkey_file(path: Path, option: str = "--nkey") -> Credentials:
@@ -252,7 +267,7 @@ def nkey_file(path: Path, option: str = "--nkey") -> Credentials:
 
 def nkey_seed(path: Path) -> str:
     """Return the seed in a validated nkey file, bare or between BEGIN and END lines. Raises ``OSError``."""
-    seeds = nkey.seeds_of(_again(path), nkey.Kind.USER)
+    seeds = nkey.seeds_of(_read_again(path), nkey.Kind.USER)
     if not seeds:
         raise OSError("the nkey file no longer contains a seed")
     return seeds[0]
@@ -265,7 +280,9 @@ def exposure(path: Path) -> str | None:
     except OSError:
         return None
     mode = stat.S_IMODE(status.st_mode)
-    if not mode & 0o077 or os.geteuid() not in {0, status.st_uid}:
+    is_accessible_to_others = bool(mode & 0o077)
+    can_change_mode = os.geteuid() in {0, status.st_uid}
+    if not (is_accessible_to_others and can_change_mode):
         return None
-    change = shell_line("chmod", "600", path_argument(str(path)))
-    return f"warning: other users can read the secret in {path} (mode {mode:04o}). Run `{change}`"
+    command = shell_line("chmod", "600", path_argument(str(path)))
+    return f"warning: other users can read the secret in {path} (mode {mode:04o}). Run `{command}`"

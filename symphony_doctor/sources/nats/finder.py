@@ -30,15 +30,15 @@ class ServerFinder:
         self._tasks = tasks
         self._control = control
         self._seconds = seconds
-        self._found: list[ServerAnswers] = []
-        self._pending = 0
+        self._results: list[ServerAnswers] = []
+        self._running_searches = 0
         self._changed = asyncio.Event()
 
     def search(self, key: Hashable, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Start work that may find more addresses. Readers wait for it."""
         if not self._tasks.has(key):
-            self._pending += 1
-            self._tasks.begin(key, work()).add_done_callback(self._ended)
+            self._running_searches += 1
+            self._tasks.begin(key, work()).add_done_callback(self._on_search_ended)
 
     def ask(self, address: Address) -> None:
         """Read the INFO of a specified or configured address. A failure is a result, too."""
@@ -50,47 +50,48 @@ class ServerFinder:
 
     async def results(self) -> AsyncIterator[ServerAnswers]:
         """Yield the greeting or the failure of each address, until all searches have ended."""
-        at = 0
-        while at < len(self._found) or self._pending:
-            if at < len(self._found):
-                at += 1
-                yield self._found[at - 1]
+        next_index = 0
+        while next_index < len(self._results) or self._running_searches:
+            if next_index < len(self._results):
+                next_index += 1
+                yield self._results[next_index - 1]
             else:
                 await self._changed.wait()
 
     async def servers(self) -> AsyncIterator[tuple[ServerAnswers, Greeting]]:
         """Yield the results that have a greeting."""
-        async for each in self.results():
-            if isinstance(each.greeting, Seen):
-                yield each, each.greeting.value
+        async for greeted in self.results():
+            if isinstance(greeted.greeting, Seen):
+                yield greeted, greeted.greeting.value
 
     async def _ask(self, address: Address) -> None:
-        self._add(await self._greeting(address, self._seconds))
+        self._add(await self._read_greeting(address, self._seconds))
 
     async def _follow(self, address: Address, server_id: str) -> None:
+        """Read the greeting at a guessed address, and add it if it is from a new server that fits ``server_id``."""
         try:
             async with asyncio.timeout(brief(self._seconds)):
-                greeted = await self._greeting(address, brief(self._seconds))
+                greeted = await self._read_greeting(address, brief(self._seconds))
         except TimeoutError:
-            return
-        found = greeted.server_id
-        if found is not None and server_id in {"", found} and all(each.server_id != found for each in self._found):
+            return  # the failure of a guess is not a result
+        is_wanted_server = greeted.server_id is not None and server_id in {"", greeted.server_id}
+        if is_wanted_server and all(earlier.server_id != greeted.server_id for earlier in self._results):
             self._add(replace(greeted, is_found=True))
 
-    async def _greeting(self, address: Address, seconds: float) -> ServerAnswers:
+    async def _read_greeting(self, address: Address, seconds: float) -> ServerAnswers:
         reading = partial(self.greetings.of, address)
         return await self._control.do(
             address.who, "connecting", seconds, reading, partial(unreachable_address, address)
         )
 
     def _add(self, greeted: ServerAnswers) -> None:
-        self._found.append(greeted)
-        self._notify()
+        self._results.append(greeted)
+        self._wake_readers()
 
-    def _ended(self, _: object) -> None:
-        self._pending -= 1
-        self._notify()
+    def _on_search_ended(self, _: object) -> None:
+        self._running_searches -= 1
+        self._wake_readers()
 
-    def _notify(self) -> None:
+    def _wake_readers(self) -> None:
         self._changed.set()
         self._changed = asyncio.Event()

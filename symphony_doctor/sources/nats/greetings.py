@@ -27,10 +27,12 @@ def unreachable_address(address: Address, missing: Missing) -> ServerAnswers:
 class Greetings:
     """A cache of greetings by address. ``tls`` has the client certificate."""
 
-    def __init__(self, together: TaskGroup, seconds: float, tls: Tls | None) -> None:
-        self._tasks = together
+    def __init__(self, tasks: TaskGroup, seconds: float, tls: Tls | None) -> None:
+        self._tasks = tasks
         self._seconds = seconds
-        self._own = (tls.certificate, tls.key) if tls is not None and tls.certificate is not None else None
+        self._client_certificate = (
+            (tls.certificate, tls.key) if tls is not None and tls.certificate is not None else None
+        )
 
     async def of(self, address: Address) -> ServerAnswers:
         """Return the greeting of an address."""
@@ -40,16 +42,21 @@ class Greetings:
 
     async def as_they_come(self, addresses: Iterable[Address]) -> AsyncIterator[tuple[str, Greeting]]:
         """Yield each address that responds with its greeting, in the order of arrival."""
-        for next_one in asyncio.as_completed([self.of(each) for each in addresses]):
-            found = await next_one
-            if isinstance(found.greeting, Seen):
-                yield found.address, found.greeting.value
+        for next_greeting in asyncio.as_completed([self.of(address) for address in addresses]):
+            greeted = await next_greeting
+            if isinstance(greeted.greeting, Seen):
+                yield greeted.address, greeted.greeting.value
 
     async def _read(self, address: Address) -> ServerAnswers:
-        greeting = partial(info.greet, address.host, address.port, Deadline.after(self._seconds), self._own)
-        found = await (greeting() if address.directory else first_of(greeting, self._seconds))
+        """Read the greeting and the certificate of a client port."""
+        greet = partial(info.greet, address.host, address.port, Deadline.after(self._seconds), self._client_certificate)
+        if address.directory:
+            port = await greet()
+        else:
+            # this may be a load balancer, which sends a further attempt to another server if the first is slow
+            port = await first_of(greet, self._seconds)
         return ServerAnswers(
             address.text,
-            greeting=found.greeting,
-            certificates=(PortCertificate(Port.CLIENT, address.text, found.certificate),),
+            greeting=port.greeting,
+            certificates=(PortCertificate(Port.CLIENT, address.text, port.certificate),),
         )

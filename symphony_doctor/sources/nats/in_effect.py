@@ -45,40 +45,92 @@ Ask = Callable[..., Awaitable[Evidence[Response]]]
 
 
 async def imports(ask: Ask, tokens: Sequence[Token], busy: Collection[str]) -> dict[str, tuple[Share, ...]]:
-    """Return the imports of some accounts: first those with unusual ones, with clients, and with the newest JWTs."""
-    alike = Counter(each.shares for each in tokens)
-    ranked = sorted(tokens, key=lambda it: (alike[it.shares], it.subject not in busy, -(it.issued_at or 0), it.subject))
-    keys = [each.subject for each in ranked if each.imports][:MAX_ACCOUNTS]
-    return {
-        key: tuple(sorted(Share(it.type, it.subject, it.account) for it in found.imports if not it.invalid))
-        for key, seen in zip(keys, await asyncio.gather(*(ask("ACCOUNTZ", account=key) for key in keys)), strict=True)
+    """Return the valid imports that a server has in effect for a sample of the accounts in ``tokens``, by account key.
+
+    Each account costs a request. The sample prefers accounts whose imports and exports few others have, then the
+    ``busy`` ones, then those with the newest JWTs. An account that the server has not loaded is omitted.
+    """
+    accounts_with_same_shares = Counter(token.shares for token in tokens)
+
+    def priority(token: Token) -> tuple[int, bool, float, str]:
+        is_idle = token.subject not in busy
+        return accounts_with_same_shares[token.shares], is_idle, -(token.issued_at or 0), token.subject
+
+    accounts = [token.subject for token in sorted(tokens, key=priority) if token.imports][:MAX_ACCOUNTS]
+    responses = await asyncio.gather(*(ask("ACCOUNTZ", account=account) for account in accounts))
+    imports_by_account = {}
+    for account, response in zip(accounts, responses, strict=True):
+        detail = response.value.account_detail if isinstance(response, Seen) else None
         # an account that the server knows only from its routes counts as expired
-        if isinstance(seen, Seen) and (found := seen.value.account_detail) and not found.expired
-    }
+        if detail is not None and not detail.expired:
+            valid_imports = [
+                Share(entry.type, entry.subject, entry.account) for entry in detail.imports if not entry.invalid
+            ]
+            imports_by_account[account] = tuple(sorted(valid_imports))
+    return imports_by_account
 
 
 async def unsubscribed(
     ask: Ask, server_id: str, led: Mapping[str, Sequence[StreamState]], busy: Collection[str]
 ) -> Evidence[tuple[tuple[str, str, str], ...]]:
-    """Return ``JetStream.unsubscribed``. ``led`` has the streams with subjects by the id of their leader."""
-    # the subjects of a bucket never change, and most faults follow a change
-    own = sorted(led[server_id], key=lambda it: (it.config.name.startswith(("KV_", "OBJ_")), it.account not in busy))
-    keys = list(dict.fromkeys(each.account for each in own))[:MAX_ACCOUNTS]
-    requests = (ask("SUBSZ", account=key, subscriptions=True, limit=MAX_SUBJECTS) for key in keys)
-    routez, *responses = await asyncio.gather(ask("ROUTEZ"), *requests)
-    streams = list[StreamState]()
-    known = set[tuple[str, ...]]()
-    for key, seen in zip(keys, responses, strict=True):
-        if isinstance(seen, Missing):
-            return seen
-        if len(seen.value.subscriptions_list) < MAX_SUBJECTS:
-            streams += (each for each in own if each.account == key)
-            known |= {(key, each.subject) for each in seen.value.subscriptions_list}
-    if isinstance(routez, Seen) and 0 < sum(each.subscriptions for each in routez.value.routes or ()) <= MAX_SUBJECTS:
-        routez = await ask("ROUTEZ", subscriptions_detail=True)
-        routes = routez.value.routes or () if isinstance(routez, Seen) else ()
-        streams += (each for remote in {route.remote_id for route in routes} for each in led.get(remote, ()))
+    """Return the account, stream and subject of each stream subject for which a server has no subscription.
+
+    The server passes a message on such a subject neither to the stream nor to its leader. ``led`` has the streams with
+    subjects by the id of their leader. The server's own streams are sampled in a few accounts, preferably ``busy``
+    ones. Those of other leaders are compared with the subscriptions of its routes.
+    """
+
+    def priority(stream: StreamState) -> tuple[bool, bool]:
+        # the subjects of a bucket never change, and most faults follow a change
+        is_bucket = stream.config.name.startswith(("KV_", "OBJ_"))
+        return is_bucket, stream.account not in busy
+
+    local_streams = sorted(led[server_id], key=priority)
+    accounts = list(dict.fromkeys(stream.account for stream in local_streams))[:MAX_ACCOUNTS]
+    subsz_requests = (ask("SUBSZ", account=account, subscriptions=True, limit=MAX_SUBJECTS) for account in accounts)
+    routez, *subsz_responses = await asyncio.gather(ask("ROUTEZ"), *subsz_requests)
+
+    compared_streams = list[StreamState]()
+    subscribed = set[tuple[str, ...]]()  # pairs of account and subject
+    for account, subsz in zip(accounts, subsz_responses, strict=True):
+        if isinstance(subsz, Missing):
+            return subsz
+        is_complete = len(subsz.value.subscriptions_list) < MAX_SUBJECTS
+        if is_complete:
+            compared_streams += [stream for stream in local_streams if stream.account == account]
+            subscribed.update((account, subscription.subject) for subscription in subsz.value.subscriptions_list)
+
+    routes = await _routes_with_subscriptions(ask, routez)
+    for remote_id in {route.remote_id for route in routes}:
+        compared_streams += led.get(remote_id, ())
+    for route in routes:
         # without a queue, the id of a route's subscription ends with its account and subject
-        known |= {tuple(each.sid.split()[-2:]) for route in routes for each in route.subscriptions_list_detail}
-    declared = ((each.account, each.config.name, one) for each in streams for one in own_subjects(each.config))
-    return Seen(tuple(sorted(each for each in declared if (each[0], each[2]) not in known)), "SUBSZ")
+        subscribed.update(tuple(subscription.sid.split()[-2:]) for subscription in route.subscriptions_list_detail)
+    return Seen(_subjects_without_subscription(compared_streams, subscribed), "SUBSZ")
+
+
+async def _routes_with_subscriptions(ask: Ask, routez: Evidence[Response]) -> tuple[Response, ...]:
+    """Request the routes again with their subscriptions. Return none if ``routez`` counts none, or too many."""
+    if isinstance(routez, Missing):
+        return ()
+    subscription_count = sum(route.subscriptions for route in routez.value.routes or ())
+    if not 0 < subscription_count <= MAX_SUBJECTS:
+        return ()
+    detailed = await ask("ROUTEZ", subscriptions_detail=True)
+    if isinstance(detailed, Missing):
+        return ()
+    return detailed.value.routes or ()
+
+
+def _subjects_without_subscription(
+    streams: Sequence[StreamState], subscribed: Collection[tuple[str, ...]]
+) -> tuple[tuple[str, str, str], ...]:
+    """Return the account, stream and subject of each subject that is not ``subscribed`` in its account, sorted."""
+    unsubscribed_subjects = []
+    for stream in streams:
+        unsubscribed_subjects += [
+            (stream.account, stream.config.name, subject)
+            for subject in own_subjects(stream.config)
+            if (stream.account, subject) not in subscribed
+        ]
+    return tuple(sorted(unsubscribed_subjects))

@@ -68,21 +68,22 @@ INFO is ``None`` if the server closed the connection after the handshake, as it 
 
 
 async def greet(
-    host: str, port: int, deadline: Deadline, own: tuple[Path, Path | None] | None = None
+    host: str, port: int, deadline: Deadline, client_certificate: tuple[Path, Path | None] | None = None
 ) -> PortGreeting[Greeting]:
     """Read the greeting and the certificate of a client port. Send nothing but a TLS handshake.
 
-    ``own`` is a client certificate and its key. A server may require them before it sends INFO.
+    ``client_certificate`` has the files of a certificate and of its key. A server may require it before it sends INFO.
     """
 
     def understand(info: Info | None, tls_first: bool) -> Greeting | str:  # noqa: FBT001
         if info is None:
             return "the server requires TLS with a client certificate"
+        # only a client port gives the connection an id
         if info.client_id is None:
             return "this is not the client port, but a different NATS port"
         return greeting_of(info, tls_first=tls_first)
 
-    return await _read(host, port, deadline, understand, own)
+    return await _greet_either_way(host, port, deadline, understand, client_certificate)
 
 
 def greeting_of(info: Info, *, tls_first: bool) -> Greeting:
@@ -117,69 +118,85 @@ async def greet_route(
             return "this is not a route port, but a client port"
         return RouteGreeting(info.server_name, info.server_id, info.cluster, tls_first, info.connect_urls or ())
 
-    return await _read(host, port, deadline, understand, patience=inf if is_plain else PATIENCE)
+    patience = inf if is_plain else PATIENCE
+    return await _greet_either_way(host, port, deadline, understand, patience=patience)
 
 
-async def _read(
+async def _greet_either_way(
     host: str,
     port: int,
     deadline: Deadline,
     understand: Understand[T],
-    own: tuple[Path, Path | None] | None = None,
+    client_certificate: tuple[Path, Path | None] | None = None,
     patience: float = PATIENCE,
 ) -> PortGreeting[T]:
-    async def after_silence() -> PortGreeting[T] | None:
-        await asyncio.wait({plain}, timeout=min(patience, deadline.remaining / 2))
-        # a port that waits for a handshake closes the connection after its TLS timeout
-        result = plain.result().greeting if plain.done() else None
-        may_await_tls = result is None or (isinstance(result, Missing) and result.reason is Reason.CLOSED)
-        return await _tls_first(host, port, deadline, understand, own) if may_await_tls else None
+    """Read the greeting of a port that either sends INFO at once, or expects a TLS handshake first.
 
-    plain = asyncio.create_task(_plain(host, port, deadline, understand))
-    hidden = asyncio.create_task(after_silence())
+    A plain connection waits for INFO. If it gets none within ``patience`` seconds or half of the time, a second one
+    tries a handshake. If the port does not respond with TLS either, the result is that of the plain connection.
+    """
+
+    async def try_tls_after_silence() -> PortGreeting[T] | None:
+        await asyncio.wait({plain_attempt}, timeout=min(patience, deadline.remaining / 2))
+        if plain_attempt.done():
+            greeting = plain_attempt.result().greeting
+            # a port that waits for a handshake closes the connection after its TLS timeout
+            was_closed = isinstance(greeting, Missing) and greeting.reason is Reason.CLOSED
+            if not was_closed:
+                return None
+        return await _greet_with_tls_first(host, port, deadline, understand, client_certificate)
+
+    plain_attempt = asyncio.create_task(_greet_without_tls(host, port, deadline, understand))
+    tls_attempt = asyncio.create_task(try_tls_after_silence())
     try:
-        await asyncio.wait({plain, hidden}, return_when=asyncio.FIRST_COMPLETED)
-        if plain.done() and isinstance(plain.result().greeting, Seen):
-            return plain.result()
-        found = await hidden
-        return found if found is not None else await plain
+        await asyncio.wait({plain_attempt, tls_attempt}, return_when=asyncio.FIRST_COMPLETED)
+        if plain_attempt.done() and isinstance(plain_attempt.result().greeting, Seen):
+            return plain_attempt.result()
+        tls_result = await tls_attempt
+        return tls_result if tls_result is not None else await plain_attempt
     finally:
-        for task in (plain, hidden):
-            task.cancel()
-        await asyncio.gather(plain, hidden, return_exceptions=True)
+        plain_attempt.cancel()
+        tls_attempt.cancel()
+        await asyncio.gather(plain_attempt, tls_attempt, return_exceptions=True)
 
 
-async def _plain(host: str, port: int, deadline: Deadline, understand: Understand[T]) -> PortGreeting[T]:
-    """Connect without TLS and read the INFO line. Then read the certificate, if INFO announces TLS."""
-    where = format_address(host, port)
+async def _greet_without_tls(host: str, port: int, deadline: Deadline, understand: Understand[T]) -> PortGreeting[T]:
+    """Connect without TLS and read the INFO line. Then read the certificate, if INFO announces TLS.
+
+    The greeting records how long the server took to send INFO. A failure is returned as missing evidence.
+    """
+    address = format_address(host, port)
     try:
         async with asyncio.timeout(deadline.remaining):
             reader, writer = await open_connection(host, port, limit=MAX_LINE_BYTES)
     except TimeoutError:
-        return _silent(Missing.of(Reason.CONNECT_TIMED_OUT, where))
+        return _failed_greeting(Missing.of(Reason.CONNECT_TIMED_OUT, address))
     except (OSError, UnicodeError, OverflowError) as error:
-        return _silent(connection_failure(error, where))
+        return _failed_greeting(connection_failure(error, address))
     try:
         async with asyncio.timeout(deadline.remaining):
             began = time.monotonic()
             line = await reader.readline()
-        greeting, info = _parse(line, where, lambda info: understand(info, False))  # noqa: FBT003
+        greeting, info = _parse_info(line, address, understand, tls_first=False)
         if isinstance(greeting, Seen):
-            greeting = replace(greeting, value=replace(greeting.value, delay=(time.monotonic() - began) // 0.25 / 4))
-        if info is None or not (info.tls_required or info.tls_available):
-            return PortGreeting(greeting, Missing.of(Reason.NO_TLS, where))
-        return PortGreeting(greeting, await _certificate(tls.TlsStream(reader, writer, host), where, deadline))
+            whole_quarter_seconds = (time.monotonic() - began) // 0.25
+            greeting = replace(greeting, value=replace(greeting.value, delay=whole_quarter_seconds / 4))
+        offers_tls = info is not None and (info.tls_required or info.tls_available)
+        if not offers_tls:
+            return PortGreeting(greeting, Missing.of(Reason.NO_TLS, address))
+        certificate = await _read_certificate(tls.TlsStream(reader, writer, host), address, deadline)
+        return PortGreeting(greeting, certificate)
     except TimeoutError:
-        return _silent(Missing.of(Reason.NO_RESPONSE, where))
-    except ValueError:
-        return _silent(_garbage(where))
+        return _failed_greeting(Missing.of(Reason.NO_RESPONSE, address))
+    except ValueError:  # the line exceeds the limit
+        return _failed_greeting(_not_nats(address))
     except OSError as error:
-        return _silent(connection_failure(error, where))
+        return _failed_greeting(connection_failure(error, address))
     finally:
         writer.transport.abort()
 
 
-async def _certificate(stream: tls.TlsStream, where: str, deadline: Deadline) -> Evidence[Certificate]:
+async def _read_certificate(stream: tls.TlsStream, where: str, deadline: Deadline) -> Evidence[Certificate]:
     try:
         async with asyncio.timeout(deadline.remaining):
             return tls.parse_certificate(await stream.handshake(), where)
@@ -189,75 +206,91 @@ async def _certificate(stream: tls.TlsStream, where: str, deadline: Deadline) ->
         return tls.handshake_failure(error, where)
 
 
-async def _tls_first(
+async def _greet_with_tls_first(
     host: str,
     port: int,
     deadline: Deadline,
     understand: Understand[T],
-    own: tuple[Path, Path | None] | None,
+    client_certificate: tuple[Path, Path | None] | None,
 ) -> PortGreeting[T] | None:
     """Connect and start with a TLS handshake. Return ``None`` if the port does not respond with TLS."""
-    where = format_address(host, port)
+    address = format_address(host, port)
     try:
         async with asyncio.timeout(deadline.remaining):
             reader, writer = await open_connection(host, port, limit=MAX_LINE_BYTES)
     except (OSError, ValueError):
         return None
     try:
-        return await _inside(tls.TlsStream(reader, writer, host, own), where, deadline, understand)
+        stream = tls.TlsStream(reader, writer, host, client_certificate)
+        return await _read_info_after_handshake(stream, address, deadline, understand)
     finally:
         writer.transport.abort()
 
 
-async def _inside(
-    stream: tls.TlsStream, where: str, deadline: Deadline, understand: Understand[T]
+async def _read_info_after_handshake(
+    stream: tls.TlsStream, address: str, deadline: Deadline, understand: Understand[T]
 ) -> PortGreeting[T] | None:
-    """Do the TLS handshake and read the INFO line. Return ``None`` if the handshake fails."""
+    """Do the TLS handshake and read the INFO line. Return ``None`` if the handshake fails.
+
+    INFO gets half of the remaining time. If none arrives, the port is reported as not NATS only if that wait was
+    clearly longer than the handshake; otherwise the server may just be busy.
+    """
+    seconds_before_handshake = deadline.remaining
     try:
-        async with asyncio.timeout(at_first := deadline.remaining):
-            certificate = tls.parse_certificate(await stream.handshake(), where)
+        async with asyncio.timeout(seconds_before_handshake):
+            certificate = tls.parse_certificate(await stream.handshake(), address)
     except OSError:
         return None
-    left = deadline.remaining
+    seconds_after_handshake = deadline.remaining
+    handshake_seconds = seconds_before_handshake - seconds_after_handshake
+    info_timeout = seconds_after_handshake / 2
     try:
-        # a server that requires a client certificate closes the connection now, without INFO
-        async with asyncio.timeout(left / 2):
+        async with asyncio.timeout(info_timeout):
             line = await stream.readline(MAX_LINE_BYTES)
     except TimeoutError:
-        # a busy server can need as long for its INFO as for the handshake
-        if left / 2 < PATIENCE + at_first - left:
-            return PortGreeting(Missing.of(Reason.TIMED_OUT, where, "after the TLS handshake"), certificate)
-        missing = Missing.of(Reason.WRONG_KIND, where, "not a NATS port: it uses TLS but sends no valid INFO line")
+        may_be_busy = info_timeout < PATIENCE + handshake_seconds
+        if may_be_busy:
+            return PortGreeting(Missing.of(Reason.TIMED_OUT, address, "after the TLS handshake"), certificate)
+        missing = Missing.of(Reason.WRONG_KIND, address, "not a NATS port: it uses TLS but sends no valid INFO line")
         return PortGreeting(missing, certificate)
     except OSError:
         line = b""
     if line:
-        return PortGreeting(_parse(line, where, lambda info: understand(info, True))[0], certificate)  # noqa: FBT003
-    return PortGreeting(_understood(understand(None, True), where), certificate)  # noqa: FBT003
+        greeting, _ = _parse_info(line, address, understand, tls_first=True)
+    else:
+        # a server that requires a client certificate closes the connection without INFO
+        greeting = _as_evidence(understand(None, True), address)  # noqa: FBT003
+    return PortGreeting(greeting, certificate)
 
 
-def _silent(missing: Missing) -> PortGreeting[T]:
+def _failed_greeting(missing: Missing) -> PortGreeting[T]:
     return PortGreeting(missing, missing)
 
 
-def _parse(line: bytes, where: str, understand: Callable[[Info], T | str]) -> tuple[Evidence[T], Info | None]:
+def _parse_info(
+    line: bytes, address: str, understand: Understand[T], *, tls_first: bool
+) -> tuple[Evidence[T], Info | None]:
+    """Return the greeting in the first line of a port, and the INFO that it is made from.
+
+    If the line is not a valid INFO, return the reason and ``None``. An empty line means a closed connection.
+    """
     if not line:
-        return Missing.of(Reason.CLOSED, where), None
+        return Missing.of(Reason.CLOSED, address), None
     if not line.startswith(b"INFO "):
         # a full server with ``handshake_first`` sends its error in place of the handshake
-        return stated_refusal(line.decode(errors="replace"), where) or _garbage(where), None
+        return stated_refusal(line.decode(errors="replace"), address) or _not_nats(address), None
     try:
-        info = msgspec.json.decode(line[5:], type=Info)
+        info = msgspec.json.decode(line.removeprefix(b"INFO "), type=Info)
     except (*NOT_JSON, ValueError):
-        return _garbage(where), None
-    return _understood(understand(info), where), info
+        return _not_nats(address), None
+    return _as_evidence(understand(info, tls_first), address), info
 
 
-def _understood(understood: T | str, where: str) -> Evidence[T]:
-    if isinstance(understood, str):
-        return Missing.of(Reason.UNREADABLE, where, understood)
-    return Seen(understood, where, read_at=time.time())
+def _as_evidence(greeting_or_error: T | str, where: str) -> Evidence[T]:
+    if isinstance(greeting_or_error, str):
+        return Missing.of(Reason.UNREADABLE, where, greeting_or_error)
+    return Seen(greeting_or_error, where, read_at=time.time())
 
 
-def _garbage(where: str) -> Missing:
+def _not_nats(where: str) -> Missing:
     return Missing.of(Reason.WRONG_KIND, where, "not a NATS port: it sends no valid INFO line")

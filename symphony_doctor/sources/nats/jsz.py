@@ -36,7 +36,7 @@ from symphony_doctor.sources.nats.monitoring import counted
 from symphony_doctor.sources.nats.session import StreamConfigs
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 
-_TENTH = 100_000_000
+_TENTH_OF_SECOND = 100_000_000
 """Nanoseconds in a tenth of a second."""
 _NEEDED_LEVEL = re.compile(rb'"_nats\.req\.level":"(\d{1,4})"')
 
@@ -107,8 +107,8 @@ class StreamList(msgspec.Struct):
 
     def __post_init__(self) -> None:
         """Take the name of each stream from its configuration."""
-        for each in self.streams or ():
-            each.name = msgspec.json.decode(each.config, type=_Named).name
+        for stream in self.streams or ():
+            stream.name = msgspec.json.decode(stream.config, type=_Named).name
 
 
 class _Api(msgspec.Struct):
@@ -163,7 +163,7 @@ class Jsz(msgspec.Struct):
     @property
     def account_keys(self) -> list[str]:
         """Return the accounts on this page, in its order."""
-        return [each.id or each.name for each in self.account_details or ()]
+        return [account.id or account.name for account in self.account_details or ()]
 
 
 class _Position(msgspec.Struct):
@@ -202,14 +202,14 @@ class _ConsumerDetail(msgspec.Struct):
     ts: Time | None = None
 
 
-class _End(msgspec.Struct):
+class _StreamEnd(msgspec.Struct):
     last_seq: int = 0
     messages: int = 0
 
 
 class _ConsumerStream(msgspec.Struct):
     name: str
-    state: _End = msgspec.field(default_factory=_End)
+    state: _StreamEnd = msgspec.field(default_factory=_StreamEnd)
     consumer_detail: tuple[_ConsumerDetail, ...] | None = ()
 
 
@@ -226,13 +226,16 @@ class JszConsumers(msgspec.Struct):
 
 
 def consumers(page: JszConsumers) -> Iterator[Consumer]:
-    """Yield the consumers that the server leads or that have no leader. It lists every replica except itself."""
+    """Yield the consumers that the reporting server leads, and those without a leader.
+
+    A server lists every replica except its own. So if the leader is among the listed replicas, it is another server.
+    """
     for account in page.account_details or ():
         for stream in account.stream_detail or ():
-            for each in stream.consumer_detail or ():
-                group = each.cluster or _StreamCluster()
+            for consumer in stream.consumer_detail or ():
+                group = consumer.cluster or _NO_CLUSTER
                 if group.leader not in {replica.name for replica in group.replicas or ()}:
-                    yield _consumer(account.id or account.name, stream, each, group)
+                    yield _consumer(account.id or account.name, stream, consumer, group)
 
 
 def removed(page: JszConsumers) -> Iterator[tuple[str, int]]:
@@ -242,34 +245,38 @@ def removed(page: JszConsumers) -> Iterator[tuple[str, int]]:
             yield stream.name, counted(stream.state.last_seq) - counted(stream.state.messages)
 
 
-def _consumer(account: str, stream: _ConsumerStream, each: _ConsumerDetail, group: _StreamCluster) -> Consumer:
-    times = (each.created, each.delivered.last_active, each.ack_floor.last_active)
+def _consumer(account: str, stream: _ConsumerStream, detail: _ConsumerDetail, group: _StreamCluster) -> Consumer:
+    """Convert a consumer of JSZ to the model. Its last activity is the latest of creation, delivery and ack."""
+    config = detail.config
+    activity_times = (detail.created, detail.delivered.last_active, detail.ack_floor.last_active)
+    needs_acks = config.ack_policy != "none"
     return Consumer(
         account=account,
         stream=stream.name,
-        name=each.name,
+        name=detail.name,
         leader=group.leader,
-        waiting=counted(each.num_pending),
-        unacknowledged=counted(each.num_ack_pending),
-        limit=max(0, each.config.max_ack_pending) if each.config.ack_policy != "none" else 0,
-        acknowledged=counted(each.ack_floor.stream_seq),
-        has_client=each.push_bound or each.num_waiting > 0,
-        is_paused=each.paused,
-        active_at=max((time.timestamp() for time in times if time is not None), default=0.0),
-        has_conditions=each.config.priority_policy not in {"", "none"},
-        unheard=tuple(_unheard(each)),
-        repeated=_repeated(each.ack_floor, each.delivered) if each.num_ack_pending else 0,
-        is_durable=outlasts_client(each.config.durable_name, each.config.ack_policy, each.config.inactive_threshold),
-        is_kept=each.config.inactive_threshold >= LASTING_THRESHOLD,
-        has_durable_name=bool(each.config.durable_name),
-        is_in_memory=each.config.mem_storage,
-        num_replicas=counted(each.config.num_replicas),
+        waiting=counted(detail.num_pending),
+        unacknowledged=counted(detail.num_ack_pending),
+        limit=max(0, config.max_ack_pending) if needs_acks else 0,
+        acknowledged=counted(detail.ack_floor.stream_seq),
+        has_client=detail.push_bound or detail.num_waiting > 0,
+        is_paused=detail.paused,
+        active_at=max((time.timestamp() for time in activity_times if time is not None), default=0.0),
+        has_conditions=config.priority_policy not in {"", "none"},
+        unheard=tuple(_unreachable_replicas(detail)),
+        repeated=_min_redeliveries(detail.ack_floor, detail.delivered) if detail.num_ack_pending else 0,
+        is_durable=outlasts_client(config.durable_name, config.ack_policy, config.inactive_threshold),
+        is_kept=config.inactive_threshold >= LASTING_THRESHOLD,
+        has_durable_name=bool(config.durable_name),
+        is_in_memory=config.mem_storage,
+        num_replicas=counted(config.num_replicas),
         followers=tuple(replica.label for replica in _replicas(group.replicas)),
-        delivery=_delivery(each, stream.state),
+        delivery=_delivery(detail, stream.state),
     )
 
 
-def _delivery(consumer: _ConsumerDetail, stream: _End) -> Delivery:
+def _delivery(consumer: _ConsumerDetail, stream: _StreamEnd) -> Delivery:
+    """Return which messages a consumer selects, and how far it has delivered those of its stream."""
     config = consumer.config
     return Delivery(
         sequence=counted(consumer.delivered.stream_seq),
@@ -282,23 +289,24 @@ def _delivery(consumer: _ConsumerDetail, stream: _End) -> Delivery:
     )
 
 
-def _repeated(acknowledged: _Position, delivered: _Position) -> int:
+def _min_redeliveries(acknowledged: _Position, delivered: _Position) -> int:
     """Return a lower bound of redeliveries: the deliveries since the ack floor, minus the messages in that range."""
     deliveries = delivered.consumer_seq - acknowledged.consumer_seq
     return counted(max(0, deliveries - (delivered.stream_seq - acknowledged.stream_seq)))
 
 
-def _unheard(consumer: _ConsumerDetail) -> Iterator[str]:
+def _unreachable_replicas(consumer: _ConsumerDetail) -> Iterator[str]:
     """Yield the names or ids of the replicas that the leader cannot reach. A new leader gets time for first contact."""
-    group = consumer.cluster or _StreamCluster()
-    is_new = (
+    group = consumer.cluster or _NO_CLUSTER
+    may_leader_be_new = (
         group.leader_since is None
         or consumer.ts is None
         or (consumer.ts - group.leader_since).total_seconds() < timing.LOST_QUORUM
     )
     for replica in _replicas(group.replicas):
-        is_silent = replica.active > timing.LOST_QUORUM or (not replica.active and not replica.current and not is_new)
-        if replica.offline or is_silent:
+        has_lost_contact = replica.active > timing.LOST_QUORUM
+        never_had_contact = not replica.active and not replica.current
+        if replica.offline or has_lost_contact or (never_had_contact and not may_leader_be_new):
             yield replica.label
 
 
@@ -312,38 +320,47 @@ class JszPages:
     def __init__(
         self, read_config: StreamConfigReader, known: StreamConfigs | None = None, earlier: Iterable[StreamState] = ()
     ) -> None:
-        self._earlier = {account: tuple(own) for account, own in groupby(earlier, attrgetter("account"))}
+        """Begin without pages. ``read_config`` converts the JSON of a stream's configuration."""
+        self._earlier_streams = {
+            account: tuple(streams) for account, streams in groupby(earlier, attrgetter("account"))
+        }
         self._read_config = read_config
-        self._known = known
+        self._cached_configs = known
         self.lacks_configs = False
-        self._first: Jsz | None = None
+        self._first_page: Jsz | None = None
         self._accounts: list[str] = []
         self._account_api: list[ApiRequests] = []
         self._streams: list[StreamState] = []
         self._replicas: dict[tuple[object, ...], tuple[Replica, ...]] = {}
 
     def add(self, page: Jsz) -> int:
-        """Add the next page, and return the number of its accounts."""
-        details = page.account_details or ()
+        """Convert the streams of the next page, and return the number of its accounts. The page loses its accounts."""
+        accounts = page.account_details or ()
+        # the first page is kept for the values of the server, but its accounts would hold much memory
         page.account_details = ()
-        self._first = self._first or page
-        for account in details:
+        self._first_page = self._first_page or page
+        for account in accounts:
             key = intern(account.id or account.name)
             self._accounts.append(key)
             if account.api.errors:
-                self._account_api.append(_requests(account.api, key))
-            before = {each.config.name: each for each in self._earlier.get(key, ())}
-            self._streams += [_sharing(self._stream(key, each), before) for each in account.stream_detail or ()]
-        return len(details)
+                self._account_api.append(_api_requests(account.api, key))
+            earlier_by_name = {stream.config.name: stream for stream in self._earlier_streams.get(key, ())}
+            self._streams += [
+                _reuse_earlier_sample(self._stream(key, detail), earlier_by_name)
+                for detail in account.stream_detail or ()
+            ]
+        return len(accounts)
 
     def listed(self, account: str, page: StreamList) -> list[StreamState]:
         """Return the streams on a page that the leaders have reported to a user of their account."""
-        return [self._stream(account, each) for each in page.streams or () if each.name not in (page.missing or ())]
+        return [
+            self._stream(account, stream) for stream in page.streams or () if stream.name not in (page.missing or ())
+        ]
 
     @property
     def needs_configs(self) -> bool:
         """Return whether the request must include stream configurations."""
-        return self._known is None
+        return self._cached_configs is None
 
     @property
     def accounts(self) -> int:
@@ -353,11 +370,11 @@ class JszPages:
     @property
     def total(self) -> int:
         """Return the total number of accounts that the first page reports, or 0 if no page was added."""
-        return self._first.total if self._first is not None else 0
+        return self._first_page.total if self._first_page is not None else 0
 
     def jetstream(self) -> JetStream:
-        """Return the JetStream state of all added pages."""
-        first = self._first or Jsz()
+        """Return the server's JetStream state: its totals from the first page, and the streams of all pages."""
+        first = self._first_page or Jsz()
         return JetStream(
             enabled=not first.disabled,
             store_dir=first.config.store_dir,
@@ -371,30 +388,33 @@ class JszPages:
             accounts=tuple(self._accounts),
             streams=tuple(self._streams),
             api_level=first.api.level,
-            api=_requests(first.api) if first.api.total is not None else None,
+            api=_api_requests(first.api) if first.api.total is not None else None,
             account_api=tuple(self._account_api),
         )
 
-    def _shared(self, replicas: tuple[_ClusterReplica, ...]) -> tuple[Replica, ...]:
+    def _intern_replicas(self, replicas: tuple[_ClusterReplica, ...]) -> tuple[Replica, ...]:
         """Return interned replicas. The last contact is rounded up to 0.1 s, so that most streams share one tuple."""
-        for each in replicas:
-            each.active = -(-each.active // _TENTH) * _TENTH
+        for replica in replicas:
+            tenths_rounded_up = -(-replica.active // _TENTH_OF_SECOND)
+            replica.active = tenths_rounded_up * _TENTH_OF_SECOND
         key = tuple(map(astuple, replicas))
-        found = self._replicas.get(key)
-        if found is None:
-            found = self._replicas[key] = _replicas(replicas)
-        return found
+        interned = self._replicas.get(key)
+        if interned is None:
+            interned = self._replicas[key] = _replicas(replicas)
+        return interned
 
     def _config(self, account: str, stream: _StreamDetail) -> tuple[StreamConfig, int]:
-        if self._known is not None:
-            known = self._known.get((account, stream.name))
-            if known is not None:
-                return known
+        """Return the configuration of a stream and the API level that it needs, from the cache if possible."""
+        if self._cached_configs is not None:
+            cached = self._cached_configs.get((account, stream.name))
+            if cached is not None:
+                return cached
             self.lacks_configs = True
         data = bytes(stream.config)
         return self._read_config.answered(data, stream.name, account), _needed_level(data)
 
     def _stream(self, account: str, stream: _StreamDetail) -> StreamState:
+        """Convert a stream of JSZ or STREAM.LIST to the model. A time that the server does not know becomes 0."""
         cluster = stream.cluster or _NO_CLUSTER
         state = stream.state
         config, level = self._config(account, stream)
@@ -405,7 +425,7 @@ class JszPages:
             created_at=stream.created.timestamp() if stream.created else 0.0,
             leader=intern(cluster.leader),
             raft_group=intern(stream.stream_raft_group or cluster.raft_group),
-            replicas=self._shared(cluster.replicas or ()),
+            replicas=self._intern_replicas(cluster.replicas or ()),
             messages=counted(state.messages),
             stored_bytes=counted(state.bytes),
             last_sequence=counted(state.last_seq),
@@ -419,13 +439,13 @@ class JszPages:
         )
 
 
-def _sharing(stream: StreamState, earlier: Mapping[str, StreamState]) -> StreamState:
+def _reuse_earlier_sample(stream: StreamState, earlier: Mapping[str, StreamState]) -> StreamState:
     """Return ``stream``, reusing the objects of its earlier sample to save memory. Usually only contacts change."""
-    before = earlier.get(stream.config.name)
-    if before is None:
+    earlier_sample = earlier.get(stream.config.name)
+    if earlier_sample is None:
         return stream
-    same = replace(before, replicas=stream.replicas, upstreams=stream.upstreams)
-    return same if same == stream else stream
+    with_new_contacts = replace(earlier_sample, replicas=stream.replicas, upstreams=stream.upstreams)
+    return with_new_contacts if with_new_contacts == stream else stream
 
 
 def _upstream(upstream: _Upstream) -> UpstreamState:
@@ -453,13 +473,14 @@ def _snapshot(snapshot: _MetaSnapshot) -> MetaSnapshot:
     )
 
 
-def _requests(api: _Api, account: str = "") -> ApiRequests:
+def _api_requests(api: _Api, account: str = "") -> ApiRequests:
     # a counter of requests in flight that went below zero is reported as a number near 2**64
     in_flight = counted(api.inflight) if api.inflight < 2**63 else 0
     return ApiRequests(counted(api.total or 0), counted(api.errors), in_flight, account)
 
 
 def _replicas(replicas: tuple[_ClusterReplica, ...] | None) -> tuple[Replica, ...]:
+    """Convert the followers of a Raft group to the model, sorted by name. The last contact becomes seconds."""
     return tuple(
         Replica(
             intern(replica.name),
@@ -475,5 +496,5 @@ def _replicas(replicas: tuple[_ClusterReplica, ...] | None) -> tuple[Replica, ..
 
 def _needed_level(config: bytes) -> int:
     """Return the API level in the metadata that the server writes itself."""
-    found = _NEEDED_LEVEL.search(config)
-    return int(found[1]) if found else 0
+    match = _NEEDED_LEVEL.search(config)
+    return int(match[1]) if match else 0

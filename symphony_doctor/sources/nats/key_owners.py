@@ -31,13 +31,17 @@ def connection_name(owner: str) -> str:
 
 
 def connected_owners(tokens: Iterable[Token], connz: Evidence[Connz]) -> tuple[tuple[str, bool | None], ...]:
-    """Return each temporary key, and whether its owner is connected to the system account; ``None`` if unknown."""
+    """Return each temporary key in ``tokens``, and whether its owner is among the system clients in ``connz``.
+
+    That is ``None`` if the owner is not listed, but ``connz`` has failed or has further pages.
+    """
     connections = (connz.value.connections or ()) if isinstance(connz, Seen) else ()
-    names = {connection.name for connection in connections}
-    is_whole = isinstance(connz, Seen) and connz.value.total <= len(connections)
-    found = []
+    client_names = {connection.name for connection in connections}
+    is_complete = isinstance(connz, Seen) and connz.value.total <= len(connections)
+    keys = []
     for token in tokens:
         for key, owner in token.temporary_keys:
-            is_connected = connection_name(owner) in names
-            found.append((key, is_connected if is_connected or is_whole else None))
-    return tuple(found)
+            is_connected = connection_name(owner) in client_names
+            is_certain = is_connected or is_complete
+            keys.append((key, is_connected if is_certain else None))
+    return tuple(keys)

@@ -56,23 +56,30 @@ class ResolverSurvey(Struct, frozen=True):
         """Return the JWTs of all accounts if every resolver has each of them. Otherwise return ``None``.
 
         ``accounts`` are the keys that the servers have reported. ``on_disk`` are those in the directory of every
-        server, if all were read and are equal.
+        server, if all were read and are equal. The JWTs are taken from those files, or else looked up. Their digest is
+        then compared with that of the resolvers, which reveals any further accounts.
         """
         if not self.connection.permits(PACK):
             return None
-        read = _by_account(self.reading.known_accounts())
-        if on_disk and read.keys() >= set(on_disk):
-            jwts: StoredJwts | None = {key: read[key] for key in on_disk}
+        jwts_of_files = _by_account(self.reading.known_accounts())
+        have_files_all_accounts = bool(on_disk) and jwts_of_files.keys() >= set(on_disk)
+        if have_files_all_accounts:
+            jwts: StoredJwts | None = {account: jwts_of_files[account] for account in on_disk}
         else:
-            jwts = await self._look_up({*accounts, *read})
+            jwts = await self._look_up({*accounts, *jwts_of_files})
         if not jwts:
             return None
-        differing = await self._differing_accounts(jwts)
-        further = None if differing is None else await self._look_up(differing)
-        return None if further is None else jwts | further
+        differing_accounts = await self._differing_accounts(jwts)
+        if differing_accounts is None:
+            return None
+        further_jwts = await self._look_up(differing_accounts)
+        return None if further_jwts is None else jwts | further_jwts
 
     async def _look_up(self, accounts: Iterable[str]) -> StoredJwts | None:
-        """Return the newest JWT of each account that all resolvers have; ``None`` if only some have one."""
+        """Ask all resolvers for each account, and return its newest JWT. Omit an account that no resolver has.
+
+        Return ``None`` if a resolver does not respond, only some resolvers have an account, or a key is not valid.
+        """
         keys = sorted(accounts)
         if not all(map(is_account_key, keys)):
             return None
@@ -83,17 +90,21 @@ class ResolverSurvey(Struct, frozen=True):
             replies = await self.connection.gather_each(subjects, self.servers, Deadline.when_stalled(self.seconds))
             for key, texts in zip(batch, replies, strict=True):
                 # a resolver returns nothing for a missing file, and does not respond if it cannot read the file
-                if len(texts) != self.servers or any(texts) != all(texts):
+                have_all_responded = len(texts) == self.servers
+                do_resolvers_differ = any(texts) != all(texts)
+                if not have_all_responded or do_resolvers_differ:
                     return None
                 if any(texts):
-                    copies = (StoredJwt(sha256(text).digest(), self._decode(text)) for text in sorted(set(texts)))
-                    jwts[key] = max(copies, key=_issued_at)
+                    versions = (StoredJwt(sha256(text).digest(), self._decode(text)) for text in sorted(set(texts)))
+                    jwts[key] = max(versions, key=_issued_at)
         return jwts
 
     async def _differing_accounts(self, jwts: StoredJwts) -> set[str] | None:
-        """Return the accounts for which a resolver has another JWT; ``None`` if it does not respond, or lacks one.
+        """Return the accounts for which a resolver has a JWT that is not among ``jwts``; empty if all resolvers agree.
 
-        They include the accounts that no server has loaded, and that are not in the files which were read.
+        A resolver sends its pack only if its digest differs from that of ``jwts``. Each request reaches one resolver
+        at random, so it is repeated. The result includes accounts that no server has loaded and that were in no file
+        that was read. Return ``None`` if a resolver does not respond, or has lost a JWT.
         """
         digests = {jwt.digest for jwt in jwts.values()}
         for _ in range(_PACKS_PER_SERVER * self.servers):

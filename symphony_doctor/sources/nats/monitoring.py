@@ -5,7 +5,7 @@ Only the fields in use are declared, and others are ignored. A wrong type raises
 
 from collections.abc import Callable, Iterator
 from datetime import datetime
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar
 
 import msgspec
 
@@ -249,9 +249,12 @@ class RaftGroup(msgspec.Struct):
 
 def server(varz: Varz, read_token: Callable[[str], Token | Flaw], asked_at: float, answered_at: float) -> Server:
     """Convert VARZ to a ``Server``. ``asked_at`` and ``answered_at`` are Unix seconds on the local clock."""
-    tokens = tuple(token for text in varz.trusted_operators_jwt if isinstance(token := read_token(text), Token))
-    claimed = (claim.get("sub") for claim in varz.trusted_operators_claim)
-    keys = tuple(dict.fromkeys([*(t.subject for t in tokens), *(key for key in claimed if isinstance(key, str))]))
+    decoded_jwts = map(read_token, varz.trusted_operators_jwt)
+    operators = tuple(token for token in decoded_jwts if isinstance(token, Token))
+    claimed_keys = [claim.get("sub") for claim in varz.trusted_operators_claim]
+    operator_keys = [operator.subject for operator in operators] + [key for key in claimed_keys if isinstance(key, str)]
+    jetstream = varz.jetstream or _VarzJetStream()
+    jetstream_config = jetstream.config or {}
     return Server(
         server_id=varz.server_id,
         server_name=varz.server_name,
@@ -262,9 +265,9 @@ def server(varz: Varz, read_token: Callable[[str], Token | Flaw], asked_at: floa
         cluster_routes=varz.cluster.urls,
         client_host=varz.host,
         client_port=varz.port,
-        jetstream=bool(varz.jetstream and varz.jetstream.config),
-        operators=tokens,
-        operator_keys=keys,
+        jetstream=bool(jetstream_config),
+        operators=operators,
+        operator_keys=tuple(dict.fromkeys(operator_keys)),
         system_account=varz.system_account or None,
         started_at=varz.start.timestamp(),
         config_loaded_at=varz.config_load_time.timestamp(),
@@ -277,11 +280,11 @@ def server(varz: Varz, read_token: Callable[[str], Token | Flaw], asked_at: floa
         listeners=tuple(_listeners(varz)),
         connections=varz.connections,
         max_connections=varz.max_connections,
-        ha_assets=varz.jetstream.stats.ha_assets if varz.jetstream and varz.jetstream.stats else 0,
-        max_ha_assets=varz.jetstream.limits.max_ha_assets if varz.jetstream and varz.jetstream.limits else 0,
+        ha_assets=jetstream.stats.ha_assets if jetstream.stats else 0,
+        max_ha_assets=jetstream.limits.max_ha_assets if jetstream.limits else 0,
         settings=tuple(_settings(varz)),
         tags=tuple(tag.lower() for tag in varz.tags or ()),
-        unique_tag=str((varz.jetstream.config or {}).get("unique_tag") or "") if varz.jetstream else "",
+        unique_tag=str(jetstream_config.get("unique_tag") or ""),
         route_pool_size=varz.cluster.pool_size,
         gateways=_gateways(varz.gateway),
         jetstream_limits=_jetstream_limits(varz.jetstream),
@@ -294,7 +297,8 @@ def _jetstream_limits(jetstream: _VarzJetStream | None) -> tuple[tuple[str, int]
 
 
 def _gateways(gateway: _VarzGateway) -> tuple[str, ...] | None:
-    names = {each.name for each in gateway.gateways or ()} - {gateway.name}
+    """Return the names of the other clusters that a server has gateways to; ``None`` if it has no gateway port."""
+    names = {remote.name for remote in gateway.gateways or ()} - {gateway.name}
     return tuple(sorted(names)) if gateway.name else None
 
 
@@ -307,6 +311,7 @@ def _settings(varz: Varz) -> Iterator[tuple[str, str]]:
 
 
 def _listeners(varz: Varz) -> Iterator[Listener]:
+    """Yield the client, route and WebSocket ports that a server has open, with their TLS settings."""
     cluster = varz.cluster
     websocket = varz.websocket
     ports = (
@@ -321,41 +326,54 @@ def _listeners(varz: Varz) -> Iterator[Listener]:
 
 def routes(routez: Routez) -> tuple[Route, ...]:
     """Group the connections of ROUTEZ by remote server. Pooling and pinned accounts open several to each."""
-    by_remote = by_key(((route.remote_name, route.remote_id), route) for route in routez.routes or ())
-    return tuple(
-        Route(
-            remote_name=name,
-            remote_id=identifier,
-            connections=len(found),
-            accounts=tuple(sorted({route.account for route in found if route.account})),
-            configured=any(route.is_configured for route in found),
-            details=tuple(_connections(found, routez.now)),
+    by_remote = by_key(((entry.remote_name, entry.remote_id), entry) for entry in routez.routes or ())
+    grouped_routes = []
+    for (remote_name, remote_id), entries in sorted(by_remote.items()):
+        pinned_accounts = {entry.account for entry in entries if entry.account}
+        grouped_routes.append(
+            Route(
+                remote_name=remote_name,
+                remote_id=remote_id,
+                connections=len(entries),
+                accounts=tuple(sorted(pinned_accounts)),
+                configured=any(entry.is_configured for entry in entries),
+                details=tuple(_route_connections(entries, routez.now)),
+            )
         )
-        for (name, identifier), found in sorted(by_remote.items())
-    )
+    return tuple(grouped_routes)
 
 
-def _connections(found: list[_RoutezRoute], now: datetime | None) -> Iterator[RouteConnection]:
-    for each in sorted(found, key=lambda each: each.rid):
-        if now is not None and each.start is not None:
-            age = (now - each.start).total_seconds()
-            traffic = each.pending_size, each.out_bytes, each.out_msgs
-            yield RouteConnection(each.rid, each.ip, age, _seconds(each.rtt), *traffic)
+def _route_connections(entries: list[_RoutezRoute], now: datetime | None) -> Iterator[RouteConnection]:
+    """Convert the connections of one route, in the order of their ids. Omit those whose age is unknown."""
+    for entry in sorted(entries, key=lambda entry: entry.rid):
+        if now is not None and entry.start is not None:
+            yield RouteConnection(
+                number=entry.rid,
+                host=entry.ip,
+                age=(now - entry.start).total_seconds(),
+                round_trip=_parse_duration(entry.rtt),
+                pending_bytes=entry.pending_size,
+                sent_bytes=entry.out_bytes,
+                sent_messages=entry.out_msgs,
+            )
 
 
-def _seconds(duration: str) -> float:
+def _parse_duration(duration: str) -> float:
     """Return the seconds of a duration as Go prints it, such as ``1m2.5s``; 0 for any other text."""
-    found = _DURATION.fullmatch(duration)
-    return 3600 * int(found[1] or 0) + 60 * int(found[2] or 0) + float(found[3]) * _SECONDS[found[4]] if found else 0.0
+    match = _DURATION.fullmatch(duration)
+    if not match:
+        return 0.0
+    hours, minutes, number, unit = match.groups()
+    return 3600 * int(hours or 0) + 60 * int(minutes or 0) + float(number) * _SECONDS[unit]
 
 
 def raft_logs(raftz: dict[str, dict[str, RaftGroupLog]] | None) -> tuple[RaftLog, ...]:
     """Return the logs of all groups in RAFTZ."""
-    return tuple(
-        RaftLog(account, name, counted(group.wal.messages), counted(group.wal.stored_bytes))
-        for account, groups in (raftz or {}).items()
-        for name, group in groups.items()
-    )
+    logs = []
+    for account, groups in (raftz or {}).items():
+        for name, group in groups.items():
+            logs.append(RaftLog(account, name, counted(group.wal.messages), counted(group.wal.stored_bytes)))
+    return tuple(logs)
 
 
 def was_checked(healthz: Healthz) -> bool:
@@ -365,18 +383,19 @@ def was_checked(healthz: Healthz) -> bool:
     error then lists no port, and the server is healthy a moment later (``readyForConnections`` in nats-server).
     """
     return not any(
-        each.startswith("failed to be ready for connections") and each.endswith(": ") for each in _words(healthz)
+        message.startswith("failed to be ready for connections") and message.endswith(": ")
+        for message in _error_messages(healthz)
     )
 
 
 def health(healthz: Healthz) -> Health:
     """Return the status of HEALTHZ, with the errors that the server reported."""
-    return Health(healthz.status == "ok", _words(healthz))
+    return Health(healthz.status == "ok", _error_messages(healthz))
 
 
-def _words(healthz: Healthz) -> tuple[str, ...]:
-    every = (healthz.error, *(problem.error for problem in healthz.errors or ()))
-    return tuple(dict.fromkeys(each for each in every if each))
+def _error_messages(healthz: Healthz) -> tuple[str, ...]:
+    messages = (healthz.error, *(problem.error for problem in healthz.errors or ()))
+    return tuple(dict.fromkeys(message for message in messages if message))
 
 
 LOSSES = frozenset(
@@ -392,26 +411,39 @@ LOSSES = frozenset(
 """Reasons for closed connections (monitor.go) that no other evidence contains."""
 
 
-def lost_clients(
-    connz: Connz, read_token: Callable[[str], Token | Flaw], mask: Callable[[str], str], own: str
-) -> tuple[LostClient, ...]:
-    """Return the clients that a server rejected or disconnected, except those whose name starts with ``own``.
+class _LostClientKey(NamedTuple):
+    """The values by which closed connections are counted as one client."""
 
-    A client name can contain any text, so possible secrets in it are masked.
+    reason: str
+    program: str
+    host: str
+    user_key: str
+
+
+def lost_clients(
+    connz: Connz, read_token: Callable[[str], Token | Flaw], mask: Callable[[str], str], own_name: str
+) -> tuple[LostClient, ...]:
+    """Return the clients that a server rejected or disconnected, each with the count and the last time of that.
+
+    Connections whose name starts with ``own_name``, and those of other protocols, are ignored. A client is identified
+    by its user JWT, or else by its name. A name can contain any text, so possible secrets in it are masked.
     """
-    found: dict[tuple[str, str, str, str], LostClient] = {}
-    for each in connz.connections or ():
-        if each.reason not in LOSSES or each.name.startswith(own) or each.stop is None or each.is_not_nats:
+    clients: dict[_LostClientKey, LostClient] = {}
+    for entry in connz.connections or ():
+        is_lost_client = entry.reason in LOSSES and not entry.name.startswith(own_name) and not entry.is_not_nats
+        if not is_lost_client or entry.stop is None:
             continue
-        token = read_token(each.jwt) if each.jwt else None
+        token = read_token(entry.jwt) if entry.jwt else None
         user = token if isinstance(token, Token) else None
-        program = "" if user else mask(each.name)
-        key = (each.reason, program, each.ip, user.subject if user else "")
-        before = found.get(key)
-        at = each.stop.timestamp()
-        count, last_at = (before.count + 1, max(before.last_at, at)) if before else (1, at)
-        found[key] = LostClient(each.reason, program, each.ip, user, count, last_at)
-    return tuple(found[key] for key in sorted(found))
+        program = "" if user else mask(entry.name)
+        key = _LostClientKey(entry.reason, program, entry.ip, user.subject if user else "")
+        count = 1
+        last_at = entry.stop.timestamp()
+        if key in clients:
+            count += clients[key].count
+            last_at = max(clients[key].last_at, last_at)
+        clients[key] = LostClient(entry.reason, program, entry.ip, user, count, last_at)
+    return tuple(clients[key] for key in sorted(clients))
 
 
 def meta_group(group: RaftGroup) -> MetaGroup:

@@ -42,7 +42,7 @@ class MonitoringPort:
 
     def __init__(self, address: Address, listen: MonitoringListen, tls: Tls, record: Record | None) -> None:
         self._address = address
-        self._base = "".join(f"/{each}" for each in listen.base_path.split("/") if each)
+        self._base_path = "".join(f"/{segment}" for segment in listen.base_path.split("/") if segment)
         self._context = tls.context(address.text) if listen.has_tls else None
         self._record = record
 
@@ -57,67 +57,90 @@ class MonitoringPort:
         is_recorded: bool = True,
         **options: bool | int | str,
     ) -> Evidence[V]:
-        """Ask for one endpoint, as ``Connection.ask`` does."""
+        """Request one monitoring endpoint over HTTP. This is the counterpart of ``Connection.ask``.
+
+        ``options`` have the names that the system account uses, and are translated for the URL. The body is decoded
+        as the type ``answer``, and ``understand`` converts that to the result. Any failure is returned as
+        ``Missing``.
+        """
         query = {_PARAMETERS.get(key, key): _VALUES.get((key, value), value) for key, value in options.items()}  # type: ignore[arg-type]
-        path = f"{self._base}/{endpoint.lower()}?{urlencode(query)}"
+        path = f"{self._base_path}/{endpoint.lower()}?{urlencode(query)}"
         try:
-            # the health check has its result in the body, whatever the status
-            body = (
-                await get(
-                    self._address.host, self._address.port, path, deadline, most=MAX_RECEIVED_BYTES, tls=self._context
-                )
-            ).body
-            found = msgspec.json.decode(body, type=answer)
+            response = await get(
+                self._address.host, self._address.port, path, deadline, most=MAX_RECEIVED_BYTES, tls=self._context
+            )
+            # the status is ignored, because a failed health check has its result in the body too
+            decoded = msgspec.json.decode(response.body, type=answer)
         except TimeoutError:
             return Missing.of(Reason.REQUEST_TIMED_OUT, endpoint)
         except (*NOT_JSON, NotHttpError) as error:
-            kind = error if isinstance(error, NotHttpError) else type(error).__name__
-            return Missing.of(Reason.UNEXPECTED_RESPONSE, endpoint, f"an unexpected response: {kind}")
+            cause = error if isinstance(error, NotHttpError) else type(error).__name__
+            return Missing.of(Reason.UNEXPECTED_RESPONSE, endpoint, f"an unexpected response: {cause}")
         except (OSError, ValueError) as error:
             return connection_failure(error, self._address.text)
         if self._record is not None and is_recorded:
-            self._record(server_id, endpoint, body)
-        return Seen(understand(found), endpoint, read_at=time.time())
+            self._record(server_id, endpoint, response.body)
+        return Seen(understand(decoded), endpoint, read_at=time.time())
 
 
 async def query_monitoring_ports(
     finder: ServerFinder, files: Sequence[NodeFiles], outside: AddressMap, tls: Tls, reading: Reading, seconds: float
 ) -> list[ServerAnswers]:
-    """Return the answers of the servers whose monitoring port responds.
+    """Query the monitoring port of each server that has greeted, and return the answers of those that respond.
 
-    A node whose files were not read is tried at the port of another one: nats.config is copied between nodes.
+    A node whose files were not read is tried at the port number of another one: nats.config is copied between nodes.
     """
-    listens = {
-        each.directory: each.nats_config.value.monitoring for each in files if isinstance(each.nats_config, Seen)
+    listen_by_directory = {
+        node.directory: node.nats_config.value.monitoring for node in files if isinstance(node.nats_config, Seen)
     }
-    model = next(filter(None, listens.values()), None)
+    any_listen = next(filter(None, listen_by_directory.values()), None)
+    guessed_listen = replace(any_listen, host=None) if any_listen else None
     ports: dict[str, MonitoringPort] = {}
 
     async def query(greeted: ServerAnswers, greeting: Greeting) -> ServerAnswers | None:
-        listen = listens.get(greeted.directory or "", model and replace(model, host=None))
-        host = greeted.address.rpartition(":")[0].strip("[]")
-        place = outside.place(greeted.directory, listen.host or host, listen.port) if listen else None
-        if listen is None or place is None:
+        """Query one server; ``None`` if it has no monitoring port, or the port cannot be reached from here."""
+        listen = listen_by_directory.get(greeted.directory or "", guessed_listen)
+        if listen is None:
             return None
-        port = MonitoringPort(Address(*place), listen, tls, reading.record)
-        key = greeting.server_id
-        soon = Deadline.after(brief(seconds))
-        there = await port.ask(key, "VARZ", monitoring.Varz, lambda varz: varz.server_id, soon, is_recorded=False)
-        if isinstance(there, Missing) or there.value != key:
+        client_host, _, _ = greeted.address.rpartition(":")
+        host_and_port = outside.place(greeted.directory, listen.host or client_host.strip("[]"), listen.port)
+        if host_and_port is None:
             return None
-        ports[key] = port
-        deadline = reading.pacer.deadline(seconds)
-        answers, clients = await asyncio.gather(
-            ask(port, key, reading, deadline, lambda _: None, greeted.who),
-            port.ask(key, "ACCSTATZ", AccountStatz, lambda statz: statz.connections, deadline, is_recorded=False),
-        )
-        return answers.with_clients(clients.value if isinstance(clients, Seen) else None)
+        port = MonitoringPort(Address(*host_and_port), listen, tls, reading.record)
+        if not await _leads_to_server(port, greeting.server_id, seconds):
+            return None
+        ports[greeting.server_id] = port
+        return await _query_port(port, greeting.server_id, reading, seconds, greeted.who)
 
     async with TaskGroup() as tasks:
-        asked = {
+        queries = {
             greeting.server_id: tasks.begin(greeting.server_id, query(greeted, greeting))
             async for greeted, greeting in finder.servers()
         }
-        responses = zip(asked, await asyncio.gather(*asked.values()), strict=True)
-        answers = {server_id: each for server_id, each in responses if each is not None and each.server_id}
-    return list((await with_shortfalls(answers, ports, reading.pacer)).values())
+        results = zip(queries, await asyncio.gather(*queries.values()), strict=True)
+        answers_by_id = {
+            server_id: answers for server_id, answers in results if answers is not None and answers.server_id
+        }
+    answers_by_id = await with_shortfalls(answers_by_id, ports, reading.pacer)
+    return list(answers_by_id.values())
+
+
+async def _leads_to_server(port: MonitoringPort, server_id: str, seconds: float) -> bool:
+    """Tell whether a port responds quickly, and belongs to the expected server. Its address may be a guess."""
+    deadline = Deadline.after(brief(seconds))
+    actual_id = await port.ask(
+        server_id, "VARZ", monitoring.Varz, lambda varz: varz.server_id, deadline, is_recorded=False
+    )
+    return isinstance(actual_id, Seen) and actual_id.value == server_id
+
+
+async def _query_port(
+    port: MonitoringPort, server_id: str, reading: Reading, seconds: float, label: str
+) -> ServerAnswers:
+    """Query all endpoints of a server, and the number of clients of each account. ``label`` names it in the display."""
+    deadline = reading.pacer.deadline(seconds)
+    answers, clients = await asyncio.gather(
+        ask(port, server_id, reading, deadline, lambda _: None, label),
+        port.ask(server_id, "ACCSTATZ", AccountStatz, lambda statz: statz.connections, deadline, is_recorded=False),
+    )
+    return answers.with_clients(clients.value if isinstance(clients, Seen) else None)

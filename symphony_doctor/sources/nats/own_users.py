@@ -6,7 +6,7 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
@@ -27,7 +27,7 @@ CLUSTER_INFO: Final = "cirata.services.cluster.info"
 
 _ENDPOINTS: Final = ("VARZ", "ROUTEZ", "JSZ", "RAFTZ", "HEALTHZ", "CONNZ", "ACCOUNTZ", "SUBSZ")
 SYSTEM_SUBJECTS: Final = (
-    *(f"$SYS.REQ.SERVER.*.{each}" for each in _ENDPOINTS),
+    *(f"$SYS.REQ.SERVER.*.{endpoint}" for endpoint in _ENDPOINTS),
     *(USER_INFO, STATZ, "$SYS.REQ.CLAIMS.LIST", "$SYS.REQ.CLAIMS.PACK", "$SYS.REQ.ACCOUNT.*.CLAIMS.LOOKUP"),
 )
 """All requests of a diagnosis to the system account. None of them changes anything."""
@@ -35,8 +35,8 @@ SYSTEM_SUBJECTS: Final = (
 READ_SUBJECTS: Final = (
     *SYSTEM_SUBJECTS,
     "$SYS.REQ.SERVER.PING",
-    *(f"$SYS.REQ.SERVER.*.{each}" for each in ("STATSZ", "IDZ", "GATEWAYZ", "LEAFZ", "IPQUEUESZ")),
-    *(f"$SYS.REQ.ACCOUNT.*.{each}" for each in ("INFO", "JSZ", "CONNZ", "STATZ")),
+    *(f"$SYS.REQ.SERVER.*.{endpoint}" for endpoint in ("STATSZ", "IDZ", "GATEWAYZ", "LEAFZ", "IPQUEUESZ")),
+    *(f"$SYS.REQ.ACCOUNT.*.{endpoint}" for endpoint in ("INFO", "JSZ", "CONNZ", "STATZ")),
 )
 """The same, and those of ``nats server list``, ``report`` and ``check``."""
 
@@ -80,54 +80,85 @@ class Signers(Struct, frozen=True):
         )
 
 
+class _NodeIdentity(NamedTuple):
+    """The public keys of the system account and of the operators that a node is configured with."""
+
+    system_account: str | None
+    operators: frozenset[str]
+
+
 async def find_signers(nodes: Sequence[NodeFiles], systems: Mapping[str, FileSystem], deadline: Deadline) -> Signers:
-    """Return the seeds of the first node that has any. Prefer the operator and system account of most nodes."""
-    identities = Counter(map(_identity, nodes))
-    for node in sorted(nodes, key=lambda each: -identities[_identity(each)]):
+    """Return the usable seeds in the symphony.config of the first node that has any; no seeds if no node has.
+
+    Nodes with the most common operator and system account are tried first. The file is read again, because the parsed
+    configuration keeps no seed. ``systems`` has the file system of each node by its directory.
+    """
+    nodes_per_identity = Counter(map(_identity, nodes))
+    for node in sorted(nodes, key=lambda node: -nodes_per_identity[_identity(node)]):
         if isinstance(node.symphony_config, Missing) or not node.symphony_config.value.seeds:
             continue
-        files = systems[node.directory]
+        file_system = systems[node.directory]
         path = node.symphony_config.value.path
         try:
-            content = await files.settle(partial(files.read_file, path, CONFIG_LIMIT), deadline)
+            content = await file_system.settle(partial(file_system.read_file, path, CONFIG_LIMIT), deadline)
         except (UnreachedError, TimeoutError):
-            continue
-        found = _signers(node, content.value) if isinstance(content, Seen) else Signers()
-        if found != Signers():
-            return found
+            continue  # another node may have the same seeds
+        signers = _signers_in(node, content.value) if isinstance(content, Seen) else Signers()
+        if signers.system or signers.symphony:
+            return signers
     return Signers()
 
 
-def _signers(node: NodeFiles, content: bytes) -> Signers:
-    tokens = _configured_tokens(node)
-    operators = [each for each in tokens if each.kind == "operator"]
-    system = _identity(node)[0]
-    files = node.account_files.value if isinstance(node.account_files, Seen) else ()
-    wanted = dict.fromkeys(filter(None, (system, *(each.subject for each in tokens if each.kind == "account"))))
-    # a server keeps the JWT in its resolver unless the preloaded one is newer
-    tokens = [*(each.token for each in files if each.account in wanted and isinstance(each.token, Token)), *tokens]
-    found: dict[bool, Signer] = {}
-    for account in wanted:
-        own = (each for each in tokens if each.subject == account and each.signature_valid)
-        newest = max(own, key=lambda each: each.issued_at or 0, default=None)
-        seed = signer_in(content, newest, user_signers(newest, operators)) if newest is not None else None
-        if seed is not None:
-            found.setdefault(account == system, Signer(account, seed, node.symphony_config.where))
-    return Signers(found.get(True), found.get(False))
+def _signers_in(node: NodeFiles, symphony_config: bytes) -> Signers:
+    """Return the seeds in a node's symphony.config that can sign users of the system account and the Symphony account.
+
+    The newest valid JWT of an account decides which keys may sign its users. The first configured account that has
+    a seed, and is not the system account, counts as the Symphony account.
+    """
+    configured_tokens = _configured_tokens(node)
+    operators = [token for token in configured_tokens if token.kind == "operator"]
+    system_account = _identity(node).system_account
+    configured_accounts = [token.subject for token in configured_tokens if token.kind == "account"]
+    accounts = dict.fromkeys(filter(None, (system_account, *configured_accounts)))
+    resolver_files = node.account_files.value if isinstance(node.account_files, Seen) else ()
+    resolver_tokens = [
+        file.token for file in resolver_files if file.account in accounts and isinstance(file.token, Token)
+    ]
+    # a server keeps the JWT in its resolver unless the preloaded one is newer, so the resolver's wins a tie
+    tokens = [*resolver_tokens, *configured_tokens]
+
+    system_signer = symphony_signer = None
+    for account in accounts:
+        valid_tokens = [token for token in tokens if token.subject == account and token.signature_valid]
+        if not valid_tokens:
+            continue
+        newest = max(valid_tokens, key=lambda token: token.issued_at or 0)
+        seed = signer_in(symphony_config, newest, user_signers(newest, operators))
+        if seed is None:
+            continue
+        signer = Signer(account, seed, node.symphony_config.where)
+        if account == system_account:
+            system_signer = signer
+        elif symphony_signer is None:
+            symphony_signer = signer
+    return Signers(system_signer, symphony_signer)
 
 
 def _configured_tokens(node: NodeFiles) -> list[Token]:
     """Return the JWTs of operators and accounts in the two configuration files."""
-    symphony = node.symphony_config.value.tokens if isinstance(node.symphony_config, Seen) else ()
-    found: list[object] = [each.value for each in symphony]
+    candidates: list[object] = []
+    if isinstance(node.symphony_config, Seen):
+        candidates += [setting.value for setting in node.symphony_config.value.tokens]
     if isinstance(node.nats_config, Seen):
-        config = node.nats_config.value
-        found += (*(each.value for each in config.operators), *(each.token for each in config.preload))
-    return [each for each in found if isinstance(each, Token)]
+        candidates += [operator.value for operator in node.nats_config.value.operators]
+        candidates += [preloaded.token for preloaded in node.nats_config.value.preload]
+    return [candidate for candidate in candidates if isinstance(candidate, Token)]
 
 
-def _identity(node: NodeFiles) -> tuple[str | None, frozenset[str]]:
-    """Return the system account and the operators of a node."""
-    operators = [each for each in _configured_tokens(node) if each.kind == "operator"]
-    system = node.system_account or next((each.system_account for each in operators if each.system_account), None)
-    return system, frozenset(each.subject for each in operators)
+def _identity(node: NodeFiles) -> _NodeIdentity:
+    """Return the identity of a node. If it configures no system account, the first that an operator names applies."""
+    operators = [token for token in _configured_tokens(node) if token.kind == "operator"]
+    named_by_operator = next((operator.system_account for operator in operators if operator.system_account), None)
+    return _NodeIdentity(
+        node.system_account or named_by_operator, frozenset(operator.subject for operator in operators)
+    )

@@ -25,7 +25,7 @@ _OPTIONS: Final[Mapping[str, Mapping[str, int | str]]] = {
     "heap.pprof": {"name": "heap"},
     "cpu.pprof": {"name": "cpu", "duration": CPU_SECONDS * 10**9},
 }
-_LARGEST: Final = 64 * 1024 * 1024
+_MAX_PROFILE_BYTES: Final = 64 * 1024 * 1024
 _GZIP: Final = b"\x1f\x8b"
 
 
@@ -41,25 +41,34 @@ class Profiles(Struct):
     async def fetch(
         self, connections: Sequence[Connection], servers: Mapping[str, ServerAnswers], seconds: float
     ) -> None:
-        """Fetch the profiles of all servers concurrently, one profile at a time per server."""
-
-        async def of(server_id: str, answers: ServerAnswers) -> None:
-            own = [each for each in connections if each.server_id == server_id]
-            # a dead host would cost another timeout
-            if not own and not any(isinstance(each, Seen) for each in _responses(answers)):
-                return
-            connection = (own or connections)[0]
-            for name in _OPTIONS if self.is_asked else (GOROUTINES,) if _is_stalled(answers) else ():
-                options = _OPTIONS[name]
-                profiling_seconds = CPU_SECONDS if "duration" in options else 0
-                deadline = Deadline.after(seconds + profiling_seconds)
-                found = await connection.ask(
-                    server_id, "PROFILEZ", _Profilez, _content, deadline, is_recorded=False, **options
-                )
-                self.found[server_id, name] = found if isinstance(found, Missing) else found.value
-
+        """Fetch the profiles of all ``servers`` concurrently into ``found``. Do nothing without a connection."""
         if connections:
-            await asyncio.gather(*(of(*each) for each in servers.items()))
+            await asyncio.gather(
+                *(self._fetch_from(server_id, answers, connections, seconds) for server_id, answers in servers.items())
+            )
+
+    async def _fetch_from(
+        self, server_id: str, answers: ServerAnswers, connections: Sequence[Connection], seconds: float
+    ) -> None:
+        """Fetch the wanted profiles of one server, one at a time: directly if possible, or else through a route."""
+        direct_connections = [connection for connection in connections if connection.server_id == server_id]
+        has_responded = any(isinstance(response, Seen) for response in _responses(answers))
+        if not direct_connections and not has_responded:
+            return  # a dead host would cost another timeout
+        connection = direct_connections[0] if direct_connections else connections[0]
+        for file_name in self._wanted_profiles(answers):
+            options = _OPTIONS[file_name]
+            profiling_seconds = CPU_SECONDS if "duration" in options else 0
+            deadline = Deadline.after(seconds + profiling_seconds)
+            response = await connection.ask(
+                server_id, "PROFILEZ", _Profilez, _unpack_profile, deadline, is_recorded=False, **options
+            )
+            self.found[server_id, file_name] = response if isinstance(response, Missing) else response.value
+
+    def _wanted_profiles(self, answers: ServerAnswers) -> tuple[str, ...]:
+        if self.is_asked:
+            return tuple(_OPTIONS)
+        return (GOROUTINES,) if _is_stalled(answers) else ()
 
 
 def _responses(answers: ServerAnswers) -> tuple[Evidence[object], ...]:
@@ -67,7 +76,10 @@ def _responses(answers: ServerAnswers) -> tuple[Evidence[object], ...]:
 
 
 def _is_stalled(answers: ServerAnswers) -> bool:
-    return any(isinstance(each, Missing) and each.reason is Reason.REQUEST_TIMED_OUT for each in _responses(answers))
+    return any(
+        isinstance(response, Missing) and response.reason is Reason.REQUEST_TIMED_OUT
+        for response in _responses(answers)
+    )
 
 
 class _Profilez(Struct):
@@ -75,13 +87,16 @@ class _Profilez(Struct):
     error: str = ""
 
 
-def _content(answer: _Profilez) -> Evidence[bytes]:
-    """Return a profile unpacked, so that the search for secrets sees its texts."""
+def _unpack_profile(answer: _Profilez) -> Evidence[bytes]:
+    """Return a profile without its gzip compression, so that the search for secrets sees its texts.
+
+    A profile that is empty, damaged or too large is returned as missing, with the server's error if it has sent one.
+    """
     content = answer.profile or b""
     if content.startswith(_GZIP):
         unpacker = zlib.decompressobj(wbits=31)
         try:
-            content = unpacker.decompress(content, _LARGEST)
+            content = unpacker.decompress(content, _MAX_PROFILE_BYTES)
         except zlib.error:
             content = b""
         content = content if unpacker.eof else b""

@@ -27,10 +27,10 @@ _REPORTED: Final = frozenset({Reason.TOO_MANY_CLIENTS, Reason.LOGIN_REFUSED, Rea
 
 def stated_refusal(line: str, address: str) -> Missing | None:
     """Return the refusal that a line states. ``None`` if it is not a server's error, or rejects the credentials."""
-    found = _ERROR.fullmatch(line)
-    if found is None:
+    match = _ERROR.fullmatch(line)
+    if match is None:
         return None
-    error = found[1].lower()
+    error = match[1].lower()
     if "connections exceeded" in error:
         return Missing.of(Reason.TOO_MANY_CLIENTS, address, error)
     if re.search(r"authorization|authentication (?!timeout)", error):

@@ -34,7 +34,7 @@ LOOKUP = "$SYS.REQ.ACCOUNT.{}.CLAIMS.LOOKUP"
 UNRESOLVED = 16
 """Most accounts that a server is queried about individually."""
 
-_EXPIRING = 60.0
+_EXPIRY_MARGIN_SECONDS = 60.0
 """Seconds before its expiry from which a JWT may count as expired on a server."""
 
 _SHORTEST_WAIT = 1.0
@@ -42,7 +42,7 @@ _WAIT_SHARE = 0.2
 """The share of the timeout to wait for a further response, if that is longer than ``_SHORTEST_WAIT`` seconds."""
 
 
-class _Held(msgspec.Struct):
+class _AccountList(msgspec.Struct):
     server: answers.Identified
     data: tuple[str, ...] | None = ()
 
@@ -60,7 +60,7 @@ class AccountStatz(msgspec.Struct):
     @property
     def connections(self) -> tuple[tuple[str, int], ...]:
         """Return the number of clients of each account."""
-        return tuple(sorted((each.acc, each.conns) for each in self.account_statz or ()))
+        return tuple(sorted((statistics.acc, statistics.conns) for statistics in self.account_statz or ()))
 
 
 class _Statistics(msgspec.Struct):
@@ -72,22 +72,26 @@ async def resolver_accounts(
     connections: Iterable[Connection],
     asked: Mapping[str, ServerAnswers],
     seconds: float,
-    known: Collection[str] = (),
+    skipped_ids: Collection[str] = (),
 ) -> dict[str, Evidence[frozenset[str]]]:
-    """Return the accounts in the resolver of each server, by server id. Do not wait for the servers in ``known``."""
+    """Return the keys of the accounts in the resolver of each server that responds, by server id.
 
-    def read(reply: bytes) -> tuple[str, frozenset[str]]:
-        held = msgspec.json.decode(reply, type=_Held)
-        return held.server.id, frozenset(held.data or ())
+    ``asked`` has the servers' earlier answers, which show whom to wait for. Those in ``skipped_ids`` are not waited
+    for. An empty list is returned as missing, because a resolver also sends it if it cannot read its directory.
+    """
 
-    found = await _ask_all("$SYS.REQ.CLAIMS.LIST", read, connections, asked, seconds, known)
+    def decode(reply: bytes) -> tuple[str, frozenset[str]]:
+        response = msgspec.json.decode(reply, type=_AccountList)
+        return response.server.id, frozenset(response.data or ())
+
+    accounts_by_server = await _broadcast("$SYS.REQ.CLAIMS.LIST", decode, connections, asked, seconds, skipped_ids)
     return {
-        key: Seen(held, "CLAIMS.LIST", read_at=time.time()) if held else _empty("CLAIMS.LIST")
-        for key, held in found.items()
+        server_id: Seen(accounts, "CLAIMS.LIST", read_at=time.time()) if accounts else _why_empty("CLAIMS.LIST")
+        for server_id, accounts in accounts_by_server.items()
     }
 
 
-def _empty(request: str) -> Missing:
+def _why_empty(request: str) -> Missing:
     """Return why an empty response proves nothing: a resolver ignores errors when it lists its directory."""
     detail = "no account, not even the system account: the server cannot read its resolver directory, or it is empty"
     return Missing.of(Reason.UNEXPECTED_RESPONSE, request, detail)
@@ -97,39 +101,50 @@ async def account_connections(
     connections: Iterable[Connection],
     asked: Mapping[str, ServerAnswers],
     seconds: float,
-    known: Collection[str] = (),
+    skipped_ids: Collection[str] = (),
 ) -> dict[str, tuple[tuple[str, int], ...]]:
-    """Return the number of clients per account, by server id. Do not wait for the servers in ``known``.
+    """Return the number of clients per account, by server id. Do not wait for the servers in ``skipped_ids``.
 
-    A server without clients does not respond to this request (events.go, STATZ), so it is not waited for.
+    A server without clients does not respond to this request (events.go, STATZ). So a server whose VARZ in ``asked``
+    shows no connection is not waited for either, and gets an empty result.
     """
 
-    def read(reply: bytes) -> tuple[str, tuple[tuple[str, int], ...]]:
+    def decode(reply: bytes) -> tuple[str, tuple[tuple[str, int], ...]]:
         response = msgspec.json.decode(reply, type=_Statistics)
         return response.server.id, response.data.connections if response.data else ()
 
-    idle = {key for key, each in asked.items() if isinstance(each.server, Seen) and not each.server.value.connections}
-    found = await _ask_all("$SYS.REQ.ACCOUNT.PING.STATZ", read, connections, asked, seconds, {*known, *idle})
-    return dict.fromkeys(idle.difference(known), ()) | found
+    idle_ids = {
+        server_id
+        for server_id, server_answers in asked.items()
+        if isinstance(server_answers.server, Seen) and not server_answers.server.value.connections
+    }
+    not_awaited = {*skipped_ids, *idle_ids}
+    clients_by_server = await _broadcast(
+        "$SYS.REQ.ACCOUNT.PING.STATZ", decode, connections, asked, seconds, not_awaited
+    )
+    return dict.fromkeys(idle_ids.difference(skipped_ids), ()) | clients_by_server
 
 
 async def claims_in_use(
     connection: Connection, server_id: str, accounts: Iterable[str], reading: Reading, deadline: Deadline
 ) -> tuple[Token, ...]:
     """Ask a server for the JWTs that it uses for accounts: it keeps them after the resolvers have removed them."""
-    return tuple([token async for token, _ in _loaded(connection, server_id, accounts, reading, deadline)])
+    return tuple([token async for token, _ in _loaded_jwts(connection, server_id, accounts, reading, deadline)])
 
 
 async def deleted_claims(
     connection: Connection, server: Server, accounts: Iterable[str], reading: Reading, deadline: Deadline
 ) -> tuple[Token, ...]:
     """Ask a server which of some accounts it has deleted: it reports them as expired, although their JWTs are not."""
-    now = time.time() + server.clock_offset + _EXPIRING
-    loaded = _loaded(connection, server.server_id, accounts, reading, deadline)
-    return tuple([token async for token, expired in loaded if expired and (token.expires_at or math.inf) > now])
+    latest_server_time = time.time() + server.clock_offset + _EXPIRY_MARGIN_SECONDS
+    deleted = []
+    async for token, is_reported_expired in _loaded_jwts(connection, server.server_id, accounts, reading, deadline):
+        if is_reported_expired and (token.expires_at or math.inf) > latest_server_time:
+            deleted.append(token)
+    return tuple(deleted)
 
 
-async def _loaded(
+async def _loaded_jwts(
     connection: Connection, server_id: str, accounts: Iterable[str], reading: Reading, deadline: Deadline
 ) -> AsyncIterator[tuple[Token, bool]]:
     """Yield the JWT of each account that a server has loaded, and whether the server treats it as expired."""
@@ -143,38 +158,44 @@ async def _loaded(
                 yield token, response.value.expired
 
 
-async def _ask_all(
+async def _broadcast(
     subject: str,
-    read: Callable[[bytes], tuple[str, T]],
+    decode: Callable[[bytes], tuple[str, T]],
     connections: Iterable[Connection],
     asked: Mapping[str, ServerAnswers],
     seconds: float,
-    known: Collection[str],
+    skipped_ids: Collection[str],
 ) -> dict[str, T]:
-    """Broadcast a request, and return the responses by server id.
+    """Broadcast a request, and return the responses by server id. ``decode`` gives the id and the value of a reply.
 
-    A broadcast reaches the connected server and those with a route to it, so only these are awaited. The request is
-    repeated on further connections for the servers that it did not reach, but not for those that are only slow. For
-    CLAIMS.LIST, a server verifies all its JWTs, and reads no Raft heartbeat from that route meanwhile (dirstore.go).
+    The servers that have answered in ``asked`` are awaited, except ``skipped_ids``. A broadcast reaches only the
+    connected server and those with a route to it, so it is repeated on each further connection that reaches a server
+    which is still missing. It is not repeated on the same connection: for CLAIMS.LIST, a server verifies all its JWTs,
+    and reads no Raft heartbeat from that route meanwhile (dirstore.go).
     """
-    found: dict[str, T] = {}
-    alive = answering(asked).difference(known)
+    responses: dict[str, T] = {}
+    expected_ids = answering(asked).difference(skipped_ids)
     deadline = Deadline.when_stalled(seconds)
     # a server behind a broken route does not respond, so leave time to query it on its own connection
-    wait = reply_seconds(seconds)
+    grace_seconds = reply_seconds(seconds)
 
-    def enough(awaited: set[str], replies: list[bytes]) -> bool:
-        with suppress(*NOT_JSON):
-            for server_id, response in map(read, replies[-1:]):
-                found.setdefault(server_id, response)
-                awaited.discard(server_id)
-        return not awaited
+    def add_newest_reply(awaited_ids: set[str], replies: list[bytes]) -> bool:
+        """Record the reply that has just arrived. Return true if no further server is awaited."""
+        if replies:
+            with suppress(*NOT_JSON):
+                server_id, response = decode(replies[-1])
+                responses.setdefault(server_id, response)
+                awaited_ids.discard(server_id)
+        return not awaited_ids
 
     for connection in connections:
-        wanted = alive & reached_by(connection, asked)
-        if deadline.remaining and not wanted <= found.keys():
-            await connection.gather(subject, partial(enough, {*wanted}), deadline, grace=wait)
-    return found
+        reachable_ids = expected_ids & reached_by(connection, asked)
+        reaches_missing_server = not reachable_ids <= responses.keys()
+        if deadline.remaining and reaches_missing_server:
+            await connection.gather(
+                subject, partial(add_newest_reply, set(reachable_ids)), deadline, grace=grace_seconds
+            )
+    return responses
 
 
 def reply_seconds(timeout: float) -> float:
@@ -197,37 +218,48 @@ def answering(asked: Mapping[str, ServerAnswers]) -> frozenset[str]:
 async def request_pack(
     connection: Connection, digests: Collection[bytes], deadline: Deadline
 ) -> dict[str, bytes] | None:
-    """Return every JWT of whichever resolver responds, by account; ``None`` if its last, empty reply does not arrive.
+    """Return every JWT of whichever resolver responds, by account; ``None`` if the pack does not arrive completely.
 
-    The request contains the XOR of the SHA-256 ``digests``. If it matches the resolver's JWTs, none is sent
-    (accounts.go). Sending all of them can block a route for seconds.
+    The request contains the XOR of the SHA-256 ``digests``. If it matches the resolver's JWTs, none is sent, and the
+    result is empty (accounts.go). Sending all of them can block a route for seconds.
     """
-    combined = reduce(xor, map(int.from_bytes, digests)).to_bytes(sha256().digest_size) if digests else b""
-    replies = await connection.gather(PACK, lambda it: bool(it) and not it[-1], deadline, combined)
-    if not replies or replies[-1]:
+
+    def has_end_marker(replies: list[bytes]) -> bool:
+        return bool(replies) and replies[-1] == b""
+
+    combined_digest = reduce(xor, map(int.from_bytes, digests)).to_bytes(sha256().digest_size) if digests else b""
+    replies = await connection.gather(PACK, has_end_marker, deadline, combined_digest)
+    if not has_end_marker(replies):
         return None
+    # each reply before the end is "<account>|<JWT>"
     entries = (reply.partition(b"|") for reply in replies[:-1])
     return {account.decode("ascii", "replace"): text for account, _, text in entries}
 
 
 async def fetch_pack(connection: Connection, reading: Reading, deadline: Deadline) -> ResolverPack:
-    """Fetch every account JWT from one resolver, unless it has just those from the files or from earlier samples."""
+    """Return all account JWTs of one resolver, or the reason why they are unknown.
+
+    The JWTs of an earlier sample, or else those in the nodes' files, are offered by their digests. If the resolver has
+    exactly these, it sends nothing, and they are the result. A session keeps the result for its next sample.
+    """
     if not connection.permits(PACK):
         return ResolverPack(Missing.of(Reason.NOT_ALLOWED, "CLAIMS.PACK"))
     session = reading.session
-    known = (session.tokens if session is not None else None) or reading.known_accounts()
-    pack = await request_pack(connection, known, deadline)
+    tokens_by_digest = session.tokens if session is not None and session.tokens else reading.known_accounts()
+    pack = await request_pack(connection, tokens_by_digest, deadline)
     if pack is None:
         return ResolverPack(
             Missing.of(Reason.TIMED_OUT, "CLAIMS.PACK", "while reading the account JWTs from the resolvers")
         )
     if pack:
-        known = {sha256(text).digest(): reading.token(text.decode("ascii", "replace")) for text in pack.values()}
-    if not known:
-        return ResolverPack(_empty("CLAIMS.PACK"))
+        tokens_by_digest = {
+            sha256(text).digest(): reading.token(text.decode("ascii", "replace")) for text in pack.values()
+        }
+    if not tokens_by_digest:
+        return ResolverPack(_why_empty("CLAIMS.PACK"))
     if session is not None:
-        session.tokens = known
-    tokens = tuple(each for each in known.values() if isinstance(each, Token))
+        session.tokens = tokens_by_digest
+    tokens = tuple(token for token in tokens_by_digest.values() if isinstance(token, Token))
     return ResolverPack(Seen(tokens, "CLAIMS.PACK", read_at=time.time()))
 
 
@@ -237,8 +269,11 @@ async def complete_pack(
     """Add the JWTs of ``listed`` accounts that the pack lacks: it can come from the very resolver that has lost one."""
     if isinstance(pack.tokens, Missing):
         return pack
-    keys = sorted(filter(is_account_key, {*listed} - {each.subject for each in pack.tokens.value}))[:UNRESOLVED]
-    lookups = (connection.gather(LOOKUP.format(key), any, Deadline.after(1.0)) for key in keys)
-    found = (reading.token(each[-1].decode("ascii", "replace")) for each in await asyncio.gather(*lookups) if each)
-    tokens = (each for each in found if isinstance(each, Token) and each.subject in keys)
-    return ResolverPack(replace(pack.tokens, value=(*pack.tokens.value, *tokens)))
+    packed_accounts = {token.subject for token in pack.tokens.value}
+    missing_accounts = sorted(filter(is_account_key, set(listed) - packed_accounts))[:UNRESOLVED]
+    # a resolver without the JWT sends an empty reply, so each lookup ends with the first reply that is not empty
+    lookups = (connection.gather(LOOKUP.format(account), any, Deadline.after(1.0)) for account in missing_accounts)
+    last_replies = [replies[-1] for replies in await asyncio.gather(*lookups) if replies]
+    decoded = [reading.token(reply.decode("ascii", "replace")) for reply in last_replies]
+    further_tokens = [token for token in decoded if isinstance(token, Token) and token.subject in missing_accounts]
+    return ResolverPack(replace(pack.tokens, value=(*pack.tokens.value, *further_tokens)))

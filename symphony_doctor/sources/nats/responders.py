@@ -20,42 +20,60 @@ MAX_CLIENTS: Final = 500
 
 MAX_SUBSCRIPTIONS: Final = 20_000
 
-_DISCOVERY: Final = "$SRV."
+_DISCOVERY_PREFIX: Final = "$SRV."
 """A service of the NATS service API subscribes to subjects with this prefix."""
 
-_OF_SYMPHONY: Final = ("cirata.extensions.", "cirata.services.")
+_SYMPHONY_PREFIXES: Final = ("cirata.extensions.", "cirata.services.")
 _INBOX: Final = "_INBOX"
 
 
 async def read(ask: Ask, largest: Evidence[Connz]) -> Evidence[tuple[Responder, ...]]:
-    """Return the responders. ``largest`` is sorted by subscriptions. Of many clients, the busiest ones are read."""
+    """Return the subscriptions on which the clients of a server respond to requests.
+
+    ``largest`` is a page of CONNZ that begins with the client that has the most subscriptions. That number decides
+    how many clients fit into one response. If not all fit, the busiest are read, and the result is marked as partial.
+    """
     if isinstance(largest, Missing):
         return largest
-    total = largest.value.total
-    first = next(iter(largest.value.connections or ()), ConnzEntry())
-    if first.subscriptions <= 0 or (total == 1 and first.name == OWN_NAME):
+    client_count = largest.value.total
+    largest_client = next(iter(largest.value.connections or ()), ConnzEntry())
+    has_only_doctor = client_count == 1 and largest_client.name == OWN_NAME
+    if largest_client.subscriptions <= 0 or has_only_doctor:
         return Seen((), "CONNZ")
-    limit = min(MAX_CLIENTS, MAX_SUBSCRIPTIONS // first.subscriptions)
+    limit = min(MAX_CLIENTS, MAX_SUBSCRIPTIONS // largest_client.subscriptions)
     if not limit:
         return Missing.of(Reason.NOT_READ, "CONNZ", f"has a client with more than {MAX_SUBSCRIPTIONS:,} subscriptions")
-    found = await ask("busiest", {"sort": "msgs_to", "limit": limit, "auth": True, "subscriptions_detail": True})
-    if isinstance(found, Missing):
-        return found
-    every = dict.fromkeys(each for client in found.value.connections or () for each in _responders(client))
-    part = f"the subscriptions of the {limit:,} busiest of {total:,} clients were read"
-    return Seen(tuple(every), "CONNZ", Missing.of(Reason.PARTLY_READ, "CONNZ", part) if total > limit else None)
+    busiest = await ask("busiest", {"sort": "msgs_to", "limit": limit, "auth": True, "subscriptions_detail": True})
+    if isinstance(busiest, Missing):
+        return busiest
+    responders: list[Responder] = []
+    for client in busiest.value.connections or ():
+        responders += _responders(client)
+    gap = None
+    if client_count > limit:
+        detail = f"the subscriptions of the {limit:,} busiest of {client_count:,} clients were read"
+        gap = Missing.of(Reason.PARTLY_READ, "CONNZ", detail)
+    return Seen(tuple(dict.fromkeys(responders)), "CONNZ", gap)
 
 
 def _responders(client: ConnzEntry) -> Iterator[Responder]:
+    """Yield the subscriptions on which a client responds to requests.
+
+    A queue subscription of a NATS service, or on a subject of Symphony's services, is declared as a responder. Any
+    other counts if the client has published about one message for each that the subscription has received.
+    """
     subscriptions = client.subscriptions_list_detail or ()
-    has_discovery = any(each.subject.startswith(_DISCOVERY) for each in subscriptions)
+    is_service = any(subscription.subject.startswith(_DISCOVERY_PREFIX) for subscription in subscriptions)
     # a client with an inbox publishes requests, so its messages need not be responses
-    has_inbox = any(each.subject.startswith(_INBOX) for each in subscriptions)
-    for each in subscriptions:
-        if each.subject.startswith(("$", _INBOX)):
+    has_inbox = any(subscription.subject.startswith(_INBOX) for subscription in subscriptions)
+    for subscription in subscriptions:
+        is_internal = subscription.subject.startswith(("$", _INBOX))
+        if is_internal:
             continue
-        is_declared = bool(each.qgroup) and (has_discovery or each.subject.startswith(_OF_SYMPHONY))
+        is_queue = bool(subscription.qgroup)
+        is_declared = is_queue and (is_service or subscription.subject.startswith(_SYMPHONY_PREFIXES))
         # the last request may still be in progress
-        is_responding = each.msgs > 0 and client.in_msgs >= max(1, 0.9 * (each.msgs - 1))
-        if is_declared or (is_responding and (each.qgroup or not has_inbox)):
-            yield Responder(client.account or "$G", each.subject, is_declared)
+        publishes_as_many = subscription.msgs > 0 and client.in_msgs >= max(1, 0.9 * (subscription.msgs - 1))
+        is_responding = publishes_as_many and (is_queue or not has_inbox)
+        if is_declared or is_responding:
+            yield Responder(client.account or "$G", subscription.subject, is_declared)

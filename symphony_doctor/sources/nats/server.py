@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 from msgspec.structs import replace
 
 from symphony_doctor.formats.secrets.find import mask
 from symphony_doctor.model import timing
+from symphony_doctor.model.closed_connections import ClientConnection
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Consumer, JetStream, MetaGroup, Responder
-from symphony_doctor.model.server import Health, LostClient, RaftLog, Route, Server
+from symphony_doctor.model.server import ClientLoad, Health, LostClient, RaftLog, Route, Server
 from symphony_doctor.polling import poll
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.partial_read import partly
@@ -45,10 +47,26 @@ MUCH_WRITTEN = 32 * 2**20
 _Selection = dict[str, Any]
 """The options of JSZ that choose the accounts of one page."""
 
-_ALL = 2**31 - 1
-_USUAL_MESSAGE = 1024
+_ALL_ACCOUNTS = 2**31 - 1
+_USUAL_MESSAGE_BYTES = 1024
 _MAX_HEALTH_CHECKS = 3
 _RETRY_PAUSE = 0.2
+
+
+class _ReadPage(NamedTuple):
+    """A page of JSZ that was read: the options that select it, and the keys of its accounts."""
+
+    selection: _Selection
+    accounts: list[str]
+
+
+class _Clients(NamedTuple):
+    """The evidence from CONNZ. The last two fields are ``None`` if one of their requests has failed."""
+
+    lost: Evidence[tuple[LostClient, ...]]
+    responders: Evidence[tuple[Responder, ...]]
+    recent_connections: tuple[ClientConnection, ...] | None = None
+    loads: tuple[ClientLoad, ...] | None = None
 
 
 class MonitoringTransport(Protocol):
@@ -73,85 +91,112 @@ async def ask(
     server_id: str,
     reading: Reading,
     deadline: Deadline,
-    tell: Callable[[ServerAnswers], None],
-    who: str = "",
+    on_early_answers: Callable[[ServerAnswers], None],
+    label: str = "",
 ) -> ServerAnswers:
     """Query all endpoints of a server concurrently. A failed request becomes ``Missing``, with its reason.
 
-    ``tell`` receives VARZ and ROUTEZ as soon as they arrive, because the rest can be slow. ``who`` names the server in
-    the progress display.
+    ``on_early_answers`` receives VARZ and ROUTEZ as soon as they arrive, because the rest can be slow. ``label`` names
+    the server in the progress display.
     """
     asked_at = time.time()
 
-    def read_varz(varz: answers.Varz) -> Server:
+    def convert_varz(varz: answers.Varz) -> Server:
         if varz.jetstream and varz.jetstream.stats:
+            # the pacer adapts to the size of the cluster
             reading.pacer.accounts = max(reading.pacer.accounts, varz.jetstream.stats.accounts)
         return answers.server(varz, reading.token, asked_at, time.time())
 
-    async def itself() -> tuple[Evidence[Server], Evidence[tuple[Route, ...]]]:
-        found = await asyncio.gather(
-            transport.ask(server_id, "VARZ", answers.Varz, read_varz, deadline),
+    async def read_server_and_routes() -> tuple[Evidence[Server], Evidence[tuple[Route, ...]]]:
+        server, routes = await asyncio.gather(
+            transport.ask(server_id, "VARZ", answers.Varz, convert_varz, deadline),
             transport.ask(server_id, "ROUTEZ", answers.Routez, answers.routes, deadline),
         )
-        tell(ServerAnswers("", server=found[0], routes=found[1]))
-        return found
+        on_early_answers(ServerAnswers("", server=server, routes=routes))
+        return server, routes
 
-    (server, routes), meta_group, health, (lost, services, connections), jetstream = await asyncio.gather(
-        itself(),
-        _meta_group(transport, server_id, deadline),
+    (server, routes), meta_group, health, clients, jetstream = await asyncio.gather(
+        read_server_and_routes(),
+        _read_meta_group(transport, server_id, deadline),
         _health(transport, server_id, reading.pacer, deadline),
-        _connections(transport, server_id, reading, deadline),
+        _read_clients(transport, server_id, reading, deadline),
         # last, because a server handles requests in order, and this one is the slowest
-        _current_jetstream(transport, server_id, reading, deadline, who or f"server {server_id[:8]}"),
+        _read_jetstream(transport, server_id, reading, deadline, label or f"server {server_id[:8]}"),
     )
     if isinstance(server, Seen):
-        server = replace(server, value=replace(server.value, **connections))
+        with_clients = replace(server.value, recent_connections=clients.recent_connections, client_loads=clients.loads)
+        server = replace(server, value=with_clients)
     if isinstance(jetstream, Seen):
-        jetstream = replace(jetstream, value=replace(jetstream.value, responders=services))
+        jetstream = replace(jetstream, value=replace(jetstream.value, responders=clients.responders))
     if isinstance(server, Seen) and isinstance(jetstream, Seen):
-        logs = await _raft_logs(transport, server_id, jetstream.value, reading.pacer, deadline)
+        # the streams show which accounts can have large Raft logs
+        logs = await _read_raft_logs(transport, server_id, jetstream.value, reading.pacer, deadline)
         server = replace(server, value=replace(server.value, raft_logs=logs))
     return ServerAnswers(
-        "", server=server, routes=routes, jetstream=jetstream, meta_group=meta_group, health=health, lost_clients=lost
+        "",
+        server=server,
+        routes=routes,
+        jetstream=jetstream,
+        meta_group=meta_group,
+        health=health,
+        lost_clients=clients.lost,
     )
 
 
-async def _health(transport: MonitoringTransport, server_id: str, pacer: Pacer, deadline: Deadline) -> Evidence[Health]:
+async def _health(
+    transport: MonitoringTransport, server_id: str, pacer: Pacer, deadline: Deadline
+) -> Evidence[Health]:
+    """Request HEALTHZ. A busy server can respond without having run its check; then ask again, a few times."""
     for _ in range(_MAX_HEALTH_CHECKS):
         async with pacer.round("HEALTHZ"):
-            found = await transport.ask(server_id, "HEALTHZ", answers.Healthz, _itself, deadline, details=True)
-        if isinstance(found, Missing):
-            return found
-        if answers.was_checked(found.value):
-            return Seen(answers.health(found.value), found.where, read_at=found.read_at)
+            healthz = await transport.ask(server_id, "HEALTHZ", answers.Healthz, _unchanged, deadline, details=True)
+        if isinstance(healthz, Missing):
+            return healthz
+        if answers.was_checked(healthz.value):
+            return Seen(answers.health(healthz.value), healthz.where, read_at=healthz.read_at)
     return Missing.of(Reason.REQUEST_TIMED_OUT, "HEALTHZ")
 
 
-async def _connections(
+async def _read_clients(
     transport: MonitoringTransport, server_id: str, reading: Reading, deadline: Deadline
-) -> tuple[Evidence[tuple[LostClient, ...]], Evidence[tuple[Responder, ...]], dict[str, Any]]:
-    """Return the lost clients, the responders, and the fields of ``Server`` that come from CONNZ."""
+) -> _Clients:
+    """Request several pages of CONNZ, and return what they show about the clients of a server.
+
+    The first requests list the closed connections, and the open ones with the most subscriptions and the largest
+    backlog. Their results decide which further pages are needed. No page is recorded, because they contain user JWTs.
+    """
     pages: dict[str, Evidence[answers.Connz]] = {}
 
-    async def request(name: str, query: dict[str, Any]) -> Evidence[answers.Connz]:
+    async def request(name: str, options: dict[str, Any]) -> Evidence[answers.Connz]:
         async with reading.pacer.round(("CONNZ", name)):
-            page = await transport.ask(server_id, "CONNZ", answers.Connz, _itself, deadline, is_recorded=False, **query)
+            page = await transport.ask(
+                server_id, "CONNZ", answers.Connz, _unchanged, deadline, is_recorded=False, **options
+            )
         return pages.setdefault(name, page)
 
-    first, largest, _ = await asyncio.gather(*(request(*each) for each in closed.FIRST_REQUESTS.items()))
-    if isinstance(first, Missing):
-        return first, await responders.read(request, largest), {}
-    history, services = await asyncio.gather(closed.history(request, first.value), responders.read(request, largest))
-    masked = partial(mask, fingerprint=reading.fingerprint)
-    lost = Seen(answers.lost_clients(first.value, reading.token, masked, OWN_NAME), first.where, read_at=first.read_at)
-    return lost, services, {"recent_connections": history, "client_loads": closed.loads(pages, reading.token, masked)}
+    await asyncio.gather(*(request(name, options) for name, options in closed.FIRST_REQUESTS.items()))
+    closed_page = pages["closed"]
+    by_subscriptions = pages["subs"]
+    if isinstance(closed_page, Missing):
+        return _Clients(lost=closed_page, responders=await responders.read(request, by_subscriptions))
+    recent_connections, responding = await asyncio.gather(
+        closed.history(request, closed_page.value), responders.read(request, by_subscriptions)
+    )
+    mask_secrets = partial(mask, fingerprint=reading.fingerprint)
+    lost_clients = answers.lost_clients(closed_page.value, reading.token, mask_secrets, OWN_NAME)
+    return _Clients(
+        lost=Seen(lost_clients, closed_page.where, read_at=closed_page.read_at),
+        responders=responding,
+        recent_connections=recent_connections,
+        loads=closed.loads(pages, reading.token, mask_secrets),
+    )
 
 
 _Raftz = dict[str, dict[str, answers.RaftGroup]]
 _RaftzLogs = dict[str, dict[str, answers.RaftGroupLog]]
 
 
-async def _raft_group(
+async def _request_meta_group(
     transport: MonitoringTransport, server_id: str, deadline: Deadline
 ) -> Evidence[answers.RaftGroup | None]:
     """Return the meta group as RAFTZ has it; ``None`` if the server has none."""
@@ -162,71 +207,98 @@ async def _raft_group(
     return await transport.ask(server_id, "RAFTZ", _Raftz, meta, deadline, group="_meta_")
 
 
-async def _meta_group(transport: MonitoringTransport, server_id: str, deadline: Deadline) -> Evidence[MetaGroup]:
-    """Return the meta group. If committed entries are not applied yet, poll briefly to see whether it is stuck."""
-    first: answers.RaftGroup | None = None
-    last: Evidence[MetaGroup] = NOT_ASKED
+async def _read_meta_group(transport: MonitoringTransport, server_id: str, deadline: Deadline) -> Evidence[MetaGroup]:
+    """Return a server's view of the meta group, with the number of committed changes on which it is stuck.
+
+    Changes that are committed but not applied are normal for a moment. So the server is polled briefly, and counts
+    as stuck only if it applies nothing in that time. If a later request fails, the first response is used, without
+    stuck changes.
+    """
+    first_sample: answers.RaftGroup | None = None
+    result: Evidence[MetaGroup] = NOT_ASKED
     asked_at = time.time()
     async for _ in poll(min(timing.REPLICATION, deadline.remaining / 2), _RETRY_PAUSE):
-        found = await _raft_group(transport, server_id, deadline)
-        if isinstance(found, Missing):
-            return found if first is None else Seen(answers.meta_group(first), "RAFTZ", read_at=asked_at)
-        group = found.value
-        if group is None:
+        response = await _request_meta_group(transport, server_id, deadline)
+        if isinstance(response, Missing):
+            if first_sample is None:
+                return response
+            return Seen(answers.meta_group(first_sample), "RAFTZ", read_at=asked_at)
+        sample = response.value
+        if sample is None:
             return Missing.of(Reason.LACKS, "RAFTZ", "meta group: JetStream is standalone or off", "the server")
-        first = first or group
-        stuck = max(0, group.committed - group.applied) if group.applied == first.applied else 0
-        last = Seen(replace(answers.meta_group(group), stuck_changes=stuck), found.where, read_at=found.read_at)
-        if not stuck:
+        first_sample = first_sample or sample
+        has_progressed = sample.applied != first_sample.applied
+        stuck_changes = 0 if has_progressed else max(0, sample.committed - sample.applied)
+        meta_group = replace(answers.meta_group(sample), stuck_changes=stuck_changes)
+        result = Seen(meta_group, response.where, read_at=response.read_at)
+        if not stuck_changes:
             break
-    return last
+    return result
 
 
-async def _raft_logs(
+async def _read_raft_logs(
     transport: MonitoringTransport, server_id: str, jetstream: JetStream, pacer: Pacer, deadline: Deadline
 ) -> tuple[RaftLog, ...] | None:
-    """Return the largest Raft logs. RAFTZ covers one account at a time, so only the busiest are requested."""
-    written = Counter[str]()
+    """Return the largest Raft logs of a server; ``None`` if a request fails.
+
+    RAFTZ covers one account at a time. So only the few accounts are requested whose replicated streams have received
+    the most bytes, estimated from the last sequence and the average size of a message.
+    """
+    bytes_by_account = Counter[str]()
     for stream in jetstream.streams:
         if stream.config.num_replicas > 1:
             # an empty work queue does not show the size of its messages
-            size = stream.stored_bytes // stream.messages if stream.messages else _USUAL_MESSAGE
-            written[stream.account] += stream.last_sequence * size
+            message_bytes = stream.stored_bytes // stream.messages if stream.messages else _USUAL_MESSAGE_BYTES
+            bytes_by_account[stream.account] += stream.last_sequence * message_bytes
     logs: list[RaftLog] = []
-    for number, (account, size) in enumerate(written.most_common(MAX_LOGS)):
-        if size < MUCH_WRITTEN:
+    for rank, (account, received_bytes) in enumerate(bytes_by_account.most_common(MAX_LOGS)):
+        if received_bytes < MUCH_WRITTEN:
             break
-        async with pacer.round(("RAFTZ", number)):
-            found = await transport.ask(
+        async with pacer.round(("RAFTZ", rank)):
+            account_logs = await transport.ask(
                 server_id, "RAFTZ", _RaftzLogs, answers.raft_logs, deadline, is_recorded=False, account=account
             )
-        if isinstance(found, Missing):
+        if isinstance(account_logs, Missing):
             return None
-        logs += found.value
-    return tuple(sorted(logs, key=lambda each: (-each.stored_bytes, each.group))[:MAX_LOGS])
+        logs += account_logs.value
+    largest_first = sorted(logs, key=lambda log: (-log.stored_bytes, log.group))
+    return tuple(largest_first[:MAX_LOGS])
 
 
-async def _current_jetstream(
-    transport: MonitoringTransport, server_id: str, reading: Reading, deadline: Deadline, who: str
+async def _read_jetstream(
+    transport: MonitoringTransport, server_id: str, reading: Reading, deadline: Deadline, label: str
 ) -> Evidence[JetStream]:
-    """Return the streams. A session asks for their configurations only after the meta group has applied a change."""
-    ask_for = partial(_jetstream, transport, server_id, reading, deadline, who)
+    """Return the JetStream state of a server, with its streams and consumers.
+
+    A session (``--watch``) caches the stream configurations, so that JSZ can omit them. A configuration changes only
+    through the meta group. So the cache is valid while the index that the server has applied stays the same, which is
+    checked before and after the request.
+    """
+    read_jsz = partial(_read_jsz, transport, server_id, reading, deadline, label)
     new_pages = partial(jsz.JszPages, reading.stream_config, earlier=reading.earlier_streams(server_id))
     if reading.session is None:
-        return await ask_for(new_pages())
+        return await read_jsz(new_pages())
+
     index = await _applied_index(transport, server_id, deadline)
-    known = reading.session.configs.get(server_id)
-    if known is not None and known.index == index:
-        pages = new_pages(known.configs)
-        found = await ask_for(pages)
-        # if the index is unknown now, the server would not respond to a second JSZ either
-        if not pages.lacks_configs and await _applied_index(transport, server_id, deadline) in {index, None}:
-            return found
-    found = await ask_for(new_pages())
-    if index is not None and index > 0 and isinstance(found, Seen) and found.lacking is None:
-        configs = {(each.account, each.config.name): (each.config, each.api_level) for each in found.value.streams}
+    cache = reading.session.configs.get(server_id)
+    if cache is not None and cache.index == index:
+        pages = new_pages(cache.configs)
+        jetstream = await read_jsz(pages)
+        if not pages.lacks_configs:
+            index_afterwards = await _applied_index(transport, server_id, deadline)
+            # if the index is unknown now, the server would not respond to a second JSZ either
+            if index_afterwards in {index, None}:
+                return jetstream
+
+    jetstream = await read_jsz(new_pages())
+    # the index is -1 while the server applies changes
+    if index is not None and index > 0 and isinstance(jetstream, Seen) and jetstream.lacking is None:
+        configs = {
+            (stream.account, stream.config.name): (stream.config, stream.api_level)
+            for stream in jetstream.value.streams
+        }
         reading.session.configs[server_id] = KnownConfigs(index, configs)
-    return found
+    return jetstream
 
 
 async def _applied_index(transport: MonitoringTransport, server_id: str, deadline: Deadline) -> int | None:
@@ -234,93 +306,118 @@ async def _applied_index(transport: MonitoringTransport, server_id: str, deadlin
 
     Return -1 while it applies further entries, because its stream configurations then match no single index.
     """
-    found = await _raft_group(transport, server_id, deadline)
-    group = found.value if isinstance(found, Seen) else None
+    response = await _request_meta_group(transport, server_id, deadline)
+    group = response.value if isinstance(response, Seen) else None
     if group is None or not group.applied:
         return None
     return group.applied if group.applied >= group.committed else -1
 
 
-async def _jetstream(
-    transport: MonitoringTransport, server_id: str, reading: Reading, deadline: Deadline, who: str, pages: jsz.JszPages
+async def _read_jsz(
+    transport: MonitoringTransport,
+    server_id: str,
+    reading: Reading,
+    deadline: Deadline,
+    label: str,
+    pages: jsz.JszPages,
 ) -> Evidence[JetStream]:
-    """Read JSZ page by page. If a page fails, return the earlier pages as partial evidence."""
-    asked: list[tuple[_Selection, list[str]]] = []
+    """Read the streams of all accounts from JSZ into ``pages``, page by page, and then their consumers.
 
-    async def read(selection: _Selection) -> Evidence[jsz.Jsz]:
-        number = len(asked) + 1
-        of = f" of {max(1, -(-pages.total // PAGE))}" if number > 1 else ""
-        with reading.control.telling(who, f"reading JSZ page {number}{of}"):
+    If a page fails, return the earlier pages as partial evidence without consumers, or the failure if there are none.
+    """
+    read_pages: list[_ReadPage] = []
+
+    async def request_page(selection: _Selection) -> Evidence[jsz.Jsz]:
+        number = len(read_pages) + 1
+        page_count = max(1, math.ceil(pages.total / PAGE))
+        of_total = f" of {page_count}" if number > 1 else ""
+        with reading.control.telling(label, f"reading JSZ page {number}{of_total}"):
             async with reading.pacer.round(("streams", number)):
                 return await transport.ask(
-                    server_id, "JSZ", jsz.Jsz, _itself, deadline,
+                    server_id, "JSZ", jsz.Jsz, _unchanged, deadline,
                     accounts=True, streams=True, config=pages.needs_configs, raft=True, **selection,
                 )  # fmt: skip
 
     selection: _Selection = {"offset": 0, "limit": PAGE}
-    page = await read(selection)
+    page = await request_page(selection)
     read_at = time.time()
-    keys = page.value.account_keys if isinstance(page, Seen) else []
-    if len(keys) == PAGE and keys != sorted(keys):
-        # before 2.10.28 and 2.11.2, only an offset makes a server sort: the first account is asked for by its key
-        every = await transport.ask(
-            server_id, "JSZ", jsz.Jsz, _itself, deadline, is_recorded=False, accounts=True, limit=_ALL
+    first_accounts = page.value.account_keys if isinstance(page, Seen) else []
+    is_full_but_unsorted = len(first_accounts) == PAGE and first_accounts != sorted(first_accounts)
+    if is_full_but_unsorted:
+        # Before 2.10.28 and 2.11.2, a server sorts the accounts only for an offset above 0, so this page does not fit
+        # the later ones. Discard it, request the first account by its key, and continue at offset 1.
+        all_accounts = await transport.ask(
+            server_id, "JSZ", jsz.Jsz, _unchanged, deadline, is_recorded=False, accounts=True, limit=_ALL_ACCOUNTS
         )
-        if isinstance(every, Missing):
-            return every
-        selection = {"account": min(every.value.account_keys or keys), "limit": 1}
-        page = await read(selection)
+        if isinstance(all_accounts, Missing):
+            return all_accounts
+        selection = {"account": min(all_accounts.value.account_keys or first_accounts), "limit": 1}
+        page = await request_page(selection)
+
     while isinstance(page, Seen):
-        asked.append((selection, page.value.account_keys))
-        is_last = pages.add(page.value) < PAGE and "offset" in selection
-        if is_last or pages.accounts >= page.value.total > 0:
-            whole = await _with_consumers(transport, server_id, pages.jetstream(), asked, reading, deadline)
-            return Seen(whole, "JSZ", read_at=read_at)
+        read_pages.append(_ReadPage(selection, page.value.account_keys))
+        added_accounts = pages.add(page.value)
+        is_short_page = "offset" in selection and added_accounts < PAGE
+        has_all_accounts = 0 < page.value.total <= pages.accounts
+        if is_short_page or has_all_accounts:
+            jetstream = await _add_consumers(transport, server_id, pages.jetstream(), read_pages, reading, deadline)
+            return Seen(jetstream, "JSZ", read_at=read_at)
         selection = {"offset": pages.accounts, "limit": PAGE}
-        page = await read(selection)
-    if not asked:
+        page = await request_page(selection)
+    if not read_pages:
         return page
-    accounts = pages.accounts
-    total = pages.total
+    gap = _why_incomplete(pages, page, deadline)
+    return Seen(pages.jetstream(), "JSZ", gap, read_at)
+
+
+def _why_incomplete(pages: jsz.JszPages, failure: Missing, deadline: Deadline) -> Missing:
+    """Return the gap for a JSZ whose next page has failed. It states how many accounts were read."""
     # a server may report no total, or a wrong one
-    what = f"the streams of {accounts:,} of {total:,}" if total > accounts else f"only the streams of {accounts:,}"
-    lacking = partly(f"{what} accounts", accounts, max(total, 2 * accounts), page, deadline.total)
-    return Seen(pages.jetstream(), "JSZ", lacking, read_at)
+    if pages.total > pages.accounts:
+        what = f"the streams of {pages.accounts:,} of {pages.total:,}"
+    else:
+        what = f"only the streams of {pages.accounts:,}"
+    assumed_total = max(pages.total, 2 * pages.accounts)
+    return partly(f"{what} accounts", pages.accounts, assumed_total, failure, deadline.total)
 
 
-async def _with_consumers(
+async def _add_consumers(
     transport: MonitoringTransport,
     server_id: str,
-    found: JetStream,
-    pages: list[tuple[_Selection, list[str]]],
+    jetstream: JetStream,
+    pages: list[_ReadPage],
     reading: Reading,
     deadline: Deadline,
 ) -> JetStream:
-    """Ask for the consumers of those pages that have any, as long as they are not too many."""
-    counts = Counter[str]()
-    for stream in found.streams:
-        counts[stream.account] += stream.consumers
-    left = MAX_CONSUMERS
-    every = list[Consumer]()
-    lacking = None
-    for number, (selection, accounts) in enumerate(pages):
-        count = sum(counts[each] for each in accounts)
-        if not count:
+    """Return ``jetstream`` with its consumers. They are requested for those ``pages`` whose streams count any.
+
+    A page that would exceed ``MAX_CONSUMERS`` in total is skipped, and a failed request ends the reading. In both
+    cases ``consumers_lacking`` has the reason.
+    """
+    consumers_per_account = Counter[str]()
+    for stream in jetstream.streams:
+        consumers_per_account[stream.account] += stream.consumers
+    remaining_budget = MAX_CONSUMERS
+    consumers = list[Consumer]()
+    gap = None
+    for number, page in enumerate(pages):
+        consumer_count = sum(consumers_per_account[account] for account in page.accounts)
+        if not consumer_count:
             continue
-        if count > left:
-            lacking = Missing.of(Reason.NOT_READ, "JSZ", f"has more than {MAX_CONSUMERS:,} consumers")
+        if consumer_count > remaining_budget:
+            gap = Missing.of(Reason.NOT_READ, "JSZ", f"has more than {MAX_CONSUMERS:,} consumers")
             continue
-        left -= count
+        remaining_budget -= consumer_count
         async with reading.pacer.round(("consumers", number)):
-            page = await transport.ask(
-                server_id, "JSZ", jsz.JszConsumers, _itself, deadline,
-                accounts=True, streams=True, config=True, consumer=True, **selection,
+            response = await transport.ask(
+                server_id, "JSZ", jsz.JszConsumers, _unchanged, deadline,
+                accounts=True, streams=True, config=True, consumer=True, **page.selection,
             )  # fmt: skip
-        if isinstance(page, Missing):
-            return replace(found, consumers=tuple(every), consumers_lacking=page)
-        every += jsz.consumers(page.value)
-    return replace(found, consumers=tuple(every), consumers_lacking=lacking)
+        if isinstance(response, Missing):
+            return replace(jetstream, consumers=tuple(consumers), consumers_lacking=response)
+        consumers += jsz.consumers(response.value)
+    return replace(jetstream, consumers=tuple(consumers), consumers_lacking=gap)
 
 
-def _itself(answer: A) -> A:
+def _unchanged(answer: A) -> A:
     return answer

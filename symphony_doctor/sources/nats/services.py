@@ -18,27 +18,31 @@ from symphony_doctor.sources.nats.own_users import CLUSTER_INFO
 async def cluster_info(
     finder: ServerFinder, credentials: Iterable[Credentials], seconds: float
 ) -> Evidence[ClusterInfo]:
-    """Request the replica count that Symphony reports to extensions. Try each user until one succeeds."""
-    missing = Missing.of(Reason.NO_CONNECTION, CLUSTER_INFO, "no server is reachable")
-    left = list(credentials)
+    """Request the replica count that Symphony reports to extensions. Return the first count, or else the last failure.
+
+    Each user asks once, through the first server that accepts its login. The ``seconds`` begin when a server is
+    found.
+    """
+    last_failure = Missing.of(Reason.NO_CONNECTION, CLUSTER_INFO, "no server is reachable")
+    untried_users = list(credentials)
     deadline: Deadline | None = None
     async for greeted, greeting in finder.servers():
         deadline = deadline or Deadline.after(seconds)
-        for each in tuple(left):
+        for user in tuple(untried_users):
             try:
-                async with connect(greeted.address, each, greeting, deadline) as connection:
+                async with connect(greeted.address, user, greeting, deadline) as connection:
                     answer = await connection.call(CLUSTER_INFO, deadline)
             except RefusedError as refused:
-                missing = refused.missing  # another server may accept them
+                last_failure = refused.missing  # another server may accept them
                 continue
-            left.remove(each)
+            untried_users.remove(user)
             if isinstance(answer, Missing):
-                missing = answer
+                last_failure = answer
                 continue
             count = replica_count(answer.value)
             if count is not None:
                 return Seen(ClusterInfo(count), CLUSTER_INFO, read_at=time.time())
-            missing = Missing.of(Reason.UNEXPECTED_RESPONSE, CLUSTER_INFO, "no number of replicas")
-        if not left:
+            last_failure = Missing.of(Reason.UNEXPECTED_RESPONSE, CLUSTER_INFO, "no number of replicas")
+        if not untried_users:
             break
-    return missing
+    return last_failure

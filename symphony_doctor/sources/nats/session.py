@@ -6,7 +6,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import AsyncExitStack
-from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeAlias
 
 from msgspec import Struct
 
@@ -38,41 +38,50 @@ class KnownConfigs(Struct, frozen=True):
     configs: StreamConfigs
 
 
+class _CachedPaths(NamedTuple):
+    """The client paths as they were tested at the monotonic time ``tested_at``, with the state of the servers then."""
+
+    tested_at: float
+    state: object
+    paths: tuple[ClientPath, ...]
+
+
 class Session:
     """Connections by address, the JWTs of the resolvers, and stream configurations by the id of their server."""
 
     def __init__(self) -> None:
         self.tokens: Mapping[bytes, Token | Flaw] = {}
         self.configs: dict[str, KnownConfigs] = {}
-        self._paths: tuple[float, object, tuple[ClientPath, ...]] | None = None
+        self._cached_paths: _CachedPaths | None = None
         self._connections: dict[tuple[str, str], Connection] = {}
-        self._open: dict[tuple[str, str], AsyncExitStack] = {}
-        self._used: set[tuple[str, str]] = set()
+        self._exit_stacks: dict[tuple[str, str], AsyncExitStack] = {}
+        self._used_keys: set[tuple[str, str]] = set()
         self._began = time.monotonic()
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await self._close(set(self._open))
+        await self._close(set(self._exit_stacks))
 
     async def connection(
         self, address: str, credentials: Credentials, greeting: Greeting, deadline: Deadline, *, is_given: bool = False
     ) -> Connection:
-        """Return the connection to the server that has just greeted at an address. Raises ``RefusedError``.
+        """Return a connection to the server that has just greeted at an address. Raises ``RefusedError``.
 
-        An address that ``is_given`` may be a load balancer's.
+        An earlier connection of the same user is reused if it leads to that server and still works. An address that
+        ``is_given`` may be a load balancer's, so a slow login there gets further attempts beside it.
         """
         from symphony_doctor.sources.nats.connection import connect  # noqa: PLC0415 - it imports the client
 
         # users of several accounts can come from one file
         key = (address, f"{credentials.label} {credentials.account}")
-        self._used.add(key)
-        kept = self._connections.get(key)
-        if kept is not None and kept.server_id == greeting.server_id and await kept.resume(deadline):
-            return kept
+        self._used_keys.add(key)
+        earlier = self._connections.get(key)
+        if earlier is not None and earlier.server_id == greeting.server_id and await earlier.resume(deadline):
+            return earlier
         await self._close({key})
-        stack = self._open[key] = AsyncExitStack()
+        stack = self._exit_stacks[key] = AsyncExitStack()
 
         def log_in() -> Coroutine[Any, Any, Connection]:
             return stack.enter_async_context(connect(address, credentials, greeting, deadline))
@@ -84,27 +93,32 @@ class Session:
         self, state: object, walk: Callable[[], Awaitable[tuple[ClientPath, ...]]]
     ) -> tuple[ClientPath, ...]:
         """Return the cached client paths. Call ``walk`` if one was broken, they are old, or ``state`` has changed."""
-        if self._paths is not None:
-            at, before, paths = self._paths
-            is_broken = any(each.failure is not None and each.is_public and not each.is_unreachable for each in paths)
-            if before == state and time.monotonic() - at < PATHS_LIFETIME and not is_broken:
-                return paths
-        self._paths = time.monotonic(), state, await walk()
-        return self._paths[2]
+        cached = self._cached_paths
+        if cached is not None:
+            is_recent = time.monotonic() - cached.tested_at < PATHS_LIFETIME
+            has_broken_path = any(
+                path.failure is not None and path.is_public and not path.is_unreachable for path in cached.paths
+            )
+            if cached.state == state and is_recent and not has_broken_path:
+                return cached.paths
+        tested_at = time.monotonic()
+        paths = await walk()
+        self._cached_paths = _CachedPaths(tested_at, state, paths)
+        return paths
 
     async def tidy(self) -> None:
         """Close the connections that were not used since the last call; after ``LIFETIME``, drop everything."""
         if time.monotonic() - self._began >= LIFETIME:
             self.tokens = {}
             self.configs = {}
-            self._used = set()
+            self._used_keys = set()
             self._began = time.monotonic()
-        unused = self._open.keys() - self._used
-        self._used = set()
+        unused = self._exit_stacks.keys() - self._used_keys
+        self._used_keys = set()
         await self._close(unused)
 
     async def _close(self, keys: set[tuple[str, str]]) -> None:
         for key in keys:
             self._connections.pop(key, None)
-        stacks = [self._open.pop(key) for key in keys if key in self._open]
-        await asyncio.gather(*(each.aclose() for each in stacks), return_exceptions=True)
+        stacks = [self._exit_stacks.pop(key) for key in keys if key in self._exit_stacks]
+        await asyncio.gather(*(stack.aclose() for stack in stacks), return_exceptions=True)

@@ -9,7 +9,7 @@ removed more in one reading than a consumer has acknowledged in the next.
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 from typing import Final, TypeAlias
 
@@ -19,7 +19,6 @@ from msgspec.structs import replace
 from symphony_doctor.model import retention, timing
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Consumer, Delivery, JetStream
-from symphony_doctor.model.lookup import by_key
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats import jsz
 from symphony_doctor.sources.nats.server import MonitoringTransport
@@ -47,36 +46,55 @@ class Counts(Struct, frozen=True):
 async def with_shortfalls(
     answers: Mapping[str, ServerAnswers], transports: Mapping[str, MonitoringTransport], pacer: Pacer
 ) -> dict[str, ServerAnswers]:
-    """Return the answers with ``StreamState.shortfall``. Both mappings are by server id."""
-    reported = {server: each.jetstream.value for server, each in answers.items() if isinstance(each.jetstream, Seen)}
-    responsive = {server: transports[server] for server in reported}
-    streams_by_account = _streams_to_read(tuple(reported.values()))
+    """Return the answers, with ``StreamState.shortfall`` set for each replica that lacks unacknowledged messages.
+
+    Both mappings are by server id. The servers are asked again only if a replicated interest stream or work queue has
+    such messages.
+    """
+    jetstream_by_server = {
+        server_id: server.jetstream.value for server_id, server in answers.items() if isinstance(server.jetstream, Seen)
+    }
+    responsive_transports = {server_id: transports[server_id] for server_id in jetstream_by_server}
+    streams_by_account = _streams_to_read(tuple(jetstream_by_server.values()))
     result = dict(answers)
     if not streams_by_account:
         return result
     async with pacer.round("shortfalls"):
         deadline = Deadline.after(timing.REPLICATION)
         for account, streams in streams_by_account.items():
-            for (stream, server), count in (await _measure(responsive, account, streams, deadline)).items():
-                result[server] = _with_shortfall(result[server], account, stream, count)
+            lacking_messages = await _measure(responsive_transports, account, streams, deadline)
+            for (stream, server_id), count in lacking_messages.items():
+                result[server_id] = _with_shortfall(result[server_id], account, stream, count)
     return result
 
 
 def _streams_to_read(servers: tuple[JetStream, ...]) -> dict[str, set[str]]:
-    """Return the replicated streams with unacknowledged messages by account, first those whose replicas differ most."""
-    consumers = [consumer for server in servers for consumer in server.consumers]
+    """Return the replicated interest streams and work queues that have unacknowledged messages, by account.
+
+    Only a few accounts can be read. Those are chosen whose replicas differ most in the number of removed messages.
+    An account with too many consumers is omitted.
+    """
+    consumers: list[Consumer] = []
+    for server in servers:
+        consumers += server.consumers
     consumers_per_account = Counter(consumer.account for consumer in consumers)
-    awaited = {(each.account, each.stream) for each in consumers if each.waiting or each.unacknowledged}
-    removed = by_key(
-        ((state.account, state.config.name), state.last_sequence - state.messages)
-        for server in servers
-        for state in server.streams
-        if (state.account, state.config.name) in awaited and retention.removes_acknowledged(state.config)
-    )
+    with_backlog = {
+        (consumer.account, consumer.stream) for consumer in consumers if consumer.waiting or consumer.unacknowledged
+    }
+
+    # by account and stream: the number of messages that each replica has removed
+    removed_counts: dict[tuple[str, str], list[int]] = defaultdict(list)
+    for server in servers:
+        for replica in server.streams:
+            key = (replica.account, replica.config.name)
+            if key in with_backlog and retention.removes_acknowledged(replica.config):
+                removed_counts[key].append(replica.last_sequence - replica.messages)
+    spreads = {key: max(counts) - min(counts) for key, counts in removed_counts.items() if len(counts) > 1}
+
     streams_by_account: dict[str, set[str]] = {}
-    for (account, stream), counts in sorted(removed.items(), key=lambda item: min(item[1]) - max(item[1])):
+    for account, stream in sorted(spreads, key=lambda key: -spreads[key]):
         has_room = account in streams_by_account or len(streams_by_account) < MAX_ACCOUNTS
-        if has_room and len(counts) > 1 and consumers_per_account[account] <= MAX_CONSUMERS:
+        if has_room and consumers_per_account[account] <= MAX_CONSUMERS:
             streams_by_account.setdefault(account, set()).add(stream)
     return streams_by_account
 
@@ -84,11 +102,16 @@ def _streams_to_read(servers: tuple[JetStream, ...]) -> dict[str, set[str]]:
 async def _measure(
     transports: Mapping[str, MonitoringTransport], account: str, streams: set[str], deadline: Deadline
 ) -> _Shortfalls:
-    """Read the streams of an account until their shortfalls are exact. Otherwise return the most that is proven."""
+    """Return how many messages the replicas of some streams of an account are proven to lack.
+
+    Two successive readings give a lower and an upper bound, which differ if acknowledgements arrive between them. A
+    stream is read again until the bounds agree, up to ``MAX_READINGS`` times. The result has the highest lower
+    bound.
+    """
     proven: _Shortfalls = {}
-    earlier = await _read(transports, account, streams, deadline)
+    earlier = await _read_counts(transports, account, streams, deadline)
     for _ in range(MAX_READINGS - 1):
-        later = await _read(transports, account, earlier.keys(), deadline)
+        later = await _read_counts(transports, account, earlier.keys(), deadline)
         to_read_again = {}
         for stream, counts in later.items():
             at_least = shortfalls(earlier[stream], counts)
@@ -108,31 +131,39 @@ def shortfalls(replicas: Counts, reference: Counts) -> dict[str, int]:
 
     A message counts only if another replica still has it, because the pending count of a consumer can be wrong.
     """
-    found = {}
+    lacking_by_server = {}
     for server, removed in replicas.removed.items():
         removed_by_others = [count for other, count in reference.removed.items() if other != server]
         allowed = max(reference.acknowledged, min(removed_by_others, default=removed))
         if removed > allowed:
-            found[server] = removed - allowed
-    return found
+            lacking_by_server[server] = removed - allowed
+    return lacking_by_server
 
 
-async def _read(
+async def _read_counts(
     transports: Mapping[str, MonitoringTransport], account: str, streams: Iterable[str], deadline: Deadline
 ) -> dict[str, Counts]:
-    """Ask all servers at once, and return the counts of those streams for which a server reports a consumer."""
+    """Ask all servers at once for an account's JSZ, and return the counts of ``streams`` by name.
+
+    A server that does not respond is ignored. A stream is omitted if no server reports a consumer of it.
+    """
     options: dict[str, bool | str] = {"account": account, "accounts": True, "streams": True, "consumer": True}
-    responses = await asyncio.gather(
-        *(
-            transport.ask(server, "JSZ", jsz.JszConsumers, lambda page: page, deadline, is_recorded=False, **options)
-            for server, transport in transports.items()
-        )
-    )
-    pages = {server: each.value for server, each in zip(transports, responses, strict=True) if isinstance(each, Seen)}
-    removed = by_key((stream, (server, count)) for server, page in pages.items() for stream, count in jsz.removed(page))
-    consumers = (consumer for page in pages.values() for consumer in jsz.consumers(page))
-    acknowledged = by_key((each.stream, _acknowledged(each, each.delivery)) for each in consumers if each.delivery)
-    return {name: Counts(dict(removed[name]), min(acknowledged[name])) for name in streams if name in acknowledged}
+    requests = [
+        transport.ask(server_id, "JSZ", jsz.JszConsumers, lambda page: page, deadline, is_recorded=False, **options)
+        for server_id, transport in transports.items()
+    ]
+    responses = await asyncio.gather(*requests)
+    removed: dict[str, dict[str, int]] = defaultdict(dict)
+    acknowledged: dict[str, list[int]] = defaultdict(list)
+    for server_id, response in zip(transports, responses, strict=True):
+        if not isinstance(response, Seen):
+            continue
+        for stream, count in jsz.removed(response.value):
+            removed[stream][server_id] = count
+        for consumer in jsz.consumers(response.value):
+            if consumer.delivery:
+                acknowledged[consumer.stream].append(_acknowledged(consumer, consumer.delivery))
+    return {name: Counts(removed[name], min(acknowledged[name])) for name in streams if name in acknowledged}
 
 
 def _acknowledged(consumer: Consumer, delivery: Delivery) -> int:
@@ -142,11 +173,12 @@ def _acknowledged(consumer: Consumer, delivery: Delivery) -> int:
 
 
 def _with_shortfall(answers: ServerAnswers, account: str, stream: str, count: int) -> ServerAnswers:
-    seen = answers.jetstream
-    if not isinstance(seen, Seen):
+    """Return a server's answers with the number of messages that its replica of a stream lacks."""
+    jetstream = answers.jetstream
+    if not isinstance(jetstream, Seen):
         return answers
     states = tuple(
         replace(state, shortfall=count) if (state.account, state.config.name) == (account, stream) else state
-        for state in seen.value.streams
+        for state in jetstream.value.streams
     )
-    return replace(answers, jetstream=replace(seen, value=replace(seen.value, streams=states)))
+    return replace(answers, jetstream=replace(jetstream, value=replace(jetstream.value, streams=states)))

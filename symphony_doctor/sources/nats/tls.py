@@ -35,14 +35,16 @@ class TlsStream:
         reader: asyncio.StreamReader,
         writer: asyncio.StreamWriter,
         host: str,
-        own: tuple[Path, Path | None] | None = None,
+        client_certificate: tuple[Path, Path | None] | None = None,
     ) -> None:
-        """Wrap an open connection. ``own`` is a client certificate and its key."""
+        """Wrap an open connection. ``client_certificate`` has the files of a certificate and of its key."""
         self._reader = reader
         self._writer = writer
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
-        self._tls = unverified_context(own).wrap_bio(self._incoming, self._outgoing, server_hostname=host or None)
+        self._tls = unverified_context(client_certificate).wrap_bio(
+            self._incoming, self._outgoing, server_hostname=host or None
+        )
 
     async def handshake(self) -> tuple[bytes, ...]:
         """Return the certificates of the other side in DER, its own first. Raises ``OSError`` or ``ssl.SSLError``."""
@@ -86,21 +88,21 @@ def presented_chain(connection: ssl.SSLObject) -> tuple[bytes, ...]:
         return tuple(connection.get_unverified_chain())
     # the same method is private in Python 3.10 to 3.12
     chain = connection._sslobj.get_unverified_chain()  # type: ignore[attr-defined]  # noqa: SLF001
-    return tuple(ssl.PEM_cert_to_DER_cert(each.public_bytes()) for each in chain or ())
+    return tuple(ssl.PEM_cert_to_DER_cert(certificate.public_bytes()) for certificate in chain or ())
 
 
 @cache
-def unverified_context(own: tuple[Path, Path | None] | None) -> ssl.SSLContext:
-    """Return a context that accepts every certificate; ``own`` are a client certificate and its key."""
+def unverified_context(client_certificate: tuple[Path, Path | None] | None) -> ssl.SSLContext:
+    """Return a context that accepts every certificate. ``client_certificate`` has the files of one and its key."""
     context = client_context()
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     # the checks must see weak certificates, too
     context.set_ciphers("DEFAULT:@SECLEVEL=0")
-    if own is not None:
+    if client_certificate is not None:
         # the files were validated earlier; the handshake does not send the key
         with contextlib.suppress(OSError, ValueError):
-            context.load_cert_chain(*own, password="")
+            context.load_cert_chain(*client_certificate, password="")
     return context
 
 
@@ -122,7 +124,7 @@ def handshake_failure(error: OSError, where: str) -> Missing:
 
 
 async def certificate_at(host: str, port: int, deadline: Deadline) -> Evidence[Certificate]:
-    """Do a TLS handshake with a port, and return its certificate."""
+    """Do a TLS handshake with a port, and return its certificate without verifying it, or the reason for a failure."""
     where = format_address(host, port)
     try:
         async with asyncio.timeout(deadline.remaining):
