@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -70,7 +71,7 @@ class _RefusedError(StepError):
         if is_limit:
             super().__init__(Missing.of(Reason.ACCOUNT_LIMIT, detail=why), is_fault=False)
         else:
-            super().__init__(_returned(f"an error: {why}"), is_fault=True)
+            super().__init__(_unexpected_response(f"an error: {why}"), is_fault=True)
         self.code = code
 
 
@@ -87,7 +88,7 @@ def presence_subject(bucket: str) -> str:
 def subjects(bucket: str) -> tuple[str, ...]:
     """Return all subjects that a probe publishes to for its bucket."""
     requests = ("INFO", "STREAM.NAMES", "STREAM.INFO.*", "STREAM.DELETE.*", f"STREAM.CREATE.KV_{bucket}")
-    return (*(_API + each for each in requests), f"{_API}DIRECT.GET.KV_{bucket}.>", f"$KV.{bucket}.>")
+    return (*(_API + request for request in requests), f"{_API}DIRECT.GET.KV_{bucket}.>", f"$KV.{bucket}.>")
 
 
 class Bucket:
@@ -97,7 +98,7 @@ class Bucket:
         self.result = ProbeBucket(name, replicas)
         self._name = name
         self._stream = f"KV_{name}"
-        self._replies = False
+        self._can_reply = False
         self._creation: asyncio.Task[None] | None = None
         self._may_exist = False
         self._may_have_quota = True
@@ -105,30 +106,34 @@ class Bucket:
 
     async def announce(self, clients: Iterable[Client]) -> None:
         """Show other probes through each client that this one runs."""
-        for each in clients:
-            try:
-                self._replies |= await each.serve(presence_subject(self._name))
-            except StepError:
-                continue
+        for client in clients:
+            # a client that has lost its connection is skipped
+            with suppress(StepError):
+                self._can_reply |= await client.serve(presence_subject(self._name))
 
     async def create(self, client: Client) -> None:
-        """Remove leftovers, which count against the account's limits, and create the bucket."""
+        """Remove the leftovers of earlier probes, which count against the account's limits, and create the bucket.
+
+        The outcome is stored in ``result``; nothing is raised. If a limit of the account is reached while other
+        probes run, the creation is retried, because they will soon remove their buckets.
+        """
         try:
             # a user who cannot remove the bucket must not create it
             client.require(f"{_API}STREAM.CREATE.{self._stream}", f"{_API}STREAM.DELETE.{self._stream}")
-            config = await self._configure(client)
-            is_shared = await self._sweep(client)
+            config = await self._choose_config(client)
+            has_other_buckets = await self._remove_leftovers(client)
             async for attempt in poll(client.seconds, _RETRY_PAUSE):
                 # an interrupt must not hide whether the request created the bucket
                 self._creation = asyncio.create_task(self._create(client, config))
                 await asyncio.shield(self._creation)
                 failure = self.result.create.failure
-                if failure is None or failure.reason is not Reason.ACCOUNT_LIMIT or not attempt.reserve_retry():
+                has_reached_limit = failure is not None and failure.reason is Reason.ACCOUNT_LIMIT
+                if not has_reached_limit or not attempt.reserve_retry():
                     return
-                # another probe may hold the last stream that the account allows, or have released it just now
-                was_shared = is_shared
-                is_shared = await self._sweep(client)
-                if not (was_shared or is_shared):
+                # another probe may have the last stream that the account allows, or have released it just now
+                had_other_buckets = has_other_buckets
+                has_other_buckets = await self._remove_leftovers(client)
+                if not (had_other_buckets or has_other_buckets):
                     return
         except StepError as error:
             self.result = replace(self.result, create=error.step)
@@ -138,7 +143,7 @@ class Bucket:
 
         async def put() -> None:
             if not (await self._call(client, f"$KV.{self._name}.{key}", self._value(key))).seq:
-                raise StepError(_returned("no acknowledgement"), is_fault=True)
+                raise StepError(_unexpected_response("no acknowledgement"), is_fault=True)
 
         return await timed(put())
 
@@ -148,10 +153,10 @@ class Bucket:
         async def get() -> None:
             subject = f"{_API}DIRECT.GET.{self._stream}.$KV.{self._name}.{key}"
             value = self._value(key)
-            reply = await client.request(subject, is_final=lambda each: each.data == value)
+            reply = await client.request(subject, is_final=lambda message: message.data == value)
             if reply.data != value:
                 why = "an error: no responders" if reply.status == NO_RESPONDERS else "another value, or none"
-                raise StepError(_returned(why), is_fault=True)
+                raise StepError(_unexpected_response(why), is_fault=True)
 
         return await timed(get())
 
@@ -166,24 +171,30 @@ class Bucket:
     def _value(self, key: int) -> bytes:
         return f"{self._name} {key}".encode()
 
-    async def _configure(self, client: Client) -> bytes:
-        """Return the configuration of the bucket's stream, within the limits of the account."""
+    async def _choose_config(self, client: Client) -> bytes:
+        """Return the configuration of the bucket's stream as JSON, and record its kind of storage.
+
+        It fits the limits of the account, if the user may ask for them. An account without disk gets a bucket in
+        memory.
+        """
         can_ask = client.can_publish(f"{_API}INFO")
         account = await self._call(client, f"{_API}INFO") if can_ask else _Response()
         tier = account.tiers.get(f"R{self.result.replicas}")
         limits = tier.limits if tier is not None else account.limits
         is_in_memory = limits.max_storage == 0 and limits.max_memory != 0
-        self._may_have_quota = not can_ask or (limits.max_memory if is_in_memory else limits.max_storage) >= 0
-        largest = limits.memory_max_stream_bytes if is_in_memory else limits.storage_max_stream_bytes
+        quota = limits.max_memory if is_in_memory else limits.max_storage
+        # if the account has no quota (-1), a later lack of space must be the server's
+        self._may_have_quota = not can_ask or quota >= 0
+        max_stream_bytes = limits.memory_max_stream_bytes if is_in_memory else limits.storage_max_stream_bytes
         self.result = replace(self.result, storage="memory" if is_in_memory else "file")
         config = {
             "name": self._stream,
             "description": DESCRIPTION,
-            "metadata": {_REPLIES: "true"} if self._replies else {},
+            "metadata": {_REPLIES: "true"} if self._can_reply else {},
             "subjects": [f"$KV.{self._name}.>"],
             "storage": self.result.storage,
             "num_replicas": self.result.replicas,
-            "max_bytes": min(MAX_BYTES, largest) if largest > 0 else MAX_BYTES,
+            "max_bytes": min(MAX_BYTES, max_stream_bytes) if max_stream_bytes > 0 else MAX_BYTES,
             "max_msgs_per_subject": 1,
             "discard": "new",
             "allow_direct": True,
@@ -193,6 +204,8 @@ class Bucket:
         return msgspec.json.encode(config)
 
     async def _create(self, client: Client, config: bytes) -> None:
+        """Send the request that creates the bucket, and record its outcome. Only a refusal proves that none exists."""
+
         async def request() -> None:
             self._may_exist = True
             try:
@@ -210,17 +223,23 @@ class Bucket:
             if error.code != Code.NO_STREAM:
                 raise
 
-    async def _sweep(self, client: Client) -> bool:
-        """Remove the leftovers of the account. Tell whether it has other buckets of probes."""
-        names = [each for each in await self._stream_names(client) if is_probe_stream(each) and each != self._stream]
-        steps = await asyncio.gather(*(self._remove_leftover(client, each) for each in names))
-        found = {
-            name.removeprefix("KV_"): step for name, step in zip(names, steps, strict=True) if step is not NOT_TRIED
-        }
-        self.result = replace(self.result, leftovers=tuple((dict(self.result.leftovers) | found).items()))
-        return bool(names)
+    async def _remove_leftovers(self, client: Client) -> bool:
+        """Remove the buckets that killed probes have left in the account, and record each attempt in ``result``.
+
+        Return true if the account had any bucket of another probe, whether abandoned or in use.
+        """
+        all_streams = await self._stream_names(client)
+        other_streams = [stream for stream in all_streams if is_probe_stream(stream) and stream != self._stream]
+        removals = await asyncio.gather(*(self._remove_leftover(client, stream) for stream in other_streams))
+        leftovers = dict(self.result.leftovers)
+        for stream, removal in zip(other_streams, removals, strict=True):
+            if removal is not NOT_TRIED:
+                leftovers[stream.removeprefix("KV_")] = removal
+        self.result = replace(self.result, leftovers=tuple(leftovers.items()))
+        return bool(other_streams)
 
     async def _stream_names(self, client: Client) -> list[str]:
+        """Return the streams of the account, as many pages as arrive in time; none if the user may not list them."""
         names: list[str] = []
         deadline = Deadline.after(client.seconds)
         while client.can_publish(f"{_API}STREAM.NAMES") and deadline.remaining:
@@ -232,26 +251,41 @@ class Bucket:
         return names
 
     async def _remove_leftover(self, client: Client, stream: str) -> ProbeStep:
+        """Remove the bucket of another probe if it is abandoned. Return ``NOT_TRIED`` if it is left alone, or is gone.
+
+        It is abandoned if its probe has promised to reply while it runs and does not, or if it is older than any probe.
+        """
         subject = presence_subject(stream.removeprefix("KV_"))
-        can_ask = client.can_publish(subject) and client.inbox_prefix.startswith("_INBOX.")
-        if can_ask and await _is_answered(client, subject):
+        # a probe replies only to the usual inboxes
+        can_ask_owner = client.can_publish(subject) and client.inbox_prefix.startswith("_INBOX.")
+        if can_ask_owner and await _is_answered(client, subject):
             return NOT_TRIED
         try:
             info = await self._call(client, f"{_API}STREAM.INFO.{stream}")
         except StepError as error:
-            return NOT_TRIED if isinstance(error, _RefusedError) and error.code == Code.NO_STREAM else error.step
+            is_gone = isinstance(error, _RefusedError) and error.code == Code.NO_STREAM
+            return NOT_TRIED if is_gone else error.step
         age = info.ts.timestamp() - info.created.timestamp() if info.ts and info.created else 0.0
-        is_abandoned = (can_ask and _REPLIES in info.config.metadata) or age > _ABANDONED_AFTER
-        if info.config.description != DESCRIPTION or not is_abandoned:
+        would_have_replied = can_ask_owner and _REPLIES in info.config.metadata
+        is_abandoned = would_have_replied or age > _ABANDONED_AFTER
+        is_made_by_probe = info.config.description == DESCRIPTION
+        if not (is_made_by_probe and is_abandoned):
             return NOT_TRIED
         return await timed(self._delete(client, stream))
 
     async def _call(self, client: Client, subject: str, body: bytes = b"", *, is_patient: bool = False) -> _Response:
-        """Send a JetStream request, again while an election lasts. After an interrupt only if it ``is_patient``."""
+        """Send a JetStream request, and return its response. Raises ``_RefusedError`` if that is an error.
+
+        The request is repeated while JetStream is unavailable, as during an election. Once the probe is ending, only
+        a request that ``is_patient`` is repeated.
+        """
 
         def is_final(reply: Message) -> bool:
             error = _decode(reply).error
-            return error is None or error.err_code not in {0, Code.UNAVAILABLE} or (self._is_ending and not is_patient)
+            # the code 0 stands for "no responders"
+            is_temporary = error is not None and error.err_code in {0, Code.UNAVAILABLE}
+            may_repeat = is_patient or not self._is_ending
+            return not (is_temporary and may_repeat)
 
         response = _decode(await client.request(subject, body, is_final))
         if response.error is not None:
@@ -269,7 +303,7 @@ async def _is_answered(client: Client, subject: str) -> bool:
         return False
 
 
-def _returned(what: str) -> Missing:
+def _unexpected_response(what: str) -> Missing:
     return Missing.of(Reason.UNEXPECTED_RESPONSE, "JetStream", what)
 
 
@@ -279,4 +313,4 @@ def _decode(reply: Message) -> _Response:
     try:
         return msgspec.json.decode(reply.data, type=_Response)
     except NOT_JSON:
-        raise StepError(_returned("an unexpected response"), is_fault=True) from None
+        raise StepError(_unexpected_response("an unexpected response"), is_fault=True) from None

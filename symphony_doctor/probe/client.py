@@ -25,8 +25,8 @@ from symphony_doctor.sources.nats.own_users import USER_INFO
 
 NO_RESPONDERS: Final = 503
 
-_LARGEST_MESSAGE: Final = 8 * 1024 * 1024
-_RESEND: Final = 2.0
+_MAX_MESSAGE_BYTES: Final = 8 * 1024 * 1024
+_RESEND_SECONDS: Final = 2.0
 """Seconds after which a request without a reply is sent again: a new leader drops what the old one had."""
 _TRACE_DELAY: Final = 0.2
 """Seconds by which the report of a trace can follow the reply."""
@@ -67,6 +67,7 @@ class Client:
     """A connection with a logged-in user. Its methods raise ``StepError``."""
 
     def __init__(self, channel: Channel, user: Credentials, seconds: float) -> None:
+        """Begin to read from a channel on which ``user`` has logged in. ``seconds`` is the timeout of each step."""
         self.seconds = seconds
         self.lost: StepError | None = None
         self._channel = channel
@@ -117,43 +118,52 @@ class Client:
         is_final: Callable[[Message], bool] = lambda _: True,
         headers: bytes = b"",
     ) -> Message:
-        """Repeat a request until a reply ``is_final``. At the timeout, return the last reply if there was one."""
+        """Send a request, and repeat it until a reply ``is_final``. Return that reply, or the last one at the timeout.
+
+        After a reply that is not final, the pause doubles each time. Without a reply, the request is sent again
+        after ``_RESEND_SECONDS``. Raises ``StepError`` if no reply arrives at all, or the user may not send the
+        request.
+        """
         self.require(subject)
         pause = _PAUSE
-        last: Message | None = None
+        last_reply: Message | None = None
         with self._inbox() as (inbox, replies):
             async for attempt in poll(self.seconds):
                 # the reply to a request at the deadline would be missed, and with it a bucket that was created
                 if not attempt.reserve_retry():
                     break
                 await self._publish(subject, body, inbox, headers)
-                reply = await self._next(replies, min(_RESEND, self.seconds - attempt.waited))
+                reply = await self._next_message(replies, min(_RESEND_SECONDS, self.seconds - attempt.waited))
                 if reply is None:
                     attempt.every = 0
                 elif is_final(reply):
                     return reply
                 else:
-                    last = reply
+                    last_reply = reply
                     attempt.every = pause
                     pause = 2 * pause
-        if last is None:
+        if last_reply is None:
             raise StepError(self._timeout("without a response"), is_fault=True)
-        return last
+        return last_reply
 
     async def request_with_trace(self, subject: str, body: bytes, is_complete: Callable[[bytes], bool]) -> Message:
-        """Send a request, and pass on the reports of its trace until one ``is_complete``.
+        """Send a request with a message trace, and return its reply.
 
-        A trace report needs nats-server 2.11 and the permission. A repeated request has none.
+        Each report of the trace is passed to ``is_complete``, until that returns true or no further report arrives.
+        There are no reports before nats-server 2.11, without the permission, or for a request that had to be
+        repeated.
         """
         info = self._channel.info
         with self._inbox() as (inbox, reports):
-            if info is None or info.version not in MESSAGE_TRACES or not self.can_publish(inbox):
+            can_trace = info is not None and info.version in MESSAGE_TRACES and self.can_publish(inbox)
+            if not can_trace:
                 return await self.request(subject, body)
             began = time.monotonic()
             reply = await self.request(subject, body, headers=f"NATS/1.0\r\nNats-Trace-Dest: {inbox}\r\n\r\n".encode())
-            is_repeated = time.monotonic() - began >= _RESEND
-            while not is_repeated and reply.status != NO_RESPONDERS:
-                report = await self._next(reports, _TRACE_DELAY)
+            is_repeated = time.monotonic() - began >= _RESEND_SECONDS
+            expects_reports = not is_repeated and reply.status != NO_RESPONDERS
+            while expects_reports:
+                report = await self._next_message(reports, _TRACE_DELAY)
                 if report is None or is_complete(report.data):
                     break
         return reply
@@ -164,17 +174,17 @@ class Client:
         The first one can be lost while the subscription is still on its way through the routes.
         """
         pause = _PAUSE
-        sent: dict[bytes, float] = {}
+        sent_at_by_body: dict[bytes, float] = {}
         with receiver._inbox() as (inbox, messages):
             if not self.can_publish(inbox):
-                raise StepError(Missing.of(Reason.NOT_ALLOWED, f"{inbox.partition('.')[0]}.>"), is_fault=False)
+                raise StepError(Missing.of(Reason.NOT_ALLOWED, _wildcard_for(inbox)), is_fault=False)
             async for attempt in poll(self.seconds, every=0):
                 body = secrets.token_hex(8).encode()
-                sent[body] = time.perf_counter()
+                sent_at_by_body[body] = time.perf_counter()
                 await self._publish(inbox, body)
-                message = await receiver._next(messages, min(pause, self.seconds - attempt.waited))
-                if message is not None and message.data in sent:
-                    return time.perf_counter() - sent[message.data]
+                message = await receiver._next_message(messages, min(pause, self.seconds - attempt.waited))
+                if message is not None and message.data in sent_at_by_body:
+                    return time.perf_counter() - sent_at_by_body[message.data]
                 pause *= 2
         raise StepError(self._timeout("without a message"), is_fault=True)
 
@@ -195,22 +205,24 @@ class Client:
     async def stay(self, seconds: float) -> None:
         """Wait for some seconds, and raise as soon as the connection is lost."""
         with self._inbox() as (_, losses):
-            await self._next(losses, seconds)
+            await self._next_message(losses, seconds)
 
     async def trace(self, subject: str, is_complete: Callable[[bytes], bool]) -> None:
-        """Ask what the servers would do with an empty message, and pass on each report until it ``is_complete``.
+        """Ask the servers what they would do with an empty message on a subject, without delivering it to clients.
 
-        Servers do pass such a message to their own handlers, so the subject must not lead to one of their APIs.
+        Each report is passed to ``is_complete``, until that returns true. Raises ``StepError`` if a report is late,
+        or the server is too old. Servers do pass such a message to their own handlers, so the subject must not lead
+        to one of their APIs.
         """
         info = self._channel.info
         if info is None or info.version not in MESSAGE_TRACES:
-            # it would deliver the message
+            # an older server would ignore the headers, and deliver the message
             raise StepError(Missing.of(Reason.NOT_READ, "a message trace", "needs nats-server 2.11"), is_fault=False)
         with self._inbox() as (inbox, reports):
             self.require(subject, inbox)
             head = f"NATS/1.0\r\nNats-Trace-Dest: {inbox}\r\nNats-Trace-Only: true\r\n\r\n".encode()
             await self._write(f"HPUB {subject} {len(head)} {len(head)}\r\n".encode() + head + b"\r\n")
-            while (report := await self._next(reports, min(_RESEND, self.seconds))) is not None:
+            while (report := await self._next_message(reports, min(_RESEND_SECONDS, self.seconds))) is not None:
                 if is_complete(report.data):
                     return
         raise StepError(Missing.of(Reason.REQUEST_TIMED_OUT, "a server in the message trace"), is_fault=False)
@@ -227,7 +239,8 @@ class Client:
         finally:
             del self._inboxes[subject]
 
-    async def _next(self, messages: asyncio.Queue[Message | None], seconds: float) -> Message | None:
+    async def _next_message(self, messages: asyncio.Queue[Message | None], seconds: float) -> Message | None:
+        """Return the next message of an inbox; ``None`` after ``seconds``. Raise if the connection is lost."""
         message = None
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
@@ -237,8 +250,9 @@ class Client:
         return message
 
     async def _subscribe(self, subject: str, listener: Callable[[Message], None] | None = None) -> str:
+        """Subscribe to a subject, and return the subscription's ID. Raises ``StepError`` if the user may not."""
         if not self.permissions.subscribe.permits(subject):
-            denied = Missing.of(Reason.NOT_ALLOWED, f"subscription to {subject.partition('.')[0]}.>")
+            denied = Missing.of(Reason.NOT_ALLOWED, f"subscription to {_wildcard_for(subject)}")
             raise StepError(denied, is_fault=False)
         subscription = str(next(self._numbers))
         if listener is not None:
@@ -248,8 +262,8 @@ class Client:
 
     async def _publish(self, subject: str, body: bytes, reply: str = "", headers: bytes = b"") -> None:
         sizes = (len(headers), len(headers) + len(body)) if headers else (len(body),)
-        words = filter(None, ("HPUB" if headers else "PUB", subject, reply, *map(str, sizes)))
-        await self._write(" ".join(words).encode() + b"\r\n" + headers + body + b"\r\n")
+        arguments = filter(None, ("HPUB" if headers else "PUB", subject, reply, *map(str, sizes)))
+        await self._write(" ".join(arguments).encode() + b"\r\n" + headers + body + b"\r\n")
 
     async def _write(self, data: bytes) -> None:
         if self.lost is None:
@@ -257,63 +271,71 @@ class Client:
                 async with asyncio.timeout(self.seconds):
                     await self._channel.write(data)
             except OSError:
-                self._lose("closed by the other side")
+                self._record_loss("closed by the other side")
         if self.lost is not None:
             raise self.lost
 
-    def _lose(self, why: str, *, is_fault: bool = True) -> None:
+    def _record_loss(self, why: str, *, is_fault: bool = True) -> None:
         if self.lost is None:
             self.lost = StepError(Missing.of(Reason.CONNECTION_LOST, detail=why), is_fault=is_fault)
-        for each in self._inboxes.values():
-            each.put_nowait(None)
+        for inbox in self._inboxes.values():
+            inbox.put_nowait(None)
 
     async def _read(self) -> None:
         try:
             while True:
-                await self._handle(await self._line())
+                await self._handle(await self._read_line())
         except (OSError, StepError):
-            self._lose("closed by the other side")
+            self._record_loss("closed by the other side")
         except (ValueError, IndexError):
-            self._lose("the server sent an invalid message")
+            self._record_loss("the server sent an invalid message")
 
     async def _handle(self, line: bytes) -> None:
-        kind, *words = line.decode("utf-8", "replace").split()
-        if kind == "PING":
+        """Act on one line of the protocol. Raises ``ValueError`` or ``IndexError`` if it is malformed."""
+        operation, *arguments = line.decode("utf-8", "replace").split()
+        if operation == "PING":
             await self._write(b"PONG\r\n")
-        elif kind == "-ERR":
-            text = " ".join(words).strip("'")[:200]
-            self._lose(text, is_fault=not is_limit_of_user(text))
-        elif kind in {"MSG", "HMSG"}:
-            size = int(words.pop())
-            header_size = int(words.pop()) if kind == "HMSG" else 0
-            if not 0 <= header_size <= size <= _LARGEST_MESSAGE:
-                raise ValueError(size)
-            content = await self._take(size + 2)
-            status = content[:header_size].partition(b"\r\n")[0].split()[1:2]
-            subject, subscription, *reply = words
-            message = Message(
-                data=content[header_size:size],
-                status=int(status[0]) if status and status[0].isdigit() else 0,
-                headers=content[:header_size],
-                subject=subject,
-                reply=reply[0] if reply else "",
-            )
-            # a listener with a wildcard also gets a copy of the replies to this client
-            if subscription in self._listeners:
-                self._listeners[subscription](message)
-            elif subject in self._inboxes:
-                self._inboxes[subject].put_nowait(message)
-            elif reply and reply[0].startswith("_INBOX.") and not subject.startswith(self.inbox_prefix):
-                await self._publish(reply[0], b"")
+        elif operation == "-ERR":
+            error = " ".join(arguments).strip("'")[:200]
+            self._record_loss(error, is_fault=not is_limit_of_user(error))
+        elif operation in {"MSG", "HMSG"}:
+            subscription, message = await self._read_message(arguments, has_headers=operation == "HMSG")
+            await self._dispatch(subscription, message)
 
-    async def _line(self) -> bytes:
+    async def _read_message(self, arguments: list[str], *, has_headers: bool) -> tuple[str, Message]:
+        """Read the content that follows a MSG or HMSG line. Return the subscription's ID and the message.
+
+        The line's ``arguments`` are: subject, subscription, an optional reply subject, the size of the headers if it
+        ``has_headers``, and the total size.
+        """
+        total_size = int(arguments.pop())
+        header_size = int(arguments.pop()) if has_headers else 0
+        if not 0 <= header_size <= total_size <= _MAX_MESSAGE_BYTES:
+            raise ValueError(total_size)
+        content = await self._read_exactly(total_size + len(b"\r\n"))
+        headers = content[:header_size]
+        subject, subscription, *optional_reply = arguments
+        reply = optional_reply[0] if optional_reply else ""
+        return subscription, Message(content[header_size:total_size], _status_in(headers), headers, subject, reply)
+
+    async def _dispatch(self, subscription: str, message: Message) -> None:
+        """Pass a message to its listener or its inbox. Any other is a request to ``serve``, and gets an empty reply."""
+        # the listener comes first, because one with a wildcard also gets a copy of the replies to this client
+        if subscription in self._listeners:
+            self._listeners[subscription](message)
+        elif message.subject in self._inboxes:
+            self._inboxes[message.subject].put_nowait(message)
+        elif message.reply.startswith("_INBOX.") and not message.subject.startswith(self.inbox_prefix):
+            await self._publish(message.reply, b"")
+
+    async def _read_line(self) -> bytes:
         while (end := self._received.find(b"\n")) < 0:
-            if len(self._received) > _LARGEST_MESSAGE:
+            if len(self._received) > _MAX_MESSAGE_BYTES:
                 raise ValueError(len(self._received))
             await self._receive()
-        return await self._take(end + 1)
+        return await self._read_exactly(end + 1)
 
-    async def _take(self, size: int) -> bytes:
+    async def _read_exactly(self, size: int) -> bytes:
         while len(self._received) < size:
             await self._receive()
         taken = bytes(self._received[:size])
@@ -326,7 +348,20 @@ class Client:
         self._received += data
 
 
+def _status_in(headers: bytes) -> int:
+    """Return the status in the first line of a header block, such as ``NATS/1.0 503``; 0 if it has none."""
+    first_line, _, _ = headers.partition(b"\r\n")
+    fields = first_line.split()
+    return int(fields[1]) if len(fields) > 1 and fields[1].isdigit() else 0
+
+
+def _wildcard_for(subject: str) -> str:
+    """Return the pattern for all subjects with the same first token, such as ``_INBOX.>``."""
+    first_token, _, _ = subject.partition(".")
+    return f"{first_token}.>"
+
+
 def is_limit_of_user(error: str) -> bool:
     """Tell whether an error of a server is about the permissions or limits of the user, and not about the cluster."""
-    parts = ("permissions violation", "account active connections", "maximum subscriptions", "maximum payload")
-    return any(each in error.lower() for each in parts)
+    phrases = ("permissions violation", "account active connections", "maximum subscriptions", "maximum payload")
+    return any(phrase in error.lower() for phrase in phrases)

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import ssl
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -35,54 +35,72 @@ from symphony_doctor.sources.path_targets import Target, find_targets
 from symphony_doctor.sources.remote.container_host import ContainerHost
 from symphony_doctor.sources.tls_context import UNKNOWN_ISSUER
 
-_WRONG_NAME: Final = frozenset({62, 64})
+_NAME_MISMATCH_CODES: Final = frozenset({62, 64})
 _MAX_ADVERTISED: Final = 64
 
 
 def public_addresses(cluster: Cluster, urls: Sequence[Endpoint]) -> list[Target]:
     """Return the public NATS and WebSocket addresses that a diagnosis tries."""
     balancers = cluster.load_balancers.value if isinstance(cluster.load_balancers, Seen) else ()
+    targets = find_targets(cluster, urls, AddressMap(), served_here(balancers))
     return [
-        each
-        for each in find_targets(cluster, urls, AddressMap(), served_here(balancers))
-        if each.source not in {PathSource.NODE, PathSource.ADVERTISED} and each.endpoint.protocol is not Protocol.HTTP
+        target
+        for target in targets
+        if target.source not in {PathSource.NODE, PathSource.ADVERTISED}
+        and target.endpoint.protocol is not Protocol.HTTP
     ]
 
 
 async def further_servers(cluster: Cluster, urls: Sequence[Endpoint], tls: Tls, seconds: float) -> list[Address]:
-    """Return an address of each server that the greetings advertise and the diagnosis has not found.
+    """Return an address of each server of the cluster that the greetings advertise, and the diagnosis has not found.
 
-    An API key cannot ask for the other servers.
+    This is for an API key, which cannot ask for the other servers. Nothing is searched if routes or a nats.config were
+    read. If no node is known at all, the search starts from the greetings at the NATS addresses in ``urls``.
     """
-    if any(isinstance(each, Seen) for node in cluster.nodes for each in (node.routes, node.nats_config)):
+    if any(isinstance(node.routes, Seen) or isinstance(node.nats_config, Seen) for node in cluster.nodes):
         return []
+    if cluster.nodes:
+        first_greetings = _node_greetings(cluster)
+    else:
+        given_addresses = [Address(url.host, url.port) for url in urls if url.protocol is Protocol.NATS]
+        first_greetings = list((await _read_greetings(given_addresses, tls, seconds)).values())
+    hosts_and_ports = map(route_address, _unassigned_urls(cluster, first_greetings))
+    advertised = [Address(*host_and_port) for host_and_port in hosts_and_ports if host_and_port is not None]
+    further_greetings = await _read_greetings(advertised[:_MAX_ADVERTISED], tls, brief(seconds))
 
-    async def greetings(addresses: Sequence[Address], within: float) -> dict[Address, Greeting]:
-        own = (tls.certificate, tls.key) if tls.certificate else None
-        deadline = Deadline.after(within)
-        answers = await asyncio.gather(*(greet(each.host, each.port, deadline, own) for each in addresses))
-        found = zip(addresses, (each.greeting for each in answers), strict=True)
-        return {address: each.value for address, each in found if isinstance(each, Seen)}
-
-    first = [node.greeting.value for node in cluster.nodes if isinstance(node.greeting, Seen)]
-    if not cluster.nodes:
-        public = await greetings(
-            [Address(each.host, each.port) for each in urls if each.protocol is Protocol.NATS], seconds
-        )
-        first = list(public.values())
-    advertised = {url for each in first for url in each.connect_urls} - {node.client_url for node in cluster.nodes}
-    places = [Address(*place) for each in sorted(advertised) if (place := route_address(each)) is not None]
-    others = await greetings(places[:_MAX_ADVERTISED], brief(seconds))
-    known = {server for node in cluster.nodes for server in _server_ids(node)}
-    names = {each.cluster for each in first}
-    by_server = {each.server_id: address for address, each in others.items() if each.cluster in names}
-    return [address for server, address in by_server.items() if server not in known]
+    found_ids = _node_names_by_server_id(cluster)
+    cluster_names = {greeting.cluster for greeting in first_greetings}
+    addresses_by_id = {
+        greeting.server_id: address
+        for address, greeting in further_greetings.items()
+        if greeting.cluster in cluster_names and greeting.server_id not in found_ids
+    }
+    return list(addresses_by_id.values())
 
 
-def _advertised(cluster: Cluster) -> list[str]:
-    """Return the addresses in the servers' greetings that are not known to be a node's."""
-    greetings = [node.greeting.value for node in cluster.nodes if isinstance(node.greeting, Seen)]
-    urls = {url for each in greetings for url in each.connect_urls}
+async def _read_greetings(addresses: Sequence[Address], tls: Tls, seconds: float) -> dict[Address, Greeting]:
+    """Read the greetings of all addresses concurrently, and return those that arrive within ``seconds``."""
+    client_certificate = (tls.certificate, tls.key) if tls.certificate else None
+    deadline = Deadline.after(seconds)
+    ports = await asyncio.gather(
+        *(greet(address.host, address.port, deadline, client_certificate) for address in addresses)
+    )
+    return {
+        address: port.greeting.value
+        for address, port in zip(addresses, ports, strict=True)
+        if isinstance(port.greeting, Seen)
+    }
+
+
+def _node_greetings(cluster: Cluster) -> list[Greeting]:
+    return [node.greeting.value for node in cluster.nodes if isinstance(node.greeting, Seen)]
+
+
+def _unassigned_urls(cluster: Cluster, greetings: Sequence[Greeting]) -> list[str]:
+    """Return the client addresses that ``greetings`` advertise, and that are not known to be a node's, sorted."""
+    urls: set[str] = set()
+    for greeting in greetings:
+        urls.update(greeting.connect_urls)
     return sorted(urls - {node.client_url for node in cluster.nodes})
 
 
@@ -98,42 +116,59 @@ class Logins:
         seconds: float,
         stack: contextlib.AsyncExitStack,
     ) -> None:
+        """Prepare the logins of ``user``, each of which may take ``seconds``."""
         self._cluster = cluster
         self._user = user
         self._tls = tls
         self._pods = pods
         self._seconds = seconds
         self._stack = stack
-        self._nodes = {server: node.name for node in cluster.nodes for server in _server_ids(node)}
+        self._node_names_by_id = _node_names_by_server_id(cluster)
 
     async def to_node(self, node: Node) -> tuple[ProbeClient, Client | None]:
-        """Log in to a node: at its own address, else at one that the servers give to their clients."""
-        failures: list[ProbeStep] = []
+        """Log in to a node, and return the result with the client, or with ``None`` after a failure.
+
+        The node's own address is tried first. If it is unknown or leads to another server, the addresses that the
+        servers advertise to their clients are tried. Only a failure at the node's own address is reported.
+        """
+        greeting_failure = None
         if isinstance(node.greeting, Missing) and node.greeting.state is not State.NOT_ASKED:
-            # the diagnosis has just waited for this address
-            failures.append(ProbeStep(failure=node.greeting, is_fault=node.greeting.reason is Reason.NO_RESPONSE))
-        own = [node.client_url] if node.client_url is not None and not failures else []
-        deadline = Deadline.after(self._seconds)
-        for address in () if node.is_down or failures else (*own, *_advertised(self._cluster)):
-            try:
-                channel, seconds = await self._open_node(node, address, deadline)
-            except StepError as error:
-                if address not in own:
-                    continue
-                failures.append(error.step)
-                if error.step.failure is None or error.step.failure.reason is not Reason.WRONG_KIND:
-                    break
-            else:
-                return await self._log_in(ProbeClient(node.name, node=node.name), channel, seconds)
-        unknown = Missing.of(Reason.NO_CONNECTION, detail="its client address is unknown; use --server")
-        step = failures[0] if failures else ProbeStep(failure=unknown)
+            greeting_failure = node.greeting
         if node.is_down:
             down = Missing.of(Reason.SERVER_DOWN, detail=node.running.get().how)
-            step = ProbeStep(failure=step.failure if failures and node.client_url else down, is_fault=True)
-        return ProbeClient(node.name, login=step), None
+            failure = greeting_failure if greeting_failure and node.client_url else down
+            return ProbeClient(node.name, login=ProbeStep(failure=failure, is_fault=True)), None
+        if greeting_failure is not None:
+            # the diagnosis has just waited for this address, so it is not tried again
+            is_hung = greeting_failure.reason is Reason.NO_RESPONSE
+            return ProbeClient(node.name, login=ProbeStep(failure=greeting_failure, is_fault=is_hung)), None
+
+        failed_login = ProbeStep(
+            failure=Missing.of(Reason.NO_CONNECTION, detail="its client address is unknown; use --server")
+        )
+        addresses = _unassigned_urls(self._cluster, _node_greetings(self._cluster))
+        if node.client_url is not None:
+            addresses.insert(0, node.client_url)
+        deadline = Deadline.after(self._seconds)
+        for address in addresses:
+            try:
+                channel, connect_seconds = await self._open_node(node, address, deadline)
+            except StepError as error:
+                if address != node.client_url:
+                    continue  # an advertised address is only a guess
+                failed_login = error.step
+                leads_elsewhere = error.failure.reason is Reason.WRONG_KIND
+                if not leads_elsewhere:
+                    break
+            else:
+                return await self._log_in(ProbeClient(node.name, node=node.name), channel, connect_seconds)
+        return ProbeClient(node.name, login=failed_login), None
 
     async def to_public(self, target: Target) -> tuple[ProbeClient, Client | None]:
-        """Log in at a public address, which can lead to any node."""
+        """Log in at a public address, which can lead to any node. Return the result, and the client or ``None``.
+
+        An address from a proxy's configuration gets the credentials only if its greeting is from a known node.
+        """
         result = ProbeClient(target.endpoint.url, is_public=True)
         if target.obstacle is not None:
             return replace(result, login=ProbeStep(failure=target.obstacle)), None
@@ -144,92 +179,127 @@ class Logins:
         try:
             await channel.open(Deadline.after(self._seconds))
         except PathError as error:
-            step = _failure(error, is_public=True)
-            if target.source is PathSource.USUAL and error.stage is Stage.UPGRADE:
-                why = f"{error.missing.detail}. If the WebSocket has another address, add it with --url"
-                step = ProbeStep(failure=replace(error.missing, detail=why))
-            return replace(result, login=step), None
-        reached = self._nodes.get(channel.info.server_id, "") if channel.info is not None else ""
-        if not reached and target.source is PathSource.PROXY_FILE:
-            # nobody gave this address, so it gets credentials only if it leads to a node
+            return replace(result, login=_public_connection_failure(error, target)), None
+
+        node_name = self._node_names_by_id.get(channel.info.server_id, "") if channel.info is not None else ""
+        if not node_name and target.source is PathSource.PROXY_FILE:
             foreign = Missing.of(Reason.WRONG_KIND, result.name, "not known to lead to a node")
             return replace(result, login=ProbeStep(failure=foreign)), None
-        result, client = await self._log_in(replace(result, node=reached), channel, time.perf_counter() - began)
+        connect_seconds = time.perf_counter() - began
+        result, client = await self._log_in(replace(result, node=node_name), channel, connect_seconds)
         failure = result.login.failure
-        if failure and failure.reason is Reason.CREDENTIALS_REFUSED and not is_valid_everywhere(self._user):
-            return replace(result, login=ProbeStep(failure=failure)), None
+        is_rejected = failure is not None and failure.reason is Reason.CREDENTIALS_REFUSED
+        if is_rejected and not is_valid_everywhere(self._user):
+            # the user is restricted, so this rejection need not be a fault of the cluster
+            return replace(result, login=ProbeStep(failure=failure, is_fault=False)), None
         return result, client
 
     async def _open_node(self, node: Node, address: str, deadline: Deadline) -> tuple[Channel, float]:
-        """Return a connection that the node has greeted, and the seconds until then. Raises ``StepError``."""
-        place = route_address(address)
-        tls = self._tls
-        if place is None:
+        """Connect to an address, and return the channel and the seconds until its greeting. No credentials are sent.
+
+        A node in a pod is reached through a forwarded port. Raises ``StepError`` if the connection fails, or if the
+        greeting is not from this node.
+        """
+        host_and_port = route_address(address)
+        if host_and_port is None:
             raise StepError(Missing.of(Reason.INVALID_HOST, address), is_fault=False)
+        host, port = host_and_port
+        tls = self._tls
         pod = self._pods.get(node.name)
         if pod is not None and isinstance(pod.place.host, ContainerHost):
-            ports = await forward_ports(pod.place.host, (place[1],), pod.environment, deadline, self._stack)
-            if isinstance(ports, Missing):
-                raise StepError(ports, is_fault=False)
-            place = ports[0][1:]
-            tls = replace(tls, forwarded=frozenset({format_address(*place)}))
-        channel = Channel(Endpoint(Protocol.NATS, *place), tls.context(format_address(*place)))
+            forwarded = await forward_ports(pod.place.host, (port,), pod.environment, deadline, self._stack)
+            if isinstance(forwarded, Missing):
+                raise StepError(forwarded, is_fault=False)
+            _, host, port = forwarded[0]
+            tls = replace(tls, forwarded=frozenset({format_address(host, port)}))
+        channel = Channel(Endpoint(Protocol.NATS, host, port), tls.context(format_address(host, port)))
         self._stack.callback(channel.close)
         began = time.perf_counter()
         try:
             await channel.open(deadline)
         except PathError as error:
-            step = _failure(error, is_public=False)
+            step = _connection_failure(error, is_public=False)
             raise StepError(error.missing, is_fault=step.is_fault) from None
-        info = channel.info
-        # a restart changes the id, but only the node's own address is trusted with its name alone
-        is_named = info is not None and address == node.client_url and info.server_name == node.peer_name
-        if info is None or not (is_named or self._nodes.get(info.server_id) == node.name):
+        if not self._leads_to_node(channel, address, node):
             channel.close()
             other = Missing.of(Reason.WRONG_KIND, address, "the address of several servers; use --server for each node")
             raise StepError(other, is_fault=False)
         return channel, time.perf_counter() - began
 
-    async def _log_in(self, result: ProbeClient, channel: Channel, seconds: float) -> tuple[ProbeClient, Client | None]:
+    def _leads_to_node(self, channel: Channel, address: str, node: Node) -> bool:
+        """Tell whether the greeting at an address is from a node's server."""
+        info = channel.info
+        if info is None:
+            return False
+        # a restart changes the id, but only the node's own address is trusted with its name alone
+        has_name_at_own_address = address == node.client_url and info.server_name == node.peer_name
+        return has_name_at_own_address or self._node_names_by_id.get(info.server_id) == node.name
+
+    async def _log_in(
+        self, result: ProbeClient, channel: Channel, connect_seconds: float
+    ) -> tuple[ProbeClient, Client | None]:
+        """Log in on an open channel. Return ``result`` with the outcome, and the client or ``None`` after a failure.
+
+        The reported time is ``connect_seconds`` plus that of the login itself, without the wait for the account's turn.
+        """
         await wait_for_turn(self._user)
         began = time.perf_counter()
         try:
             await channel.log_in(self._user, Deadline.after(self._seconds), headers=True, no_responders=True)
         except PathError as error:
-            return replace(result, login=self._refusal(error, channel.endpoint)), None
-        seconds += time.perf_counter() - began
+            return replace(result, login=self._login_failure(error, channel.endpoint)), None
+        login_seconds = time.perf_counter() - began
         client = Client(channel, self._user, self._seconds)
         self._stack.push_async_callback(client.close)
         try:
             await client.start()
         except StepError as error:
             return replace(result, login=error.step), None
-        return replace(result, login=ProbeStep(seconds)), client
+        return replace(result, login=ProbeStep(connect_seconds + login_seconds)), client
 
-    def _refusal(self, error: PathError, endpoint: Endpoint) -> ProbeStep:
-        words = error.missing.detail.lower()
-        if "authorization" in words or "authentication" in words:
+    def _login_failure(self, error: PathError, endpoint: Endpoint) -> ProbeStep:
+        """Return a failed login. It is the cluster's fault, unless the user's limits or the doctor's TLS cause it."""
+        message = error.missing.detail.lower()
+        if "authorization" in message or "authentication" in message:
             reason = Reason.CREDENTIALS_REFUSED if self._user.made is None else Reason.IDENTITY_REFUSED
             return ProbeStep(failure=Missing.of(reason, endpoint.url, name=self._user.label), is_fault=True)
         # TLS 1.3 reports a missing client certificate only now
-        is_own = is_limit_of_user(words) or isinstance(error.__cause__, ssl.SSLError)
-        return ProbeStep(failure=error.missing, is_fault=not is_own)
+        is_caused_by_client = is_limit_of_user(message) or isinstance(error.__cause__, ssl.SSLError)
+        return ProbeStep(failure=error.missing, is_fault=not is_caused_by_client)
 
 
-def _server_ids(node: Node) -> Iterator[str]:
-    return (each.value.server_id for each in (node.greeting, node.server, node.ping) if isinstance(each, Seen))
+def _node_names_by_server_id(cluster: Cluster) -> dict[str, str]:
+    """Return the name of the node for each server id that the diagnosis has seen."""
+    names = {}
+    for node in cluster.nodes:
+        for evidence in (node.greeting, node.server, node.ping):
+            if isinstance(evidence, Seen):
+                names[evidence.value.server_id] = node.name
+    return names
 
 
-def _failure(error: PathError, *, is_public: bool) -> ProbeStep:
-    """Return a failure before the login. It is a fault only if it does not depend on the doctor's machine."""
+def _public_connection_failure(error: PathError, target: Target) -> ProbeStep:
+    """Return a failed connection to a public address. It is no fault if a guessed address has no WebSocket."""
+    is_wrong_guess = target.source is PathSource.USUAL and error.stage is Stage.UPGRADE
+    if is_wrong_guess:
+        detail = f"{error.missing.detail}. If the WebSocket has another address, add it with --url"
+        return ProbeStep(failure=replace(error.missing, detail=detail))
+    return _connection_failure(error, is_public=True)
+
+
+def _connection_failure(error: PathError, *, is_public: bool) -> ProbeStep:
+    """Return a failure before the login. It is a fault of the cluster only if it does not depend on this machine."""
     cause = error.__cause__
     if error.stage in {Stage.NAME, Stage.TCP}:
+        # names and firewalls can differ here; only a public address that refuses does so for all clients
         is_fault = is_public and error.missing.reason is Reason.REFUSED
     elif isinstance(cause, ssl.SSLCertVerificationError) and cause.verify_code in UNKNOWN_ISSUER:
+        # clients may trust a CA that this machine does not
         return ProbeStep(failure=replace(error.missing, detail=f"{error.missing.detail}; use --tlsca FILE"))
     elif isinstance(cause, ssl.SSLCertVerificationError):
         # clients may know a node by another name than the doctor does
-        is_fault = is_public or cause.verify_code not in _WRONG_NAME
+        is_fault = is_public or cause.verify_code not in _NAME_MISMATCH_CODES
     else:
-        is_fault = "CERTIFICATE_REQUIRED" not in (getattr(cause, "reason", None) or "")
+        lacks_client_certificate = "CERTIFICATE_REQUIRED" in (getattr(cause, "reason", None) or "")
+        is_fault = not lacks_client_certificate
     return ProbeStep(failure=error.missing, is_fault=is_fault)

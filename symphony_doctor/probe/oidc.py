@@ -49,22 +49,40 @@ class _NotFoundError(StepError):
 async def discover_providers(
     cluster: Cluster, authority: Path | None, seconds: float
 ) -> Evidence[tuple[OidcProvider, ...]]:
-    """Fetch the document of each issuer in the nodes' symphony.config. ``authority`` is trusted beside the system's."""
-    found: dict[str, OidcProvider] = {}
-    configs = {node.name: node.symphony_config for node in cluster.nodes if isinstance(node.symphony_config, Seen)}
-    for name, config in configs.items():
-        oidc = config.value.oidc
-        if (issuer := oidc.issuer_url) is not None and oidc.issuer is not None and "@" not in urlsplit(issuer).netloc:
-            known = found.get(issuer) or OidcProvider(issuer, issuer.rstrip("/") + WELL_KNOWN, oidc.issuer.where, ())
-            found[issuer] = replace(known, nodes=(*known.nodes, name))
-    if not found:
-        return Missing.of(Reason.NOT_GIVEN, detail="OIDC issuer in symphony.config" if configs else "symphony.config")
-    providers = await asyncio.gather(*(discover(each, authority, seconds) for each in found.values()))
-    return Seen(tuple(providers), ", ".join(each.url for each in providers))
+    """Fetch the discovery document of each OIDC issuer in the nodes' symphony.config, once for all nodes that name it.
+
+    ``authority`` is a CA file that is trusted beside the system's. An issuer whose URL contains credentials is
+    skipped.
+    """
+    configs = {
+        node.name: node.symphony_config.value for node in cluster.nodes if isinstance(node.symphony_config, Seen)
+    }
+    providers_by_issuer: dict[str, OidcProvider] = {}
+    for node_name, config in configs.items():
+        issuer = config.oidc.issuer_url
+        if issuer is None or config.oidc.issuer is None:
+            continue
+        has_credentials = "@" in urlsplit(issuer).netloc
+        if has_credentials:
+            continue
+        provider = providers_by_issuer.get(issuer)
+        if provider is None:
+            provider = OidcProvider(issuer, issuer.rstrip("/") + WELL_KNOWN, config.oidc.issuer.where, ())
+        providers_by_issuer[issuer] = replace(provider, nodes=(*provider.nodes, node_name))
+    if not providers_by_issuer:
+        what_is_missing = "OIDC issuer in symphony.config" if configs else "symphony.config"
+        return Missing.of(Reason.NOT_GIVEN, detail=what_is_missing)
+    providers = await asyncio.gather(
+        *(discover(provider, authority, seconds) for provider in providers_by_issuer.values())
+    )
+    return Seen(tuple(providers), ", ".join(provider.url for provider in providers))
 
 
 async def discover(provider: OidcProvider, authority: Path | None, seconds: float) -> OidcProvider:
-    """Return the provider with its document, or with the reason why there is none."""
+    """Fetch a provider's discovery document, and return the provider with its contents, or with the failure.
+
+    A host name that is reserved for examples is not contacted. ``authority`` is a further CA file to trust.
+    """
     host = urlsplit(provider.url).hostname or ""
     if _is_example(host):
         return replace(provider, fetch=ProbeStep(failure=Missing.of(Reason.NOT_READ, host, "is an example name")))
@@ -76,7 +94,9 @@ async def discover(provider: OidcProvider, authority: Path | None, seconds: floa
         return replace(provider, fetch=error.step, is_not_found=isinstance(error, _NotFoundError))
     except (OSError, ValueError, OverflowError) as error:
         is_untrusted = isinstance(error, ssl.SSLCertVerificationError) and error.verify_code in UNKNOWN_ISSUER
-        return replace(provider, fetch=_failure(error, urlsplit(provider.url).netloc), is_untrusted=is_untrusted)
+        return replace(
+            provider, fetch=_connection_failure(error, urlsplit(provider.url).netloc), is_untrusted=is_untrusted
+        )
     return replace(
         provider,
         fetch=ProbeStep(time.perf_counter() - began),
@@ -98,7 +118,8 @@ def _is_example(host: str) -> bool:
     return not any(host in line.partition("#")[0].split() for line in lines)
 
 
-def _failure(error: Exception, where: str) -> ProbeStep:
+def _connection_failure(error: Exception, where: str) -> ProbeStep:
+    """Return a failed request to the provider. Bad TLS, bad HTTP and a refused connection are faults; others not."""
     if isinstance(error, ssl.SSLError):
         returned = describe_tls_error(error)
     elif isinstance(error, NotHttpError):
@@ -113,34 +134,47 @@ def _failure(error: Exception, where: str) -> ProbeStep:
 
 
 async def _fetch(url: str, authority: Path | None, deadline: Deadline) -> _Document:
-    first = urlsplit(url)
-
-    def returned(what: str, *, is_fault: bool = True) -> StepError:
-        return StepError(Missing.of(Reason.UNEXPECTED_RESPONSE, first.netloc, what), is_fault=is_fault)
-
-    for _ in range(MAX_REDIRECTS + 1):
-        response = await _get(urlsplit(url), authority, deadline)
-        status = response.status
-        location = response.headers.get("location")
-        if status not in REDIRECTS or not location:
-            break
-        url = urljoin(url, location)
-        if (target := urlsplit(url)).hostname != first.hostname or target.scheme not in {first.scheme, "https"}:
-            place = f"{target.scheme}://{target.hostname}"[:100]
-            raise returned(f"a redirect to {place}, which the doctor does not follow", is_fault=False)
-    else:
-        raise returned(f"more than {MAX_REDIRECTS} redirects")
+    """Return the discovery document at a URL. Raises ``StepError`` for any other response, and network errors."""
+    host = urlsplit(url).netloc
+    response = await _get_with_redirects(url, authority, deadline)
+    status = response.status
     if status == HTTPStatus.NOT_FOUND:
-        raise _NotFoundError(Missing.of(Reason.UNEXPECTED_RESPONSE, first.netloc, "HTTP 404"), is_fault=True)
+        raise _NotFoundError(Missing.of(Reason.UNEXPECTED_RESPONSE, host, "HTTP 404"), is_fault=True)
     if status != HTTPStatus.OK:
-        raise returned(f"HTTP {status}", is_fault=status not in _ACCESS_STATUSES)
+        depends_on_client = status in _ACCESS_STATUSES
+        raise _unexpected_response(host, f"HTTP {status}", is_fault=not depends_on_client)
     if len(response.body) > LARGEST_DOCUMENT:
         too_large = Missing.of(Reason.TOO_LARGE, "the discovery document", f"more than {LARGEST_DOCUMENT // 1024} KiB")
         raise StepError(too_large, is_fault=False)
     try:
         return msgspec.json.decode(response.body, type=_Document)
     except NOT_JSON:
-        raise returned("a page that is not a discovery document") from None
+        raise _unexpected_response(host, "a page that is not a discovery document", is_fault=True) from None
+
+
+async def _get_with_redirects(url: str, authority: Path | None, deadline: Deadline) -> Response:
+    """Return the first response that is not a redirect.
+
+    Raises ``StepError`` for too many redirects, and for one that leads to another host or from HTTPS to HTTP.
+    """
+    original = urlsplit(url)
+    for _ in range(MAX_REDIRECTS + 1):
+        response = await _get(urlsplit(url), authority, deadline)
+        location = response.headers.get("location")
+        if response.status not in REDIRECTS or not location:
+            return response
+        url = urljoin(url, location)
+        target = urlsplit(url)
+        may_follow = target.hostname == original.hostname and target.scheme in {original.scheme, "https"}
+        if not may_follow:
+            destination = f"{target.scheme}://{target.hostname}"[:100]
+            detail = f"a redirect to {destination}, which the doctor does not follow"
+            raise _unexpected_response(original.netloc, detail, is_fault=False)
+    raise _unexpected_response(original.netloc, f"more than {MAX_REDIRECTS} redirects", is_fault=True)
+
+
+def _unexpected_response(host: str, detail: str, *, is_fault: bool) -> StepError:
+    return StepError(Missing.of(Reason.UNEXPECTED_RESPONSE, host, detail), is_fault=is_fault)
 
 
 async def _get(url: SplitResult, authority: Path | None, deadline: Deadline) -> Response:
